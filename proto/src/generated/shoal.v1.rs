@@ -1229,6 +1229,189 @@ impl ::prost::Name for EdgeNodes {
         "/shoal.v1.EdgeNodes".into()
     }
 }
+/// A change to the floating addresses.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FloatingAddressUpdate {
+    /// IP addresses to add. Adding an address again activates it in a restored cluster.
+    #[prost(string, repeated, tag = "1")]
+    pub add: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// IP addresses to remove.
+    #[prost(string, repeated, tag = "2")]
+    pub remove: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Replaces the webhook. Unset to keep it, and with an empty URL to remove it.
+    #[prost(message, optional, tag = "3")]
+    pub webhook: ::core::option::Option<AddressWebhook>,
+}
+impl ::prost::Name for FloatingAddressUpdate {
+    const NAME: &'static str = "FloatingAddressUpdate";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.FloatingAddressUpdate".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.FloatingAddressUpdate".into()
+    }
+}
+/// An endpoint that routes a floating address to its node, on a network that ignores ARP.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AddressWebhook {
+    /// HTTP or HTTPS URL to post to.
+    #[prost(string, tag = "1")]
+    pub url: ::prost::alloc::string::String,
+    /// Sent as a bearer token.
+    #[prost(string, tag = "2")]
+    pub token: ::prost::alloc::string::String,
+}
+impl ::prost::Name for AddressWebhook {
+    const NAME: &'static str = "AddressWebhook";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.AddressWebhook".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.AddressWebhook".into()
+    }
+}
+/// The public state of a floating address.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FloatingAddressStatus {
+    /// The IP address.
+    #[prost(string, tag = "1")]
+    pub address: ::prost::alloc::string::String,
+    /// Name of the node that the address is assigned to. Empty if there is none.
+    #[prost(string, tag = "2")]
+    pub node: ::prost::alloc::string::String,
+    /// Whether that node holds the address, and the webhook, if any, has confirmed the move.
+    #[prost(bool, tag = "3")]
+    pub active: bool,
+    /// Why the address does not work, and what to do. Empty while it is active or moving.
+    #[prost(string, tag = "4")]
+    pub error: ::prost::alloc::string::String,
+    /// When the address was assigned to the node.
+    #[prost(message, optional, tag = "5")]
+    pub since: ::core::option::Option<::prost_types::Timestamp>,
+    /// Number of times that the address has moved to another node.
+    #[prost(uint64, tag = "6")]
+    pub moves: u64,
+    /// Names of up to 10 other healthy nodes that can take over.
+    #[prost(string, repeated, tag = "7")]
+    pub standby_nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for FloatingAddressStatus {
+    const NAME: &'static str = "FloatingAddressStatus";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.FloatingAddressStatus".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.FloatingAddressStatus".into()
+    }
+}
+/// Tells the nodes which of them holds a floating address.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AddressAssignment {
+    /// The IP address.
+    #[prost(string, tag = "1")]
+    pub address: ::prost::alloc::string::String,
+    /// ID of the holder. Empty if there is none.
+    #[prost(string, tag = "2")]
+    pub node_id: ::prost::alloc::string::String,
+    /// Increases with every assignment.
+    #[prost(uint64, tag = "3")]
+    pub generation: u64,
+    /// Authenticates the generation in the holder's announcements.
+    #[prost(string, tag = "4")]
+    pub key: ::prost::alloc::string::String,
+    /// Whether no node has held the address yet, so that another host may be using it.
+    #[prost(bool, tag = "5")]
+    pub unverified: bool,
+    /// Whether a webhook routes the address, so that the holder need not be on its subnet.
+    #[prost(bool, tag = "6")]
+    pub routed: bool,
+}
+impl ::prost::Name for AddressAssignment {
+    const NAME: &'static str = "AddressAssignment";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.AddressAssignment".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.AddressAssignment".into()
+    }
+}
+/// What a node reports about a floating address.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AddressReport {
+    /// The IP address.
+    #[prost(string, tag = "1")]
+    pub address: ::prost::alloc::string::String,
+    /// The node's relation to the address.
+    #[prost(enumeration = "AddressState", tag = "2")]
+    pub state: i32,
+    /// Generation of the assignment to this node, or 0 if the address is not assigned to it.
+    #[prost(uint64, tag = "3")]
+    pub generation: u64,
+    /// Explains the states UNAVAILABLE and CONFLICT.
+    #[prost(string, tag = "4")]
+    pub error: ::prost::alloc::string::String,
+    /// Whether the node's ingress proxy has stopped responding.
+    #[prost(bool, tag = "5")]
+    pub proxy_unresponsive: bool,
+}
+impl ::prost::Name for AddressReport {
+    const NAME: &'static str = "AddressReport";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.AddressReport".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.AddressReport".into()
+    }
+}
+/// A node's relation to a floating address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum AddressState {
+    Unspecified = 0,
+    /// The node can hold the address.
+    Standby = 1,
+    /// The node holds the address.
+    Held = 2,
+    /// The node cannot hold the address.
+    Unavailable = 3,
+    /// A host outside the cluster uses the address.
+    Conflict = 4,
+    /// The node has released the address, because another node announced it.
+    Displaced = 5,
+}
+impl AddressState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "ADDRESS_STATE_UNSPECIFIED",
+            Self::Standby => "ADDRESS_STATE_STANDBY",
+            Self::Held => "ADDRESS_STATE_HELD",
+            Self::Unavailable => "ADDRESS_STATE_UNAVAILABLE",
+            Self::Conflict => "ADDRESS_STATE_CONFLICT",
+            Self::Displaced => "ADDRESS_STATE_DISPLACED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ADDRESS_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "ADDRESS_STATE_STANDBY" => Some(Self::Standby),
+            "ADDRESS_STATE_HELD" => Some(Self::Held),
+            "ADDRESS_STATE_UNAVAILABLE" => Some(Self::Unavailable),
+            "ADDRESS_STATE_CONFLICT" => Some(Self::Conflict),
+            "ADDRESS_STATE_DISPLACED" => Some(Self::Displaced),
+            _ => None,
+        }
+    }
+}
 /// Metadata that the store maintains for every object.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Meta {
@@ -2290,6 +2473,9 @@ pub struct GetClusterStatusResponse {
     /// The nodes that serve published ports and routes. Unset if the cluster does not limit them.
     #[prost(message, optional, tag = "70")]
     pub edge_nodes: ::core::option::Option<EdgeNodes>,
+    /// The floating addresses.
+    #[prost(message, repeated, tag = "123")]
+    pub floating_addresses: ::prost::alloc::vec::Vec<FloatingAddressStatus>,
 }
 impl ::prost::Name for GetClusterStatusResponse {
     const NAME: &'static str = "GetClusterStatusResponse";
@@ -2825,6 +3011,8 @@ pub enum AlertCondition {
     HostWarning = 75,
     /// A node reports a finding with the severity of an error.
     HostError = 76,
+    /// No node holds a floating address, or its webhook fails.
+    AddressDown = 123,
 }
 impl AlertCondition {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -2860,6 +3048,7 @@ impl AlertCondition {
             Self::EdgeDown => "ALERT_CONDITION_EDGE_DOWN",
             Self::HostWarning => "ALERT_CONDITION_HOST_WARNING",
             Self::HostError => "ALERT_CONDITION_HOST_ERROR",
+            Self::AddressDown => "ALERT_CONDITION_ADDRESS_DOWN",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2892,6 +3081,7 @@ impl AlertCondition {
             "ALERT_CONDITION_EDGE_DOWN" => Some(Self::EdgeDown),
             "ALERT_CONDITION_HOST_WARNING" => Some(Self::HostWarning),
             "ALERT_CONDITION_HOST_ERROR" => Some(Self::HostError),
+            "ALERT_CONDITION_ADDRESS_DOWN" => Some(Self::AddressDown),
             _ => None,
         }
     }
@@ -12024,6 +12214,9 @@ pub struct NodeStatus {
     /// The services whose current or removed tasks have logs on this node.
     #[prost(message, repeated, tag = "17")]
     pub logged_services: ::prost::alloc::vec::Vec<LoggedService>,
+    /// Whether the node holds, or could hold, each floating address of the cluster.
+    #[prost(message, repeated, tag = "123")]
+    pub floating_addresses: ::prost::alloc::vec::Vec<AddressReport>,
 }
 impl ::prost::Name for NodeStatus {
     const NAME: &'static str = "NodeStatus";
@@ -26000,7 +26193,7 @@ impl ::prost::Name for CertificateStatus {
     }
 }
 /// Cluster-wide settings of the ingress proxies.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct IngressSettings {
     /// Port for HTTP on every node. Defaults to 80.
     #[prost(uint32, tag = "1")]
@@ -26018,6 +26211,9 @@ pub struct IngressSettings {
     /// Whether to log the requests of all routes.
     #[prost(bool, tag = "4")]
     pub access_log: bool,
+    /// Only set in the settings that managers send to nodes. See UpdateIngressRequest.addresses.
+    #[prost(message, repeated, tag = "123")]
+    pub address_assignments: ::prost::alloc::vec::Vec<AddressAssignment>,
 }
 impl ::prost::Name for IngressSettings {
     const NAME: &'static str = "IngressSettings";
@@ -26098,6 +26294,12 @@ pub struct GetIngressResponse {
     /// Root certificate of the internal CA in PEM format. Empty until a route has used it.
     #[prost(string, tag = "4")]
     pub internal_ca_pem: ::prost::alloc::string::String,
+    /// The floating addresses.
+    #[prost(message, repeated, tag = "123")]
+    pub addresses: ::prost::alloc::vec::Vec<FloatingAddressStatus>,
+    /// Whether a webhook moves the floating addresses.
+    #[prost(bool, tag = "124")]
+    pub has_address_webhook: bool,
 }
 impl ::prost::Name for GetIngressResponse {
     const NAME: &'static str = "GetIngressResponse";
@@ -26109,7 +26311,7 @@ impl ::prost::Name for GetIngressResponse {
         "/shoal.v1.GetIngressResponse".into()
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpdateIngressRequest {
     /// Replaces the proxy settings. Unset to keep them.
     #[prost(message, optional, tag = "1")]
@@ -26117,6 +26319,9 @@ pub struct UpdateIngressRequest {
     /// Replaces the ACME settings. Unset to keep them.
     #[prost(message, optional, tag = "2")]
     pub acme: ::core::option::Option<AcmeSettings>,
+    /// Changes the floating addresses. The call returns once nodes hold the added addresses.
+    #[prost(message, optional, tag = "123")]
+    pub addresses: ::core::option::Option<FloatingAddressUpdate>,
 }
 impl ::prost::Name for UpdateIngressRequest {
     const NAME: &'static str = "UpdateIngressRequest";
@@ -26668,6 +26873,10 @@ pub struct IngressState {
     /// CA for routes with internal TLS. It is independent of the nodes' root CA.
     #[prost(message, optional, tag = "5")]
     pub internal_ca: ::core::option::Option<KeyPairPem>,
+    #[prost(message, repeated, tag = "123")]
+    pub addresses: ::prost::alloc::vec::Vec<FloatingAddress>,
+    #[prost(message, optional, tag = "124")]
+    pub address_webhook: ::core::option::Option<AddressWebhook>,
 }
 impl ::prost::Name for IngressState {
     const NAME: &'static str = "IngressState";
@@ -26861,6 +27070,43 @@ impl ::prost::Name for ProxyUpdate {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.ProxyUpdate".into()
+    }
+}
+/// A floating address. See AddressAssignment and FloatingAddressStatus for the fields.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FloatingAddress {
+    #[prost(string, tag = "1")]
+    pub address: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub node_id: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub generation: u64,
+    #[prost(string, tag = "4")]
+    pub key: ::prost::alloc::string::String,
+    #[prost(bool, tag = "5")]
+    pub unverified: bool,
+    #[prost(message, optional, tag = "6")]
+    pub since: ::core::option::Option<::prost_types::Timestamp>,
+    #[prost(uint64, tag = "7")]
+    pub moves: u64,
+    /// Whether the address comes from a backup, and may still belong to the original cluster.
+    #[prost(bool, tag = "8")]
+    pub suspended: bool,
+    /// The last generation that the webhook has confirmed.
+    #[prost(uint64, tag = "9")]
+    pub confirmed_generation: u64,
+    /// Why the last call of the webhook failed.
+    #[prost(string, tag = "10")]
+    pub webhook_error: ::prost::alloc::string::String,
+}
+impl ::prost::Name for FloatingAddress {
+    const NAME: &'static str = "FloatingAddress";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.FloatingAddress".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.FloatingAddress".into()
     }
 }
 /// Selects a backup of a stack.
@@ -29878,6 +30124,9 @@ pub struct Inventory {
     /// See NodeStatus.logged_services.
     #[prost(string, repeated, tag = "12")]
     pub log_service_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// See NodeStatus.
+    #[prost(message, repeated, tag = "123")]
+    pub floating_addresses: ::prost::alloc::vec::Vec<AddressReport>,
 }
 impl ::prost::Name for Inventory {
     const NAME: &'static str = "Inventory";
