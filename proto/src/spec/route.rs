@@ -1,5 +1,6 @@
 //! Validation of the routes and settings of the HTTP(S) ingress.
 
+mod backend_tls;
 mod maintenance;
 mod rate_limit;
 
@@ -111,14 +112,18 @@ fn is_path_prefix(path: &str) -> bool {
 }
 
 impl HttpRoute {
-    /// Returns the secrets that the route uses.
+    /// Returns the secrets and configs that the route uses.
     pub fn secrets(&self) -> impl Iterator<Item = &PayloadReference> {
-        [&self.certificate, &self.key, &self.basic_auth].into_iter().flatten()
+        [&self.certificate, &self.key, &self.basic_auth]
+            .into_iter()
+            .flatten()
+            .chain(self.backend_ca())
     }
 
-    /// Returns the secrets that the route uses, for modification.
+    /// Returns the secrets and configs that the route uses, for modification.
     pub fn secrets_mut(&mut self) -> impl Iterator<Item = &mut PayloadReference> {
-        [&mut self.certificate, &mut self.key, &mut self.basic_auth].into_iter().flatten()
+        let ca = self.backend_tls.as_mut().and_then(|tls| tls.ca.as_mut());
+        [&mut self.certificate, &mut self.key, &mut self.basic_auth].into_iter().flatten().chain(ca)
     }
 
     /// Returns the container port, or `None` for a redirect.
@@ -149,6 +154,7 @@ impl HttpRoute {
         let expected = "a prefix such as /api, without wildcards, escapes or dot segments";
         require(is_path_prefix(&self.path), "path", &self.path, expected)?;
         self.check_target()?;
+        self.check_backend_tls()?;
         self.check_tls()?;
         check_ranges("allow", &self.allow)?;
         self.check_headers()?;
@@ -166,9 +172,16 @@ impl HttpRoute {
             let is_valid = timeout <= MAX_TIMEOUT && (may_be_zero || !timeout.is_zero());
             require(is_valid, field, format!("{timeout:?}"), "a positive duration up to 24h")?;
         }
-        self.secrets().try_for_each(|used| {
-            require(used.kind == i32::from(PayloadKind::Secret), "secret", &used.name, "a secret")
-        })
+        [&self.certificate, &self.key, &self.basic_auth].into_iter().flatten().try_for_each(
+            |used| {
+                require(
+                    used.kind == i32::from(PayloadKind::Secret),
+                    "secret",
+                    &used.name,
+                    "a secret",
+                )
+            },
+        )
     }
 
     fn check_headers(&self) -> Result<(), RouteError> {
