@@ -6844,7 +6844,7 @@ impl ::prost::Name for TaskStatus {
     }
 }
 /// The state of a container port that an HTTP route uses.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RoutedPort {
     /// The container port.
     #[prost(uint32, tag = "1")]
@@ -6858,6 +6858,13 @@ pub struct RoutedPort {
     /// If the port is closed, some of the TCP ports that are open.
     #[prost(uint32, repeated, tag = "4")]
     pub other_ports: ::prost::alloc::vec::Vec<u32>,
+    /// Results of test handshakes, by a hash of the route's TLS settings. Each value is the number of
+    /// a RouteFailure, or 0 if none was found.
+    #[prost(btree_map = "string, int32", tag = "103")]
+    pub tls_checks: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        i32,
+    >,
 }
 impl ::prost::Name for RoutedPort {
     const NAME: &'static str = "RoutedPort";
@@ -12535,6 +12542,16 @@ pub enum RouteFailure {
     ConnectionRefused = 1,
     /// The route's port expects TLS, but the ingress sends plain HTTP.
     TlsBackend = 2,
+    /// The route has `backend_tls`, but its port does not speak TLS.
+    PlainBackend = 103,
+    /// No trusted CA has signed the tasks' certificate.
+    BackendUntrusted = 104,
+    /// The tasks' certificate is for another name.
+    BackendNameMismatch = 105,
+    /// The tasks' certificate has expired or is not valid yet.
+    BackendExpired = 106,
+    /// The TLS handshake with the tasks fails for another reason.
+    BackendHandshake = 9,
     /// The ingress cannot connect to any task.
     Unreachable = 3,
     /// The tasks close connections without a valid HTTP response.
@@ -12560,6 +12577,11 @@ impl RouteFailure {
             Self::Unspecified => "ROUTE_FAILURE_UNSPECIFIED",
             Self::ConnectionRefused => "ROUTE_FAILURE_CONNECTION_REFUSED",
             Self::TlsBackend => "ROUTE_FAILURE_TLS_BACKEND",
+            Self::PlainBackend => "ROUTE_FAILURE_PLAIN_BACKEND",
+            Self::BackendUntrusted => "ROUTE_FAILURE_BACKEND_UNTRUSTED",
+            Self::BackendNameMismatch => "ROUTE_FAILURE_BACKEND_NAME_MISMATCH",
+            Self::BackendExpired => "ROUTE_FAILURE_BACKEND_EXPIRED",
+            Self::BackendHandshake => "ROUTE_FAILURE_BACKEND_HANDSHAKE",
             Self::Unreachable => "ROUTE_FAILURE_UNREACHABLE",
             Self::InvalidResponse => "ROUTE_FAILURE_INVALID_RESPONSE",
             Self::Timeout => "ROUTE_FAILURE_TIMEOUT",
@@ -12575,6 +12597,11 @@ impl RouteFailure {
             "ROUTE_FAILURE_UNSPECIFIED" => Some(Self::Unspecified),
             "ROUTE_FAILURE_CONNECTION_REFUSED" => Some(Self::ConnectionRefused),
             "ROUTE_FAILURE_TLS_BACKEND" => Some(Self::TlsBackend),
+            "ROUTE_FAILURE_PLAIN_BACKEND" => Some(Self::PlainBackend),
+            "ROUTE_FAILURE_BACKEND_UNTRUSTED" => Some(Self::BackendUntrusted),
+            "ROUTE_FAILURE_BACKEND_NAME_MISMATCH" => Some(Self::BackendNameMismatch),
+            "ROUTE_FAILURE_BACKEND_EXPIRED" => Some(Self::BackendExpired),
+            "ROUTE_FAILURE_BACKEND_HANDSHAKE" => Some(Self::BackendHandshake),
             "ROUTE_FAILURE_UNREACHABLE" => Some(Self::Unreachable),
             "ROUTE_FAILURE_INVALID_RESPONSE" => Some(Self::InvalidResponse),
             "ROUTE_FAILURE_TIMEOUT" => Some(Self::Timeout),
@@ -13597,6 +13624,30 @@ impl ::prost::Name for ServiceSpec {
         "/shoal.v1.ServiceSpec".into()
     }
 }
+/// TLS between the ingress and a service's tasks.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackendTls {
+    /// Accept any certificate.
+    #[prost(bool, tag = "1")]
+    pub unverified: bool,
+    /// Secret or config with the CAs to trust, or with the tasks' own certificate, in PEM format.
+    /// Unset to trust the CAs of each node's operating system.
+    #[prost(message, optional, tag = "2")]
+    pub ca: ::core::option::Option<PayloadReference>,
+    /// Name to request with SNI and to expect in the certificate. Defaults to the route's host.
+    #[prost(string, tag = "3")]
+    pub server_name: ::prost::alloc::string::String,
+}
+impl ::prost::Name for BackendTls {
+    const NAME: &'static str = "BackendTls";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.BackendTls".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.BackendTls".into()
+    }
+}
 /// A route of the HTTP(S) ingress, from a host and path prefix to a container port.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HttpRoute {
@@ -13618,9 +13669,12 @@ pub struct HttpRoute {
     /// Secret with the private key, unless `certificate` includes it.
     #[prost(message, optional, tag = "6")]
     pub key: ::core::option::Option<PayloadReference>,
-    /// Use HTTP/2 without TLS to the container. gRPC requests always do.
+    /// Use HTTP/2 to the container. gRPC requests always do.
     #[prost(bool, tag = "7")]
     pub http2: bool,
+    /// Connect to the container with TLS. Unset for plain HTTP.
+    #[prost(message, optional, tag = "103")]
+    pub backend_tls: ::core::option::Option<BackendTls>,
     /// Remove `path` from requests before forwarding them.
     #[prost(bool, tag = "8")]
     pub strip_prefix: bool,
@@ -25717,6 +25771,12 @@ pub struct Endpoint {
     /// The name that Docker Compose would give the container. Empty outside a stack.
     #[prost(string, tag = "8")]
     pub container_name: ::prost::alloc::string::String,
+    /// Whether the task is in its node's network namespace.
+    #[prost(bool, tag = "103")]
+    pub host_network: bool,
+    /// The address at which the ingress reaches a task in another task's network namespace.
+    #[prost(message, optional, tag = "104")]
+    pub shared_network: ::core::option::Option<NetworkAttachment>,
 }
 impl ::prost::Name for Endpoint {
     const NAME: &'static str = "Endpoint";
@@ -25760,7 +25820,7 @@ pub struct ServiceFrontend {
     /// Routes of the HTTP(S) ingress.
     #[prost(message, repeated, tag = "11")]
     pub routes: ::prost::alloc::vec::Vec<HttpRoute>,
-    /// Contents of the routes' basic auth secrets, by payload ID. Nodes keep them in memory only.
+    /// Contents of the routes' password and CA files, by payload ID. Nodes keep them in memory only.
     #[prost(btree_map = "string, string", tag = "12")]
     pub password_files: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
@@ -26975,7 +27035,7 @@ impl ::prost::Name for ProxyCertificate {
 pub struct ProxyRoutes {
     #[prost(message, repeated, tag = "1")]
     pub routes: ::prost::alloc::vec::Vec<HttpRoute>,
-    /// Contents of the routes' basic auth secrets, by payload ID.
+    /// Contents of the routes' password and CA files, by payload ID.
     #[prost(btree_map = "string, string", tag = "2")]
     pub password_files: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
@@ -27053,6 +27113,9 @@ pub struct ProxyUpdate {
         ::prost::alloc::string::String,
         ProxyEndpoints,
     >,
+    /// The CAs of the operating system in DER format. Sent only with routes that need them.
+    #[prost(bytes = "vec", repeated, tag = "103")]
+    pub system_roots: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
     /// Certificates by host.
     #[prost(btree_map = "string, message", tag = "5")]
     pub certificates: ::prost::alloc::collections::BTreeMap<
