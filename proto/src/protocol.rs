@@ -36,6 +36,8 @@ pub enum Feature {
     ProjectFiles,
     /// Containers accept Docker's `label` options, and mounts have [`crate::v1::Mount::relabel`].
     SelinuxLabels,
+    /// The cluster has [`crate::v1::DnsProvider`]s, and certificates have DNS-01 challenges.
+    DnsProviders,
     /// Tokens store their dashboard sessions.
     TokenSessions,
     /// Stacks record the changes made outside their files, and which files omit `replicas`.
@@ -90,6 +92,7 @@ impl Feature {
             | Self::Archive
             | Self::ProjectFiles
             | Self::SelinuxLabels
+            | Self::DnsProviders
             | Self::TokenSessions
             | Self::StackDrift
             | Self::AlertDetails

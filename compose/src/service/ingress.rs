@@ -137,7 +137,6 @@ mod tests {
             ("10.0.0.1:80", "invalid host"),
             ("'a.*.org:80'", "invalid host"),
             ("x.org/a/../b:80", "invalid path"),
-            ("'*.x.org:80'", "for a wildcard host"),
             ("['x.org:1', 'X.org/:2']", "defined twice"),
             ("{port: 80}", "host: is missing"),
             ("{host: x.org}", "invalid port"),

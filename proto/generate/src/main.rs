@@ -40,6 +40,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "shoal.v1.BuildSecret",
         "shoal.v1.BackupSecrets",
         "shoal.v1.ClusterRepository",
+        "shoal.v1.DnsAccount",
+        "shoal.v1.SetDnsProviderRequest",
         "shoal.v1.GetBackupKeyResponse",
         "shoal.v1.RestoreClusterRequest",
         "shoal.v1.SetBackupPolicyRequest",

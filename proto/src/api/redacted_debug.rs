@@ -30,6 +30,8 @@ macro_rules! opaque {
 opaque!(
     BackupSecrets,
     ClusterRepository,
+    DnsAccount,
+    SetDnsProviderRequest,
     GetBackupKeyResponse,
     RestoreClusterRequest,
     SetBackupPolicyRequest,

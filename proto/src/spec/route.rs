@@ -222,10 +222,7 @@ impl HttpRoute {
             _ => self.certificate.is_none() && self.key.is_none(),
         };
         let expected = "acme, internal or none without a secret, or a secret with a certificate";
-        require(is_complete, "tls", tls.name(), expected)?;
-        let expected = "internal, none or {secret: NAME} for a wildcard host, which the ACME \
-                        HTTP-01 challenge cannot validate";
-        require(tls != RouteTls::Acme || !self.host.starts_with('*'), "tls", tls.name(), expected)
+        require(is_complete, "tls", tls.name(), expected)
     }
 }
 

@@ -240,6 +240,9 @@ const INGRESS: &[Method] = &[
     rpc("GetIngress", Operator, Manager).viewer(),
     rpc("UpdateIngress", Operator, Leader),
     rpc("SetMaintenance", Operator, Leader).deployer(),
+    rpc("ListDnsProviders", Operator, Manager),
+    rpc("SetDnsProvider", Operator, Leader),
+    rpc("RemoveDnsProvider", Operator, Leader),
     rpc("ShareHost", Operator, Leader),
     rpc("RenewHost", Operator, Leader),
 ];
