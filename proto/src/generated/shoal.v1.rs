@@ -14103,7 +14103,7 @@ impl DependencyCondition {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum RouteTls {
-    /// Ordered from an ACME CA with the HTTP-01 challenge.
+    /// Ordered from an ACME CA with the HTTP-01 challenge, or with DNS-01 through a DNS provider.
     Acme = 0,
     /// Signed by the cluster's internal CA.
     Internal = 1,
@@ -25750,6 +25750,222 @@ crate::grpc::wire_message!(CopyFromContainerResponse);
 crate::grpc::wire_message!(CopyToContainerRequest);
 crate::grpc::wire_message!(ForwardPortRequest);
 crate::grpc::wire_message!(ForwardPortResponse);
+/// The settings of a DNS provider, without its credentials.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DnsProvider {
+    /// Unique name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The provider's protocol.
+    #[prost(enumeration = "DnsProviderKind", tag = "2")]
+    pub kind: i32,
+    /// HOST\[:PORT\] of the primary name server, or the base URL of the API. Optional for Cloudflare.
+    #[prost(string, tag = "3")]
+    pub endpoint: ::prost::alloc::string::String,
+    /// Domains that the provider validates, including all names below them.
+    #[prost(string, repeated, tag = "4")]
+    pub zones: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Stacks that may use the provider. `*` matches any text. Empty for all stacks.
+    #[prost(string, repeated, tag = "5")]
+    pub stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Wildcards such as `*.example.com`. The hosts that match one share its certificate.
+    #[prost(string, repeated, tag = "6")]
+    pub wildcards: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// IP\[:PORT\] of the resolvers that see the zones as the CA does. Defaults to those of the leader.
+    #[prost(string, repeated, tag = "7")]
+    pub resolvers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// How long to wait until the name servers have a record. Defaults to 5 minutes. Zero turns the
+    /// check off.
+    #[prost(message, optional, tag = "8")]
+    pub propagation_timeout: ::core::option::Option<::prost_types::Duration>,
+    /// Additional delay before the CA looks for a record. Defaults to 10 seconds for Cloudflare, and
+    /// to zero otherwise.
+    #[prost(message, optional, tag = "9")]
+    pub propagation_delay: ::core::option::Option<::prost_types::Duration>,
+}
+impl ::prost::Name for DnsProvider {
+    const NAME: &'static str = "DnsProvider";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.DnsProvider".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.DnsProvider".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetDnsProviderRequest {
+    /// The complete settings.
+    #[prost(message, optional, tag = "1")]
+    pub provider: ::core::option::Option<DnsProvider>,
+    /// A TSIG key as ALGORITHM:NAME:SECRET or as a key file of BIND or Knot; a Cloudflare API token;
+    /// or USER:PASSWORD or a bearer token for a webhook. Empty to keep the stored credentials, which
+    /// requires the same kind and endpoint.
+    #[prost(string, tag = "2")]
+    pub credentials: ::prost::alloc::string::String,
+    /// Whether to replace an existing provider instead of adding one.
+    #[prost(bool, tag = "3")]
+    pub replace: bool,
+    /// Whether to store the provider without contacting it.
+    #[prost(bool, tag = "4")]
+    pub skip_check: bool,
+    /// Whether to proceed even if hosts lose the provider that their certificates depend on.
+    #[prost(bool, tag = "5")]
+    pub force: bool,
+}
+impl ::prost::Name for SetDnsProviderRequest {
+    const NAME: &'static str = "SetDnsProviderRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.SetDnsProviderRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.SetDnsProviderRequest".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetDnsProviderResponse {}
+impl ::prost::Name for SetDnsProviderResponse {
+    const NAME: &'static str = "SetDnsProviderResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.SetDnsProviderResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.SetDnsProviderResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveDnsProviderRequest {
+    /// Name of the provider.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Whether to proceed even if certificates depend on the provider.
+    #[prost(bool, tag = "2")]
+    pub force: bool,
+}
+impl ::prost::Name for RemoveDnsProviderRequest {
+    const NAME: &'static str = "RemoveDnsProviderRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RemoveDnsProviderRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RemoveDnsProviderRequest".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveDnsProviderResponse {}
+impl ::prost::Name for RemoveDnsProviderResponse {
+    const NAME: &'static str = "RemoveDnsProviderResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RemoveDnsProviderResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RemoveDnsProviderResponse".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListDnsProvidersRequest {}
+impl ::prost::Name for ListDnsProvidersRequest {
+    const NAME: &'static str = "ListDnsProvidersRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListDnsProvidersRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListDnsProvidersRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListDnsProvidersResponse {
+    /// Providers, ordered by name.
+    #[prost(message, repeated, tag = "1")]
+    pub providers: ::prost::alloc::vec::Vec<DnsProvider>,
+    /// Challenge records that are in use or have yet to be deleted.
+    #[prost(message, repeated, tag = "2")]
+    pub records: ::prost::alloc::vec::Vec<DnsChallengeRecord>,
+    /// Why the last order failed, by shared wildcard.
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub wildcard_errors: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
+impl ::prost::Name for ListDnsProvidersResponse {
+    const NAME: &'static str = "ListDnsProvidersResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListDnsProvidersResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListDnsProvidersResponse".into()
+    }
+}
+/// The TXT record of a DNS-01 challenge.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DnsChallengeRecord {
+    /// Name of the record, after following CNAME records.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Text of the record.
+    #[prost(string, tag = "2")]
+    pub value: ::prost::alloc::string::String,
+    /// Name of the provider, which may have been removed since.
+    #[prost(string, tag = "3")]
+    pub provider: ::prost::alloc::string::String,
+    /// Why the last attempt to delete the record failed.
+    #[prost(string, tag = "4")]
+    pub error: ::prost::alloc::string::String,
+}
+impl ::prost::Name for DnsChallengeRecord {
+    const NAME: &'static str = "DnsChallengeRecord";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.DnsChallengeRecord".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.DnsChallengeRecord".into()
+    }
+}
+/// The protocol that a DNS provider speaks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum DnsProviderKind {
+    /// Not valid in a request.
+    Unspecified = 0,
+    /// Dynamic updates (RFC 2136), signed with a TSIG key.
+    Rfc2136 = 1,
+    /// Cloudflare's API.
+    Cloudflare = 2,
+    /// POST requests to `/present` and `/cleanup`, as lego's httpreq provider sends them.
+    Webhook = 3,
+}
+impl DnsProviderKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "DNS_PROVIDER_KIND_UNSPECIFIED",
+            Self::Rfc2136 => "DNS_PROVIDER_KIND_RFC2136",
+            Self::Cloudflare => "DNS_PROVIDER_KIND_CLOUDFLARE",
+            Self::Webhook => "DNS_PROVIDER_KIND_WEBHOOK",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "DNS_PROVIDER_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "DNS_PROVIDER_KIND_RFC2136" => Some(Self::Rfc2136),
+            "DNS_PROVIDER_KIND_CLOUDFLARE" => Some(Self::Cloudflare),
+            "DNS_PROVIDER_KIND_WEBHOOK" => Some(Self::Webhook),
+            _ => None,
+        }
+    }
+}
 /// The network endpoint of one task of a service.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Endpoint {
@@ -26241,6 +26457,9 @@ pub struct CertificateStatus {
     /// Number of consecutive failed attempts.
     #[prost(uint32, tag = "7")]
     pub failures: u32,
+    /// Name of the DNS provider that validated the current certificate. Empty unless DNS-01 was used.
+    #[prost(string, tag = "111")]
+    pub dns_provider: ::prost::alloc::string::String,
 }
 impl ::prost::Name for CertificateStatus {
     const NAME: &'static str = "CertificateStatus";
@@ -26625,6 +26844,51 @@ pub mod ingress_client {
             );
             crate::grpc::client::Connection(&mut self.inner).message(call)
         }
+        /// Lists the DNS providers, without their credentials.
+        pub fn list_dns_providers(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListDnsProvidersRequest>,
+        ) -> crate::grpc::Reply<'_, super::ListDnsProvidersResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Ingress/ListDnsProviders",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Adds or replaces a DNS provider, after checking that it accepts the credentials.
+        pub fn set_dns_provider(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetDnsProviderRequest>,
+        ) -> crate::grpc::Reply<'_, super::SetDnsProviderResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Ingress/SetDnsProvider",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Removes a DNS provider. Its certificates stay in use.
+        pub fn remove_dns_provider(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemoveDnsProviderRequest>,
+        ) -> crate::grpc::Reply<'_, super::RemoveDnsProviderResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Ingress/RemoveDnsProvider",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
         /// Sets the stacks that may route a host together.
         pub fn share_host(
             &mut self,
@@ -26709,6 +26973,30 @@ pub mod ingress_server {
             request: tonic::Request<super::SetMaintenanceRequest>,
         ) -> std::result::Result<
             tonic::Response<super::SetMaintenanceResponse>,
+            tonic::Status,
+        >;
+        /// Lists the DNS providers, without their credentials.
+        async fn list_dns_providers(
+            &self,
+            request: tonic::Request<super::ListDnsProvidersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListDnsProvidersResponse>,
+            tonic::Status,
+        >;
+        /// Adds or replaces a DNS provider, after checking that it accepts the credentials.
+        async fn set_dns_provider(
+            &self,
+            request: tonic::Request<super::SetDnsProviderRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetDnsProviderResponse>,
+            tonic::Status,
+        >;
+        /// Removes a DNS provider. Its certificates stay in use.
+        async fn remove_dns_provider(
+            &self,
+            request: tonic::Request<super::RemoveDnsProviderRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveDnsProviderResponse>,
             tonic::Status,
         >;
         /// Sets the stacks that may route a host together.
@@ -26850,6 +27138,27 @@ pub mod ingress_server {
                         Responses::message,
                     )
                 }
+                "/shoal.v1.Ingress/ListDnsProviders" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_dns_providers(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Ingress/SetDnsProvider" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::set_dns_provider(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Ingress/RemoveDnsProvider" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::remove_dns_provider(s, r),
+                        Responses::message,
+                    )
+                }
                 "/shoal.v1.Ingress/ShareHost" => {
                     call.with_message(
                         inner,
@@ -26914,6 +27223,12 @@ crate::grpc::wire_message!(UpdateIngressRequest);
 crate::grpc::wire_message!(UpdateIngressResponse);
 crate::grpc::wire_message!(SetMaintenanceRequest);
 crate::grpc::wire_message!(SetMaintenanceResponse);
+crate::grpc::wire_message!(ListDnsProvidersRequest);
+crate::grpc::wire_message!(ListDnsProvidersResponse);
+crate::grpc::wire_message!(SetDnsProviderRequest);
+crate::grpc::wire_message!(SetDnsProviderResponse);
+crate::grpc::wire_message!(RemoveDnsProviderRequest);
+crate::grpc::wire_message!(RemoveDnsProviderResponse);
 crate::grpc::wire_message!(ShareHostRequest);
 crate::grpc::wire_message!(ShareHostResponse);
 crate::grpc::wire_message!(RenewHostRequest);
@@ -26933,6 +27248,9 @@ pub struct IngressState {
     /// CA for routes with internal TLS. It is independent of the nodes' root CA.
     #[prost(message, optional, tag = "5")]
     pub internal_ca: ::core::option::Option<KeyPairPem>,
+    /// DNS providers, ordered by name.
+    #[prost(message, repeated, tag = "111")]
+    pub dns_accounts: ::prost::alloc::vec::Vec<DnsAccount>,
     #[prost(message, repeated, tag = "123")]
     pub addresses: ::prost::alloc::vec::Vec<FloatingAddress>,
     #[prost(message, optional, tag = "124")]
@@ -26993,6 +27311,9 @@ pub struct HostCertificate {
     /// Whether the host has no route at present. The certificate is kept in case the route returns.
     #[prost(bool, tag = "8")]
     pub unused: bool,
+    /// TXT records that may exist. Each is stored here before it is created.
+    #[prost(message, repeated, tag = "111")]
+    pub dns_challenges: ::prost::alloc::vec::Vec<DnsChallenge>,
 }
 impl ::prost::Name for HostCertificate {
     const NAME: &'static str = "HostCertificate";
@@ -27002,6 +27323,56 @@ impl ::prost::Name for HostCertificate {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.HostCertificate".into()
+    }
+}
+/// A DNS provider with its credentials. Never leaves the managers.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DnsAccount {
+    #[prost(message, optional, tag = "1")]
+    pub provider: ::core::option::Option<DnsProvider>,
+    #[prost(string, tag = "2")]
+    pub credentials: ::prost::alloc::string::String,
+}
+impl ::prost::Name for DnsAccount {
+    const NAME: &'static str = "DnsAccount";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.DnsAccount".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.DnsAccount".into()
+    }
+}
+/// A TXT record that a leader must delete once its order has ended.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DnsChallenge {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub value: ::prost::alloc::string::String,
+    /// A copy of the account, in case the provider is removed first.
+    #[prost(message, optional, tag = "3")]
+    pub account: ::core::option::Option<DnsAccount>,
+    #[prost(message, optional, tag = "4")]
+    pub created_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Whether the provider has answered the request to create the record.
+    #[prost(bool, tag = "5")]
+    pub confirmed: bool,
+    /// When to delete the record again. Unset before the first attempt.
+    #[prost(message, optional, tag = "6")]
+    pub next_cleanup: ::core::option::Option<::prost_types::Timestamp>,
+    /// Why the last attempt to delete the record failed.
+    #[prost(string, tag = "7")]
+    pub error: ::prost::alloc::string::String,
+}
+impl ::prost::Name for DnsChallenge {
+    const NAME: &'static str = "DnsChallenge";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.DnsChallenge".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.DnsChallenge".into()
     }
 }
 /// The part of a HostCertificate that is sent to every node.
