@@ -22,6 +22,8 @@ pub enum Feature {
     Ownership,
     /// Services can be stopped: they have a [`crate::v1::RunStatus`].
     RunStates,
+    /// Routes have the options that [`crate::v1::HttpRoute::has_new_options`] detects.
+    RouteOptions,
     /// Tasks have a [`crate::v1::ManualState`] and a [`crate::v1::ManualStop`].
     ManualStops,
     /// Stacks record their rollout and the secret values of their project, and jobs can be skipped.
@@ -85,6 +87,7 @@ impl Feature {
             Self::Ownership
             | Self::HostShutdowns
             | Self::RunStates
+            | Self::RouteOptions
             | Self::ManualStops
             | Self::StackRollouts
             | Self::LogRetention

@@ -1,6 +1,8 @@
 //! Validation of the routes and settings of the HTTP(S) ingress.
 
 mod backend_tls;
+mod compatibility;
+mod forward_auth;
 mod maintenance;
 mod rate_limit;
 
@@ -10,6 +12,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use tonic::codegen::http::{HeaderName, HeaderValue, Uri};
 
+pub use self::forward_auth::AuthUrl;
 use crate::api::time::std_duration;
 use crate::v1::{HttpRoute, IngressSettings, PayloadKind, PayloadReference, RouteTls};
 
@@ -118,12 +121,16 @@ impl HttpRoute {
             .into_iter()
             .flatten()
             .chain(self.backend_ca())
+            .chain(self.auth_ca())
     }
 
     /// Returns the secrets and configs that the route uses, for modification.
     pub fn secrets_mut(&mut self) -> impl Iterator<Item = &mut PayloadReference> {
         let ca = self.backend_tls.as_mut().and_then(|tls| tls.ca.as_mut());
-        [&mut self.certificate, &mut self.key, &mut self.basic_auth].into_iter().flatten().chain(ca)
+        let auth_ca =
+            self.forward_auth.as_mut().and_then(|auth| auth.backend_tls.as_mut()?.ca.as_mut());
+        let own = [&mut self.certificate, &mut self.key, &mut self.basic_auth];
+        own.into_iter().flatten().chain(ca).chain(auth_ca)
     }
 
     /// Returns the container port, or `None` for a redirect.
@@ -158,6 +165,7 @@ impl HttpRoute {
         self.check_tls()?;
         check_ranges("allow", &self.allow)?;
         self.check_headers()?;
+        self.forward_auth.iter().try_for_each(crate::v1::ForwardAuth::check)?;
         self.rate_limit.iter().try_for_each(crate::v1::RouteRateLimit::check)?;
         let cookie = &self.sticky_cookie;
         let is_token = cookie.is_empty() || cookie.parse::<HeaderName>().is_ok();
