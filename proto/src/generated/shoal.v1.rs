@@ -12566,6 +12566,8 @@ pub enum RouteFailure {
     Blocked = 8,
     /// No edge node is ready. Nodes do not report this value.
     NoEdgeNode = 70,
+    /// The route's auth service is missing, does not respond, or responds with 5xx statuses.
+    AuthUnavailable = 107,
 }
 impl RouteFailure {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -12589,6 +12591,7 @@ impl RouteFailure {
             Self::WriteErrors => "ROUTE_FAILURE_WRITE_ERRORS",
             Self::Blocked => "ROUTE_FAILURE_BLOCKED",
             Self::NoEdgeNode => "ROUTE_FAILURE_NO_EDGE_NODE",
+            Self::AuthUnavailable => "ROUTE_FAILURE_AUTH_UNAVAILABLE",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -12609,6 +12612,7 @@ impl RouteFailure {
             "ROUTE_FAILURE_WRITE_ERRORS" => Some(Self::WriteErrors),
             "ROUTE_FAILURE_BLOCKED" => Some(Self::Blocked),
             "ROUTE_FAILURE_NO_EDGE_NODE" => Some(Self::NoEdgeNode),
+            "ROUTE_FAILURE_AUTH_UNAVAILABLE" => Some(Self::AuthUnavailable),
             _ => None,
         }
     }
@@ -13693,6 +13697,9 @@ pub struct HttpRoute {
     /// Secret in htpasswd format with bcrypt hashes. If set, clients must authenticate.
     #[prost(message, optional, tag = "12")]
     pub basic_auth: ::core::option::Option<PayloadReference>,
+    /// A service that decides whether to admit each request.
+    #[prost(message, optional, tag = "107")]
+    pub forward_auth: ::core::option::Option<ForwardAuth>,
     /// Client addresses or CIDR ranges to admit. Empty to admit all.
     #[prost(string, repeated, tag = "13")]
     pub allow: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -13755,6 +13762,37 @@ impl ::prost::Name for RouteRateLimit {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.RouteRateLimit".into()
+    }
+}
+/// Forward authentication. A 2xx response of the auth service admits a request, and any other
+/// response is sent to the client.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForwardAuth {
+    /// URL to request. Its host is SERVICE for a service of the same stack, or else SERVICE.STACK.
+    #[prost(string, tag = "1")]
+    pub url: ::prost::alloc::string::String,
+    /// Headers to copy from a 2xx response to the request. Clients cannot supply them.
+    #[prost(string, repeated, tag = "2")]
+    pub headers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Path or URL to which browsers are redirected after status 401. The page that they asked for is
+    /// added as the parameter rd, or appended if the value ends in "=".
+    #[prost(string, tag = "3")]
+    pub sign_in: ::prost::alloc::string::String,
+    /// Time limit for the response headers. Defaults to 10 s.
+    #[prost(message, optional, tag = "4")]
+    pub timeout: ::core::option::Option<::prost_types::Duration>,
+    /// How to verify the certificate of an https URL. The server name defaults to the URL's host.
+    #[prost(message, optional, tag = "5")]
+    pub backend_tls: ::core::option::Option<BackendTls>,
+}
+impl ::prost::Name for ForwardAuth {
+    const NAME: &'static str = "ForwardAuth";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ForwardAuth".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ForwardAuth".into()
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -26033,7 +26071,12 @@ pub struct ServiceFrontend {
     /// Whether published ports fall back to unready tasks while no task is ready.
     #[prost(bool, tag = "10")]
     pub publishes_unready: bool,
-    /// Routes of the HTTP(S) ingress.
+    /// Replaces `routes` from protocol version 10 on, unless it is empty. The URLs of auth services
+    /// have the service's full name as their host, and are empty if there is no such service.
+    #[prost(message, repeated, tag = "107")]
+    pub current_routes: ::prost::alloc::vec::Vec<HttpRoute>,
+    /// Routes of the HTTP(S) ingress. A route without a host stands for a port that other routes use
+    /// for forward authentication. Routes that protocol version 9 cannot serve admit no client here.
     #[prost(message, repeated, tag = "11")]
     pub routes: ::prost::alloc::vec::Vec<HttpRoute>,
     /// Contents of the routes' password and CA files, by payload ID. Nodes keep them in memory only.
