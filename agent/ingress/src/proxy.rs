@@ -26,6 +26,7 @@ mod stats;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod wakeup;
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;

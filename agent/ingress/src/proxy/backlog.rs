@@ -176,7 +176,11 @@ impl AsyncWrite for MeteredStream {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
+        match slices {
+            // `send` is cheaper than `writev`, which goes through the file layer.
+            [bytes] => self.poll_write(context, bytes),
+            _ => Pin::new(&mut self.stream).poll_write_vectored(context, slices),
+        }
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -22,6 +22,7 @@ use super::backlog::{Backlog, MeteredStream};
 use super::budget::Account;
 use super::headers::Origin;
 use super::pacing::Pacing;
+use super::wakeup::poll_when_woken;
 use super::{Scheme, Shared, handler};
 
 /// Maximum size of a message's headers, and of each read or write buffer.
@@ -95,7 +96,11 @@ pub(super) fn until_evicted(
     // Boxed, because the block would otherwise have space for two copies.
     let work = Box::pin(work);
     async move {
-        eviction.run_until_cancelled(work).await;
+        tokio::select! {
+            biased;
+            () = poll_when_woken(eviction.cancelled()) => {}
+            () = work => {}
+        }
     }
 }
 
@@ -187,8 +192,8 @@ async fn serve_http(
     tokio::select! {
         biased;
         _ = &mut http => return,
-        () = connection.activity.stalled() => {}
-        () = shutdown => {}
+        () = poll_when_woken(connection.activity.stalled()) => {}
+        () = poll_when_woken(shutdown) => {}
     }
     http.as_mut().graceful_shutdown();
     tokio::select! {
