@@ -74,6 +74,7 @@ struct Shared {
 struct State {
     settings: Settings,
     cluster_addresses: ClusterAddresses,
+    node_id: String,
     routes: RouteTable,
     services: HashMap<String, Arc<Balancer>>,
     challenges: BTreeMap<String, String>,
@@ -119,6 +120,7 @@ impl Proxy {
         match change {
             Change::Settings(settings) => state.write().settings = settings,
             Change::ClusterAddresses(addresses) => state.write().cluster_addresses = addresses,
+            Change::NodeId(id) => state.write().node_id = id,
             Change::Routes { host, routes } => state.write().routes.set(host, routes)?,
             Change::Endpoints { service, addresses } => {
                 state.write().services.entry(service).or_default().set(&addresses);

@@ -70,6 +70,8 @@ fn check_options(curl: Curl<'_>) {
         ("-H X-Forwarded-For:203.0.113.1 https://shop.lan/", client.as_str()),
         ("http://shop.lan/a?b", "Location: https://shop.lan/a?b"),
         ("http://plain.example.com/", "port 8000: get / "),
+        ("https://shop.lan/dav/.%23notes.txt", "get /dav/.%23notes.txt "),
+        ("https://shop.lan/dav/100%2500.txt", "get /dav/100%2500.txt "),
         ("http://unknown.lan/", "HTTP/1.1 404"),
         ("https://shop.lan/admin", "HTTP/2 401"),
         ("-u ann:secret https://shop.lan/admin", "port 9000: get /admin "),

@@ -26,6 +26,7 @@ impl Config {
     pub(super) fn update(&mut self, update: ProxyUpdate) -> Vec<Change> {
         let update = if update.full { difference(&self.applied, &update) } else { update };
         let mut changes = Vec::from_iter(update.cluster_addresses.as_ref().map(cluster_addresses));
+        changes.extend(update.cluster_addresses.map(|all| Change::NodeId(all.node_id)));
         changes.extend(update.settings.as_ref().map(settings));
         for (service, endpoints) in update.endpoints {
             let addresses = endpoints.addresses.iter().flat_map(|text| text.parse()).collect();

@@ -25,6 +25,8 @@ pub enum Change {
     Settings(Settings),
     /// Replaces the addresses that wider ranges of permitted clients and trusted proxies exclude.
     ClusterAddresses(ClusterAddresses),
+    /// Sets the ID with which the probes of a route check are answered.
+    NodeId(String),
     /// Replaces all routes of a host.
     Routes {
         /// The host.

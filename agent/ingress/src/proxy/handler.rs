@@ -11,6 +11,7 @@ use hyper::body::{Body, Incoming};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
+use shoal_proto::api::route_check::{PROBE_PREFIX, probe_answer};
 
 use super::Redirect;
 use super::activity::RequestActivity;
@@ -117,6 +118,9 @@ async fn route(
         let token = head.uri.path().strip_prefix(CHALLENGE_PREFIX);
         if let Some(answer) = token.and_then(|token| state.challenges.get(token)) {
             return Ok(Content::text(StatusCode::OK, answer.clone()));
+        }
+        if let Some(nonce) = head.uri.path().strip_prefix(PROBE_PREFIX) {
+            return Ok(Content::text(StatusCode::OK, probe_answer(&state.node_id, nonce)));
         }
         let route = state.routes.find(authority.host(), head.uri.path())?.clone();
         if endpoint::idle_connections() > connection.shared.max_idle_connections {

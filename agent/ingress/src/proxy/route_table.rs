@@ -1,5 +1,9 @@
 //! Finds the route for a host and path.
 
+mod ambiguity;
+#[cfg(test)]
+mod tests;
+
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,8 +22,8 @@ pub(super) struct ActiveRoute {
     pub(super) response_headers: Vec<(HeaderName, HeaderValue)>,
     pub(super) basic_auth: Option<BasicAuth>,
     pub(super) counters: Arc<Counters>,
-    /// The lenient form of the prefix, if the route restricts access.
-    protected_prefix: Option<String>,
+    /// The [folded](path::fold) prefix.
+    folded_prefix: String,
 }
 
 impl ActiveRoute {
@@ -33,7 +37,6 @@ impl ActiveRoute {
                 }
                 _ => Err(ConfigError::Header(name.clone())),
             };
-        let is_protected = config.basic_auth.is_some() || !config.allow.is_empty();
         Ok(Self {
             response_headers: config
                 .response_headers
@@ -41,7 +44,7 @@ impl ActiveRoute {
                 .map(parse)
                 .collect::<Result<_, _>>()?,
             basic_auth: config.basic_auth.as_deref().map(BasicAuth::new),
-            protected_prefix: path::lenient(&config.path).filter(|_| is_protected),
+            folded_prefix: path::fold(&config.path),
             counters,
             config,
         })
@@ -78,27 +81,19 @@ impl RouteTable {
         Ok(())
     }
 
-    /// Returns the route with the longest matching prefix. Rejects a path that a task could resolve
-    /// to a place outside that prefix, or inside a longer, protected prefix.
+    /// Returns the host's route with the longest matching prefix, or else that of its wildcard.
+    /// Rejects a path that could evade the checks of another route.
     pub(super) fn find(&self, host: &str, path: &str) -> Result<&Arc<ActiveRoute>, Rejection> {
-        let routes = find_host(&self.0, host).ok_or(Rejection::NoRoute)?;
-        if let [only] = routes.as_slice()
-            && only.prefix().is_empty()
-        {
-            return Ok(only);
+        let normalized = || host.trim_end_matches('.').to_ascii_lowercase();
+        let exact = self.0.get(host).or_else(|| self.0.get(&normalized()));
+        let wildcard = || self.0.get(&format!("*.{}", normalized().split_once('.')?.1));
+        let routes = exact.into_iter().chain(std::iter::once_with(wildcard).flatten()).flatten();
+        let found = routes.clone().find(|route| path::has_prefix(path, route.prefix()));
+        let found = found.ok_or(Rejection::NoRoute)?;
+        match ambiguity::is_ambiguous(path, found, routes.map(|route| &**route)) {
+            true => Err(Rejection::AmbiguousPath),
+            false => Ok(found),
         }
-        let interpretations = path::interpretations(path).ok_or(Rejection::AmbiguousPath)?;
-        for route in routes {
-            if path::strip_prefix(path, route.prefix()).is_some() {
-                return Ok(route);
-            }
-            if let Some(prefix) = &route.protected_prefix
-                && interpretations.iter().any(|other| path::strip_prefix(other, prefix).is_some())
-            {
-                return Err(Rejection::AmbiguousPath);
-            }
-        }
-        Err(Rejection::NoRoute)
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (&str, &Arc<ActiveRoute>)> {

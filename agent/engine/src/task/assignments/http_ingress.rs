@@ -14,6 +14,7 @@ impl Assigned {
     /// an advertised address.
     pub(super) fn cluster_addresses<'a>(
         &self,
+        node_id: String,
         networks: impl Iterator<Item = &'a Network>,
         find: impl Fn(&str) -> Option<Ipv4Addr>,
     ) -> ProxyClusterAddresses {
@@ -22,7 +23,7 @@ impl Assigned {
             peer.host_addresses.iter().cloned().chain(advertised)
         });
         let gateways = networks.flat_map(Network::gateways).map(|gateway| gateway.to_string());
-        ProxyClusterAddresses { nodes: nodes.collect(), gateways: gateways.collect() }
+        ProxyClusterAddresses { node_id, nodes: nodes.collect(), gateways: gateways.collect() }
     }
 
     /// Returns a service's routes with its ready tasks.
