@@ -22,6 +22,7 @@ mod platforms;
 mod recovery;
 mod restore_point;
 mod rollout;
+mod route_check;
 mod run_state;
 mod secrets_configs;
 mod server;

@@ -1,5 +1,6 @@
 //! Implements `ctl ingress`.
 
+mod check;
 mod list;
 mod settings;
 
@@ -18,6 +19,8 @@ pub(crate) enum Command {
     /// List routes with their certificates, and explain failures
     #[command(visible_alias = "list")]
     Ls(list::List),
+    /// Follow a request to a host, and name the first step that fails
+    Check(check::Check),
     /// Show the ingress settings and shared hosts as JSON
     Inspect,
     /// Change the ports, the ACME account and other ingress settings
@@ -51,6 +54,7 @@ pub(crate) enum Command {
 pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Ls(args) => list::run(client, args).await?,
+        Command::Check(args) => return check::run(client, args).await,
         Command::Inspect => {
             let ingress = client.ingress.get_ingress(GetIngressRequest {}).await?.into_inner();
             output::document(&output::api(&ingress))?;

@@ -4,6 +4,7 @@
 //! Routes are part of service specs, and the store enforces their ownership.
 
 pub mod certificates;
+pub mod check;
 pub(crate) mod health;
 
 use std::collections::BTreeSet;

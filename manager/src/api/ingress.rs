@@ -38,6 +38,14 @@ impl Ingress for Api {
         Ok(Response::new(ListRoutesResponse { routes, node_errors, edge_nodes }))
     }
 
+    async fn check_route(
+        &self,
+        request: Request<shoal_proto::v1::CheckRouteRequest>,
+    ) -> Result<Response<shoal_proto::v1::CheckRouteResponse>, Status> {
+        let store = self.store_for(&request).await?;
+        Ok(Response::new(self.run_route_check(&store, request.get_ref()).await?))
+    }
+
     async fn get_ingress(
         &self,
         request: Request<GetIngressRequest>,

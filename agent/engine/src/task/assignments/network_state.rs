@@ -98,7 +98,8 @@ impl NetworkState {
         config.settings = self.assigned.ingress.clone()?;
         config.certificates = self.assigned.certificates.clone();
         let networks = self.view.networks.values().chain([local]);
-        config.cluster_addresses = self.assigned.cluster_addresses(self.own.clone(), networks, find);
+        config.cluster_addresses =
+            self.assigned.cluster_addresses(self.own.clone(), networks, find);
         Some(config)
     }
 

@@ -35,7 +35,8 @@ pub(super) fn is_ambiguous<'a>(
     let may_leave = !taken.prefix().is_empty() && !config.strip_prefix && *ascends;
     let vocabulary = LazyCell::new(|| path::vocabulary(path));
     let may_enter = |other: &ActiveRoute| {
-        let is_used = |name: &str| vocabulary.binary_search_by(|one| one.as_str().cmp(name)).is_ok();
+        let is_used =
+            |name: &str| vocabulary.binary_search_by(|one| one.as_str().cmp(name)).is_ok();
         is_stricter(&other.config, config)
             && (*ascends || !path::diverges(path, &other.folded_prefix))
             && path::segments(&other.folded_prefix).all(is_used)
@@ -45,7 +46,8 @@ pub(super) fn is_ambiguous<'a>(
         return false;
     }
     // A task resolves only the part of the path that it receives.
-    let (stripped, sent) = path.split_at(if config.strip_prefix { taken.prefix().len() } else { 0 });
+    let (stripped, sent) =
+        path.split_at(if config.strip_prefix { taken.prefix().len() } else { 0 });
     let is_permitted =
         |reading: &String| permits(taken, &format!("{stripped}{reading}"), routes.clone());
     !path::readings(sent).is_some_and(|readings| readings.iter().all(is_permitted))

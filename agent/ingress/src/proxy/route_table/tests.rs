@@ -34,7 +34,8 @@ fn paths() -> Vec<String> {
     ];
     let mut paths = Vec::from(["", "/x"].map(str::to_owned));
     for _ in 0..3 {
-        paths = paths.iter().flat_map(|path| pieces.map(|piece| format!("{path}{piece}"))).collect();
+        paths =
+            paths.iter().flat_map(|path| pieces.map(|piece| format!("{path}{piece}"))).collect();
     }
     paths.retain(|path| path.starts_with('/'));
     paths
@@ -78,7 +79,8 @@ fn added_route_changes_nothing_for_other_requests() {
 #[test]
 fn no_server_reads_an_admitted_path_as_a_protected_one() {
     let table = table(&[open("/x")], &[open("/"), protected("/admin")]);
-    for path in paths().iter().filter(|path| first_segments(path).iter().any(|one| one == "admin")) {
+    for path in paths().iter().filter(|path| first_segments(path).iter().any(|one| one == "admin"))
+    {
         let found = find(&table, path);
         assert!(matches!(found, Ok("/admin") | Err(Rejection::AmbiguousPath)), "{path}");
     }
