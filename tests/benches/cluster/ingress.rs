@@ -8,7 +8,10 @@ use std::fmt::Write;
 use shoal_tests::bench_stats::{Report, percentile, processes, rss_megabytes, seconds, wait};
 use shoal_tests::{Agent, BackgroundProcess, ingress_attack};
 
-const LOAD_SECONDS: &str = "3";
+/// Long enough that the handshakes at the start take less than 1% of a run, and do not set its p99.
+const LOAD_SECONDS: &str = "5";
+/// Makes the load generators use OpenSSL's default key exchange, whatever the host prefers.
+const DEFAULT_OPENSSL: &str = "OPENSSL_CONF=/dev/null";
 /// Longer than the time for which the ingress waits for a first request.
 const ATTACK_SECONDS: u32 = 20;
 
@@ -51,7 +54,7 @@ tls: {stores: {default: {defaultCertificate: {certFile: DIR/cert.pem, keyFile: D
 
 /// The name, port, target ratio, configuration and arguments of each peer.
 const PEERS: [(&str, u16, &str, &str, &str); 3] = [
-    ("nginx", 8441, ">= 0.8", NGINX, "-c FILE"),
+    ("nginx", 8441, ">= 1", NGINX, "-c FILE"),
     ("caddy", 8442, ">= 1.5", CADDY, "run --adapter caddyfile --config FILE"),
     (
         "traefik",
@@ -89,7 +92,7 @@ pub(crate) fn measure(runs: usize) {
             report.add(title, samples(0), None, "");
         }
         for (index, peer) in peers.iter().enumerate() {
-            let target = if title.ends_with("/s") { peer.target } else { "" };
+            let target = if title.ends_with("/s") { peer.target } else { "<= 1" };
             report.add(
                 &format!("{title}; vs. {}", peer.name),
                 samples(0),
@@ -194,8 +197,9 @@ fn start_peers(agent: &Agent) -> Vec<Peer> {
                 .replace("DIR", dir)
         };
         let args = fill(args).replace("FILE", &agent.file(&format!("{name}.yml"), &fill(config)));
-        // The PID namespace ends the worker processes together with their parent.
-        let line = format!("--pid --fork --kill-child env HOME={dir} {name} {args}");
+        // The PID namespace ends the worker processes together with their parent. Each proxy has its
+        // own session, like the ingress, because the kernel shares the CPUs between sessions.
+        let line = format!("--pid --fork --kill-child setsid env HOME={dir} {name} {args}");
         let process = agent.host.start("unshare", &line.split(' ').collect::<Vec<_>>());
         wait(name, || answers(agent, &format!("https://localhost:{port}"), "localhost"));
         peers.push(Peer { name, port, target, _process: process });
@@ -211,16 +215,30 @@ fn load(agent: &Agent, port: u16) -> [f64; 4] {
         "function done(run, latency) print(run.requests / run.duration * 1e6, latency:percentile(99) / 1e3) end",
     );
     let wrk = agent.host.run(
-        "wrk",
-        &["-t1", "-c64", "-d", LOAD_SECONDS, "-H", "Host: localhost", "-s", &script, &url],
+        "env",
+        &[
+            DEFAULT_OPENSSL,
+            "wrk",
+            "-t1",
+            "-c64",
+            "-d",
+            LOAD_SECONDS,
+            "-H",
+            "Host: localhost",
+            "-s",
+            &script,
+            &url,
+        ],
     );
     assert!(!wrk.contains("Non-2xx"), "{wrk}");
     let (rate, p99) = wrk.lines().last().and_then(|line| line.split_once('\t')).unwrap();
 
     let log = agent.file("h2load.log", "");
     let _ = agent.host.run(
-        "h2load",
+        "env",
         &[
+            DEFAULT_OPENSSL,
+            "h2load",
             "-c16",
             "-m4",
             "-D",
