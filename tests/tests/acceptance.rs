@@ -19,6 +19,7 @@ mod host_path_backups;
 mod hosts;
 mod ingress_updates;
 mod laptop;
+mod load_balancer;
 mod migration;
 mod move_faults;
 mod other_platforms;

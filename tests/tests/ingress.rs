@@ -8,6 +8,7 @@ mod check;
 mod edge_nodes;
 mod failures;
 mod isolation;
+pub(crate) mod load_balancer;
 mod routing;
 
 use std::process::Command;

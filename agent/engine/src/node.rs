@@ -101,7 +101,7 @@ pub struct Shared {
     /// The desired state of the cluster's networks and the node-local network.
     pub fabric: NodeNetwork,
     /// The proxy of the HTTP(S) ingress.
-    pub(crate) ingress: Ingress,
+    pub ingress: Ingress,
     pub(crate) ingress_drain: IngressDrain,
     /// The container ports that HTTP routes use, by the ID of the local task.
     pub(crate) routed_ports: watch::Sender<BTreeMap<String, BTreeSet<u16>>>,
@@ -182,6 +182,7 @@ impl Node {
             let report = |routes| self.warnings.send_modify(|all| all.failing_routes = routes);
             tokio::select! {
                 () = self.ingress.monitor(&report) => {}
+                () = self.ingress.monitor_partition(|| !self.lease.is_expired()) => {}
                 () = disk::watch(self, has_stuck_log) => {}
                 () = disk::evict_images(&self.images) => {}
                 () = self.task_logs.enforce_limits() => {}

@@ -23,6 +23,8 @@ pub(crate) const SET_HTTP: u8 = b'P';
 pub(crate) const SET_HTTPS: u8 = b'T';
 /// Replaces the access log with the descriptor sent before.
 pub(crate) const SET_ACCESS_LOG: u8 = b'L';
+/// Sets why health checks fail, as JSON. The response tells whether a load balancer sends any.
+pub(crate) const SET_HEALTH: u8 = b'Y';
 /// Requests the counters of all routes as JSON.
 pub(crate) const GET_STATS: u8 = b'C';
 

@@ -1,6 +1,7 @@
 //! Finds the routes whose requests fail, from the proxy's counters. Runs in the agent.
 
 mod health;
+mod task_probe;
 mod tls_probe;
 
 use std::collections::BTreeMap;
@@ -12,6 +13,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use self::health::RouteHealth;
+pub(crate) use self::task_probe::TaskProbe;
 use crate::config::{IngressConfig, changed_values};
 use crate::proxy::{Outcomes, RouteStats};
 

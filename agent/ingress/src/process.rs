@@ -21,8 +21,8 @@ use tokio::time::{sleep, timeout};
 use self::access_log::AccessLog;
 use self::config::Config;
 use self::workers::{Listener, Workers};
-use crate::control::{GET_STATS, PROFILE, SET_ACCESS_LOG, SET_HTTP, SET_HTTPS, UPDATE};
-use crate::proxy::{Proxy, Scheme};
+use crate::control::{GET_STATS, PROFILE, SET_ACCESS_LOG, SET_HEALTH, SET_HTTP, SET_HTTPS, UPDATE};
+use crate::proxy::{Proxy, Scheme, Unhealthy};
 
 /// How long a process without listeners waits for an agent before it exits.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -78,9 +78,13 @@ impl Server {
         loop {
             match timeout(IDLE_TIMEOUT, agents.accept()).await {
                 Ok(Ok((mut agent, _))) => {
+                    // A new agent means that the host has not shut down after all.
+                    self.proxy.health_check().clear(Unhealthy::ShuttingDown);
                     if self.handle_agent(&mut agent).await.is_ok() {
                         break;
                     }
+                    // Without an agent, nothing would notice the end of a partition.
+                    self.proxy.health_check().clear(Unhealthy::Partitioned);
                 }
                 Ok(Err(_)) => sleep(ACCEPT_RETRY_INTERVAL).await,
                 Err(_) if self.http.is_none() && self.https.is_none() => return Ok(()),
@@ -121,6 +125,10 @@ impl Server {
                 SET_ACCESS_LOG => {
                     self.access_log
                         .open(received.take().ok_or(io::ErrorKind::InvalidData)?.into())?;
+                }
+                SET_HEALTH => {
+                    self.proxy.health_check().set(serde_json::from_slice(&frame.payload)?);
+                    response = serde_json::to_vec(&self.proxy.health_check().is_polled())?;
                 }
                 GET_STATS => response = serde_json::to_vec(&self.proxy.stats())?,
                 _ => return Err(io::ErrorKind::InvalidData.into()),

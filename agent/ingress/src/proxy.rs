@@ -16,10 +16,13 @@ mod endpoint;
 mod forward;
 mod handler;
 mod headers;
+mod health_check;
+mod https_redirect;
 mod listener;
 mod pacing;
 mod password_checks;
 mod path;
+mod proxy_protocol;
 mod rejection;
 mod route_table;
 mod stats;
@@ -42,7 +45,10 @@ use self::balancer::Balancer;
 use self::budget::Budget;
 pub use self::cluster_addresses::ClusterAddresses;
 pub use self::config::{CertificatePem, Change, ConfigError, Redirect, Route, Scheme, Settings};
+use self::health_check::HealthCheck;
+pub(crate) use self::health_check::Unhealthy;
 use self::password_checks::PasswordChecks;
+use self::proxy_protocol::ProxyHeader;
 use self::route_table::RouteTable;
 pub use self::stats::{LATENCY_BUCKETS, Outcomes, RouteStats};
 use self::tls::Certificates;
@@ -61,6 +67,7 @@ struct Shared {
     state: RwLock<State>,
     certificates: Arc<Certificates>,
     tls: TlsAcceptor,
+    health_check: HealthCheck,
     access_log: Box<dyn Fn(String) + Send + Sync>,
     budget: Arc<Budget>,
     password_checks: Arc<PasswordChecks>,
@@ -84,6 +91,12 @@ impl State {
     fn is_trusted_proxy(&self, address: IpAddr) -> bool {
         self.cluster_addresses.matches(&self.settings.trusted_proxies, address)
     }
+
+    /// Returns whether the requests of `peer` may name their clients. After a PROXY header without
+    /// an address, the peer is the load balancer, but anyone may have written the requests.
+    fn trusts_headers(&self, peer: IpAddr, header: Option<ProxyHeader>) -> bool {
+        self.is_trusted_proxy(peer) && header.is_none_or(|header| header.client.is_some())
+    }
 }
 
 impl Proxy {
@@ -96,11 +109,12 @@ impl Proxy {
         access_log: Box<dyn Fn(String) + Send + Sync>,
         max_files: usize,
     ) -> Result<Self, rustls::Error> {
-        let certificates = Arc::new(Certificates::default());
+        let certificates = Arc::new(Certificates::new()?);
         Ok(Self(Arc::new(Shared {
             state: RwLock::default(),
             tls: tls::acceptor(certificates.clone())?,
             certificates,
+            health_check: HealthCheck::default(),
             access_log,
             // The rest is for the listeners and for connections that are being closed.
             budget: Budget::new(max_files / 4 * 3),
@@ -140,6 +154,10 @@ impl Proxy {
     /// were accepted continue on the current runtime.
     pub async fn serve(&self, listener: TcpListener, scheme: Scheme) {
         self.0.shutdown.run_until_cancelled(listener::accept(&self.0, listener, scheme)).await;
+    }
+
+    pub(crate) fn health_check(&self) -> &HealthCheck {
+        &self.0.health_check
     }
 
     /// Stops accepting connections, asks the clients to disconnect, and waits until they have.

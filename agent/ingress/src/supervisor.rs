@@ -1,6 +1,7 @@
 //! The agent's side: runs the proxy while routes exist, and sends it what has changed.
 
 mod access_log;
+mod health_check;
 mod listeners;
 
 use std::io;
@@ -17,7 +18,7 @@ use self::listeners::Listeners;
 use crate::config::IngressConfig;
 use crate::control::{GET_STATS, PROFILE, SET_ACCESS_LOG, SET_HTTP, SET_HTTPS, UPDATE};
 use crate::monitor::{self, Targets};
-use crate::proxy::RouteStats;
+use crate::proxy::{RouteStats, Unhealthy};
 
 /// How long a caller waits for the proxy. A hung proxy is replaced independently.
 const ACK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -47,6 +48,8 @@ pub struct Ingress {
 }
 
 enum Command {
+    /// Sets why health checks fail, and returns whether a load balancer sends any.
+    SetHealth(Option<Unhealthy>, oneshot::Sender<bool>),
     Apply(Box<IngressConfig>, oneshot::Sender<()>),
     Stats(oneshot::Sender<Vec<RouteStats>>),
 }
@@ -66,6 +69,7 @@ impl Ingress {
             process,
             listeners: Listeners::adopt(sockets),
             config: None,
+            unhealthy: None,
             sent: SentState::default(),
             error: String::new(),
             next_check: None,
@@ -105,6 +109,8 @@ struct Supervisor {
     listeners: Listeners,
     /// The desired configuration, once the managers have sent it.
     config: Option<Box<IngressConfig>>,
+    /// Why health checks must fail even though the ports are open.
+    unhealthy: Option<Unhealthy>,
     sent: SentState,
     error: String,
     next_check: Option<Instant>,
@@ -124,6 +130,9 @@ impl Supervisor {
             tokio::select! {
                 command = commands.recv() => match command {
                     None => return,
+                    Some(Command::SetHealth(problem, response)) => {
+                        let _ = response.send(self.set_health(problem).await);
+                    }
                     Some(Command::Apply(config, done)) => {
                         // An equal snapshot is stored too, because the next one shares its entries.
                         if self.config.replace(config) != self.config {
@@ -217,6 +226,7 @@ impl Supervisor {
                 }
                 connection.request(frame, &[]).await?;
             }
+            self.send_health().await?;
         }
         self.process.drain_outdated().await;
         Ok(())

@@ -40,8 +40,10 @@ impl HostShutdown<'_> {
     pub(crate) async fn run(&self) {
         systemd::extend_timeout(MAX_SHUTDOWN_TIME);
         tracing::info!("host is shutting down; stopping containers");
-        self.managers.announce_host_shutdown().await;
-        self.stop_containers().await;
+        tokio::join!(self.node.ingress.announce_shutdown(), async {
+            self.managers.announce_host_shutdown().await;
+            self.stop_containers().await;
+        });
         self.flush_session().await;
         // Without this manager, nothing would start the replacements or publish their endpoints.
         if let Some(manager) = self.role.running()

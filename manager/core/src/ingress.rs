@@ -6,6 +6,7 @@
 pub mod certificates;
 pub mod check;
 pub(crate) mod health;
+mod proxy_protocol;
 
 use std::collections::BTreeSet;
 
@@ -31,6 +32,18 @@ pub enum IngressError {
     /// A stack name is invalid.
     #[error("stack {0:?}: {rule}", rule = NAME_RULE)]
     StackName(String),
+    /// Nodes would reject PROXY headers, or managers would lose the setting.
+    #[error(
+        "cannot accept the PROXY protocol until all managers and edge nodes are upgraded; see \"ctl \
+         status\""
+    )]
+    ProxyProtocolUnsupported,
+    /// The PROXY protocol would have no effect.
+    #[error(
+        "the PROXY protocol is accepted only from trusted proxies, and there are none; add \
+         \"--trusted-proxy-add ADDRESS\" for the load balancer"
+    )]
+    NoTrustedProxy,
     /// A service publishes the port.
     #[error("port {port}/tcp is already published by service {owner}")]
     PortTaken {
@@ -95,6 +108,7 @@ pub fn update(
     context: &Context<'_>,
     changes: &mut Changes,
 ) -> Result<(), IngressError> {
+    let settings = settings.map(|new| proxy_protocol::merge(store, new)).transpose()?;
     if let Some(settings) = &settings {
         settings.check()?;
         if let Some((port, service)) = port_conflict(store, settings) {

@@ -103,7 +103,9 @@ fn to_status(error: IngressError) -> Status {
     let message = error.to_string();
     match error {
         IngressError::Invalid(_) | IngressError::StackName(_) => Status::invalid_argument(message),
-        IngressError::PortTaken { .. } => Status::failed_precondition(message),
+        IngressError::PortTaken { .. }
+        | IngressError::ProxyProtocolUnsupported
+        | IngressError::NoTrustedProxy => Status::failed_precondition(message),
         IngressError::UnknownHost(_) => Status::not_found(message),
     }
 }

@@ -21,7 +21,12 @@ const STACK: &str = "services:
 
 /// Starts a CA whose certificates last `seconds`, and returns it with the path of its log. Its
 /// management API is on the next port.
-fn pebble(host: &Host, agent: &Agent, port: u16, seconds: u32) -> (BackgroundProcess, String) {
+pub(super) fn pebble(
+    host: &Host,
+    agent: &Agent,
+    port: u16,
+    seconds: u32,
+) -> (BackgroundProcess, String) {
     let config = json!({"pebble": {
         "listenAddress": format!(":{port}"),
         "managementListenAddress": format!(":{}", port + 1),

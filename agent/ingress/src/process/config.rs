@@ -96,6 +96,7 @@ fn settings(settings: &IngressSettings) -> Change {
     Change::Settings(Settings {
         http_port,
         https_port,
+        proxy_protocol: settings.proxy_protocol(),
         trusted_proxies: settings
             .trusted_proxies
             .iter()

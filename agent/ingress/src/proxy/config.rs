@@ -45,7 +45,7 @@ pub enum Change {
     RemoveService(String),
     /// Replaces the certificate of a host.
     Certificate {
-        /// The host, or `*` for all hosts without a certificate.
+        /// The host.
         host: String,
         /// The certificate, or `None` to remove it.
         pem: Option<CertificatePem>,
@@ -63,6 +63,8 @@ pub struct Settings {
     pub https_port: u16,
     /// The peers whose `X-Forwarded-*` headers are accepted.
     pub trusted_proxies: Vec<IpNet>,
+    /// Whether trusted proxies may start a connection with a PROXY protocol header.
+    pub proxy_protocol: bool,
     /// Whether to log the requests of all routes.
     pub access_log: bool,
 }

@@ -22,6 +22,8 @@ use super::budget::Charge;
 use super::endpoint::{self, Lease};
 use super::forward::Destination;
 use super::headers::{self, Origin};
+use super::health_check::HEALTH_PATH;
+use super::https_redirect;
 use super::listener::{Connection, MAX_BUFFER_BYTES, until_evicted};
 use super::rejection::Rejection;
 use super::route_table::ActiveRoute;
@@ -44,8 +46,6 @@ struct Exchange<'a> {
     is_allowed: bool,
     route: Arc<ActiveRoute>,
     balancer: Option<Arc<Balancer>>,
-    /// The HTTP and HTTPS ports.
-    ports: [u16; 2],
     is_logged: bool,
 }
 
@@ -112,6 +112,9 @@ async fn route(
 ) -> Outcome {
     let started = Instant::now();
     let (mut head, body) = request.into_parts();
+    if head.uri.path() == HEALTH_PATH {
+        return Ok(connection.shared.health_check.respond());
+    }
     let authority = headers::validate(&mut head)?;
     let exchange = {
         let state = connection.shared.state.read();
@@ -134,7 +137,6 @@ async fn route(
             origin,
             is_allowed: allow.is_empty() || state.cluster_addresses.matches(allow, origin.address),
             balancer: state.services.get(&route.config.service).cloned(),
-            ports: [state.settings.http_port, state.settings.https_port],
             is_logged: state.settings.access_log || route.config.access_log,
             route,
         }
@@ -151,13 +153,7 @@ impl Exchange<'_> {
             return Err(Rejection::AddressDenied);
         }
         if config.tls && !self.origin.is_https {
-            let (host, path, query) =
-                (self.authority.host(), head.uri.path(), query(&head.uri, '?'));
-            let location = match self.public_https_port() {
-                0 | 443 => format!("https://{host}{path}{query}"),
-                port => format!("https://{host}:{port}{path}{query}"),
-            };
-            return redirect(StatusCode::PERMANENT_REDIRECT, &location);
+            return https_redirect::respond(self.connection, self.origin, &self.authority, &head);
         }
         if let Some(users) = &self.route.basic_auth {
             let login = users.login(head.headers.get(header::AUTHORIZATION));
@@ -169,14 +165,6 @@ impl Exchange<'_> {
             Some(target) => self.redirect_to(target, &head.uri),
             None => self.forward(head, body.limit(config.max_body)?).await,
         }
-    }
-
-    /// Returns the port for a redirect to HTTPS. If a request for port 80 arrives at another port,
-    /// a router or load balancer forwards the standard ports.
-    fn public_https_port(&self) -> u16 {
-        let [http, https] = self.ports;
-        let is_for_port_80 = matches!(self.authority.port_u16(), None | Some(80));
-        if is_for_port_80 && !matches!(http, 0 | 80) { 443 } else { https }
     }
 
     /// Returns the path after the route's prefix, without leading slashes.

@@ -15,6 +15,7 @@ const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 pub(super) const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
+const CLOUDFRONT_PROTO: HeaderName = HeaderName::from_static("cloudfront-forwarded-proto");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
 /// Endings of the headers in which proxies and CDNs pass on the client's address, such as
@@ -84,15 +85,16 @@ pub(super) fn value(text: &str) -> Result<HeaderValue, Rejection> {
 pub(super) struct Origin {
     pub(super) address: IpAddr,
     pub(super) is_https: bool,
-    is_proxied: bool,
+    pub(super) is_proxied: bool,
 }
 
 impl Origin {
     pub(super) fn of(connection: &Connection, headers: &HeaderMap, state: &State) -> Self {
-        let is_proxied = state.is_trusted_proxy(connection.peer);
+        let is_proxied = state.trusts_headers(connection.peer, connection.proxy_header);
         let mut origin = Self {
             address: connection.peer,
-            is_https: connection.scheme == Scheme::Https,
+            is_https: connection.scheme == Scheme::Https
+                || connection.proxy_header.is_some_and(|header| header.is_https),
             is_proxied,
         };
         if !is_proxied {
@@ -106,12 +108,21 @@ impl Origin {
                 break;
             }
         }
-        if let Some(scheme) = list(headers, FORWARDED_PROTO).next() {
-            origin.is_https =
-                ["https", "wss"].iter().any(|secure| scheme.eq_ignore_ascii_case(secure));
-        }
+        origin.is_https = claims_https(headers).unwrap_or(origin.is_https);
         origin
     }
+}
+
+/// Returns whether the client used HTTPS according to a proxy's headers, if they name a scheme.
+pub(super) fn claims_https(headers: &HeaderMap) -> Option<bool> {
+    let first = |name| list(headers, name).next();
+    let scheme = first(FORWARDED_PROTO).or_else(|| first(CLOUDFRONT_PROTO)).or_else(|| {
+        // RFC 7239, section 5.4.
+        let mut pairs =
+            first(header::FORWARDED)?.split(';').filter_map(|pair| pair.split_once('='));
+        Some(pairs.find(|(name, _)| name.trim().eq_ignore_ascii_case("proto"))?.1.trim_matches('"'))
+    })?;
+    Some(["https", "wss"].iter().any(|secure| scheme.eq_ignore_ascii_case(secure)))
 }
 
 /// Returns the elements of a comma-separated header. An element that is not UTF-8 is empty.

@@ -22,6 +22,7 @@ use super::backlog::{Backlog, MeteredStream};
 use super::budget::Account;
 use super::headers::Origin;
 use super::pacing::Pacing;
+use super::proxy_protocol::ProxyHeader;
 use super::wakeup::poll_when_woken;
 use super::{Scheme, Shared, handler};
 
@@ -45,6 +46,8 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct Connection {
     pub(super) shared: Arc<Shared>,
     pub(super) scheme: Scheme,
+    pub(super) proxy_header: Option<ProxyHeader>,
+    /// The client that the PROXY header names, or else the other end of the socket.
     pub(super) peer: IpAddr,
     pub(super) peer_header: HeaderValue,
     /// Whether the peer was a trusted proxy when it connected.
@@ -111,32 +114,62 @@ pub(super) async fn accept(shared: &Arc<Shared>, listener: TcpListener, scheme: 
             continue;
         };
         let peer = peer.ip().to_canonical();
-        let Ok(peer_header) = peer.to_string().try_into() else { continue };
         let unsent = SockRef::from(&stream).set_tcp_notsent_lowat(MAX_UNSENT_BYTES);
         if unsent.and_then(|()| configure_socket(&stream)).is_err() {
             continue;
         }
-        let is_proxy = shared.state.read().is_trusted_proxy(peer);
-        let (eviction, backlog) = (CancellationToken::new(), Arc::<Backlog>::default());
-        let account = shared.budget.open(peer, is_proxy, eviction.clone());
-        let stream =
-            MeteredStream::new(stream, backlog.clone(), account.clone().charge(0), is_proxy);
-        let connection = Connection {
-            shared: shared.clone(),
-            scheme,
-            peer,
-            peer_header,
-            is_proxy,
-            account,
-            backlog,
-            activity: Arc::default(),
-            pacing: Pacing::default(),
-            stream_eviction: Mutex::default(),
+        let may_send_header = {
+            let state = shared.state.read();
+            state.settings.proxy_protocol && state.is_trusted_proxy(peer)
         };
-        shared.connections.spawn(until_evicted(eviction, serve(Arc::new(connection), stream)));
+        match may_send_header {
+            true => spawn_after_header(shared, stream, scheme, peer),
+            false => spawn(shared, stream, scheme, peer, None),
+        }
         // Give the other threads a chance to take the next connection.
         tokio::task::yield_now().await;
     }
+}
+
+/// Serves a trusted proxy's connection, which is charged to the proxy until it names its client.
+fn spawn_after_header(shared: &Arc<Shared>, mut stream: TcpStream, scheme: Scheme, peer: IpAddr) {
+    let (eviction, owned) = (CancellationToken::new(), shared.clone());
+    let charge = shared.budget.open(peer, true, eviction.clone()).charge(0);
+    shared.connections.spawn(until_evicted(eviction, async move {
+        if let Ok(header) = ProxyHeader::read(&mut stream, charge).await {
+            spawn(&owned, stream, scheme, peer, header);
+        }
+    }));
+}
+
+/// Serves a connection in a new task.
+fn spawn(
+    shared: &Arc<Shared>,
+    stream: TcpStream,
+    scheme: Scheme,
+    peer: IpAddr,
+    proxy_header: Option<ProxyHeader>,
+) {
+    let peer = proxy_header.and_then(|header| header.client).unwrap_or(peer);
+    let Ok(peer_header) = peer.to_string().try_into() else { return };
+    let is_proxy = shared.state.read().trusts_headers(peer, proxy_header);
+    let (eviction, backlog) = (CancellationToken::new(), Arc::<Backlog>::default());
+    let account = shared.budget.open(peer, is_proxy, eviction.clone());
+    let stream = MeteredStream::new(stream, backlog.clone(), account.clone().charge(0), is_proxy);
+    let connection = Connection {
+        shared: shared.clone(),
+        scheme,
+        proxy_header,
+        peer,
+        peer_header,
+        is_proxy,
+        account,
+        backlog,
+        activity: Arc::default(),
+        pacing: Pacing::default(),
+        stream_eviction: Mutex::default(),
+    };
+    shared.connections.spawn(until_evicted(eviction, serve(Arc::new(connection), stream)));
 }
 
 /// Disables Nagle's algorithm and enables keepalive probes.

@@ -15,6 +15,12 @@ pub(super) enum Rejection {
     Unauthenticated,
     #[error("Requests from your address are not allowed.")]
     AddressDenied,
+    #[error(
+        "This site requires HTTPS, but an untrusted proxy forwarded the request over HTTP. The \
+         operator can trust the proxy with \"ctl ingress update --trusted-proxy-add\", or make it \
+         connect over HTTPS."
+    )]
+    UntrustedProxy,
     #[error("No route matches this host and path.")]
     NoRoute,
     #[error("The request body did not arrive in time.")]
@@ -40,7 +46,7 @@ impl Rejection {
         let status = match self {
             Self::Malformed | Self::AmbiguousPath => StatusCode::BAD_REQUEST,
             Self::Unauthenticated => StatusCode::UNAUTHORIZED,
-            Self::AddressDenied => StatusCode::FORBIDDEN,
+            Self::AddressDenied | Self::UntrustedProxy => StatusCode::FORBIDDEN,
             Self::NoRoute => StatusCode::NOT_FOUND,
             Self::UploadTimeout => StatusCode::REQUEST_TIMEOUT,
             Self::BodyTooLarge => StatusCode::PAYLOAD_TOO_LARGE,

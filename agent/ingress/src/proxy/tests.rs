@@ -1,5 +1,7 @@
 //! Runs the proxy between raw TCP clients and real HTTP servers on loopback.
 
+mod load_balancer;
+
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};

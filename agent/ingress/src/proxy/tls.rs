@@ -15,34 +15,55 @@ use tokio_rustls::TlsAcceptor;
 use super::route_table::find_host;
 use super::{CertificatePem, ConfigError};
 
-#[derive(Debug, Default)]
-pub(super) struct Certificates(RwLock<HashMap<String, Arc<CertifiedKey>>>);
+const FALLBACK_SUBJECT: &str = "Shoal ingress fallback certificate";
+
+#[derive(Debug)]
+pub(super) struct Certificates {
+    hosts: RwLock<HashMap<String, Arc<CertifiedKey>>>,
+    /// Serves clients that verify nothing, such as health checks and redirected ACME challenges.
+    /// It is self-signed and valid for no real host, so every other client rejects it.
+    fallback: Arc<CertifiedKey>,
+}
 
 impl Certificates {
+    pub(super) fn new() -> Result<Self, rustls::Error> {
+        let (certificate, key) =
+            self_signed().map_err(|error| rustls::Error::General(error.to_string()))?;
+        let fallback = CertifiedKey::from_der(vec![certificate], key, &default_provider())?;
+        Ok(Self { hosts: RwLock::default(), fallback: Arc::new(fallback) })
+    }
+
     pub(super) fn set(
         &self,
         host: String,
         pem: Option<&CertificatePem>,
     ) -> Result<(), ConfigError> {
         let Some(pem) = pem else {
-            self.0.write().remove(&host);
+            self.hosts.write().remove(&host);
             return Ok(());
         };
         let chain =
             CertificateDer::pem_slice_iter(pem.chain.as_bytes()).collect::<Result<_, _>>()?;
         let key = PrivateKeyDer::from_pem_slice(pem.key.as_bytes())?;
         let certified = CertifiedKey::from_der(chain, key, &default_provider())?;
-        self.0.write().insert(host, Arc::new(certified));
+        self.hosts.write().insert(host, Arc::new(certified));
         Ok(())
     }
 }
 
 impl ResolvesServerCert for Certificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let certificates = self.0.read();
+        let certificates = self.hosts.read();
         let named = hello.server_name().and_then(|name| find_host(&certificates, name));
-        named.or_else(|| certificates.get("*")).cloned()
+        Some(named.unwrap_or(&self.fallback).clone())
     }
+}
+
+fn self_signed() -> Result<(CertificateDer<'static>, PrivateKeyDer<'static>), rcgen::Error> {
+    let key = rcgen::KeyPair::generate()?;
+    let mut params = rcgen::CertificateParams::new(vec!["fallback.invalid".to_owned()])?;
+    params.distinguished_name.push(rcgen::DnType::CommonName, FALLBACK_SUBJECT);
+    Ok((params.self_signed(&key)?.der().clone(), PrivateKeyDer::Pkcs8(key.serialize_der().into())))
 }
 
 pub(super) fn acceptor(certificates: Arc<Certificates>) -> Result<TlsAcceptor, rustls::Error> {

@@ -3,6 +3,7 @@ import { Card } from "@/ui/Card";
 import { Page } from "@/ui/Page";
 import { Empty, Loaded, Notice } from "@/ui/states";
 import { Certificates } from "./Certificates";
+import { LoadBalancer } from "./LoadBalancer";
 import { RouteTable, useRoutes } from "./RouteTable";
 
 export function IngressPage() {
@@ -41,6 +42,7 @@ export function IngressPage() {
           </>
         )}
       </Loaded>
+      <LoadBalancer />
     </Page>
   );
 }
