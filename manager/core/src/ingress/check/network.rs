@@ -3,11 +3,13 @@
 use std::net::{IpAddr, SocketAddr};
 
 use shoal_proto::Feature;
-use shoal_proto::v1::{NodeState, RouteCheckOutcome as Outcome, RouteCheckStep as Step};
+use shoal_proto::v1::{
+    FloatingAddress, NodeState, RouteCheckOutcome as Outcome, RouteCheckStep as Step,
+};
 
 use super::{Check, Endpoint, Observations, Reply, Report, failed_if};
 use crate::store::Node;
-use crate::{edge, host_firewall};
+use crate::{edge, host_firewall, ingress};
 
 /// Maximum number of nodes that are probed in place of the host's addresses.
 const MAX_FALLBACK_NODES: usize = 3;
@@ -58,7 +60,15 @@ fn describe((Endpoint { address, https }, reply): &Probe) -> String {
 }
 
 impl Check<'_> {
+    fn floating(&self, address: IpAddr) -> Option<&FloatingAddress> {
+        ingress::state(self.store)?.addresses.iter().find(|one| one.address.parse() == Ok(address))
+    }
+
+    /// Returns the node that has an address, or holds it as a floating address.
     fn node_at(&self, address: IpAddr) -> Option<&Node> {
+        if let Some(floating) = self.floating(address) {
+            return self.store.node(floating.node_id.parse().ok()?).map(|node| &**node);
+        }
         let mut nodes = edge::nodes(self.store).chain(self.store.nodes()).map(|node| &**node);
         nodes.find(|node| addresses_of(node).any(|own| own == address))
     }
@@ -118,8 +128,7 @@ impl Check<'_> {
         {
             self.judge_ports(*address, &probes_of(*address), report);
         }
-        if let Some(failure) =
-            super::super::health::blocked(self.store, self.port(self.ends_in_https()))
+        if let Some(failure) = ingress::health::blocked(self.store, self.port(self.ends_in_https()))
         {
             // A firewall may admit nothing but the load balancer.
             let mut confirmed = self.confirmed(seen).into_iter();
@@ -154,6 +163,11 @@ impl Check<'_> {
             }
             add(Outcome::Ok, &format!("is node {name}"), "");
             return true;
+        }
+        if !is_reached && self.floating(address).is_some() {
+            let text = "is a floating address that no node holds";
+            add(Outcome::Failed, text, "`ctl ingress inspect` shows why.");
+            return false;
         }
         if address.is_loopback() && !self.target.host.ends_with("localhost") {
             let advice = "Check /etc/hosts there, or test the public address with `--address`.";

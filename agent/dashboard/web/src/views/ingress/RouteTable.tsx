@@ -23,13 +23,27 @@ export function useRoutes(stack?: string) {
   });
 }
 
-function routeStatus({ route, readyTasks, certificate, failure }: RouteStatus): Status {
+function routeStatus({ route, readyTasks, certificate, failure, maintenance }: RouteStatus): Status {
+  if (maintenance) return { tone: "warn", label: "Maintenance" };
   if (failure) return { tone: "bad", label: sentenceCase(RouteFailure[failure]) };
   if (readyTasks === 0 && !route?.redirect) return { tone: "bad", label: "No healthy task" };
   const tls = certificateStatus(certificate);
   if (route?.tls === RouteTls.NONE || tls.tone === "good")
     return { tone: "good", label: "Serving" };
   return { tone: tls.tone, label: `Certificate ${tls.label.toLowerCase()}` };
+}
+
+/** Names the options that change who is admitted or how requests are forwarded. */
+function routeOptions({ route }: RouteStatus): string {
+  const names = [
+    route?.allow.length && "address list",
+    route?.rateLimit && "rate limit",
+    route?.basicAuth && "basic auth",
+    route?.forwardAuth && "forward auth",
+    route?.backendTls && `${route.backendTls.unverified ? "unverified " : ""}TLS to tasks`,
+    route?.compress && "compression",
+  ];
+  return names.filter(Boolean).join(", ");
 }
 
 /** A column that is empty for a route without recent requests. */
@@ -64,6 +78,7 @@ const COLUMNS: Column<RouteRow>[] = [
         </Link>
       ),
   },
+  { title: "Options", kind: "text", cell: routeOptions },
   trafficColumn("Requests/s", (traffic) => formatNumber(traffic.requestsPerSecond)),
   trafficColumn("4xx", (traffic) =>
     formatPercent(traffic.clientErrorsPerSecond / traffic.requestsPerSecond),
