@@ -109,6 +109,7 @@ async fn measure_commits(raft: &Raft, clients: u64) -> (f64, f64) {
                         reserved: Default::default(),
                         rollout: None,
                         cutover: None,
+                        maintenance: Vec::new(),
                     }
                     .into();
                     let commit = raft.propose(vec![Change::Put { expected, object }]).await;

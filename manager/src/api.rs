@@ -15,6 +15,7 @@ mod info;
 mod ingress;
 mod lists;
 mod logs;
+mod maintenance;
 pub(crate) mod networks;
 mod nodes;
 mod paging;
@@ -54,6 +55,7 @@ pub use info::NodeInfo;
 pub(crate) use server::AttributedApi;
 
 use crate::ca::Credentials;
+use crate::dispatcher::Dispatcher;
 use crate::join::NodeCa;
 use crate::logs::LogBroker;
 use crate::raft::Raft;
@@ -81,6 +83,7 @@ pub(crate) struct Api {
 struct Shared {
     raft: Raft,
     broker: Arc<LogBroker>,
+    dispatcher: Dispatcher,
     watch_feed: watch::SharedFeed,
     node: NodeId,
     info: NodeInfo,
@@ -97,7 +100,7 @@ struct Shared {
 impl Api {
     pub(crate) fn new(
         raft: Raft,
-        broker: Arc<LogBroker>,
+        dispatcher: Dispatcher,
         node: NodeId,
         info: NodeInfo,
         address: Receiver<String>,
@@ -107,7 +110,8 @@ impl Api {
         Self {
             shared: Arc::new(Shared {
                 raft,
-                broker,
+                broker: dispatcher.log_broker(),
+                dispatcher,
                 watch_feed: watch::SharedFeed::default(),
                 node,
                 info,

@@ -109,6 +109,11 @@ impl Dispatcher {
         Self { shared: Arc::new(shared) }
     }
 
+    /// Returns the broker of the log subscriptions that the nodes serve.
+    pub(crate) fn log_broker(&self) -> Arc<LogBroker> {
+        Arc::clone(&self.shared.broker)
+    }
+
     /// Waits until all ready nodes have applied commit `version`.
     pub(crate) async fn applied_by_all(&self, version: u64) {
         self.shared.feed.all_acked(version).await;

@@ -105,11 +105,11 @@ impl Manager {
             ));
         }
         let broker = Arc::new(LogBroker::default());
-        let dispatcher = Dispatcher::new(raft.clone(), peers.clone(), Arc::clone(&broker));
+        let dispatcher = Dispatcher::new(raft.clone(), peers.clone(), broker);
         let node_ca = NodeCa::new(raft.clone(), peers.clone());
         let api = Api::new(
             raft.clone(),
-            broker,
+            dispatcher.clone(),
             config.node,
             config.info,
             config.address,

@@ -65,7 +65,7 @@ fn finder(method: &Method) -> Option<Finder> {
         (_, "GetStack" | "RemoveStack" | "RollbackStack" | "ReleaseReservations")
         | (_, "ListStackRevisions" | "GetStackRevision" | "GetDeployState")
         | (_, "StartBackupRun" | "ListBackups")
-        | (_, "RestoreStack" | "GetStackRestore" | "OpenStack")
+        | (_, "RestoreStack" | "GetStackRestore" | "OpenStack" | "SetMaintenance")
         | (_, "ValidateProject" | "PlanProject" | "DeployProject")
         | (_, "ListServices" | "ListRoutes" | "CloneStack" | "SetStackRunState") => {
             |_, message| target(message).ok()

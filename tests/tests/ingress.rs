@@ -10,6 +10,7 @@ mod failures;
 mod isolation;
 pub(crate) mod load_balancer;
 mod routing;
+mod site_options;
 
 use std::process::Command;
 

@@ -11,6 +11,7 @@ mod basic_auth;
 mod body;
 mod budget;
 mod cluster_addresses;
+mod compression;
 mod config;
 mod endpoint;
 mod forward;
@@ -19,10 +20,12 @@ mod headers;
 mod health_check;
 mod https_redirect;
 mod listener;
+mod maintenance;
 mod pacing;
 mod password_checks;
 mod path;
 mod proxy_protocol;
+mod rate_limit;
 mod rejection;
 mod route_table;
 mod stats;
@@ -47,8 +50,11 @@ pub use self::cluster_addresses::ClusterAddresses;
 pub use self::config::{CertificatePem, Change, ConfigError, Redirect, Route, Scheme, Settings};
 use self::health_check::HealthCheck;
 pub(crate) use self::health_check::Unhealthy;
+pub use self::maintenance::Maintenance;
 use self::password_checks::PasswordChecks;
 use self::proxy_protocol::ProxyHeader;
+pub use self::rate_limit::RateLimit;
+use self::rate_limit::RateLimits;
 use self::route_table::RouteTable;
 pub use self::stats::{LATENCY_BUCKETS, Outcomes, RouteStats};
 use self::tls::Certificates;
@@ -71,6 +77,7 @@ struct Shared {
     access_log: Box<dyn Fn(String) + Send + Sync>,
     budget: Arc<Budget>,
     password_checks: Arc<PasswordChecks>,
+    rate_limits: RateLimits,
     /// Maximum number of idle connections to all tasks together.
     max_idle_connections: usize,
     connections: TaskTracker,
@@ -119,6 +126,7 @@ impl Proxy {
             // The rest is for the listeners and for connections that are being closed.
             budget: Budget::new(max_files / 4 * 3),
             password_checks: Arc::default(),
+            rate_limits: RateLimits::default(),
             max_idle_connections: MAX_IDLE_CONNECTIONS.min(max_files / 8),
             connections: TaskTracker::new(),
             shutdown: CancellationToken::new(),

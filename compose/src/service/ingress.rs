@@ -1,7 +1,7 @@
 //! Converts `x-shoal-ingress:`, the service's routes in the HTTP(S) ingress.
 
 use shoal_proto::spec::route::is_private_host;
-use shoal_proto::v1::{HttpRoute, PayloadKind, PayloadReference, RouteTls};
+use shoal_proto::v1::{HttpRoute, PayloadKind, PayloadReference, RouteRateLimit, RouteTls};
 
 use crate::diagnostic::Log;
 use crate::mapping_reader::{Section, parse_int};
@@ -38,6 +38,12 @@ fn route(names: &ProjectIndex<'_>, path: &str, node: &Node, log: &mut Log) -> Op
         headers: section.labels("headers"),
         basic_auth: section.parsed("basic_auth", log, secret),
         allow: section.texts("allow"),
+        compress: section.flag("compress").unwrap_or(false),
+        rate_limit: section.subsection("rate_limit").map(|mut limit| RouteRateLimit {
+            requests: limit.parsed("requests", log, parse_int::<u32>).unwrap_or(0),
+            period: limit.duration("period"),
+            burst: limit.parsed("burst", log, parse_int::<u32>),
+        }),
         max_body: section.parsed("max_body", log, parse_int::<u64>),
         response_timeout: section.duration("response_timeout"),
         idle_timeout: section.duration("idle_timeout"),
@@ -126,6 +132,21 @@ mod tests {
             ["shop.example.com/ 8000 acme", "shop.lan/api 1 internal", "x.org/ 3 secret"]
         );
         assert_eq!((routes[2].max_body, secrets), (Some(1024), 2));
+    }
+
+    #[test]
+    fn reads_both_forms_of_a_rate_limit() {
+        let read = |limit: &str| {
+            let (routes, _) = load(&[&format!("{{host: x.org, port: 1, rate_limit: {limit}}}")])?;
+            let limit = routes[0].rate_limit.expect(limit);
+            Ok::<_, String>((limit.interval().as_millis(), limit.burst_size()))
+        };
+        assert_eq!(read("120/m"), Ok((500, 120)));
+        assert_eq!(read("5/10s"), Ok((2000, 5)));
+        assert_eq!(read("{requests: 10, burst: 3}"), Ok((100, 3)));
+        for invalid in ["10", "''", "0/s", "1/", "1/0s", "1/25h", "{}", "{requests: 1, burst: 0}"] {
+            read(invalid).expect_err(invalid);
+        }
     }
 
     #[test]

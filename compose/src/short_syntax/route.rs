@@ -43,3 +43,23 @@ pub(crate) fn route_key(route: &Node) -> String {
     let field = |name| route.text_of(name).unwrap_or_default();
     field("host").to_ascii_lowercase() + field("path").trim_end_matches('/')
 }
+
+/// Expands a rate limit of the form `REQUESTS/PERIOD`, such as `100/m` or `5/10s`.
+pub(crate) fn rate_limit(reader: &mut Reader<'_>, node: &mut Node) {
+    let Some(text) = node.as_text() else { return };
+    let Some((requests, period)) = text.split_once('/') else {
+        let expected = "REQUESTS/PERIOD, such as 10/s, 100/m or 5/10m";
+        reader.error(node.location, format!("invalid rate limit {text:?}: expected {expected}"));
+        node.value = Value::Invalid;
+        return;
+    };
+    let period = match period {
+        "s" | "sec" | "second" => "1s",
+        "m" | "min" | "minute" => "1m",
+        "h" | "hour" => "1h",
+        period => period,
+    };
+    let fields = [("requests", requests), ("period", period)].into_iter();
+    let fields = fields.map(|(name, value)| (name.to_owned(), Value::text(value)));
+    node.value = Node::map(node.location, fields).value;
+}

@@ -8,11 +8,18 @@ pub(super) const ROUTES: Kind = Kind::Short(
     &Kind::List(&Kind::Record(ROUTE), MergeKey::By(short_syntax::route_key)),
 );
 
+const RATE_LIMIT: &[Attribute] = &[
+    print_if_set("burst", Kind::Count),
+    print_if_set("period", Kind::Duration),
+    required("requests", Kind::Count),
+];
+
 const ROUTE: &[Attribute] = &[
     attr("access_log", Kind::Bool),
     attr("allow", STRINGS),
     // An empty name, as from an unset variable, must not turn authentication off.
     print_if_set("basic_auth", Kind::Content),
+    attr("compress", Kind::Bool),
     print_if_set("drain_timeout", Kind::Duration),
     attr("headers", OPTIONS),
     print_if_set("hold_timeout", Kind::Duration),
@@ -22,6 +29,7 @@ const ROUTE: &[Attribute] = &[
     print_if_set("max_body", Kind::Bytes),
     attr("path", Kind::Text),
     attr("port", Kind::Count),
+    print_if_set("rate_limit", Kind::Short(short_syntax::rate_limit, &Kind::Record(RATE_LIMIT))),
     attr("redirect", Kind::Text),
     attr("redirect_status", Kind::Count),
     print_if_set("response_timeout", Kind::Duration),

@@ -2,6 +2,7 @@
 
 mod check;
 mod list;
+mod maintenance;
 mod settings;
 
 use std::process::ExitCode;
@@ -26,6 +27,9 @@ pub(crate) enum Command {
     /// Change the ports, the ACME account and other ingress settings
     #[command(arg_required_else_help = true)]
     Update(settings::Update),
+    /// Show a maintenance page in place of a site
+    #[command(subcommand)]
+    Maintenance(maintenance::Command),
     /// Let other stacks add routes to a host
     Share {
         /// Host name or wildcard
@@ -60,6 +64,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
             output::document(&output::api(&ingress))?;
         }
         Command::Update(args) => settings::update(client, args).await?,
+        Command::Maintenance(command) => maintenance::run(client, command).await?,
         Command::Share { name: host, stacks } => share(client, &host, stacks).await?,
         Command::Unshare { name: host } => share(client, &host, Vec::new()).await?,
         Command::Renew { name: host } => {

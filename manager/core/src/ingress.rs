@@ -6,6 +6,7 @@
 pub mod certificates;
 pub mod check;
 pub(crate) mod health;
+pub mod maintenance;
 mod proxy_protocol;
 
 use std::collections::BTreeSet;
@@ -219,6 +220,7 @@ pub fn list_routes(store: &Store, stack: Option<StackId>) -> Vec<RouteStatus> {
                 service: service.spec.name.clone(),
                 stack: stack.map(|stack| stack.spec.name.clone()).unwrap_or_default(),
                 ready_tasks,
+                maintenance: maintenance::is_on(store, service, route),
                 certificate: certificate.map(|certificate| certificate.status.clone()),
             };
             ((&route.host, &route.path), status)

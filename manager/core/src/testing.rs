@@ -287,6 +287,7 @@ pub(crate) fn stack(number: u128, name: &str) -> Stack {
         reserved: Default::default(),
         rollout: None,
         cutover: None,
+        maintenance: Vec::new(),
     }
 }
 

@@ -6,8 +6,8 @@ use shoal_core::lookup;
 use shoal_proto::v1::ingress_server::Ingress;
 use shoal_proto::v1::{
     GetIngressRequest, GetIngressResponse, ListRoutesRequest, ListRoutesResponse, RenewHostRequest,
-    RenewHostResponse, ShareHostRequest, ShareHostResponse, UpdateIngressRequest,
-    UpdateIngressResponse,
+    RenewHostResponse, SetMaintenanceRequest, SetMaintenanceResponse, ShareHostRequest,
+    ShareHostResponse, UpdateIngressRequest, UpdateIngressResponse,
 };
 use tonic::{Request, Response, Status};
 
@@ -73,6 +73,13 @@ impl Ingress for Api {
         })
         .await?;
         Ok(Response::new(UpdateIngressResponse {}))
+    }
+
+    async fn set_maintenance(
+        &self,
+        request: Request<SetMaintenanceRequest>,
+    ) -> Result<Response<SetMaintenanceResponse>, Status> {
+        self.change_maintenance(request.get_ref()).await.map(Response::new)
     }
 
     async fn share_host(

@@ -71,6 +71,7 @@ fn stack(number: u64) -> Stack {
         reserved: Default::default(),
         rollout: None,
         cutover: None,
+        maintenance: Vec::new(),
     }
 }
 

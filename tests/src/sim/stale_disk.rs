@@ -77,6 +77,7 @@ impl Sim {
             reserved: Default::default(),
             rollout: None,
             cutover: None,
+            maintenance: Vec::new(),
         };
         let (leader, _) = self.leader();
         let change = Change::Put { expected: 0, object: stack.into() };

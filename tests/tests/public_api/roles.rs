@@ -31,7 +31,8 @@ const DEPLOYER: &str = "
     GetStackRevision ImportImage ImportVolume KillContainer ListVolumeSnapshots PlanProject
     PlanStack PullImage PushImage RemoveClusterVolume RemoveConfig RemoveImage RemoveSecret
     RemoveService RemoveStack RemoveVolume ReplicateImage ResetVolume ResolveImage RestartContainer
-    RestoreVolume RollbackService RollbackStack ScaleService SetServiceRunState SetStackRunState
+    RestoreVolume RollbackService RollbackStack ScaleService SetMaintenance SetServiceRunState
+    SetStackRunState
     GetStackRestore RestoreStack StartContainer StartVolumeImport StopContainer
     TagImage TopContainer UpdateConfig UpdateSecret UpdateService ValidateProject";
 const NODE_SERVICES: [&str; 7] =

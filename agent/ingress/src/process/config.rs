@@ -2,6 +2,7 @@
 //! host.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use shoal_proto::api::time::std_duration;
 use shoal_proto::spec::route::parse_range;
@@ -10,7 +11,9 @@ use shoal_proto::v1::{
 };
 
 use crate::control::difference;
-use crate::proxy::{CertificatePem, Change, ClusterAddresses, Redirect, Route, Settings};
+use crate::proxy::{
+    CertificatePem, Change, ClusterAddresses, Maintenance, RateLimit, Redirect, Route, Settings,
+};
 
 /// The configuration that the proxy has applied.
 #[derive(Default)]
@@ -60,8 +63,14 @@ impl Config {
                 self.hosts.entry(host.clone()).or_default().retain(|one| one.service != service);
                 hosts.insert(host);
             }
+            let mut pages = BTreeMap::new();
             for spec in &new.routes {
-                self.hosts.entry(spec.host.clone()).or_default().push(route(&service, spec, &new));
+                let maintenance = spec.maintenance(&new.maintenance).and_then(|entry| {
+                    let render = || entry.page.as_ref().map(Maintenance::new).map(Arc::new);
+                    pages.entry(&entry.host).or_insert_with(render).clone()
+                });
+                let route = Route { maintenance, ..route(&service, spec, &new) };
+                self.hosts.entry(spec.host.clone()).or_default().push(route);
                 hosts.insert(spec.host.clone());
             }
             removals.extend(new.routes.is_empty().then_some(Change::RemoveService(service)));
@@ -125,6 +134,9 @@ fn route(service: &str, spec: &HttpRoute, all: &ProxyRoutes) -> Route {
             .as_ref()
             .map(|secret| all.password_files.get(&secret.payload_id).cloned().unwrap_or_default()),
         allow: spec.allow.iter().filter_map(|range| parse_range(range)).collect(),
+        maintenance: None,
+        rate_limit: RateLimit::of(spec),
+        compress: spec.compress,
         max_body: spec.max_body,
         response_timeout: spec.response_timeout.as_ref().map(std_duration),
         idle_timeout: spec.idle_timeout.as_ref().map(std_duration),

@@ -1,5 +1,6 @@
 //! Streamed request and response bodies.
 
+use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -14,6 +15,7 @@ use tokio::time::Instant;
 use super::activity::RequestActivity;
 use super::backlog::BodyBacklog;
 use super::budget::Charge;
+use super::compression::Compressed;
 use super::endpoint::Lease;
 use super::headers;
 use super::rejection::Rejection;
@@ -119,6 +121,8 @@ pub(super) enum Content {
     Text(Option<Bytes>),
     /// A task's response, and the connection that it arrives on.
     Task { body: Incoming, _lease: Lease },
+    /// A task's response that the proxy compresses.
+    Compressed(Box<Compressed<Content>>),
 }
 
 impl Content {
@@ -128,6 +132,38 @@ impl Content {
         let content_type = HeaderValue::from_static("text/plain; charset=utf-8");
         response.headers_mut().insert(header::CONTENT_TYPE, content_type);
         response
+    }
+}
+
+impl Body for Content {
+    type Data = Bytes;
+    type Error = io::Error;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        match self.get_mut() {
+            Self::Text(text) => Poll::Ready(text.take().map(|text| Ok(Frame::data(text)))),
+            Self::Task { body, .. } => Pin::new(body).poll_frame(context).map_err(io::Error::other),
+            Self::Compressed(body) => Pin::new(&mut **body).poll_frame(context),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match self {
+            Self::Text(text) => text.is_none(),
+            Self::Task { body, .. } => body.is_end_stream(),
+            Self::Compressed(body) => body.is_end_stream(),
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match self {
+            Self::Text(text) => SizeHint::with_exact(text.as_ref().map_or(0, Bytes::len) as u64),
+            Self::Task { body, .. } => body.size_hint(),
+            Self::Compressed(_) => SizeHint::default(),
+        }
     }
 }
 
@@ -161,16 +197,13 @@ impl ResponseBody {
 
 impl Body for ResponseBody {
     type Data = Bytes;
-    type Error = hyper::Error;
+    type Error = io::Error;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
-        let polled = match &mut self.content {
-            Content::Text(text) => Poll::Ready(text.take().map(|text| Ok(Frame::data(text)))),
-            Content::Task { body, .. } => Pin::new(body).poll_frame(context),
-        };
+    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        let polled = Pin::new(&mut self.content).poll_frame(context);
         self.activity.set_waiting_for_task(polled.is_pending());
         let attach_charge = |data: Bytes| {
             // Buffers grow with the largest chunk. The minimum charge covers small chunks.
@@ -184,17 +217,11 @@ impl Body for ResponseBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        match &self.content {
-            Content::Text(text) => text.is_none(),
-            Content::Task { body, .. } => body.is_end_stream(),
-        }
+        self.content.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
-        match &self.content {
-            Content::Text(text) => SizeHint::with_exact(text.as_ref().map_or(0, Bytes::len) as u64),
-            Content::Task { body, .. } => body.size_hint(),
-        }
+        self.content.size_hint()
     }
 }
 

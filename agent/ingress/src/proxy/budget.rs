@@ -109,6 +109,11 @@ impl Budget {
         self.evictions_in_progress.load(Relaxed) > 0
     }
 
+    /// Returns whether there is ample room for memory that a request can do without.
+    pub(super) fn is_half_free(&self) -> bool {
+        self.used_bytes.load(Relaxed) <= BUDGET_BYTES / 2
+    }
+
     fn evict(self: &Arc<Self>) {
         let Accounts { clients, proxies, backoff, .. } = &mut *self.accounts.lock();
         if self.used_bytes.load(Relaxed) <= BUDGET_BYTES {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
@@ -92,6 +93,12 @@ pub struct Route {
     pub basic_auth: Option<String>,
     /// The permitted client addresses. An empty list permits all.
     pub allow: Vec<IpNet>,
+    /// The page to send instead of serving the request.
+    pub maintenance: Option<Arc<super::Maintenance>>,
+    /// The limit on each client's requests.
+    pub rate_limit: Option<super::RateLimit>,
+    /// Whether to compress the responses of tasks.
+    pub compress: bool,
     /// Maximum size of a request body in bytes.
     pub max_body: Option<u64>,
     /// Maximum time from the end of the request to the response headers. The default is 60 s.

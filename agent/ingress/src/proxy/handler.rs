@@ -19,6 +19,7 @@ use super::backlog::BodyBacklog;
 use super::balancer::Balancer;
 use super::body::{Content, RequestBody, ResponseBody};
 use super::budget::Charge;
+use super::compression::Negotiation;
 use super::endpoint::{self, Lease};
 use super::forward::Destination;
 use super::headers::{self, Origin};
@@ -142,8 +143,13 @@ async fn route(
         }
     };
     let entry = exchange.is_logged.then(|| exchange.log_entry(&head));
+    let compression = exchange.route.config.compress.then(|| Negotiation::start(&mut head));
     let outcome = exchange.respond(head, body).await;
-    Ok(exchange.finish(outcome, started.elapsed(), entry))
+    let mut response = exchange.finish(outcome, started.elapsed(), entry);
+    if let Some(compression) = compression {
+        compression.apply(&mut response, charge);
+    }
+    Ok(response)
 }
 
 impl Exchange<'_> {
@@ -154,6 +160,17 @@ impl Exchange<'_> {
         }
         if config.tls && !self.origin.is_https {
             return https_redirect::respond(self.connection, self.origin, &self.authority, &head);
+        }
+        if let Some(page) = &config.maintenance
+            && let Some(response) = page.response(&self.connection.shared, self.origin.address)
+        {
+            return Ok(response);
+        }
+        if let Some(limit) = &config.rate_limit
+            && let Some(response) =
+                self.connection.shared.rate_limits.refusal(limit, self.origin.address)
+        {
+            return Ok(response);
         }
         if let Some(users) = &self.route.basic_auth {
             let login = users.login(head.headers.get(header::AUTHORIZATION));
@@ -307,6 +324,13 @@ impl Exchange<'_> {
     ) -> Response<Content> {
         let mut response = outcome.unwrap_or_else(Rejection::into_response);
         for (name, value) in &self.route.response_headers {
+            // A cache must not keep the proxy's error pages as long as the route's content.
+            if response.status().as_u16() >= 400
+                && matches!(response.body(), Content::Text(_))
+                && (name.as_str().ends_with("cache-control") || name == header::CONTENT_TYPE)
+            {
+                continue;
+            }
             if value.is_empty() {
                 response.headers_mut().remove(name);
             } else {

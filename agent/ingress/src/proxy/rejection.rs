@@ -29,6 +29,8 @@ pub(super) enum Rejection {
     BodyTooLarge,
     #[error("Too many login attempts. Try again later.")]
     TooManyLogins,
+    #[error("You have sent too many requests. Try again later.")]
+    RateLimited,
     #[error("Too many requests are in progress. Try again later.")]
     Overloaded,
     #[error("The service does not accept connections.")]
@@ -50,7 +52,7 @@ impl Rejection {
             Self::NoRoute => StatusCode::NOT_FOUND,
             Self::UploadTimeout => StatusCode::REQUEST_TIMEOUT,
             Self::BodyTooLarge => StatusCode::PAYLOAD_TOO_LARGE,
-            Self::TooManyLogins => StatusCode::TOO_MANY_REQUESTS,
+            Self::TooManyLogins | Self::RateLimited => StatusCode::TOO_MANY_REQUESTS,
             Self::ConnectFailed | Self::BadResponse => StatusCode::BAD_GATEWAY,
             Self::NoTasks | Self::Overloaded => StatusCode::SERVICE_UNAVAILABLE,
             Self::ResponseTimeout => StatusCode::GATEWAY_TIMEOUT,

@@ -1,5 +1,6 @@
 //! Runs the proxy between raw TCP clients and real HTTP servers on loopback.
 
+mod admission;
 mod load_balancer;
 
 use std::convert::Infallible;

@@ -81,6 +81,13 @@ fn print_remarks(listed: &ListRoutesResponse) {
     if let Some(nodes) = listed.edge_nodes.as_ref().filter(|_| !listed.routes.is_empty()) {
         output::note(format!("Served only by the edge nodes: {}", edge::describe(nodes)));
     }
+    let in_maintenance = listed.routes.iter().filter(|route| route.maintenance);
+    for stack in in_maintenance.map(|route| &route.stack).collect::<BTreeSet<_>>() {
+        output::note(format!(
+            "Stack {stack} shows a maintenance page; end it with \"ctl ingress maintenance off \
+             --stack {stack}\""
+        ));
+    }
     let certificates = listed.routes.iter().filter_map(|route| route.certificate.as_ref());
     let failures: BTreeSet<String> = certificates.filter_map(failure).collect();
     let nodes = listed.node_errors.iter().map(|(node, error)| format!("node {node}: {error}"));
@@ -102,6 +109,7 @@ fn row(status: &RouteStatus) -> Row {
     let failure = status.failure().name().replace('_', " ");
     let error = if status.error.is_empty() { &certificate.error } else { &status.error };
     let state = match &certificate.not_after {
+        _ if status.maintenance => "maintenance",
         _ if !status.error.is_empty() => failure.as_str(),
         None if certificate.failures > 0 => "certificate failed",
         None if route.tls() != RouteTls::None => "certificate pending",

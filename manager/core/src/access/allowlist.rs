@@ -55,7 +55,7 @@ pub(super) const ALLOWED: &[(&str, &str)] = &[
         "HttpRoute",
         "host path port tls certificate key http2 strip_prefix redirect redirect_status headers \
          basic_auth allow max_body response_timeout idle_timeout hold_timeout drain_timeout \
-         sticky_cookie access_log",
+         sticky_cookie access_log compress rate_limit",
     ),
     ("InterfaceSpec", "name gateway_priority sysctls"),
     ("LogDriver", "name options"),
@@ -83,6 +83,7 @@ pub(super) const ALLOWED: &[(&str, &str)] = &[
     ("ReplicatedMode", "replicas"),
     ("Resources", "nano_cpus memory_bytes pids"),
     ("RestartPolicy", "condition delay max_attempts window require_successful_start"),
+    ("RouteRateLimit", "requests period burst"),
     ("Schedule", "cron time_zone concurrency starting_deadline suspended"),
     ("ServiceMode", "replicated global replicated_job global_job"),
     (

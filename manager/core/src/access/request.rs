@@ -114,7 +114,8 @@ impl Policy<'_> {
             }
             "Logs" => *message = self.pin_logs(Message::decode(&message[..])?)?.encode_to_vec(),
             // The change set is checked.
-            "CreateSecret" | "CreateConfig" | "RemoveSecret" | "RemoveConfig" => {}
+            "CreateSecret" | "CreateConfig" | "RemoveSecret" | "RemoveConfig"
+            | "SetMaintenance" => {}
             // An update without changes would confirm a guess of the data.
             "UpdateSecret" | "UpdateConfig" => {
                 let is_secret = method == "UpdateSecret";

@@ -53,6 +53,7 @@ pub fn join_labeled_stack(
         reserved: Default::default(),
         rollout: None,
         cutover: None,
+        maintenance: Vec::new(),
     });
     if stack.removing {
         return Err(DeployError::Removing { name });

@@ -116,6 +116,7 @@ pub fn deploy_stack(
                 reserved: Default::default(),
                 rollout: None,
                 cutover: None,
+                maintenance: Vec::new(),
             },
         ),
         Some(old) => changes.update(

@@ -166,7 +166,7 @@ impl Catalog {
                     touched.extend(store.node_tasks(new.id).map(|task| Key::Task(task.id)));
                 }
                 Event::Put { old: Some(Object::Stack(old)), new: Object::Stack(new) }
-                    if old.cutover != new.cutover =>
+                    if old.cutover != new.cutover || old.maintenance != new.maintenance =>
                 {
                     touched.extend(store.stack_services(new.id).map(|one| Key::Service(one.id)));
                 }

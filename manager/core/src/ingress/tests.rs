@@ -1,3 +1,5 @@
+mod maintenance_pages;
+
 use std::time::Duration;
 
 use shoal_proto::v1::{ClusterState, HttpRoute, KeyPairPem, StackSpec};

@@ -435,6 +435,7 @@ impl From<&Stack> for v1::Stack {
                 .then(|| stack.reserved.clone()),
             rollout: stack.rollout.clone(),
             cutover: stack.cutover.clone(),
+            maintenance: stack.maintenance.clone(),
         }
     }
 }
@@ -452,6 +453,7 @@ impl TryFrom<v1::Stack> for Stack {
             reserved: stack.reserved.unwrap_or_default(),
             rollout: stack.rollout,
             cutover: stack.cutover,
+            maintenance: stack.maintenance,
         })
     }
 }

@@ -701,6 +701,8 @@ pub struct Stack {
     pub rollout: Option<shoal_proto::v1::StackRollout>,
     /// Set while the published ports and routes are closed. See [`crate::cutover`].
     pub cutover: Option<shoal_proto::v1::StackCutover>,
+    /// The maintenance pages of the routes. See [`crate::ingress::maintenance`].
+    pub maintenance: Vec<shoal_proto::v1::Maintenance>,
 }
 
 /// One immutable version of a secret, config, project file tree, credential, or cluster registry

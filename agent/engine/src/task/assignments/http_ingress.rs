@@ -36,7 +36,11 @@ impl Assigned {
         let ready = endpoints.iter().filter(|endpoint| is_ready(endpoint) && !service.closed);
         RoutedService {
             name: service.name.clone(),
-            routes: ProxyRoutes { routes, password_files },
+            routes: ProxyRoutes {
+                routes,
+                maintenance: service.maintenance.clone(),
+                password_files,
+            },
             addresses: ready.filter_map(|one| self.routed_address(service, one)).collect(),
         }
     }

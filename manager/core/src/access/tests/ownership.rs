@@ -295,3 +295,21 @@ fn old_tokens_have_broad_grants_and_old_managers_see_no_new_data() {
     let read = Token::try_from(v1::StoredToken::from(&narrowed)).unwrap();
     assert_eq!(read.access.grants, ["network=x", "port=1024-65535"]);
 }
+
+#[test]
+fn maintenance_is_limited_to_own_stacks() {
+    let cluster = &mut cluster_at(PROTOCOL_VERSION);
+    for (name, is_own) in [("a", true), ("other", false)] {
+        let host = format!("{name}.org");
+        deploy_as_admin(cluster, stack(name, &[], &[&host]));
+        for page in [None, Some(v1::MaintenancePage::default())] {
+            let request =
+                v1::SetMaintenanceRequest { stack: String::new(), host: host.clone(), page };
+            let (is_allowed, _) = cluster.propose(|store, context, changes| {
+                crate::ingress::maintenance::set(store, &request, context, changes).unwrap();
+                Policy::new(store, &deployer(&[])).authorize_changes(changes).is_ok()
+            });
+            assert_eq!(is_allowed, is_own);
+        }
+    }
+}

@@ -13,6 +13,7 @@ use crate::alert::cause::Cause;
 use crate::alert::next_step;
 use crate::alert::planned::{self, Interruption, Interruptions};
 use crate::ingress::health::{Reports, ready_tasks};
+use crate::ingress::maintenance;
 use crate::orchestrator::diagnosis::{Diagnosis, diagnose};
 use crate::orchestrator::{counts, host_shutdown};
 use crate::store::{Service, Task};
@@ -161,7 +162,8 @@ impl Scan<'_> {
     }
 
     fn routes(&mut self, service: &Service, reports: &Reports<'_>) {
-        let routes = service.routes().iter();
+        let routes =
+            service.routes().iter().filter(|route| !maintenance::is_on(self.store, service, route));
         let failing = routes.filter_map(|route| Some((route, reports.failure(service, route)?)));
         match failing.min_by_key(|(_, failure)| !failure.is_recent) {
             Some((route, failure)) if failure.is_recent => {

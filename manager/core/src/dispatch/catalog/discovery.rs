@@ -34,6 +34,7 @@ pub(crate) fn frontend(store: &Store, service: &Service) -> ServiceFrontend {
         networks: service.spec.task.as_ref().map(|spec| spec.networks.clone()).unwrap_or_default(),
         endpoint_mode: service.spec.endpoint_mode().into(),
         closed: crate::cutover::of(store, service).is_some(),
+        maintenance: crate::ingress::maintenance::of_service(store, service),
         sticky: service.spec.sticky,
         single_container: service.is_single_container(),
         publishes_unready: service
