@@ -107,6 +107,7 @@ pub(crate) fn read(
     // The Compose Specification has no such attributes, so they are `x-` extensions.
     spec.sticky = section.flag("x-shoal-sticky").unwrap_or(false);
     spec.routes = ingress::read(names, &mut section, log);
+    ingress::forward_auth::warn_of_bypasses(&spec, &section, log);
     task.fenced = section.flag("x-shoal-fencing").unwrap_or(false);
     if let Some(deploy) = deploy {
         deploy::read(names, deploy, &mut spec, &mut task, log);

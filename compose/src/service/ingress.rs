@@ -1,5 +1,7 @@
 //! Converts `x-shoal-ingress:`, the service's routes in the HTTP(S) ingress.
 
+pub(super) mod forward_auth;
+
 use shoal_proto::spec::route::is_private_host;
 use shoal_proto::v1::{HttpRoute, PayloadKind, PayloadReference, RouteRateLimit, RouteTls};
 
@@ -37,6 +39,7 @@ fn route(names: &ProjectIndex<'_>, path: &str, node: &Node, log: &mut Log) -> Op
         redirect_status: section.parsed("redirect_status", log, parse_int::<u32>).unwrap_or(0),
         headers: section.labels("headers"),
         basic_auth: section.parsed("basic_auth", log, secret),
+        forward_auth: forward_auth::read(names, &mut section, log),
         allow: section.texts("allow"),
         compress: section.flag("compress").unwrap_or(false),
         rate_limit: section.subsection("rate_limit").map(|mut limit| RouteRateLimit {

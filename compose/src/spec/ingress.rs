@@ -8,6 +8,14 @@ pub(super) const ROUTES: Kind = Kind::Short(
     &Kind::List(&Kind::Record(ROUTE), MergeKey::By(short_syntax::route_key)),
 );
 
+const FORWARD_AUTH: &[Attribute] = &[
+    print_if_set("backend_tls", BACKEND_TLS),
+    attr("headers", STRINGS),
+    attr("sign_in", Kind::Text),
+    print_if_set("timeout", Kind::Duration),
+    required("url", Kind::Content),
+];
+
 const RATE_LIMIT: &[Attribute] = &[
     print_if_set("burst", Kind::Count),
     print_if_set("period", Kind::Duration),
@@ -21,6 +29,7 @@ const ROUTE: &[Attribute] = &[
     print_if_set("basic_auth", Kind::Content),
     attr("compress", Kind::Bool),
     print_if_set("drain_timeout", Kind::Duration),
+    print_if_set("forward_auth", Kind::Record(FORWARD_AUTH)),
     attr("headers", OPTIONS),
     print_if_set("hold_timeout", Kind::Duration),
     required("host", Kind::Text),

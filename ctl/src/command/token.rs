@@ -23,6 +23,7 @@ const GRANTS_HELP: &str = "\
 Grants (\"*\" matches any text in names and addresses, but not in bind=):
   port=RANGE       Publish free ports such as 8080 or 8000-8099, besides automatic ones
   domain=PATTERN   Route free host names such as shop.example.com or *.example.com
+  auth=TARGET      Use SERVICE.STACK:PORT outside the token's stacks for forward_auth
   network=NAME     Attach to a network outside the token's stacks
   volume=NAME      Use a volume outside the token's stacks
   secret=NAME      Mount a secret outside the token's stacks

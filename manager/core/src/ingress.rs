@@ -5,6 +5,8 @@
 
 pub mod certificates;
 pub mod check;
+pub mod compatibility;
+pub(crate) mod forward_auth;
 pub(crate) mod health;
 pub mod maintenance;
 mod proxy_protocol;

@@ -9,6 +9,7 @@
 
 mod alert;
 mod archive;
+mod auth_services;
 mod backup_run;
 mod certificate;
 mod change;

@@ -249,7 +249,7 @@ impl Control for Api {
         &self,
         request: Request<UpdateServiceRequest>,
     ) -> Result<Response<UpdateServiceResponse>, Status> {
-        self.handle_update_service(request.into_inner()).await.map(Response::new)
+        self.handle_update_service(request).await.map(Response::new)
     }
 
     async fn rollback_service(

@@ -4,13 +4,15 @@ use shoal_core::clock_random::Context;
 use shoal_core::deploy::WriterOptions;
 use shoal_core::image::registry_auth;
 use shoal_core::store::{Changes, Store};
-use shoal_core::{deploy, lookup};
+use shoal_core::{deploy, ingress, lookup};
+use shoal_proto::Feature;
 use shoal_proto::v1::{
     CreateServiceRequest, CreateServiceResponse, RemoveServiceRequest, RemoveServiceResponse,
     RollbackServiceRequest, RollbackServiceResponse, ScaleServiceRequest, ScaleServiceResponse,
     UpdateServiceRequest, UpdateServiceResponse,
 };
-use tonic::Status;
+use shoal_rpc::newer_client::PROTOCOL_KEY;
+use tonic::{Request, Status};
 
 use super::Api;
 use super::error::{deploy_status, missing_field, not_found};
@@ -65,10 +67,12 @@ impl Api {
 
     pub(super) async fn handle_update_service(
         &self,
-        request: UpdateServiceRequest,
+        request: Request<UpdateServiceRequest>,
     ) -> Result<UpdateServiceResponse, Status> {
+        let protocol = request.metadata().get(PROTOCOL_KEY);
+        let protocol = protocol.and_then(|value| value.to_str().ok()?.parse::<u32>().ok());
         let UpdateServiceRequest { service: name, version, spec: requested, registry_auth } =
-            request;
+            request.into_inner();
         let requested = spec(requested)?;
         let platforms = self.look_up_platforms(vec![(&requested, registry_auth.clone())]).await;
         let ((id, mut warnings), store) = self
@@ -76,6 +80,9 @@ impl Api {
                 let service = lookup::service(store, &name).map_err(not_found)?;
                 let mut spec = requested.clone();
                 spec.mode = spec.mode.filter(|mode| mode.mode.is_some()).or(service.spec.mode);
+                if protocol.is_some_and(|protocol| !Feature::RouteOptions.is_in(protocol)) {
+                    ingress::compatibility::restore_options(&service.spec, &mut spec);
+                }
                 deploy::update_service(store, service, version, spec, context, changes)
                     .map_err(deploy_status)?;
                 self.join_labeled_stack(store, context, changes)?;

@@ -31,7 +31,8 @@ pub(super) struct RouteHealth {
     /// Whether the target expects TLS, if it has been probed.
     pub(super) expects_tls: Option<bool>,
     /// Reads and writes are judged separately, because working reads would hide failing writes.
-    errors: [Option<Errors>; 2],
+    /// The third entry is for the requests to the auth service.
+    errors: [Option<Errors>; 3],
     stall: Option<Stall>,
 }
 
@@ -84,6 +85,8 @@ impl RouteHealth {
         }
         self.record_errors(0, &new[0], RouteFailure::ServerErrors, now);
         self.record_errors(1, &new[1], RouteFailure::WriteErrors, now);
+        let checks = all.auth_decisions + all.auth_failures;
+        self.add_sample(2, all.auth_failures, checks, RouteFailure::AuthUnavailable, now);
     }
 
     fn record_errors(&mut self, class: usize, new: &Outcomes, of_5xx: RouteFailure, now: Instant) {
@@ -95,6 +98,17 @@ impl RouteHealth {
             _ if 2 * new.timeouts > failed => (failed, RouteFailure::Timeout),
             _ => (failed, of_5xx),
         };
+        self.add_sample(class, failed, total, failure, now);
+    }
+
+    fn add_sample(
+        &mut self,
+        class: usize,
+        failed: u64,
+        total: u64,
+        failure: RouteFailure,
+        now: Instant,
+    ) {
         let errors = &mut self.errors[class];
         if failed > 0 && errors.is_none() {
             let samples = VecDeque::new();
@@ -188,6 +202,14 @@ mod tests {
         let idle = route.run(300, [reads, responses(0, 0)]);
         assert_eq!(idle, Some((RouteFailure::WriteErrors, false)));
         assert_eq!(route.run(5, [reads, responses(1, 0)]), None);
+    }
+
+    #[test]
+    fn forward_auth_fails_until_the_auth_service_decides_again() {
+        let (mut route, none) = (Fixture::new(), Outcomes::default());
+        let failed = route.run(5, [Outcomes { auth_failures: 3, ..none }, none]);
+        assert_eq!(failed, Some((RouteFailure::AuthUnavailable, true)));
+        assert_eq!(route.run(15, [Outcomes { auth_decisions: 3, ..none }, none]), None);
     }
 
     #[test]

@@ -12,7 +12,8 @@ use shoal_proto::v1::{
 
 use crate::control::difference;
 use crate::proxy::{
-    CertificatePem, Change, ClusterAddresses, Maintenance, RateLimit, Redirect, Route, Settings,
+    CertificatePem, Change, ClusterAddresses, ForwardAuth, IdentityHeaders, Maintenance, RateLimit,
+    Redirect, Route, Settings,
 };
 
 /// The configuration that the proxy has applied.
@@ -64,12 +65,15 @@ impl Config {
                 hosts.insert(host);
             }
             let mut pages = BTreeMap::new();
-            for spec in &new.routes {
+            let identity_headers = IdentityHeaders::of(&new.routes);
+            // A route without a host only keeps the endpoints of an auth service.
+            for spec in new.routes.iter().filter(|spec| !spec.host.is_empty()) {
                 let maintenance = spec.maintenance(&new.maintenance).and_then(|entry| {
                     let render = || entry.page.as_ref().map(Maintenance::new).map(Arc::new);
                     pages.entry(&entry.host).or_insert_with(render).clone()
                 });
-                let route = Route { maintenance, ..route(&service, spec, &new) };
+                let identity_headers = identity_headers.clone();
+                let route = Route { maintenance, identity_headers, ..route(&service, spec, &new) };
                 self.hosts.entry(spec.host.clone()).or_default().push(route);
                 hosts.insert(spec.host.clone());
             }
@@ -133,6 +137,10 @@ fn route(service: &str, spec: &HttpRoute, all: &ProxyRoutes) -> Route {
             .basic_auth
             .as_ref()
             .map(|secret| all.password_files.get(&secret.payload_id).cloned().unwrap_or_default()),
+        forward_auth: spec.forward_auth.as_ref().map(|auth| {
+            Box::new(ForwardAuth::new(auth, |service, target| route(service, target, all)))
+        }),
+        identity_headers: None,
         allow: spec.allow.iter().filter_map(|range| parse_range(range)).collect(),
         maintenance: None,
         rate_limit: RateLimit::of(spec),

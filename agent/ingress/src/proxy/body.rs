@@ -38,6 +38,8 @@ pub(super) struct RequestBody {
     stream: Option<(Incoming, Arc<Mutex<Upload>>)>,
     remaining_bytes: u64,
     backlog: Option<BodyBacklog>,
+    /// Further fields to remove from the trailers.
+    pub(super) identity_headers: Option<super::IdentityHeaders>,
 }
 
 impl RequestBody {
@@ -46,7 +48,12 @@ impl RequestBody {
             return Self::default();
         }
         let upload = Arc::new(Mutex::new(Upload::WaitingForTask(Instant::now())));
-        Self { stream: Some((body, upload)), remaining_bytes: u64::MAX, backlog: Some(backlog()) }
+        Self {
+            stream: Some((body, upload)),
+            remaining_bytes: u64::MAX,
+            backlog: Some(backlog()),
+            identity_headers: None,
+        }
     }
 
     /// Rejects the body now if its declared length exceeds `max_bytes`, and otherwise once it does.
@@ -72,8 +79,12 @@ impl Body for RequestBody {
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Rejection>>> {
-        let Self { stream: Some((body, upload)), remaining_bytes, backlog: Some(backlog) } =
-            self.get_mut()
+        let Self {
+            stream: Some((body, upload)),
+            remaining_bytes,
+            backlog: Some(backlog),
+            identity_headers,
+        } = self.get_mut()
         else {
             return Poll::Ready(None);
         };
@@ -92,6 +103,7 @@ impl Body for RequestBody {
             let mut frame = frame.or(Err(Rejection::Malformed))?;
             if let Some(trailers) = frame.trailers_mut() {
                 headers::rewrite_trailers(trailers);
+                identity_headers.iter().for_each(|names| names.remove_from(trailers));
             }
             let length = frame.data_ref().map_or(0, Bytes::len);
             backlog.consume(length);

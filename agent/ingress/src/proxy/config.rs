@@ -91,6 +91,10 @@ pub struct Route {
     pub response_headers: Vec<(String, String)>,
     /// The permitted users, as an htpasswd file with bcrypt hashes.
     pub basic_auth: Option<String>,
+    /// The service that decides whether to admit each request.
+    pub forward_auth: Option<Box<super::ForwardAuth>>,
+    /// The headers that clients cannot supply. Set if any route of the service has `forward_auth`.
+    pub identity_headers: Option<super::IdentityHeaders>,
     /// The permitted client addresses. An empty list permits all.
     pub allow: Vec<IpNet>,
     /// The page to send instead of serving the request.

@@ -1,5 +1,7 @@
 //! Handles one request: routing, access checks, redirects and the exchange with a task.
 
+mod authentication;
+
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -178,6 +180,9 @@ impl Exchange<'_> {
             Box::pin(self.connection.shared.password_checks.verify(self.origin.address, login))
                 .await?;
         }
+        if let Some(auth) = &config.forward_auth {
+            return Box::pin(self.respond_if_admitted(auth, head, body)).await;
+        }
         match &config.redirect {
             Some(target) => self.redirect_to(target, &head.uri),
             None => self.forward(head, body.limit(config.max_body)?).await,
@@ -201,10 +206,13 @@ impl Exchange<'_> {
         redirect(status.unwrap_or(StatusCode::PERMANENT_REDIRECT), &location)
     }
 
-    async fn forward(&self, mut head: Parts, body: RequestBody) -> Outcome {
+    async fn forward(&self, mut head: Parts, mut body: RequestBody) -> Outcome {
         let route = &self.route.config;
         let balancer = self.balancer.as_deref().ok_or(Rejection::NoTasks)?;
         let upgrade = self.rewrite(&mut head, &body)?;
+        if let Some(names) = &route.identity_headers {
+            names.replace(&mut head, &mut body);
+        }
         let cookie_name = route.sticky_cookie.as_deref();
         let cookie =
             cookie_name.and_then(|name| headers::cookie(&head.headers, name)).map(str::to_owned);

@@ -218,7 +218,11 @@ pub(super) fn rewrite_request(
 }
 
 /// Combines the values of a repeated header.
-fn join(headers: &mut HeaderMap, name: HeaderName, separator: &[u8]) -> Result<(), Rejection> {
+pub(super) fn join(
+    headers: &mut HeaderMap,
+    name: HeaderName,
+    separator: &[u8],
+) -> Result<(), Rejection> {
     if headers.get_all(&name).iter().nth(1).is_some() {
         let values: Vec<_> = headers.get_all(&name).iter().map(HeaderValue::as_bytes).collect();
         let joined = values.join(separator).try_into().or(Err(Rejection::Malformed))?;

@@ -15,6 +15,8 @@ pub(super) enum Rejection {
     Unauthenticated,
     #[error("Requests from your address are not allowed.")]
     AddressDenied,
+    #[error("The authentication service is unavailable. Try again later.")]
+    AuthUnavailable,
     #[error(
         "This site requires HTTPS, but an untrusted proxy forwarded the request over HTTP. The \
          operator can trust the proxy with \"ctl ingress update --trusted-proxy-add\", or make it \
@@ -54,7 +56,9 @@ impl Rejection {
             Self::BodyTooLarge => StatusCode::PAYLOAD_TOO_LARGE,
             Self::TooManyLogins | Self::RateLimited => StatusCode::TOO_MANY_REQUESTS,
             Self::ConnectFailed | Self::BadResponse => StatusCode::BAD_GATEWAY,
-            Self::NoTasks | Self::Overloaded => StatusCode::SERVICE_UNAVAILABLE,
+            Self::AuthUnavailable | Self::NoTasks | Self::Overloaded => {
+                StatusCode::SERVICE_UNAVAILABLE
+            }
             Self::ResponseTimeout => StatusCode::GATEWAY_TIMEOUT,
         };
         let mut response = Content::text(status, format!("{status}\n\n{self}\n"));

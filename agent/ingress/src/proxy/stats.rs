@@ -43,6 +43,12 @@ pub struct Outcomes<T = u64> {
     /// Responses with status 400, which is also how many TLS servers respond to plain HTTP.
     pub(crate) bad_requests: T,
     pub(crate) server_errors: T,
+    /// Requests that the auth service admitted or denied.
+    #[serde(default)]
+    pub(crate) auth_decisions: T,
+    /// Requests for which the auth service gave no response, or a 5xx status.
+    #[serde(default)]
+    pub(crate) auth_failures: T,
     pub(crate) invalid_responses: T,
     pub(crate) timeouts: T,
     pub(crate) connect_failures: T,
@@ -56,6 +62,8 @@ impl<T> Outcomes<T> {
             served: combine(&self.served, &other.served),
             bad_requests: combine(&self.bad_requests, &other.bad_requests),
             server_errors: combine(&self.server_errors, &other.server_errors),
+            auth_decisions: combine(&self.auth_decisions, &other.auth_decisions),
+            auth_failures: combine(&self.auth_failures, &other.auth_failures),
             invalid_responses: combine(&self.invalid_responses, &other.invalid_responses),
             timeouts: combine(&self.timeouts, &other.timeouts),
             connect_failures: combine(&self.connect_failures, &other.connect_failures),
@@ -94,6 +102,13 @@ impl Counters {
         let outcomes = &self.outcomes[usize::from(!method.is_safe())];
         outcomes.started.fetch_add(1, Relaxed);
         outcomes
+    }
+
+    /// Counts a request to the route's auth service.
+    pub(super) fn record_auth(&self, is_decided: bool) {
+        let Outcomes { auth_decisions, auth_failures, .. } = &self.outcomes[0];
+        let counter = if is_decided { auth_decisions } else { auth_failures };
+        counter.fetch_add(1, Relaxed);
     }
 
     pub(super) fn record(&self, status: StatusCode, latency: Duration) {

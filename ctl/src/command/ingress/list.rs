@@ -56,7 +56,11 @@ pub(super) async fn run(client: &mut Client, args: List) -> anyhow::Result<()> {
 pub(crate) async fn report_routes(client: &mut Client, stack: String) {
     let (request, started) = (ListRoutesRequest { stack }, Instant::now());
     let may_open = |route: &RouteStatus| {
-        route.port_check_pending || route.failure() == RouteFailure::ConnectionRefused
+        route.port_check_pending
+            || matches!(
+                route.failure(),
+                RouteFailure::ConnectionRefused | RouteFailure::AuthUnavailable
+            )
     };
     let listed = loop {
         let Ok(listed) = client.ingress.list_routes(request.clone()).await else { return };

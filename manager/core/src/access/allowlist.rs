@@ -48,6 +48,7 @@ pub(super) const ALLOWED: &[(&str, &str)] = &[
     ("Dependency", "service condition required restart"),
     ("Duration", "seconds nanos"),
     ("ExecHeader", "container command env working_dir user tty stdin detach size"),
+    ("ForwardAuth", "url headers sign_in timeout backend_tls"),
     ("GenericReservation", "kind count"),
     ("HealthCheck", "test interval timeout start_period start_interval retries"),
     ("Hook", "command env user working_dir"),
@@ -55,7 +56,7 @@ pub(super) const ALLOWED: &[(&str, &str)] = &[
         "HttpRoute",
         "host path port tls certificate key http2 strip_prefix redirect redirect_status headers \
          basic_auth allow max_body response_timeout idle_timeout hold_timeout drain_timeout \
-         sticky_cookie access_log compress rate_limit",
+         sticky_cookie access_log compress rate_limit forward_auth",
     ),
     ("InterfaceSpec", "name gateway_priority sysctls"),
     ("LogDriver", "name options"),

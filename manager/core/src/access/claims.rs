@@ -31,6 +31,7 @@ impl Policy<'_> {
         let reserved = self.stack_of(service).into_iter().flat_map(|stack| &stack.reserved.hosts);
         let owned: Vec<&String> = current.iter().map(|route| &route.host).chain(reserved).collect();
         for route in &service.spec.routes {
+            self.check_auth_service(service, route, &current)?;
             let host = &route.host;
             let covers =
                 |own: &&String| *own == host || (own.starts_with('*') && hosts_overlap(own, host));
@@ -46,6 +47,33 @@ impl Policy<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Checks an auth URL that is new to the stack. The user can read the responses of that port.
+    fn check_auth_service(
+        &self,
+        service: &Service,
+        route: &HttpRoute,
+        current: &[&HttpRoute],
+    ) -> Result<(), Denied> {
+        let Some(url) = route.auth_url() else { return Ok(()) };
+        let text = |route: &HttpRoute| route.forward_auth.as_ref().map(|auth| auth.url.clone());
+        let wanted = text(route);
+        if current.iter().any(|old| text(old) == wanted) {
+            return Ok(());
+        }
+        let own = self.stack_name(service.stack).unwrap_or_default();
+        let (name, stack) = url.service();
+        let stack = stack.unwrap_or(&own);
+        let target = format!("{name}.{stack}:{}", url.port);
+        let subject = format!("forward_auth with {target}, which is outside your stacks,");
+        match self.require_grant(GrantKind::Auth, &target, &subject) {
+            // An admin may have put the service into the host's network namespace.
+            Err(_) if self.manages(stack) => {
+                self.check_entered(vec![format!("{stack}_{name}").as_str()])
+            }
+            granted => granted,
+        }
     }
 
     /// Checks the ports of the service that are not assigned automatically.

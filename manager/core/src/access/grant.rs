@@ -36,6 +36,8 @@ pub enum GrantKind {
     Port,
     /// Host names of the HTTP ingress.
     Domain,
+    /// A port of a service that routes may use for forward authentication.
+    Auth,
     /// The quota for the size of a deployer's data in the cluster state.
     QuotaSize,
     /// The quota for the number of a deployer's objects.
@@ -47,12 +49,12 @@ pub enum GrantKind {
 impl GrantKind {
     /// Returns whether the kind is part of [`shoal_proto::Feature::Ownership`].
     pub(super) fn needs_ownership(self) -> bool {
-        use GrantKind::{Domain, Port, QuotaObjects, QuotaSize, QuotaTasks};
-        matches!(self, Port | Domain | QuotaSize | QuotaObjects | QuotaTasks)
+        use GrantKind::{Auth, Domain, Port, QuotaObjects, QuotaSize, QuotaTasks};
+        matches!(self, Port | Domain | Auth | QuotaSize | QuotaObjects | QuotaTasks)
     }
 }
 
-const KINDS: [(GrantKind, &str); 16] = [
+const KINDS: [(GrantKind, &str); 17] = [
     (GrantKind::Host, "host"),
     (GrantKind::Bind, "bind"),
     (GrantKind::Capability, "capability"),
@@ -66,6 +68,7 @@ const KINDS: [(GrantKind, &str); 16] = [
     (GrantKind::Log, "log"),
     (GrantKind::Port, "port"),
     (GrantKind::Domain, "domain"),
+    (GrantKind::Auth, "auth"),
     (GrantKind::QuotaSize, "quota-size"),
     (GrantKind::QuotaObjects, "quota-objects"),
     (GrantKind::QuotaTasks, "quota-tasks"),
@@ -119,7 +122,7 @@ impl Grant {
 
     /// Describes the valid values if the grant has another value.
     fn expected_value(&self) -> Option<&'static str> {
-        use GrantKind::{Domain, Port, QuotaObjects, QuotaSize, QuotaTasks};
+        use GrantKind::{Auth, Domain, Port, QuotaObjects, QuotaSize, QuotaTasks};
         let is_label = |label: &str| {
             !label.is_empty()
                 && label.chars().all(|c| c.is_ascii_alphanumeric() || "-*".contains(c))
@@ -129,6 +132,13 @@ impl Grant {
             Domain => (
                 self.pattern.split('.').all(is_label),
                 "a host name in which \"*\" matches any text, such as domain=*.example.com",
+            ),
+            Auth => (
+                self.pattern.ends_with('*')
+                    || self.pattern.split_once(':').is_some_and(|(name, port)| {
+                        name.contains(['.', '*']) && port.parse::<u16>().is_ok()
+                    }),
+                "SERVICE.STACK:PORT, such as auth=authelia.sso:9091",
             ),
             QuotaSize => (self.quota().is_some(), "a size, such as quota-size=200MiB"),
             QuotaObjects | QuotaTasks => (self.quota().is_some(), "a number"),

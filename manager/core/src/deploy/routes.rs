@@ -53,6 +53,17 @@ pub enum RouteProblem {
     /// The named secret does not exist.
     #[error("no such secret: {0}")]
     MissingSecret(String),
+    /// The URL of the auth service names no service.
+    #[error("forward_auth: no such service: {name}; {hint}")]
+    MissingAuthService {
+        /// The host of the URL.
+        name: String,
+        /// What to write instead.
+        hint: String,
+    },
+    /// The proxies cannot reach the tasks of the named auth service.
+    #[error("forward_auth: service {0} needs a network that is not internal, macvlan or ipvlan")]
+    UnreachableAuthService(String),
     /// The named secret is not a usable password file.
     #[error(
         "secret {0} must have one USER:HASH line per user, with bcrypt hashes; create them with \
@@ -100,6 +111,7 @@ pub(super) fn check(store: &Store, changes: &Changes) -> Result<(), DeployError>
     for service in &written {
         for (index, route) in service.routes().iter().enumerate() {
             check_route(&after, service, route).map_err(|why| error(service, index, why))?;
+            check_auth(store, &after, service, route).map_err(|why| error(service, index, why))?;
         }
     }
     match written[0].stack {
@@ -163,6 +175,26 @@ fn check_route(store: &Store, service: &Service, route: &HttpRoute) -> Result<()
         }
     }
     Ok(())
+}
+
+/// Checks the auth service of a route. One that has gone missing does not block other changes.
+fn check_auth(
+    before: &Store,
+    after: &Store,
+    service: &Service,
+    route: &HttpRoute,
+) -> Result<(), RouteProblem> {
+    let Some(url) = route.auth_url() else { return Ok(()) };
+    let old = before.service(service.id).map_or(&[][..], |old| old.routes());
+    match after.auth_service(service, route) {
+        Some(auth) if ingress::backends::is_routable(after, auth) => Ok(()),
+        Some(auth) => Err(RouteProblem::UnreachableAuthService(auth.spec.name.clone())),
+        None if old.iter().any(|old| old.auth_url().as_ref() == Some(&url)) => Ok(()),
+        None => {
+            let hint = ingress::forward_auth::naming_hint(after, &url);
+            Err(RouteProblem::MissingAuthService { name: url.host, hint })
+        }
+    }
 }
 
 fn is_password_file(data: &[u8]) -> bool {

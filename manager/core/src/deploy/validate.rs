@@ -170,6 +170,13 @@ pub(super) fn service(spec: &ServiceSpec, now: SystemTime) -> Result<(), SpecErr
 
 /// Rejects settings that an older manager would drop.
 pub(super) fn protocol(store: &Store, spec: &ServiceSpec) -> Result<(), SpecError> {
+    if let Some(outdated) = crate::ingress::compatibility::required_upgrade(store, spec) {
+        let rule = format!(
+            "upgrade {outdated} to use the route options backend_tls, compress, forward_auth and \
+             rate_limit"
+        );
+        return Err(invalid(&format!("service {:?}", spec.name), rule));
+    }
     let relabels = spec.task().container().mounts.iter().any(|mount| !mount.relabel.is_empty());
     if relabels && !Feature::SelinuxLabels.is_in(cluster_protocol(store)) {
         let rule = "upgrade all managers to use the mount options z and Z with a label option";

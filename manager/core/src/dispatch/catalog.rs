@@ -20,6 +20,7 @@ use shoal_proto::v1::{AssignmentChange, NodeState, PayloadKind, Peer, TaskState}
 use shoal_proto::{ContainerId, NetworkId, NodeId, PayloadId, ServiceId, TaskId};
 
 use crate::edge;
+use crate::ingress::forward_auth;
 use crate::settings::Settings;
 use crate::store::{Event, Key, Node, Object, Service, SingletonId, Store, Task};
 
@@ -153,6 +154,11 @@ impl Catalog {
         let mut update = Update::new(self, store);
         for event in events {
             touched.insert(event.key());
+            for object in event.objects() {
+                if let Object::Service(service) = object {
+                    touched.extend(forward_auth::linked_services(store, service).map(Key::Service));
+                }
+            }
             // Task names can contain the name of the service or node.
             match event {
                 Event::Put { old: Some(Object::Service(old)), new: Object::Service(new) }
@@ -351,7 +357,7 @@ impl<'a> Update<'a> {
     fn service(&mut self, id: ServiceId, touched: &mut BTreeSet<Key>) {
         let key = Key::Service(id);
         let service = self.store.service(id);
-        let is_published = service.is_some_and(|service| service.is_published());
+        let is_published = service.is_some_and(|service| self.store.is_published(service));
         let mut attached = service.map(|service| networks_of(service)).unwrap_or_default();
         if is_published {
             // During an update, tasks on the service's former networks still receive connections.
@@ -542,8 +548,9 @@ fn networks_of(service: &Service) -> BTreeSet<NetworkId> {
 
 /// Returns the holder's service if it is published and has left one of the holder's networks.
 fn moved_service(store: &Store, holder: &Holder) -> Option<Key> {
-    let service = store.service(holder.service?).filter(|service| service.is_published())?;
-    (!holder.networks.is_subset(&networks_of(service))).then_some(Key::Service(service.id))
+    let service = store.service(holder.service?)?;
+    let has_moved = !holder.networks.is_subset(&networks_of(service));
+    (has_moved && store.is_published(service)).then_some(Key::Service(service.id))
 }
 
 fn liveness_changed(event: &Event) -> bool {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use shoal_proto::Feature;
 use shoal_proto::v1::{FailingRoute, HttpRoute, NodeState, RouteFailure, RoutedPort};
 
+use super::forward_auth;
 use crate::store::{Node, Service, Store, Task, cluster_protocol};
 use crate::text::MAX_TEXT_LEN;
 use crate::{edge, host_firewall};
@@ -45,6 +46,12 @@ fn port_of<'a>(task: &'a Task, route: &HttpRoute) -> Option<&'a RoutedPort> {
 
 /// Returns whether a node is about to report the state of the route's port.
 pub(super) fn is_port_check_pending(store: &Store, service: &Service, route: &HttpRoute) -> bool {
+    if let Some(auth) = store.auth_service(service, route)
+        && let Some(target) = route.forward_auth.as_ref().and_then(|one| one.target())
+        && is_port_check_pending(store, auth, &target)
+    {
+        return true;
+    }
     let is_pending = |task: &Arc<Task>| {
         let node = task.node.and_then(|id| store.node(id));
         port_of(task, route).is_none()
@@ -97,6 +104,9 @@ impl<'a> Reports<'a> {
 
     /// Returns why a route that has healthy tasks fails, if it does.
     pub(crate) fn failure(&self, service: &Service, route: &HttpRoute) -> Option<Failure> {
+        if let Some(failure) = forward_auth::outage(self.store, self, service, route) {
+            return Some(failure);
+        }
         let (name, port) = (&service.spec.name, route.target_port()?);
         let mut closed = ready_tasks(self.store, service)
             .map(|task| port_of(task, route).filter(|port| !port.open));
@@ -132,6 +142,7 @@ impl<'a> Reports<'a> {
                 format!("port {port} does not respond in time"),
                 format!("Read {logs}. If the application hangs, run `ctl service restart {name}`."),
             ),
+            RouteFailure::AuthUnavailable => forward_auth::explain(self.store, service, route)?,
             RouteFailure::ServerErrors => (
                 "many requests get a 5xx status from the application".to_owned(),
                 format!("Find the application's error with {logs}."),

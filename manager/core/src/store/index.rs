@@ -1,4 +1,4 @@
-//! Indexes of the tasks, nodes and networks that the control loops look for after each commit.
+//! Indexes of the objects that the control loops look for after each commit.
 //! Derived entirely from those objects.
 
 use std::sync::Arc;
@@ -7,6 +7,7 @@ use imbl::{OrdMap, OrdSet};
 use shoal_proto::v1::{NodeState, TaskState};
 use shoal_proto::{NetworkId, NodeId, ServiceId, TaskId};
 
+use super::auth_services::AuthIndex;
 use super::{Network, Node, Object, Store, Task};
 
 #[derive(Debug, Clone, Default)]
@@ -16,6 +17,7 @@ pub(super) struct Indexes {
     pub(super) new_tasks: OrdSet<TaskId>,
     pub(super) pending_tasks: OrdSet<TaskId>,
     tasks_with_assigned_ports: OrdSet<TaskId>,
+    pub(super) auth_users: AuthIndex,
     down_nodes: OrdSet<NodeId>,
     nodes_with_port_conflicts: OrdSet<NodeId>,
     unallocated_networks: OrdSet<NetworkId>,
@@ -48,6 +50,7 @@ impl Indexes {
     pub(super) fn insert(&mut self, new: &Object) {
         match new {
             Object::Task(task) => self.insert_task(task),
+            Object::Service(service) => self.auth_users.insert(service),
             Object::Node(node) => {
                 if node.status.state() == NodeState::Down {
                     self.down_nodes.insert(node.id);
@@ -66,6 +69,7 @@ impl Indexes {
     pub(super) fn remove(&mut self, old: &Object) {
         match old {
             Object::Task(task) => self.remove_task(task),
+            Object::Service(service) => self.auth_users.remove(service),
             Object::Node(node) => {
                 self.down_nodes.remove(&node.id);
                 self.nodes_with_port_conflicts.remove(&node.id);

@@ -70,7 +70,7 @@ impl Agent {
         let here: BTreeSet<NetworkId> = held.map(|held| held.network).collect();
         let is_edge = !crate::edge::is_limited(store)
             || crate::edge::nodes(store).any(|edge| edge.id == node);
-        let is_published = |service: &Service| is_edge && service.is_published();
+        let is_published = |service: &Service| is_edge && store.is_published(service);
         let networks_of = |service: &Service| networks_of(store, service);
         let published = store.services().filter(|service| is_published(service));
         // The node forwards into the networks of published services.
@@ -150,7 +150,7 @@ impl Agent {
 
 fn networks_of(store: &Store, service: &Service) -> Vec<NetworkId> {
     let attached = service.spec.task.iter().flat_map(|spec| &spec.networks);
-    let tasks = store.service_tasks(service.id).filter(|_| service.is_published());
+    let tasks = store.service_tasks(service.id).filter(|_| store.is_published(service));
     let tasks = tasks.filter(|task| task.node.is_some() && task.holds_resources());
     let held = tasks.flat_map(|task| &task.networks).map(|held| held.network);
     attached.filter_map(|attached| attached.network_id.parse().ok()).chain(held).collect()

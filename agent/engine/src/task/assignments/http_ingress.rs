@@ -32,7 +32,8 @@ impl Assigned {
         service: &ServiceFrontend,
         endpoints: &[&Endpoint],
     ) -> RoutedService {
-        let (routes, password_files) = (service.routes.clone(), service.password_files.clone());
+        let (routes, password_files) =
+            (service.http_routes().to_vec(), service.password_files.clone());
         let ready = endpoints.iter().filter(|endpoint| is_ready(endpoint) && !service.closed);
         RoutedService {
             name: service.name.clone(),

@@ -9,11 +9,14 @@ use shoal_proto::v1::{
     ServiceFrontend, TaskState,
 };
 
+use crate::ingress::{compatibility, forward_auth};
 use crate::store::{Object, Service, Store, Task};
 
 /// Describes a service's names, addresses, ports and routes.
 pub(crate) fn frontend(store: &Store, service: &Service) -> ServiceFrontend {
-    let password_files = service.routes().iter().filter_map(|route| {
+    let routes = forward_auth::proxy_routes(store, service);
+    let stand_ins = compatibility::stand_ins(&routes);
+    let password_files = routes.iter().filter_map(|route| {
         let id = &route.basic_auth.as_ref()?.payload_id;
         let secret = store.payload(id.parse().ok()?)?;
         Some((id.clone(), String::from_utf8_lossy(&secret.data).into_owned()))
@@ -23,7 +26,8 @@ pub(crate) fn frontend(store: &Store, service: &Service) -> ServiceFrontend {
     let host = service.spec.ports.iter().filter(|port| port.mode() == PublishMode::Host);
     let ports = ingress.chain(host.filter(|_| !service.removing)).cloned().collect();
     ServiceFrontend {
-        routes: service.routes().to_vec(),
+        current_routes: if stand_ins == routes { Vec::new() } else { routes.clone() },
+        routes: stand_ins,
         password_files: password_files.collect(),
         service_id: service.id.to_string(),
         name: service.spec.name.clone(),

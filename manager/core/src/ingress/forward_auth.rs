@@ -1,0 +1,82 @@
+//! Forward authentication: resolves the auth services of routes, and explains their failures.
+
+use shoal_proto::ServiceId;
+use shoal_proto::spec::route::AuthUrl;
+use shoal_proto::v1::{HttpRoute, RouteFailure};
+
+use super::health::{Failure, Reports, ready_tasks};
+use crate::store::{Service, Store};
+
+/// Returns the routes that proxies need for a service: its own, whose auth services have their full
+/// names, and those without a host that lead to it as an auth service.
+pub(crate) fn proxy_routes(store: &Store, service: &Service) -> Vec<HttpRoute> {
+    let mut routes = service.routes().to_vec();
+    for route in &mut routes {
+        let resolved = store.auth_service(service, route).zip(route.auth_url());
+        let Some(auth) = &mut route.forward_auth else { continue };
+        auth.backend_tls = auth.target().and_then(|target| target.backend_tls);
+        auth.url = resolved.map_or_else(String::new, |(found, url)| {
+            let scheme = if url.is_https { "https" } else { "http" };
+            format!("{scheme}://{}:{}{}", found.spec.name, url.port, url.path)
+        });
+    }
+    routes.extend(store.auth_targets(service));
+    routes
+}
+
+/// Returns the services whose [`proxy_routes`] may depend on this version of `service`.
+pub(crate) fn linked_services(store: &Store, service: &Service) -> impl Iterator<Item = ServiceId> {
+    let used = service.routes().iter().filter_map(move |route| store.auth_service(service, route));
+    used.map(|auth| auth.id).chain(store.possible_auth_users(service))
+}
+
+/// Says what to write instead of a URL that names no service.
+pub(crate) fn naming_hint(store: &Store, url: &AuthUrl) -> String {
+    let named = store.service_by_name(&url.host);
+    match named.and_then(|one| Some((&one.short_name, store.stack(one.stack?)?))) {
+        Some((name, stack)) => format!("write {name}.{} (SERVICE.STACK)", stack.spec.name),
+        None => "write SERVICE for a service of this stack, or SERVICE.STACK".to_owned(),
+    }
+}
+
+/// Returns why the route's auth service cannot answer, as far as its tasks show.
+pub(super) fn outage(
+    store: &Store,
+    reports: &Reports<'_>,
+    service: &Service,
+    route: &HttpRoute,
+) -> Option<Failure> {
+    let (url, target) = (route.auth_url()?, route.forward_auth.as_ref()?.target()?);
+    let (reason, next_step) = match store.auth_service(service, route) {
+        _ if service.is_stopped() => return None,
+        None => (
+            format!("the auth service {} does not exist", url.host),
+            "Deploy it, or correct the URL in `forward_auth`.".to_owned(),
+        ),
+        Some(auth) if ready_tasks(store, auth).next().is_none() => (
+            format!("the auth service {} has no healthy task", auth.spec.name),
+            format!("Find the cause with `ctl service ps {}`.", auth.spec.name),
+        ),
+        Some(auth) => {
+            let (name, failure) = (&auth.spec.name, reports.failure(auth, &target)?);
+            (format!("the auth service {name} fails: {}", failure.reason), next_step(name))
+        }
+    };
+    Some(Failure { kind: RouteFailure::AuthUnavailable, reason, next_step, is_recent: true })
+}
+
+/// Returns the reason and the next step for checks that fail at a proxy.
+pub(super) fn explain(
+    store: &Store,
+    service: &Service,
+    route: &HttpRoute,
+) -> Option<(String, String)> {
+    let name = &store.auth_service(service, route)?.spec.name;
+    let reason =
+        format!("the auth service {name} sends no valid response in time, or a 5xx status");
+    Some((reason, next_step(name)))
+}
+
+fn next_step(auth: &str) -> String {
+    format!("Check the route's `forward_auth`, and read `ctl service logs {auth}`.")
+}
