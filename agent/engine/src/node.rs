@@ -16,6 +16,7 @@ mod open;
 mod peer_addresses;
 mod ports;
 pub(crate) mod registry_auth;
+mod routed_task;
 mod secrets_configs;
 mod state_files;
 mod status_reports;
@@ -24,7 +25,7 @@ mod task_status_store;
 pub(crate) mod userns;
 mod writable_dirs;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -63,6 +64,7 @@ pub(crate) use network::{LocalNetwork, NodeNetwork};
 pub use open::NodeConfig;
 pub(crate) use peer_addresses::PeerAddresses;
 pub(crate) use ports::{PortError, Ports, Publisher, host_port, port};
+pub(crate) use routed_task::RoutedTask;
 pub use secrets_configs::Payloads;
 pub(crate) use state_files::StateFiles;
 pub(crate) use status_reports::{Reports, shorten};
@@ -104,7 +106,7 @@ pub struct Shared {
     pub ingress: Ingress,
     pub(crate) ingress_drain: IngressDrain,
     /// The container ports that HTTP routes use, by the ID of the local task.
-    pub(crate) routed_ports: watch::Sender<BTreeMap<String, BTreeSet<u16>>>,
+    pub(crate) routed_ports: watch::Sender<BTreeMap<String, RoutedTask>>,
     /// The allocated host ports.
     pub ports: Ports,
     /// The volumes on this node.

@@ -156,7 +156,7 @@ impl Tasks {
         let find = |host: &str| self.node.peer_addresses.address(host);
         let desired = self.network.update(&self.assigned, self.node.address(), allocated, find);
         self.node.ingress_drain.update(self.assigned.routed_tasks(), &desired);
-        routed_ports::assign(&self.node, self.assigned.routed_tasks());
+        routed_ports::assign(&self.node, &self.assigned);
         // The ingress proxy stops before its firewall rules are removed, and starts after they are
         // added.
         if desired.http_backends.is_none() {

@@ -92,6 +92,14 @@ impl IngressConfig {
                 update.endpoints.insert(name.clone(), ProxyEndpoints { addresses });
             }
         }
+        let routes = update.routes.values().flat_map(|service| &service.routes);
+        let mut settings = routes.flat_map(|route| {
+            let of_auth = route.forward_auth.as_ref().and_then(|auth| auth.backend_tls.as_ref());
+            route.backend_tls.iter().chain(of_auth)
+        });
+        if settings.any(|tls| tls.uses_system_roots()) {
+            update.system_roots = crate::backend_tls::load_system_roots().to_vec();
+        }
         if !hosts.is_empty() {
             for one in self.certificates.values().filter(|one| hosts.contains(one.host.as_str())) {
                 update.certificates.insert(one.host.clone(), ProxyCertificate::clone(one));

@@ -38,6 +38,11 @@ pub(crate) fn difference(old: &ProxyUpdate, new: &ProxyUpdate) -> ProxyUpdate {
             .clone()
             .filter(|_| old.cluster_addresses != new.cluster_addresses),
         routes: changed(&old.routes, &new.routes),
+        system_roots: if old.system_roots.is_empty() {
+            new.system_roots.clone()
+        } else {
+            Vec::new()
+        },
         endpoints: changed(&old.endpoints, &new.endpoints),
         certificates: changed(&old.certificates, &new.certificates),
     }

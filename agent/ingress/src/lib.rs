@@ -4,6 +4,7 @@
 //! The agent opens the listening sockets and the access log, and sends changes to the
 //! configuration. The process has no store and makes no decisions.
 
+mod backend_tls;
 mod config;
 mod control;
 mod monitor;
@@ -11,6 +12,7 @@ mod process;
 pub mod proxy;
 mod supervisor;
 
+pub use backend_tls::{TlsClient, probe_tls};
 pub use config::{IngressConfig, RoutedService};
 pub use process::run_if_proxy;
 pub use shoal_proxy_process::kill_all;

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep_until};
 
 use self::health::RouteHealth;
 pub(crate) use self::task_probe::TaskProbe;
+pub(crate) use self::tls_probe::expects_tls;
 use crate::config::{IngressConfig, changed_values};
 use crate::proxy::{Outcomes, RouteStats};
 
@@ -32,6 +33,7 @@ pub(crate) struct Targets {
 pub(crate) struct Target {
     port: u16,
     http2: bool,
+    tls: Option<shoal_proto::v1::BackendTls>,
     /// The addresses of the healthy tasks. Never empty.
     addresses: Vec<IpAddr>,
 }
@@ -39,7 +41,7 @@ pub(crate) struct Target {
 impl Target {
     /// Returns whether what was observed about this target still applies to `new`.
     fn overlaps(&self, new: &Self) -> bool {
-        (self.port, self.http2) == (new.port, new.http2)
+        (self.port, self.http2, &self.tls) == (new.port, new.http2, &new.tls)
             && self.addresses.iter().any(|address| new.addresses.contains(address))
     }
 }
@@ -56,7 +58,8 @@ impl Targets {
             for route in &service.routes.routes {
                 let Some(port) = route.target_port() else { continue };
                 let addresses = service.addresses.iter().copied().map(IpAddr::V4).collect();
-                let target = Target { port, http2: route.http2, addresses };
+                let target =
+                    Target { port, http2: route.http2, tls: route.backend_tls.clone(), addresses };
                 self.routes.insert((route.host.clone(), route.path.clone()), target);
             }
         }
@@ -76,9 +79,10 @@ impl MonitoredRoute {
         let old = std::mem::replace(&mut self.totals, totals);
         // The counters start at zero again if the proxy is restarted.
         let new = [0, 1].map(|at| totals[at].zip(&old[at], |new, old| new.saturating_sub(*old)));
-        if self.health.needs_tls_probe(&new) {
-            self.health.expects_tls =
-                tls_probe::expects_tls(target.addresses[0], target.port).await;
+        // The totals include the requests before the first poll.
+        let needs_probe = self.health.needs_tls_probe(&new) || self.health.needs_tls_probe(&totals);
+        if needs_probe && target.tls.is_none() {
+            self.health.expects_tls = expects_tls(target.addresses[0], target.port).await;
         }
         if totals != old {
             self.target = target;

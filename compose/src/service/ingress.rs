@@ -1,5 +1,6 @@
 //! Converts `x-shoal-ingress:`, the service's routes in the HTTP(S) ingress.
 
+mod backend_tls;
 pub(super) mod forward_auth;
 
 use shoal_proto::spec::route::is_private_host;
@@ -34,6 +35,7 @@ fn route(names: &ProjectIndex<'_>, path: &str, node: &Node, log: &mut Log) -> Op
         },
         port: section.parsed("port", log, parse_int::<u32>).unwrap_or(0),
         http2: section.flag("http2").unwrap_or(false),
+        backend_tls: backend_tls::read(names, &mut section, node, log),
         strip_prefix: section.flag("strip_prefix").unwrap_or(false),
         redirect: section.text("redirect").unwrap_or_default(),
         redirect_status: section.parsed("redirect_status", log, parse_int::<u32>).unwrap_or(0),
@@ -165,6 +167,10 @@ mod tests {
             ("{port: 80}", "host: is missing"),
             ("{host: x.org}", "invalid port"),
             ("{host: x.org, redirect: y.org}", "invalid redirect"),
+            ("{host: '*.lan', port: 1, backend_tls: true}", "a server_name for a wildcard"),
+            ("{host: x.org, port: 1, backend_tls: {ca_config: pem}}", "invalid config"),
+            ("{host: x.org, port: 1, backend_tls: {ca_secret: pem, verify: false}}", "no CA"),
+            ("{host: x.org, port: 1, backend_tls: {server_name: 'a b'}}", "a DNS name"),
             ("{host: x.org, port: 1, tls: pem}", "{secret: NAME}"),
             ("{host: x.org, port: 1, tls: {key_secret: pem}}", "secret: is missing"),
             ("{host: x.org, port: 1, basic_auth: ''}", "invalid secret"),

@@ -22,9 +22,19 @@ const RATE_LIMIT: &[Attribute] = &[
     required("requests", Kind::Count),
 ];
 
+const BACKEND_TLS: Kind = Kind::Either(&Kind::Bool, &Kind::Record(BACKEND_TLS_SETTINGS));
+
+const BACKEND_TLS_SETTINGS: &[Attribute] = &[
+    print_if_set("ca_config", Kind::Content),
+    print_if_set("ca_secret", Kind::Content),
+    attr("server_name", Kind::Text),
+    print_if_set("verify", Kind::Bool),
+];
+
 const ROUTE: &[Attribute] = &[
     attr("access_log", Kind::Bool),
     attr("allow", STRINGS),
+    print_if_set("backend_tls", BACKEND_TLS),
     // An empty name, as from an unset variable, must not turn authentication off.
     print_if_set("basic_auth", Kind::Content),
     attr("compress", Kind::Bool),

@@ -3,6 +3,7 @@
 //!
 //! Routes are part of service specs, and the store enforces their ownership.
 
+pub(crate) mod backends;
 pub mod certificates;
 pub mod check;
 pub mod compatibility;
@@ -116,6 +117,14 @@ pub fn update(
         settings.check()?;
         if let Some((port, service)) = port_conflict(store, settings) {
             return Err(IngressError::PortTaken { port, owner: service.spec.name.clone() });
+        }
+        // The ingress would forward requests to itself.
+        for service in store.routed_services().filter(|one| backends::uses_host_network(store, one))
+        {
+            let mut ports = service.routes().iter().filter_map(|route| route.target_port());
+            if let Some(port) = ports.find(|port| settings.ports().contains(port)) {
+                return Err(IngressError::PortTaken { port, owner: service.spec.name.clone() });
+            }
         }
     }
     let acme = acme.filter(|acme| *acme != acme_settings(store));

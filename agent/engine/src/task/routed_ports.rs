@@ -1,19 +1,22 @@
 //! Checks whether a task listens on the ports that its HTTP routes use.
 //!
-//! The check reads the task's TCP table, so a working server sees no extra connections.
+//! The check reads the task's TCP table, so a working server sees no extra connections, except
+//! for one test handshake on a port that has or probably needs TLS.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use shoal_proto::v1::{HttpRoute, RoutedPort, Task};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::node::Node;
+use crate::node::{Assigned, Node, RoutedTask};
 use crate::span;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(15);
@@ -24,12 +27,22 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
 const MAX_LISTENERS: usize = 4096;
 /// Maximum number of open ports that are suggested in place of a closed port.
 const MAX_OTHER_PORTS: usize = 4;
+/// Maximum number of different TLS settings that are tested per port.
+const MAX_TLS_CHECKS: usize = 32;
 const LISTEN_STATE: &str = "0A";
 
 /// Publishes the routes of the local tasks to their [`PortWatcher`]s.
-pub(super) fn assign<'a>(node: &Node, tasks: impl Iterator<Item = (&'a str, &'a [HttpRoute])>) {
-    let ports = |routes: &[HttpRoute]| routes.iter().filter_map(HttpRoute::target_port).collect();
-    let new: BTreeMap<_, _> = tasks.map(|(id, routes)| (id.to_owned(), ports(routes))).collect();
+pub(super) fn assign(node: &Node, assigned: &Assigned) {
+    let own = node.id.to_string();
+    let routed = assigned.tasks().filter_map(|task| {
+        let service = assigned.frontends.get(&task.service_id)?;
+        service.routes.iter().find_map(HttpRoute::target_port)?;
+        let endpoint = assigned.endpoints.get(&task.id);
+        let address = endpoint.and_then(|one| assigned.routed_address(service, one, &own));
+        let is_on_host = endpoint.is_some_and(|one| one.host_network);
+        Some((task.id.clone(), RoutedTask { service: Arc::clone(service), address, is_on_host }))
+    });
+    let new: BTreeMap<_, _> = routed.collect();
     if *node.routed_ports.borrow() != new {
         node.routed_ports.send_replace(new);
     }
@@ -37,8 +50,8 @@ pub(super) fn assign<'a>(node: &Node, tasks: impl Iterator<Item = (&'a str, &'a 
 
 /// Watches the routed ports of one task. It has no timer while the task has no routes.
 pub(super) struct PortWatcher {
-    assigned: watch::Receiver<BTreeMap<String, BTreeSet<u16>>>,
-    ports: BTreeSet<u16>,
+    assigned: watch::Receiver<BTreeMap<String, RoutedTask>>,
+    routed: Option<RoutedTask>,
     interval: Duration,
     next_check: Instant,
 }
@@ -47,7 +60,7 @@ impl PortWatcher {
     pub(super) fn new(node: &Node) -> Self {
         Self {
             assigned: node.routed_ports.subscribe(),
-            ports: BTreeSet::new(),
+            routed: None,
             interval: INITIAL_INTERVAL,
             next_check: Instant::now(),
         }
@@ -61,18 +74,18 @@ impl PortWatcher {
         known: &[RoutedPort],
     ) -> Vec<RoutedPort> {
         loop {
-            let ports =
-                self.assigned.borrow_and_update().get(&task.id).cloned().unwrap_or_default();
-            if ports != self.ports {
-                (self.ports, self.interval) = (ports, INITIAL_INTERVAL);
+            let routed = self.assigned.borrow_and_update().get(&task.id).cloned();
+            if routed != self.routed {
+                (self.routed, self.interval) = (routed, INITIAL_INTERVAL);
                 self.next_check = Instant::now();
             }
             tokio::select! {
                 Ok(()) = self.assigned.changed() => continue,
-                () = sleep_until(self.next_check), if !self.ports.is_empty() => {}
+                () = sleep_until(self.next_check), if self.routed.is_some() => {}
                 else => std::future::pending::<()>().await,
             }
-            let found = Box::pin(check(task, pid, &self.ports)).await;
+            let Some(routed) = &self.routed else { continue };
+            let found = Box::pin(check(routed, pid, known)).await;
             self.interval = match found.iter().flatten().all(|port| port.open) {
                 true => CHECK_INTERVAL,
                 false => CHECK_INTERVAL.min(self.interval * 5 / 4),
@@ -95,19 +108,24 @@ pub(super) async fn any_open(task: &Task, pid: u32) -> Option<RoutedPort> {
     Some(RoutedPort { port: socket.port().into(), open: true, ..RoutedPort::default() })
 }
 
-/// Returns the state of `ports`, or `None` if the process has exited.
-async fn check(task: &Task, pid: u32, ports: &BTreeSet<u16>) -> Option<Vec<RoutedPort>> {
+/// Returns the state of the routed ports, or `None` if the process has exited.
+async fn check(task: &RoutedTask, pid: u32, known: &[RoutedPort]) -> Option<Vec<RoutedPort>> {
     let sockets = span::spawn_blocking(move || listeners(pid)).await.ok()?.ok()?;
     let is_public = |socket: &&SocketAddr| !socket.ip().is_loopback();
     let public: BTreeSet<u16> = sockets.iter().filter(is_public).map(SocketAddr::port).collect();
     let mut found = Vec::new();
-    for &port in ports {
+    let ports: BTreeSet<u16> =
+        task.service.routes.iter().filter_map(HttpRoute::target_port).collect();
+    for port in ports {
         // A container can also forward the port with its own firewall rules.
         let open = public.contains(&port) || connect(task, port).await.is_some();
-        let others = public.iter().filter(|_| !open).take(MAX_OTHER_PORTS);
+        let tls_checks = if open { check_tls(task, port, known).await } else { BTreeMap::new() };
+        // The other ports of a host are not the task's.
+        let others = public.iter().filter(|_| !open && !task.is_on_host).take(MAX_OTHER_PORTS);
         found.push(RoutedPort {
             port: port.into(),
             open,
+            tls_checks,
             loopback_only: !open && sockets.iter().any(|socket| socket.port() == port),
             other_ports: others.map(|port| u32::from(*port)).collect(),
         });
@@ -115,9 +133,28 @@ async fn check(task: &Task, pid: u32, ports: &BTreeSet<u16>) -> Option<Vec<Route
     Some(found)
 }
 
-async fn connect(task: &Task, port: u16) -> Option<TcpStream> {
-    let address: IpAddr = task.networks.first()?.address.split('/').next()?.parse().ok()?;
-    timeout(CONNECT_TIMEOUT, TcpStream::connect((address, port))).await.ok()?.ok()
+async fn connect(task: &RoutedTask, port: u16) -> Option<TcpStream> {
+    timeout(CONNECT_TIMEOUT, TcpStream::connect((task.address?, port))).await.ok()?.ok()
+}
+
+/// Tests the TLS settings of the routes to `port`, except those that are `known` to work.
+async fn check_tls(task: &RoutedTask, port: u16, known: &[RoutedPort]) -> BTreeMap<String, i32> {
+    let known = known.iter().find(|one| one.port == u32::from(port));
+    let (files, mut probes) = (&task.service.password_files, BTreeMap::new());
+    for route in &task.service.routes {
+        let Some((key, address)) = route.tls_check_key().zip(task.address) else { continue };
+        // A restarted agent lacks the files until a manager sends them.
+        let has_ca = route.backend_ca().is_none_or(|ca| files.contains_key(&ca.payload_id));
+        if route.target_port() != Some(port) || !has_ca || probes.len() == MAX_TLS_CHECKS {
+            continue;
+        }
+        let works = known.is_some_and(|known| known.tls_checks.get(&key) == Some(&0));
+        probes.insert(key.clone(), async move {
+            let probe = shoal_ingress::probe_tls(route, files, (address, port).into());
+            (key, if works { 0 } else { probe.await.map_or(0, i32::from) })
+        });
+    }
+    join_all(probes.into_values()).await.into_iter().collect()
 }
 
 /// Returns the listening TCP sockets in the network namespace of a process.

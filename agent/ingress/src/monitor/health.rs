@@ -6,6 +6,7 @@ use std::time::Duration;
 use shoal_proto::v1::RouteFailure;
 use tokio::time::Instant;
 
+use crate::backend_tls::TlsFailure;
 use crate::proxy::Outcomes;
 
 /// Minimum number of failed requests of a failing route.
@@ -72,7 +73,8 @@ impl RouteHealth {
         self.stall.take_if(|stall| now - stall.last_request >= IDLE_TIMEOUT);
         // A write may be waiting for its own client's upload.
         let waiting = new[0].started.max(all.connect_failures);
-        if all.served + all.bad_requests + all.server_errors + all.invalid_responses > 0 {
+        let responses = all.served + all.bad_requests + all.server_errors + all.invalid_responses;
+        if responses + all.tls_failures.iter().sum::<u64>() > 0 {
             self.stall = None;
         } else if waiting > 0 {
             let failure = RouteFailure::Timeout;
@@ -90,10 +92,13 @@ impl RouteHealth {
     }
 
     fn record_errors(&mut self, class: usize, new: &Outcomes, of_5xx: RouteFailure, now: Instant) {
-        let failed = new.server_errors + new.invalid_responses + new.timeouts;
+        let (handshakes, of_tls) =
+            new.tls_failures.into_iter().zip(TlsFailure::REPORTED).max().unwrap_or_default();
+        let failed = new.server_errors + new.invalid_responses + new.timeouts + handshakes;
         let total = failed + new.bad_requests + new.served;
         let (failed, failure) = match self.expects_tls {
             Some(true) => (total, RouteFailure::TlsBackend),
+            _ if 2 * handshakes > failed => (failed, of_tls),
             _ if 2 * new.invalid_responses > failed => (failed, RouteFailure::InvalidResponse),
             _ if 2 * new.timeouts > failed => (failed, RouteFailure::Timeout),
             _ => (failed, of_5xx),
@@ -123,6 +128,9 @@ impl RouteHealth {
 
     /// Returns how the route fails, and whether a request has failed recently.
     pub(super) fn failure(&self, now: Instant) -> Option<(RouteFailure, bool)> {
+        if self.expects_tls == Some(true) {
+            return Some((RouteFailure::TlsBackend, true));
+        }
         let stall = self.stall.iter().filter(|stall| {
             stall.requests >= MIN_FAILURES && now - stall.first_request >= STALL_TIMEOUT
         });

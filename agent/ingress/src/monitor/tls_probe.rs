@@ -15,7 +15,7 @@ const HANDSHAKE: u8 = 22;
 
 /// Returns whether the port responds to a `ClientHello` with a TLS record, or `None` if it refuses
 /// the connection.
-pub(super) async fn expects_tls(address: IpAddr, port: u16) -> Option<bool> {
+pub(crate) async fn expects_tls(address: IpAddr, port: u16) -> Option<bool> {
     let probe = async {
         let mut stream = TcpStream::connect((address, port)).await.ok()?;
         stream.write_all(&client_hello(address)?).await.ok()?;

@@ -10,6 +10,7 @@ use shoal_proto::v1::{
     HttpRoute, IngressSettings, ProxyClusterAddresses, ProxyRoutes, ProxyUpdate, RouteTls,
 };
 
+use crate::backend_tls::{TlsClient, set_system_roots};
 use crate::control::difference;
 use crate::proxy::{
     CertificatePem, Change, ClusterAddresses, ForwardAuth, IdentityHeaders, Maintenance, RateLimit,
@@ -28,6 +29,7 @@ impl Config {
     /// Records an update and returns its changes. A route is added after its endpoints and its
     /// certificate, and moves between services in one change.
     pub(super) fn update(&mut self, update: ProxyUpdate) -> Vec<Change> {
+        set_system_roots(&update.system_roots);
         let update = if update.full { difference(&self.applied, &update) } else { update };
         let mut changes = Vec::from_iter(update.cluster_addresses.as_ref().map(cluster_addresses));
         changes.extend(update.cluster_addresses.map(|all| Change::NodeId(all.node_id)));
@@ -128,6 +130,10 @@ fn route(service: &str, spec: &HttpRoute, all: &ProxyRoutes) -> Route {
         port: spec.target_port().unwrap_or_default(),
         tls: spec.tls() != RouteTls::None,
         http2: spec.http2,
+        backend_tls: spec
+            .backend_tls
+            .as_ref()
+            .map(|tls| TlsClient::new(tls, &spec.host, &all.password_files).into()),
         strip_prefix: spec.strip_prefix,
         redirect: (!spec.redirect.is_empty())
             .then(|| Redirect { url: spec.redirect.clone(), status }),

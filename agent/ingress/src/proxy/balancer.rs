@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::endpoint::Endpoint;
+use super::endpoint::{Endpoint, Target};
 use super::rejection::Rejection;
 
 /// How long other endpoints are preferred after a failed attempt to connect.
@@ -59,16 +59,14 @@ impl Balancer {
 
     /// Chooses the endpoint that `cookie` names, or else the less busy of the next two in turn. If
     /// all endpoints are failing, chooses the endpoint that has had the longest time to recover.
-    pub(super) fn choose(&self, port: u16, cookie: Option<&str>) -> Option<Arc<Endpoint>> {
+    pub(super) fn choose(&self, target: Target, cookie: Option<&str>) -> Option<Arc<Endpoint>> {
         let state = self.state.borrow();
         let endpoints = &state.endpoints;
         if endpoints.len() <= 1 {
             return endpoints.first().cloned();
         }
-        let last_failure = |endpoint: &&Arc<Endpoint>| Some(endpoint.outage(port)?.last_failure);
-        let works = |endpoint: &&Arc<Endpoint>| {
-            last_failure(endpoint).is_none_or(|time| time.elapsed() > AVOID_INTERVAL)
-        };
+        let last_failure = |endpoint: &&Arc<Endpoint>| Some(endpoint.outage(target)?.last_failure);
+        let works = |endpoint: &&Arc<Endpoint>| !is_avoided(endpoint, target);
         let in_turn = || {
             let (before, after) =
                 endpoints.split_at(self.turn.fetch_add(1, Relaxed) % endpoints.len());
@@ -84,13 +82,19 @@ impl Balancer {
             .cloned()
     }
 
+    /// Returns whether an endpoint other than `chosen` has not failed recently.
+    pub(super) fn has_alternative(&self, target: Target, chosen: &Endpoint) -> bool {
+        let state = self.state.borrow();
+        state.endpoints.iter().any(|one| one.address != chosen.address && !is_avoided(one, target))
+    }
+
     /// Returns whether some endpoint has not failed since `time`.
-    pub(super) fn has_untried(&self, port: u16, time: Instant) -> bool {
+    pub(super) fn has_untried(&self, target: Target, time: Instant) -> bool {
         let state = self.state.borrow();
         state
             .endpoints
             .iter()
-            .any(|endpoint| endpoint.outage(port).is_none_or(|outage| outage.last_failure < time))
+            .any(|endpoint| endpoint.outage(target).is_none_or(|outage| outage.last_failure < time))
     }
 
     /// Waits for an endpoint, until `hold` after the service lost its last endpoint.
@@ -104,4 +108,8 @@ impl Balancer {
             _ => Err(Rejection::NoTasks),
         }
     }
+}
+
+fn is_avoided(endpoint: &Endpoint, target: Target) -> bool {
+    endpoint.outage(target).is_some_and(|outage| outage.last_failure.elapsed() <= AVOID_INTERVAL)
 }

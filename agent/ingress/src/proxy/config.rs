@@ -83,6 +83,8 @@ pub struct Route {
     pub tls: bool,
     /// Whether tasks receive all requests over HTTP/2. gRPC requests always use HTTP/2.
     pub http2: bool,
+    /// The client for TLS to the tasks. `None` for plain HTTP.
+    pub backend_tls: Option<std::sync::Arc<crate::TlsClient>>,
     /// Whether to remove the prefix from the path.
     pub strip_prefix: bool,
     /// A redirect to send instead of forwarding the request.

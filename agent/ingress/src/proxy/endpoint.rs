@@ -1,6 +1,8 @@
 //! A task's address and the pooled connections to it.
 
-use std::io;
+pub(super) mod socket;
+mod stream;
+
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -15,17 +17,16 @@ use hyper::client::conn::{TrySendError, http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
-use socket2::SockRef;
 use tokio::net::TcpStream;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
+use self::socket::{FAILOVER_TIMEOUT, Socket, SocketHandle};
+use self::stream::Stream;
 use super::body::RequestBody;
-use super::listener::{MAX_BUFFER_BYTES, configure_socket};
+use super::listener::MAX_BUFFER_BYTES;
+use crate::backend_tls::{TlsClient, TlsFailure};
 
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(2500);
-/// Time after which a connection fails if the task's node acknowledges no data.
-const UNACKNOWLEDGED_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum number of idle connections per thread and port.
+/// Maximum number of idle connections per pool.
 const MAX_IDLE_CONNECTIONS: usize = 256;
 /// HTTP/2 flow control window. It limits what is buffered for a client that stops reading.
 const WINDOW_BYTES: u32 = 256 << 10;
@@ -63,11 +64,31 @@ pub(super) struct Endpoint {
     is_removed: AtomicBool,
 }
 
-/// The state of one port, as one thread sees it.
+/// A port and the protocols on it. Different targets share neither connections nor outages.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Target {
+    pub(super) port: u16,
+    pub(super) is_http2: bool,
+    /// Identifies the TLS settings.
+    pub(super) tls: Option<u64>,
+}
+
+/// Why a connection could not be opened.
+#[derive(Clone, Copy)]
+pub(super) enum ConnectError {
+    Refused,
+    /// There was no answer: the node is lost, or the task's accept queue is full.
+    Silent,
+    /// The task did not finish the TLS handshake in time.
+    Busy,
+    Tls(TlsFailure),
+}
+
+/// The state of one target, as one thread sees it.
 struct Pool {
-    key: (ThreadId, u16),
+    key: (ThreadId, Target),
     /// Connections with the time of their last use, oldest first.
-    idle: Vec<(Sender, IdleSince)>,
+    idle: Vec<(Sender, SocketHandle, IdleSince)>,
     outage: Option<Outage>,
 }
 
@@ -110,12 +131,22 @@ impl Endpoint {
         }
     }
 
-    pub(super) fn outage(&self, port: u16) -> Option<Outage> {
-        self.with_pool(port, |pool| pool.outage)
+    pub(super) fn outage(&self, target: Target) -> Option<Outage> {
+        self.with_pool(target, |pool| pool.outage)
     }
 
-    fn with_pool<T>(&self, port: u16, work: impl FnOnce(&mut Pool) -> T) -> T {
-        let key = (std::thread::current().id(), port);
+    /// Closes the idle connections, and returns the outage that the failure starts or continues.
+    pub(super) fn record_failure(&self, target: Target) -> Outage {
+        self.with_pool(target, |pool| {
+            let now = Instant::now();
+            pool.idle.clear();
+            let first_failure = pool.outage.map_or(now, |outage| outage.first_failure);
+            *pool.outage.insert(Outage { first_failure, last_failure: now })
+        })
+    }
+
+    fn with_pool<T>(&self, target: Target, work: impl FnOnce(&mut Pool) -> T) -> T {
+        let key = (std::thread::current().id(), target);
         let mut pools = self.pools.lock();
         let index = pools.iter().position(|pool| pool.key == key).unwrap_or_else(|| {
             pools.push(Pool { key, idle: Vec::new(), outage: None });
@@ -125,66 +156,77 @@ impl Endpoint {
     }
 
     /// Takes a connection that has been idle for less than `max_idle` from the pool.
-    pub(super) fn reuse(
-        self: &Arc<Self>,
-        port: u16,
-        is_http2: bool,
-        max_idle: Duration,
-    ) -> Option<Lease> {
-        let sender = self.with_pool(port, |pool| {
-            let index = pool.idle.iter().rposition(|(sender, _)| match sender {
-                Sender::Http1(sender) => !is_http2 && sender.is_ready(),
-                Sender::Http2(sender) => is_http2 && sender.is_ready(),
+    pub(super) fn reuse(self: &Arc<Self>, target: Target, max_idle: Duration) -> Option<Lease> {
+        let (sender, socket) = self.with_pool(target, |pool| {
+            let index = pool.idle.iter().rposition(|(sender, ..)| match sender {
+                Sender::Http1(sender) => sender.is_ready(),
+                Sender::Http2(sender) => sender.is_ready(),
             })?;
-            let (sender, since) = pool.idle.remove(index);
-            (since.0.elapsed() < max_idle).then_some(sender)
+            let (sender, socket, since) = pool.idle.remove(index);
+            (since.0.elapsed() < max_idle).then_some((sender, socket))
         })?;
-        Some(Lease { endpoint: self.clone(), port, sender: Some(sender) })
+        Some(Lease { endpoint: self.clone(), socket, is_new: false, target, sender: Some(sender) })
     }
 
-    /// Opens a connection. On failure, returns the outage that the attempt started or continued.
+    /// Opens a connection. The node's kernel completes the TCP handshake, but the TLS handshake
+    /// waits for the task, so each has its own timeout.
     pub(super) async fn connect(
         self: &Arc<Self>,
-
-        port: u16,
-        is_http2: bool,
-    ) -> Result<Lease, Outage> {
-        let opened = tokio::time::timeout(CONNECT_TIMEOUT, self.open(port, is_http2)).await;
-        self.with_pool(port, |pool| {
-            let (previous, now) = (pool.outage.take(), Instant::now());
-            if let Ok(Ok(sender)) = opened {
-                return Ok(Lease { endpoint: self.clone(), port, sender: Some(sender) });
+        target: Target,
+        tls: Option<&TlsClient>,
+        tcp_timeout: Duration,
+        tls_timeout: Duration,
+    ) -> Result<Lease, ConnectError> {
+        let connecting = timeout(tcp_timeout, TcpStream::connect((self.address, target.port)));
+        let connected = connecting.await.map_err(|_| ConnectError::Silent)?;
+        let plain = connected.and_then(Socket::new).map_err(|_| ConnectError::Refused)?;
+        let socket = plain.0.clone();
+        let stream = match tls {
+            None => Stream::Plain(plain),
+            Some(tls) => {
+                socket.set_silence_timeout(FAILOVER_TIMEOUT);
+                let protocols = [if target.is_http2 { "h2" } else { "http/1.1" }];
+                let handshake =
+                    timeout(tls_timeout, Box::pin(tls.connect(plain, &protocols))).await;
+                match handshake.map_err(|_| ConnectError::Busy)? {
+                    Ok(stream) => Stream::Tls(Box::new(stream)),
+                    Err(_) if socket.is_lost() => return Err(ConnectError::Silent),
+                    Err(failure) => return Err(ConnectError::Tls(failure)),
+                }
             }
-            pool.idle.clear();
-            let first_failure = previous.map_or(now, |outage| outage.first_failure);
-            Err(*pool.outage.insert(Outage { first_failure, last_failure: now }))
-        })
+        };
+        let sender =
+            Sender::start(stream, target.is_http2).await.map_err(|_| ConnectError::Refused)?;
+        self.with_pool(target, |pool| pool.outage = None);
+        Ok(Lease { endpoint: self.clone(), socket, is_new: true, target, sender: Some(sender) })
     }
+}
 
-    async fn open(&self, port: u16, is_http2: bool) -> io::Result<Sender> {
-        let stream = TcpStream::connect((self.address, port)).await?;
-        configure_socket(&stream)?;
-        SockRef::from(&stream).set_tcp_user_timeout(Some(UNACKNOWLEDGED_TIMEOUT))?;
+impl Sender {
+    async fn start(stream: Stream, is_http2: bool) -> hyper::Result<Self> {
         let stream = TokioIo::new(stream);
         if is_http2 {
             let mut builder = http2::Builder::new(TokioExecutor::new());
             builder.initial_stream_window_size(WINDOW_BYTES).max_send_buf_size(MAX_BUFFER_BYTES);
-            let (sender, connection) = builder.handshake(stream).await.map_err(io::Error::other)?;
+            let (sender, connection) = builder.handshake(stream).await?;
             tokio::spawn(connection);
-            return Ok(Sender::Http2(sender));
+            return Ok(Self::Http2(sender));
         }
         let mut builder = http1::Builder::new();
         builder.max_buf_size(MAX_BUFFER_BYTES).title_case_headers(true);
-        let (sender, connection) = builder.handshake(stream).await.map_err(io::Error::other)?;
+        let (sender, connection) = builder.handshake(stream).await?;
         tokio::spawn(connection.with_upgrades());
-        Ok(Sender::Http1(sender))
+        Ok(Self::Http1(sender))
     }
 }
 
 /// A connection in use by one request. Dropping the lease returns the connection to the pool.
 pub(super) struct Lease {
     pub(super) endpoint: Arc<Endpoint>,
-    port: u16,
+    pub(super) socket: SocketHandle,
+    /// Whether the connection has carried no request, so the task may not have accepted it yet.
+    pub(super) is_new: bool,
+    target: Target,
     sender: Option<Sender>,
 }
 
@@ -213,11 +255,11 @@ impl Drop for Lease {
         if is_closed || self.endpoint.is_removed.load(Relaxed) {
             return;
         }
-        self.endpoint.with_pool(self.port, |pool| {
+        self.endpoint.with_pool(self.target, |pool| {
             if pool.idle.len() == MAX_IDLE_CONNECTIONS {
                 pool.idle.remove(0);
             }
-            pool.idle.push((sender, IdleSince::now()));
+            pool.idle.push((sender, self.socket.clone(), IdleSince::now()));
         });
     }
 }

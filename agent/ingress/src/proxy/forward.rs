@@ -6,15 +6,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::{Request, Response, Version};
-use hyper::body::Incoming;
+use http::{Request, Response, Version, header};
+use hyper::body::{Body, Incoming};
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Route;
 use super::balancer::Balancer;
 use super::body::{RequestBody, Upload};
-use super::endpoint::Lease;
+use super::endpoint::socket::{FAILOVER_TIMEOUT, SILENCE_TIMEOUT, SocketHandle};
+use super::endpoint::{ConnectError, Endpoint, Lease, Target};
 use super::rejection::Rejection;
 
 const DEFAULT_RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -22,7 +23,17 @@ const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const DEFAULT_HOLD_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delay before the next attempt once every task has refused a connection.
 const CONNECT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// Maximum number of times that a request is sent.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(2500);
+/// The connect timeout while another task is available. A lost node may have run several tasks.
+const SHORT_CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
+/// Maximum number of a request's attempts with that timeout, which distant nodes cannot meet.
+const MAX_SHORT_CONNECTS: usize = 12;
+/// How long a repeatable request waits before its connection gets the [`FAILOVER_TIMEOUT`]. Faster
+/// responses cost no system call.
+const FAILOVER_DELAY: Duration = Duration::from_secs(1);
+/// Size of a request body that fits into the receive buffer of a task that does not read.
+const SMALL_BODY_BYTES: u64 = 8 << 10;
+/// Maximum number of times that live tasks may fail a request.
 const MAX_ATTEMPTS: usize = 3;
 const POOL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pool timeout for requests that cannot be repeated. It is shorter than the keep-alive timeout
@@ -45,10 +56,30 @@ impl Destination<'_> {
     ) -> Result<(Response<Incoming>, Lease), Rejection> {
         let upload = request.body().upload();
         let is_repeatable = upload.is_none() && request.method().is_safe();
-        let is_http2 = request.version() == Version::HTTP_2;
+        let is_small = request.body().size_hint().upper().is_some_and(|n| n <= SMALL_BODY_BYTES)
+            && !request.headers().contains_key(header::UPGRADE);
+        let target = Target {
+            port: self.route.port,
+            is_http2: request.version() == Version::HTTP_2,
+            tls: self.route.backend_tls.as_ref().map(|tls| tls.id),
+        };
         let mut max_idle = if is_repeatable { POOL_TIMEOUT } else { SHORT_POOL_TIMEOUT };
-        for _ in 0..MAX_ATTEMPTS {
-            let mut lease = self.acquire(is_http2, max_idle).await?;
+        let (mut failures, mut losses) = (0, 0_u32);
+        while failures < MAX_ATTEMPTS {
+            let chosen = self.balancer.choose(target, self.cookie);
+            let mut lease = match chosen.as_ref().and_then(|one| one.reuse(target, max_idle)) {
+                Some(lease) => lease,
+                // Boxed to keep the future of every request small.
+                None => Box::pin(self.connect(target, chosen)).await?,
+            };
+            // A live task with a full receive buffer or accept queue takes no data either, so the
+            // response timeout must come first.
+            let silence_timeout = match is_small && (is_repeatable || !lease.is_new) {
+                true => SILENCE_TIMEOUT,
+                false => SILENCE_TIMEOUT + self.response_timeout(),
+            };
+            lease.socket.set_silence_timeout(silence_timeout);
+            let watched = is_repeatable.then(|| lease.socket.clone());
             let _pending = lease.endpoint.pending.clone();
             let (head, body) = request.into_parts();
             let copy =
@@ -56,13 +87,26 @@ impl Destination<'_> {
             let result = tokio::select! {
                 biased;
                 result = lease.send(Request::from_parts(head, body)) => result,
-                rejection = self.expire(upload.as_ref()) => return Err(rejection),
+                rejection = self.expire(upload.as_ref(), watched) => return Err(rejection),
             };
-            request = match result.map_err(|unsent| unsent.or(copy)) {
-                Ok(response) => return Ok((response, lease)),
-                Err(Some(request)) => request,
-                Err(None) => break,
+            let retry = match result {
+                Ok(response) => {
+                    lease.socket.set_silence_timeout(silence_timeout);
+                    return Ok((response, lease));
+                }
+                Err(unsent) => unsent.or(copy),
             };
+            if lease.socket.is_lost() {
+                lease.endpoint.record_failure(target);
+                losses += 1;
+            } else {
+                failures += 1;
+            }
+            let Some(retry) = retry else { break };
+            if FAILOVER_TIMEOUT * losses > self.response_timeout() {
+                return Err(Rejection::ResponseTimeout);
+            }
+            request = retry;
             // The other pooled connections are probably broken too.
             max_idle = Duration::ZERO;
         }
@@ -72,45 +116,74 @@ impl Destination<'_> {
         }
     }
 
-    /// Returns a connection to a task. Keeps trying during the first `hold_timeout` of an outage.
-    async fn acquire(&self, is_http2: bool, max_idle: Duration) -> Result<Lease, Rejection> {
-        let (port, started) = (self.route.port, Instant::now());
+    fn response_timeout(&self) -> Duration {
+        self.route.response_timeout.unwrap_or(DEFAULT_RESPONSE_TIMEOUT)
+    }
+
+    /// Opens a connection to `chosen` or to another task. Keeps trying during the first
+    /// `hold_timeout` of an outage, and for the response timeout if the tasks may only be busy.
+    async fn connect(
+        &self,
+        target: Target,
+        mut chosen: Option<Arc<Endpoint>>,
+    ) -> Result<Lease, Rejection> {
+        let (tls, started) = (self.route.backend_tls.as_deref(), Instant::now());
         let hold = self.route.hold_timeout.unwrap_or(DEFAULT_HOLD_TIMEOUT);
-        let mut failures = 0;
+        let (mut failures, mut may_be_busy) = (0, false);
         loop {
-            // The rare paths are boxed to keep the future of every request small.
-            let Some(endpoint) = self.balancer.choose(port, self.cookie) else {
+            let next = chosen.take().or_else(|| self.balancer.choose(target, self.cookie));
+            let Some(endpoint) = next else {
                 let remaining = hold.saturating_sub(started.elapsed());
-                let held = Box::pin(tokio::time::timeout(remaining, self.balancer.wait(hold)));
+                let held = tokio::time::timeout(remaining, self.balancer.wait(hold));
                 held.await.unwrap_or(Err(Rejection::NoTasks))?;
                 continue;
             };
-            if let Some(lease) = endpoint.reuse(port, is_http2, max_idle) {
-                return Ok(lease);
-            }
             let _pending = endpoint.pending.clone();
-            let outage = match Box::pin(endpoint.connect(port, is_http2)).await {
+            // One lost packet must not move a sticky session.
+            let is_short = failures < MAX_SHORT_CONNECTS
+                && self.cookie != Some(endpoint.cookie.as_str())
+                && self.balancer.has_alternative(target, &endpoint);
+            let timeout = if is_short { SHORT_CONNECT_TIMEOUT } else { CONNECT_TIMEOUT };
+            let error = match endpoint.connect(target, tls, timeout, self.response_timeout()).await
+            {
                 Ok(lease) => return Ok(lease),
-                Err(outage) => outage,
+                Err(ConnectError::Busy) => return Err(Rejection::ResponseTimeout),
+                Err(error) => error,
             };
+            let outage = endpoint.record_failure(target);
             failures += 1;
-            if self.balancer.has_untried(port, started)
+            may_be_busy |= matches!(error, ConnectError::Silent);
+            if self.balancer.has_untried(target, started)
                 && (failures < MAX_ATTEMPTS || started.elapsed() < hold)
             {
                 continue;
             }
-            if outage.first_failure.min(started).elapsed() >= hold {
+            if let ConnectError::Tls(failure) = error {
+                return Err(Rejection::BackendTls(failure));
+            }
+            let is_held = outage.first_failure.min(started).elapsed() < hold
+                || (may_be_busy && started.elapsed() < self.response_timeout());
+            if !is_held {
                 return Err(Rejection::ConnectFailed);
             }
-            Box::pin(sleep(CONNECT_RETRY_INTERVAL)).await;
+            sleep(CONNECT_RETRY_INTERVAL).await;
         }
     }
 
-    /// Returns when the client or the task has kept the other waiting for too long.
-    async fn expire(&self, upload: Option<&Arc<Mutex<Upload>>>) -> Rejection {
-        let response_timeout = self.route.response_timeout.unwrap_or(DEFAULT_RESPONSE_TIMEOUT);
+    /// Returns when the client or the task has kept the other waiting for too long. Meanwhile,
+    /// makes the `watched` connection fail quickly if its node is lost.
+    async fn expire(
+        &self,
+        upload: Option<&Arc<Mutex<Upload>>>,
+        watched: Option<SocketHandle>,
+    ) -> Rejection {
+        let response_timeout = self.response_timeout();
         let idle_timeout = self.route.idle_timeout.unwrap_or(DEFAULT_IDLE_TIMEOUT);
         let started = Instant::now();
+        if let Some(socket) = watched {
+            sleep_until(started + FAILOVER_DELAY.min(response_timeout)).await;
+            socket.set_silence_timeout(FAILOVER_TIMEOUT);
+        }
         loop {
             let progress = upload.map_or(Upload::WaitingForTask(started), |upload| *upload.lock());
             let (since, timeout, rejection) = match progress {

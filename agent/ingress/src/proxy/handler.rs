@@ -217,6 +217,10 @@ impl Exchange<'_> {
         let cookie =
             cookie_name.and_then(|name| headers::cookie(&head.headers, name)).map(str::to_owned);
         let destination = Destination { balancer, route, cookie: cookie.as_deref() };
+        if route.backend_tls.is_some() {
+            let buffers = crate::backend_tls::TLS_BUFFER_BYTES;
+            self.charge.set_extra_bytes(self.charge.extra_bytes() + buffers);
+        }
         let outcomes = self.route.counters.start(&head.method);
         let sent = destination.send(Request::from_parts(head, body)).await;
         outcomes.finish(sent.as_ref().map(|(response, _)| response.status()));
@@ -279,7 +283,8 @@ impl Exchange<'_> {
         head.version = if is_http2 { Version::HTTP_2 } else { Version::HTTP_11 };
         if is_http2 {
             head.headers.remove(header::HOST);
-            target.scheme = Some(uri::Scheme::HTTP);
+            let is_tls = config.backend_tls.is_some();
+            target.scheme = Some(if is_tls { uri::Scheme::HTTPS } else { uri::Scheme::HTTP });
             target.authority = Some(self.authority.clone());
         }
         head.uri = Uri::from_parts(target).or(Err(Rejection::Malformed))?;
@@ -330,6 +335,7 @@ impl Exchange<'_> {
         latency: Duration,
         entry: Option<Value>,
     ) -> Response<Content> {
+        let rejection = outcome.as_ref().err().copied();
         let mut response = outcome.unwrap_or_else(Rejection::into_response);
         for (name, value) in &self.route.response_headers {
             // A cache must not keep the proxy's error pages as long as the route's content.
@@ -348,6 +354,9 @@ impl Exchange<'_> {
         self.route.counters.record(response.status(), latency);
         if let Some(mut entry) = entry {
             entry["status"] = response.status().as_u16().into();
+            if let Some(rejection) = rejection {
+                entry["error"] = rejection.cause().into();
+            }
             entry["latency_ms"] = (latency.as_micros() as f64 / 1000.0).into();
             (self.connection.shared.access_log)(entry.to_string());
         }

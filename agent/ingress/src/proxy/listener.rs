@@ -35,8 +35,6 @@ const MAX_STREAMS: u32 = 128;
 const MAX_UNSENT_BYTES: u32 = 128 << 10;
 /// Delay after a failed `accept`, which usually means that no file descriptor is free.
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// Detecting a lost node takes two intervals. That must be less than the default response timeout,
-/// or requests to the node's tasks time out instead of being retried.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// How long a client may keep its connection after the proxy starts to shut down. Responses in
 /// this time ask it to reconnect, which is safer than closing a connection that it is about to use.

@@ -39,6 +39,8 @@ pub(super) enum Rejection {
     ConnectFailed,
     #[error("The service did not send a valid response.")]
     BadResponse,
+    #[error("The TLS handshake with the service failed.")]
+    BackendTls(crate::backend_tls::TlsFailure),
     #[error("The service is not running. Try again later.")]
     NoTasks,
     #[error("The service did not respond in time.")]
@@ -46,6 +48,19 @@ pub(super) enum Rejection {
 }
 
 impl Rejection {
+    /// Describes the cause for the access log, with the details that clients must not see.
+    pub(super) fn cause(self) -> String {
+        match self {
+            Self::BackendTls(failure) => failure.to_string(),
+            Self::BadResponse => {
+                "the connection ended without a valid HTTP response; the task may \
+                                  have stopped, or may expect TLS or another HTTP version"
+                    .to_owned()
+            }
+            other => other.to_string(),
+        }
+    }
+
     pub(super) fn into_response(self) -> Response<Content> {
         let status = match self {
             Self::Malformed | Self::AmbiguousPath => StatusCode::BAD_REQUEST,
@@ -55,7 +70,9 @@ impl Rejection {
             Self::UploadTimeout => StatusCode::REQUEST_TIMEOUT,
             Self::BodyTooLarge => StatusCode::PAYLOAD_TOO_LARGE,
             Self::TooManyLogins | Self::RateLimited => StatusCode::TOO_MANY_REQUESTS,
-            Self::ConnectFailed | Self::BadResponse => StatusCode::BAD_GATEWAY,
+            Self::ConnectFailed | Self::BadResponse | Self::BackendTls(_) => {
+                StatusCode::BAD_GATEWAY
+            }
             Self::AuthUnavailable | Self::NoTasks | Self::Overloaded => {
                 StatusCode::SERVICE_UNAVAILABLE
             }

@@ -52,6 +52,9 @@ pub struct Outcomes<T = u64> {
     pub(crate) invalid_responses: T,
     pub(crate) timeouts: T,
     pub(crate) connect_failures: T,
+    /// Failed handshakes, indexed by `TlsFailure`.
+    #[serde(default)]
+    pub(crate) tls_failures: [T; 5],
 }
 
 impl<T> Outcomes<T> {
@@ -67,6 +70,9 @@ impl<T> Outcomes<T> {
             invalid_responses: combine(&self.invalid_responses, &other.invalid_responses),
             timeouts: combine(&self.timeouts, &other.timeouts),
             connect_failures: combine(&self.connect_failures, &other.connect_failures),
+            tls_failures: std::array::from_fn(|at| {
+                combine(&self.tls_failures[at], &other.tls_failures[at])
+            }),
         }
     }
 }
@@ -82,6 +88,7 @@ impl Outcomes<AtomicU64> {
             Err(Rejection::BadResponse) => &self.invalid_responses,
             Err(Rejection::ResponseTimeout) => &self.timeouts,
             Err(Rejection::ConnectFailed) => &self.connect_failures,
+            Err(Rejection::BackendTls(failure)) => &self.tls_failures[*failure as usize],
             Err(_) => return,
         };
         counter.fetch_add(1, Relaxed);

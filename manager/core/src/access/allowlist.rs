@@ -12,6 +12,7 @@ pub(super) const ALLOWED: &[(&str, &str)] = &[
     ("AddressPair", "address address6"),
     ("BridgeOptions", "disable_icc host_ip"),
     ("Affinity", "service topology anti preferred"),
+    ("BackendTls", "unverified ca server_name"),
     ("BackupDump", "service command user"),
     (
         "BackupPolicy",
@@ -54,7 +55,8 @@ pub(super) const ALLOWED: &[(&str, &str)] = &[
     ("Hook", "command env user working_dir"),
     (
         "HttpRoute",
-        "host path port tls certificate key http2 strip_prefix redirect redirect_status headers \
+        "host path port tls certificate key http2 backend_tls \
+         strip_prefix redirect redirect_status headers \
          basic_auth allow max_body response_timeout idle_timeout hold_timeout drain_timeout \
          sticky_cookie access_log compress rate_limit forward_auth",
     ),

@@ -41,6 +41,7 @@ impl Policy<'_> {
             let is_kept = |old: &&HttpRoute| {
                 (&old.host, &old.certificate, &old.key, &old.basic_auth)
                     == (host, &route.certificate, &route.key, &route.basic_auth)
+                    && old.secrets().eq(route.secrets())
             };
             if !current.iter().any(is_kept) {
                 route.secrets().try_for_each(|secret| self.check_reference(secret))?;

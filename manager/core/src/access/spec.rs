@@ -23,6 +23,12 @@ impl Policy<'_> {
         self.check_fields(&*service.spec)?;
         self.check_ports(service)?;
         self.check_routes(service)?;
+        // Routes also reach the tasks of earlier specs, which may be in the host's namespace.
+        for task in self.store.service_tasks(service.id).filter(|_| !service.routes().is_empty()) {
+            if task.holds_resources() && crate::ingress::backends::shares_namespace(&task.spec) {
+                self.check_task(service, &task.spec)?;
+            }
+        }
         let Some(task) = &service.spec.task else { return Ok(()) };
         if task.priority > 0 {
             self.require_host("a priority above 0, which preempts other stacks' tasks,")?;

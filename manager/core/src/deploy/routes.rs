@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_proto::v1::{HttpRoute, PayloadKind, RouteTls, ServiceSpec};
+use shoal_proto::v1::{HttpRoute, RouteTls, ServiceSpec};
 
 use super::validate::invalid;
 use super::{DeployError, SpecError};
-use crate::ingress;
+use crate::ingress::{self, backends};
 use crate::store::{Change, Changes, Claim, Conflict, Key, Object, Service, Store};
 
 /// Maximum number of routes per service.
@@ -47,9 +47,18 @@ pub enum RouteProblem {
     OtherCertificate(String),
     /// The proxies cannot reach the service's tasks.
     #[error(
-        "the service needs a network that is not internal, macvlan or ipvlan, and no network_mode"
+        "the service needs a network that is not internal, macvlan or ipvlan, or network_mode: host"
     )]
     NoNetwork,
+    /// A task in the host's network namespace would need a port of the ingress.
+    #[error(
+        "with network_mode: host, port {0} belongs to the ingress itself; make the application \
+         listen on another port"
+    )]
+    IngressPort(u16),
+    /// The named secret or config is not a usable CA file.
+    #[error("the CA {0} has no certificate in PEM format")]
+    CaFile(String),
     /// The named secret does not exist.
     #[error("no such secret: {0}")]
     MissingSecret(String),
@@ -159,16 +168,22 @@ fn check_ports(store: &Store, written: &[&Service]) -> Result<(), DeployError> {
 }
 
 fn check_route(store: &Store, service: &Service, route: &HttpRoute) -> Result<(), RouteProblem> {
-    let attached = service.spec.task.iter().flat_map(|task| &task.networks);
-    let mut networks = attached.filter_map(|one| store.network(one.network_id.parse().ok()?));
-    if route.target_port().is_some()
-        && !networks.any(|network| !network.spec.internal && network.spec.lan.is_none())
-    {
-        return Err(RouteProblem::NoNetwork);
+    if let Some(port) = route.target_port() {
+        if !backends::is_routable(store, service) {
+            return Err(RouteProblem::NoNetwork);
+        }
+        if backends::uses_host_network(store, service)
+            && ingress::settings(store).ports().contains(&port)
+        {
+            return Err(RouteProblem::IngressPort(port));
+        }
+    }
+    if let Some((used, _)) = backends::ca_files(store, route).find(|(_, pem)| pem.is_empty()) {
+        return Err(RouteProblem::CaFile(used.name.clone()));
     }
     for used in route.secrets() {
         let secret = used.payload_id.parse().ok().and_then(|id| store.payload(id));
-        let secret = secret.filter(|secret| secret.kind() == PayloadKind::Secret);
+        let secret = secret.filter(|secret| secret.kind() == used.kind());
         let secret = secret.ok_or_else(|| RouteProblem::MissingSecret(used.name.clone()))?;
         if route.basic_auth.as_ref() == Some(used) && !is_password_file(&secret.data) {
             return Err(RouteProblem::PasswordFile(used.name.clone()));

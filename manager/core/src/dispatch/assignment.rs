@@ -91,7 +91,8 @@ impl Assignments {
             before.is_some_and(|before| before.desired <= TaskState::Running)
                 && task.desired > TaskState::Running
                 && task.state() == TaskState::Running
-                && !task.networks.is_empty()
+                && (!task.networks.is_empty()
+                    || crate::ingress::backends::shares_namespace(&task.spec))
         };
         self.local.tasks.iter().filter(leaves).map(|(id, _)| *id).collect()
     }

@@ -20,6 +20,7 @@ use shoal_proto::v1::{AssignmentChange, NodeState, PayloadKind, Peer, TaskState}
 use shoal_proto::{ContainerId, NetworkId, NodeId, PayloadId, ServiceId, TaskId};
 
 use crate::edge;
+use crate::ingress::backends::{self, SharedNamespace};
 use crate::ingress::forward_auth;
 use crate::settings::Settings;
 use crate::store::{Event, Key, Node, Object, Service, SingletonId, Store, Task};
@@ -28,6 +29,9 @@ pub(crate) use entries::{Entries, Entry};
 
 /// Number of subscriptions up to which a commit's affected nodes are always listed exactly.
 const MIN_LISTED_SUBSCRIPTIONS: usize = 1024;
+/// Stands for the network of tasks with `network_mode: host`. Through it, a node that is not an
+/// edge node learns the routes of such tasks.
+const HOST_NETWORK: NetworkId = NetworkId::from_bits(u128::MAX);
 
 /// A group of catalog entries that nodes subscribe to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -362,7 +366,7 @@ impl<'a> Update<'a> {
         if is_published {
             // During an update, tasks on the service's former networks still receive connections.
             let tasks = self.store.service_tasks(id).filter(|task| is_placed(task));
-            attached.extend(tasks.flat_map(|task| &task.networks).map(|held| held.network));
+            attached.extend(tasks.flat_map(|task| task_networks(self.store, task)));
         }
         let topics = topics(is_published, attached.iter().copied());
         let before = self.catalog.entry_topics.get(&key).cloned().unwrap_or_default();
@@ -390,13 +394,17 @@ impl<'a> Update<'a> {
         let key = Key::Task(id);
         let task = self.store.task(id).filter(|task| is_placed(task));
         let holder = task.and_then(|task| {
-            let networks = task.networks.iter().map(|held| held.network).collect();
+            let networks = task_networks(self.store, task).collect();
             Some(Holder { node: task.node?, networks, service: Some(task.service) })
         });
         let before = self.set_holder(key, holder.clone());
         if before != holder {
             let holders = before.iter().chain(&holder);
             touched.extend(holders.filter_map(|holder| moved_service(self.store, holder)));
+            // Tasks in this task's network namespace lose its address with it.
+            let neighbors = before.iter().flat_map(|old| self.store.node_tasks(old.node));
+            let joined = neighbors.filter(|one| one.colocated_tasks.iter().any(|to| to.task == id));
+            touched.extend(joined.map(|one| Key::Task(one.id)));
         }
         let service = task.map(|task| task.service).or(before.and_then(|before| before.service));
         let Some(service) = service else { return };
@@ -539,6 +547,15 @@ fn insert_if<T: Ord + Clone>(is_in: bool, set: &mut OrdSet<T>, one: T) {
 fn topics(is_published: bool, networks: impl IntoIterator<Item = NetworkId>) -> BTreeSet<Topic> {
     let networks = networks.into_iter().map(Topic::Network);
     is_published.then_some(Topic::Published).into_iter().chain(networks).collect()
+}
+
+/// Returns the networks on which a task can be reached, also through a namespace that it has joined.
+fn task_networks(store: &Store, task: &Task) -> impl Iterator<Item = NetworkId> {
+    let shared = backends::shared_namespace(store, task).map(|namespace| match namespace {
+        SharedNamespace::Host => HOST_NETWORK,
+        SharedNamespace::Task(attachment) => attachment.network,
+    });
+    task.networks.iter().map(|held| held.network).chain(shared)
 }
 
 fn networks_of(service: &Service) -> BTreeSet<NetworkId> {

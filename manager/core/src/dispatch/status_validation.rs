@@ -14,6 +14,7 @@ use crate::text::{MAX_NAME_LEN, MAX_TEXT_LEN, truncate};
 const MAX_ANONYMOUS_VOLUMES: usize = 16;
 /// Maximum number of routed ports stored per task, and of the other ports that each lists.
 const MAX_ROUTED_PORTS: usize = 32;
+const MAX_CHECK_KEY_LEN: usize = 32;
 
 /// Sanitizes a task status report. Returns `None` if agents may not report that state. Future
 /// timestamps are clamped to the manager's clock, so that a node's clock cannot delay timers.
@@ -37,6 +38,9 @@ pub fn sanitize_status(task: &Task, report: TaskStatus, now: SystemTime) -> Opti
     let volumes = report.anonymous_volumes.iter().take(MAX_ANONYMOUS_VOLUMES);
     let routed_ports = report.routed_ports.iter().take(MAX_ROUTED_PORTS).map(|port| RoutedPort {
         other_ports: port.other_ports.iter().take(MAX_ROUTED_PORTS).copied().collect(),
+        tls_checks: (port.tls_checks.iter().take(MAX_ROUTED_PORTS))
+            .map(|(key, failure)| (truncate(key, MAX_CHECK_KEY_LEN), *failure))
+            .collect(),
         ..*port
     });
     let is_compose = task.spec.semantics() == Semantics::Compose;

@@ -1,6 +1,8 @@
 //! Explains why a route fails, from what nodes report about their tasks' ports and their proxies'
 //! requests. Nodes report only numbers and enum values, so no text comes from a container.
 
+mod tls;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -54,8 +56,10 @@ pub(super) fn is_port_check_pending(store: &Store, service: &Service, route: &Ht
     }
     let is_pending = |task: &Arc<Task>| {
         let node = task.node.and_then(|id| store.node(id));
-        port_of(task, route).is_none()
-            && node.is_some_and(|node| Feature::OutcomeAlerts.is_in(node.description.protocol))
+        port_of(task, route).is_none_or(|port| {
+            port.open
+                && route.tls_check_key().is_some_and(|key| !port.tls_checks.contains_key(&key))
+        }) && node.is_some_and(|node| Feature::OutcomeAlerts.is_in(node.description.protocol))
     };
     Feature::OutcomeAlerts.is_in(cluster_protocol(store))
         && route.target_port().is_some()
@@ -114,6 +118,10 @@ impl<'a> Reports<'a> {
         if let Some(port) = closed.next()?.filter(|_| closed.all(|port| port.is_some())) {
             return Some(refused(name, port));
         }
+        if let Some(kind) = tls::failed_check(self.store, service, route) {
+            let (reason, next_step) = tls::explain(kind, route)?;
+            return Some(Failure { kind, reason, next_step, is_recent: true });
+        }
         let (report, node) = self.routes.get(&(&*route.host, &*route.path))?;
         let logs = format!("`ctl service logs {name}`");
         let (reason, next_step) = match report.failure() {
@@ -123,10 +131,27 @@ impl<'a> Reports<'a> {
             | RouteFailure::NoEdgeNode => {
                 return None;
             }
-            RouteFailure::TlsBackend => (
-                format!("port {port} expects TLS, but the ingress sends plain HTTP"),
-                "Route to the application's HTTP port, or turn off its own TLS.".to_owned(),
-            ),
+            RouteFailure::TlsBackend
+            | RouteFailure::PlainBackend
+            | RouteFailure::BackendUntrusted
+            | RouteFailure::BackendNameMismatch
+            | RouteFailure::BackendExpired
+            | RouteFailure::BackendHandshake => tls::explain(report.failure(), route)?,
+            RouteFailure::Unreachable
+                if super::backends::uses_host_network(self.store, service) =>
+            {
+                (
+                    format!(
+                        "node {} cannot connect to port {port} of the task's host",
+                        node.spec.name
+                    ),
+                    format!(
+                        "Check that the application listens on 0.0.0.0, and that the host's firewall \
+                     admits {} to that port.",
+                        shoal_proto::net::NODE_SUBNET
+                    ),
+                )
+            }
             RouteFailure::Unreachable => (
                 format!("node {} cannot connect to port {port}", node.spec.name),
                 format!(

@@ -9,6 +9,9 @@ use shoal_proto::v1::{Endpoint, HttpRoute, ProxyClusterAddresses, ProxyRoutes, S
 use super::desired_network::{address, is_ready};
 use crate::node::Assigned;
 
+/// A local address that reaches listeners on 0.0.0.0, but none on 127.0.0.1.
+const WILDCARD_ONLY: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
+
 impl Assigned {
     /// Returns the addresses of all nodes, and this node's addresses on `networks`. `find` resolves
     /// an advertised address.
@@ -31,6 +34,7 @@ impl Assigned {
         &self,
         service: &ServiceFrontend,
         endpoints: &[&Endpoint],
+        own: &str,
     ) -> RoutedService {
         let (routes, password_files) =
             (service.http_routes().to_vec(), service.password_files.clone());
@@ -42,7 +46,7 @@ impl Assigned {
                 maintenance: service.maintenance.clone(),
                 password_files,
             },
-            addresses: ready.filter_map(|one| self.routed_address(service, one)).collect(),
+            addresses: ready.filter_map(|one| self.routed_address(service, one, own)).collect(),
         }
     }
 
@@ -52,8 +56,9 @@ impl Assigned {
         &self,
         service: &ServiceFrontend,
         endpoints: &[&Endpoint],
+        own: &str,
     ) -> Vec<SocketAddrV4> {
-        let addresses = endpoints.iter().filter_map(|one| self.routed_address(service, one));
+        let addresses = endpoints.iter().filter_map(|one| self.routed_address(service, one, own));
         let backends = addresses.flat_map(|address| {
             let ports = service.routes.iter().filter_map(HttpRoute::target_port);
             ports.map(move |port| SocketAddrV4::new(address, port))
@@ -71,9 +76,37 @@ impl Assigned {
 
     /// Returns the address of a task that published ports use. Replies from its other addresses have
     /// no route to other nodes.
-    fn routed_address(&self, service: &ServiceFrontend, endpoint: &Endpoint) -> Option<Ipv4Addr> {
+    pub(crate) fn routed_address(
+        &self,
+        service: &ServiceFrontend,
+        endpoint: &Endpoint,
+        own: &str,
+    ) -> Option<Ipv4Addr> {
+        if endpoint.host_network {
+            return self.host_address(&endpoint.node_id, own);
+        }
+        if let Some(shared) = &endpoint.shared_network {
+            return address(&shared.address)
+                .filter(|_| self.networks.contains_key(&shared.network_id));
+        }
         let network = self.default_network(&endpoint.networks, &service.networks);
         let network = network.filter(|id| self.networks.contains_key(id))?;
         address(&endpoint.networks.iter().find(|one| one.network_id == network)?.address)
+    }
+
+    /// Returns the address of the tasks in a node's own network namespace. The overlay address
+    /// keeps requests within the overlay and its encryption, but a single node has none.
+    fn host_address(&self, node: &str, own: &str) -> Option<Ipv4Addr> {
+        let peer = self.peers.get(node);
+        if node != own || self.peers.len() > 1 {
+            return peer?.overlay_address.parse().ok();
+        }
+        // Applications often trust clients on loopback, so it is the last resort.
+        let public = peer.and_then(|peer| {
+            let advertised = peer.address.parse::<SocketAddrV4>().ok().map(|one| *one.ip());
+            let all = peer.host_addresses.iter().filter_map(|text| text.parse::<Ipv4Addr>().ok());
+            all.filter(|one| !one.is_loopback()).min_by_key(|one| Some(*one) != advertised)
+        });
+        Some(public.unwrap_or(WILDCARD_ONLY))
     }
 }

@@ -20,6 +20,9 @@ use super::desired_network::{address, configured_mtu, network, remote_container,
 use super::stable_address;
 use crate::node::{Assigned, ClusterView};
 
+/// Stands for the network of tasks with `network_mode: host`, whose addresses come from the peers.
+const HOST_NETWORK: &str = "host";
+
 /// The state that is derived from a node's assignments.
 #[derive(Default)]
 pub(crate) struct NetworkState {
@@ -115,6 +118,9 @@ impl NetworkState {
             affected.extend(self.totals.sources().cloned());
             self.nodes = nodes;
         }
+        if !Arc::ptr_eq(&old.peers, &new.peers) {
+            affected.extend(self.totals.users_of(HOST_NETWORK).cloned());
+        }
         for (id, ..) in map_changes(&old.frontends, &new.frontends) {
             affected.insert(Source::Service(id.clone()));
         }
@@ -175,9 +181,19 @@ impl NetworkState {
 
         let routed =
             frontend.filter(|one| !one.routes.is_empty() && !assigned.is_private(&self.own));
+        // This node may not know the service that holds the address of a shared namespace.
+        for endpoint in all.iter().filter(|_| routed.is_some()) {
+            let shared = endpoint.shared_network.as_slice();
+            part.add_attachments(shared);
+            part.routes.extend(self.routes(&endpoint.node_id, shared, endpoint.state));
+            if endpoint.host_network {
+                part.networks.insert(HOST_NETWORK.to_owned());
+            }
+        }
         part.http_backends =
-            routed.map(|one| assigned.http_backends(one, &all)).unwrap_or_default();
-        self.ingress.set_service(id, routed.map(|one| assigned.routed_service(one, &all)));
+            routed.map(|one| assigned.http_backends(one, &all, &self.own)).unwrap_or_default();
+        self.ingress
+            .set_service(id, routed.map(|one| assigned.routed_service(one, &all, &self.own)));
         (frontend.is_some() || !all.is_empty()).then_some(part)
     }
 

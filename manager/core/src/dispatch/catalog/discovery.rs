@@ -9,6 +9,7 @@ use shoal_proto::v1::{
     ServiceFrontend, TaskState,
 };
 
+use crate::ingress::backends::{self, SharedNamespace};
 use crate::ingress::{compatibility, forward_auth};
 use crate::store::{Object, Service, Store, Task};
 
@@ -21,6 +22,9 @@ pub(crate) fn frontend(store: &Store, service: &Service) -> ServiceFrontend {
         let secret = store.payload(id.parse().ok()?)?;
         Some((id.clone(), String::from_utf8_lossy(&secret.data).into_owned()))
     });
+    let ca_files = service.routes().iter().flat_map(|route| backends::ca_files(store, route));
+    let password_files =
+        password_files.chain(ca_files.map(|(used, pem)| (used.payload_id.clone(), pem)));
     // The allocated ports lag behind the spec, but host-mode ports must match the spec version.
     let ingress = service.ports.iter().filter(|port| port.mode() == PublishMode::Ingress);
     let host = service.spec.ports.iter().filter(|port| port.mode() == PublishMode::Host);
@@ -68,7 +72,13 @@ pub(super) fn http_ingress(object: &Object) -> Option<Change> {
 /// Describes a task. `is_preferred` is whether the task is a first choice for new connections.
 pub(crate) fn endpoint(store: &Store, task: &Task, is_preferred: bool) -> Endpoint {
     let hostname = task.spec.container.as_ref().map_or("", |spec| &spec.hostname);
+    let shared = backends::shared_namespace(store, task);
     Endpoint {
+        host_network: matches!(shared, Some(SharedNamespace::Host)),
+        shared_network: match shared {
+            Some(SharedNamespace::Task(attachment)) => Some(attachment.into()),
+            _ => None,
+        },
         task_id: task.id.to_string(),
         node_id: task.node.map(|node| node.to_string()).unwrap_or_default(),
         slot: task.slot.0,

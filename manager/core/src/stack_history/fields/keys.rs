@@ -93,6 +93,7 @@ const KEYS: &[(&str, &str)] = &[
     ("certificate.name", ""),
     ("routes.key", "tls.key_secret"),
     ("key.name", ""),
+    ("ca.name", ""),
     ("basic_auth.name", ""),
     ("backup", "x-shoal-backup"),
     ("backup.repository", ""),

@@ -1,0 +1,105 @@
+//! How the proxies reach a service's tasks: in which network namespace, and with which CAs.
+
+use std::iter::successors;
+
+use shoal_proto::NetworkId;
+use shoal_proto::spec::namespace::NamespaceMode;
+use shoal_proto::v1::{HttpRoute, PayloadReference, TaskSpec};
+
+use crate::store::{Attachment, Service, Store, Task};
+
+/// Maximum length of a chain of `network_mode: service:` references that is followed.
+const MAX_CHAIN_LEN: usize = 16;
+
+fn mode(spec: &TaskSpec) -> NamespaceMode<'_> {
+    NamespaceMode::parse(&spec.container().network_mode)
+}
+
+/// Returns whether tasks of this spec join the network namespace of their node or of another task.
+pub(crate) fn shares_namespace(spec: &TaskSpec) -> bool {
+    matches!(mode(spec), NamespaceMode::Host | NamespaceMode::Service(_))
+}
+
+fn is_reachable(store: &Store, network: NetworkId) -> bool {
+    store.network(network).is_some_and(|one| !one.spec.internal && one.spec.lan.is_none())
+}
+
+/// Returns the spec that defines the network namespace of a service's tasks.
+fn namespace_spec<'a>(store: &'a Store, service: &'a Service) -> Option<&'a TaskSpec> {
+    let next =
+        |spec: &&'a TaskSpec| store.service_by_name(mode(spec).service()?)?.spec.task.as_ref();
+    successors(service.spec.task.as_ref(), next).take(MAX_CHAIN_LEN).last()
+}
+
+/// Returns whether a service's tasks run in the network namespaces of their nodes.
+pub(crate) fn uses_host_network(store: &Store, service: &Service) -> bool {
+    namespace_spec(store, service).is_some_and(|spec| mode(spec) == NamespaceMode::Host)
+}
+
+/// Returns whether the proxies can connect to a service's tasks.
+pub(crate) fn is_routable(store: &Store, service: &Service) -> bool {
+    let mut attached = namespace_spec(store, service).into_iter().flat_map(|spec| &spec.networks);
+    uses_host_network(store, service)
+        || attached.any(|one| one.network_id.parse().is_ok_and(|id| is_reachable(store, id)))
+}
+
+/// A network namespace that a task has joined.
+pub(crate) enum SharedNamespace<'a> {
+    Host,
+    /// That of another task, whose default route is on this network.
+    Task(&'a Attachment),
+}
+
+/// Returns the namespace that a task has joined, if the proxies can reach it.
+pub(crate) fn shared_namespace<'a>(
+    store: &'a Store,
+    task: &'a Task,
+) -> Option<SharedNamespace<'a>> {
+    let next = |task: &&'a Task| -> Option<&'a Task> {
+        let service = mode(&task.spec).service()?;
+        let owner = task.colocated_tasks.iter().find(|one| one.service == service)?;
+        store.task(owner.task).filter(|owner| owner.holds_resources()).map(|owner| &**owner)
+    };
+    let first = shares_namespace(&task.spec).then_some(task);
+    let owner = successors(first, next).take(MAX_CHAIN_LEN).last()?;
+    if mode(&owner.spec) == NamespaceMode::Host {
+        return Some(SharedNamespace::Host);
+    }
+    let priority = |held: &&Attachment| {
+        let id = held.network.to_string();
+        let attached = owner.spec.networks.iter().find(|one| one.network_id == id);
+        attached.and_then(|one| one.interface.as_ref()).map_or(0, |one| one.gateway_priority)
+    };
+    let reachable = owner.networks.iter().filter(|held| is_reachable(store, held.network));
+    // Reverse, because `max_by_key` returns the last of equal elements.
+    reachable.rev().max_by_key(priority).map(SharedNamespace::Task)
+}
+
+/// Returns a route's CA files with the certificates in each.
+pub(crate) fn ca_files<'a>(
+    store: &'a Store,
+    route: &'a HttpRoute,
+) -> impl Iterator<Item = (&'a PayloadReference, String)> {
+    route.backend_ca().into_iter().chain(route.auth_ca()).filter_map(move |used| {
+        Some((used, certificates(&store.payload(used.payload_id.parse().ok()?)?.data)))
+    })
+}
+
+/// Returns only the certificates of a PEM file, so that a CA's key never reaches a proxy.
+fn certificates(pem: &[u8]) -> String {
+    const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
+    const END: &str = "-----END CERTIFICATE-----";
+    let text = String::from_utf8_lossy(pem);
+    let blocks = text.split(BEGIN).skip(1).filter_map(|rest| rest.split_once(END));
+    blocks.flat_map(|(base64, _)| [BEGIN, base64, END, "\n"]).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn ca_file_loses_its_private_key() {
+        let block = |label: &str| format!("-----BEGIN {label}-----\nAA\n-----END {label}-----\n");
+        let file = ["PRIVATE KEY", "CERTIFICATE", "PRIVATE KEY"].map(block).concat();
+        assert_eq!(super::certificates(file.as_bytes()), block("CERTIFICATE"));
+    }
+}
