@@ -29,5 +29,7 @@ services:
         path: /api
         port: 8000
         strip_prefix: true
+        compress: true
+        rate_limit: 100/s
         max_body: 1m
         headers: {Cache-Control: no-store}

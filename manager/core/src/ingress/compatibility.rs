@@ -1,7 +1,7 @@
 //! Keeps nodes and clients of protocol version 9 from ignoring or erasing newer route options.
 
 use shoal_proto::Feature;
-use shoal_proto::v1::{HttpRoute, NodeState, ServiceSpec};
+use shoal_proto::v1::{HttpRoute, Maintenance, NodeState, ServiceSpec};
 
 use crate::edge;
 use crate::store::{Node, Store, cluster_protocol};
@@ -11,12 +11,16 @@ const NO_CLIENT: &str = "255.255.255.255/32";
 
 /// Returns one service's routes as older nodes receive them. A route that they would serve wrongly
 /// admits no client. If it were left out, a route with a shorter prefix would get its requests.
-pub(crate) fn stand_ins(routes: &[HttpRoute]) -> Vec<HttpRoute> {
+pub(crate) fn stand_ins(routes: &[HttpRoute], pages: &[Maintenance]) -> Vec<HttpRoute> {
     // Identity headers must be removed on all routes of the service.
     let trusts_headers = routes.iter().any(|route| route.forward_auth.is_some());
     let mut routes = routes.to_vec();
     for route in &mut routes {
-        if trusts_headers || route.host.is_empty() || route.has_new_options() {
+        if trusts_headers
+            || route.host.is_empty()
+            || route.has_new_options()
+            || route.maintenance(pages).is_some()
+        {
             route.allow = vec![NO_CLIENT.to_owned()];
             // A trusted proxy can report any address, but a missing password file admits no user.
             route.basic_auth = Some(Default::default());
@@ -29,7 +33,7 @@ fn has_new_options(routes: &[HttpRoute]) -> bool {
     routes.iter().any(HttpRoute::has_new_options)
 }
 
-fn is_outdated(node: &Node) -> bool {
+pub(super) fn is_outdated(node: &Node) -> bool {
     // The version is unknown until the node's first session.
     let protocol = node.description.protocol;
     protocol != 0

@@ -105,11 +105,10 @@ fn select_stack<'a>(
 }
 
 fn check_versions(store: &Store) -> Result<(), MaintenanceError> {
-    let is_old = |protocol| !Feature::MaintenancePages.is_in(protocol);
-    if is_old(cluster_protocol(store)) {
+    if !Feature::MaintenancePages.is_in(cluster_protocol(store)) {
         return Err(MaintenanceError::Outdated("all managers".to_owned()));
     }
-    let old = edge::nodes(store).find(|node| is_old(node.description.protocol));
+    let old = edge::nodes(store).find(|node| super::compatibility::is_outdated(node));
     old.map_or(Ok(()), |node| Err(MaintenanceError::Outdated(format!("node {}", node.spec.name))))
 }
 

@@ -10,13 +10,14 @@ use shoal_proto::v1::{
 };
 
 use crate::ingress::backends::{self, SharedNamespace};
-use crate::ingress::{compatibility, forward_auth};
+use crate::ingress::{compatibility, forward_auth, maintenance};
 use crate::store::{Object, Service, Store, Task};
 
 /// Describes a service's names, addresses, ports and routes.
 pub(crate) fn frontend(store: &Store, service: &Service) -> ServiceFrontend {
     let routes = forward_auth::proxy_routes(store, service);
-    let stand_ins = compatibility::stand_ins(&routes);
+    let maintenance = maintenance::of_service(store, service);
+    let stand_ins = compatibility::stand_ins(&routes, &maintenance);
     let password_files = routes.iter().filter_map(|route| {
         let id = &route.basic_auth.as_ref()?.payload_id;
         let secret = store.payload(id.parse().ok()?)?;
@@ -42,7 +43,7 @@ pub(crate) fn frontend(store: &Store, service: &Service) -> ServiceFrontend {
         networks: service.spec.task.as_ref().map(|spec| spec.networks.clone()).unwrap_or_default(),
         endpoint_mode: service.spec.endpoint_mode().into(),
         closed: crate::cutover::of(store, service).is_some(),
-        maintenance: crate::ingress::maintenance::of_service(store, service),
+        maintenance,
         sticky: service.spec.sticky,
         single_container: service.is_single_container(),
         publishes_unready: service

@@ -56,3 +56,12 @@ fn page_follows_the_host_within_its_stack_only() {
     assert!(turn(cluster, true, "", "a.org").contains("blog, shop share"));
     assert_eq!(turn(cluster, true, "blog", "a.org"), "a.org a.org/blog");
 }
+
+#[test]
+fn older_nodes_admit_no_client_during_maintenance() {
+    let cluster = &mut shop_at(PROTOCOL_VERSION);
+    turn(cluster, true, "", "a.org");
+    let service = cluster.store.service_by_name("shop_web").unwrap();
+    let frontend = crate::dispatch::catalog::discovery::frontend(&cluster.store, service);
+    assert!(!frontend.routes[0].allow.is_empty() && frontend.http_routes()[0].allow.is_empty());
+}
