@@ -20,6 +20,10 @@ if ! command -v grpcurl >/dev/null; then
     say "installing grpcurl"
     micromamba create -q -y -p "$PWD/target/grpcurl" --override-channels -c conda-forge grpcurl
 fi
+[ -e target/test-images/oauth2-proxy/bin/oauth2-proxy ] ||
+    micromamba create -q -y -p "$PWD/target/test-images/oauth2-proxy" --override-channels -c conda-forge oauth2-proxy=7
+install -Dm644 -t target/test-images/oidc-provider tests/tests/acceptance/single_sign_on/{.npmrc,package*.json}
+npm_install target/test-images/oidc-provider
 examples/images/pack.sh target/test-images etcd router
 mkdir -p target/hosts
 as_root scripts/hosts.sh bootstrap

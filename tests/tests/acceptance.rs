@@ -34,6 +34,7 @@ mod quorum_alert;
 mod registry_throttling;
 mod service_discovery;
 mod session_stalls;
+mod single_sign_on;
 mod socket_example;
 mod stack_restore;
 mod static_client;

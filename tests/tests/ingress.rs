@@ -7,6 +7,7 @@ pub(crate) mod availability;
 mod check;
 mod edge_nodes;
 mod failures;
+mod forward_auth;
 mod isolation;
 pub(crate) mod load_balancer;
 mod routing;

@@ -1,6 +1,7 @@
 //! Tests of the limits of deployers and viewers.
 
 mod backups;
+mod forward_auth;
 mod ownership;
 mod quota;
 

@@ -1,0 +1,113 @@
+//! Tests of who can use, replace or ignore a route's auth service.
+
+use shoal_proto::PROTOCOL_VERSION;
+
+use super::ownership::cluster_at;
+use super::*;
+use crate::dispatch::catalog::{Catalog, discovery};
+use crate::ingress::{compatibility, list_routes};
+use crate::store::{Change, Key};
+
+/// Builds stack `a`, whose service `web` has a protected and an open route.
+fn protected(url: &str) -> StackSpec {
+    let mut spec = stack_spec("a", &["web", "auth"]);
+    let route = |path: &str, forward_auth| v1::HttpRoute {
+        host: "a.lan".to_owned(),
+        path: path.to_owned(),
+        port: 80,
+        forward_auth,
+        ..Default::default()
+    };
+    let auth = v1::ForwardAuth { url: url.to_owned(), ..Default::default() };
+    declared(&mut spec, "web").routes = vec![route("/", Some(auth)), route("/open", None)];
+    spec
+}
+
+fn propose(cluster: &mut Cluster, spec: StackSpec) -> Result<Vec<Change>, DeployError> {
+    let (result, changes) = cluster
+        .propose(|store, context, changes| deploy_stack(store, spec, true, context, changes));
+    result.map(|_| changes)
+}
+
+#[track_caller]
+fn assert_rejected(cluster: &mut Cluster, url: &str, expected: &str) {
+    let error = propose(cluster, protected(url)).unwrap_err().to_string();
+    assert!(error.contains(expected), "{error}");
+}
+
+/// Deploys a stack, and checks that the catalog's incremental update misses nothing.
+fn publish(cluster: &mut Cluster, spec: StackSpec) {
+    let mut catalog = Catalog::from_store(&cluster.store);
+    let changes = propose(cluster, spec).unwrap();
+    let events = cluster.apply(changes);
+    catalog.observe(&cluster.store, &events);
+    assert_eq!(catalog, Catalog::from_store(&cluster.store));
+}
+
+fn frontend(cluster: &Cluster, service: &str) -> v1::ServiceFrontend {
+    discovery::frontend(&cluster.store, cluster.store.service_by_name(service).unwrap())
+}
+
+fn resolved_url(cluster: &Cluster) -> String {
+    frontend(cluster, "a_web").http_routes()[0].forward_auth.clone().unwrap().url
+}
+
+#[test]
+fn auth_service_of_another_stack_needs_a_grant_for_its_port() {
+    let cluster = &mut cluster_at(PROTOCOL_VERSION);
+    publish(cluster, stack_spec("sso", &["auth"]));
+    publish(cluster, protected("http://auth:1"));
+    assert_needs(cluster, &protected("http://auth:2"), "ok");
+    assert_needs(cluster, &protected("http://auth.sso:1/x"), "auth=auth.sso:1");
+    assert_rejected(cluster, "http://sso_auth:1", "write auth.sso");
+    assert_rejected(cluster, "http://169.254.169.254", "no such service");
+    publish(cluster, protected("http://auth.sso:1/x"));
+    assert!(frontend(cluster, "a_auth").routes.is_empty());
+    assert_needs(cluster, &protected("http://auth.sso:1/x"), "ok");
+    assert_needs(cluster, &protected("http://auth.sso:1/admin"), "auth=auth.sso:1");
+}
+
+#[test]
+fn service_with_the_same_full_name_cannot_replace_the_auth_service() {
+    let cluster = &mut cluster_at(PROTOCOL_VERSION);
+    let remove = |cluster: &mut Cluster, stack: &str| {
+        let id = cluster.store.service_by_name("x_y_z").unwrap().id;
+        publish(cluster, stack_spec(stack, &["other"]));
+        let revisions = cluster.store.revisions(id).map(|one| Key::Revision(one.id));
+        for key in revisions.chain([Key::Service(id)]).collect::<Vec<_>>() {
+            cluster.delete(key);
+        }
+    };
+    publish(cluster, stack_spec("x_y", &["z"]));
+    publish(cluster, protected("http://z.x_y:9"));
+    assert_eq!(frontend(cluster, "x_y_z").routes[0].port, 9);
+    remove(cluster, "x_y");
+    publish(cluster, stack_spec("x", &["y_z"]));
+    assert_eq!(resolved_url(cluster), "");
+    assert!(frontend(cluster, "x_y_z").routes.is_empty());
+    assert_eq!(list_routes(&cluster.store, None)[0].error, "the auth service z.x_y does not exist");
+    remove(cluster, "x");
+    publish(cluster, stack_spec("x_y", &["z"]));
+    assert_eq!(resolved_url(cluster), "http://x_y_z:9/");
+}
+
+#[test]
+fn older_nodes_and_clients_cannot_drop_the_check() {
+    assert_rejected(&mut cluster_at(9), "http://auth", "upgrade all managers");
+    let (cluster, mut old) = (&mut cluster_at(PROTOCOL_VERSION), node(1));
+    old.description.protocol = 9;
+    cluster.put(old.clone());
+    assert_rejected(cluster, "http://auth", "upgrade node node-1");
+    cluster.delete(Key::Node(old.id));
+    publish(cluster, protected("http://auth"));
+    assert!(compatibility::node_error(&cluster.store, &old).is_some());
+    for sent in ["a_web", "a_auth"].map(|name| frontend(cluster, name)) {
+        assert!(sent.routes.iter().all(|one| !one.allow.is_empty() && one.basic_auth.is_some()));
+        assert!(sent.http_routes().iter().all(|route| route.allow.is_empty()));
+    }
+    let stored = &*cluster.store.service_by_name("a_web").unwrap().spec;
+    let mut returned = stored.clone();
+    returned.routes[0].forward_auth = None;
+    compatibility::restore_options(stored, &mut returned);
+    assert_eq!(&returned, stored);
+}
