@@ -21,6 +21,7 @@ mod dockerd;
 mod host;
 mod host_mount;
 pub mod ingress_attack;
+pub mod ingress_failover;
 mod laptop;
 pub mod linearizability;
 pub mod linearizability_client;

@@ -4,6 +4,7 @@ mod abuse;
 mod acme;
 mod addresses;
 pub(crate) mod availability;
+mod backends;
 mod check;
 mod edge_nodes;
 mod failures;

@@ -1,6 +1,7 @@
 //! Runs the proxy between raw TCP clients and real HTTP servers on loopback.
 
 mod admission;
+mod backends;
 mod forward_auth;
 mod load_balancer;
 

@@ -313,3 +313,16 @@ fn maintenance_is_limited_to_own_stacks() {
         }
     }
 }
+
+#[test]
+fn route_to_the_host_network_needs_the_host_grant() {
+    let (mut cluster, routed) = (cluster_at(PROTOCOL_VERSION), stack("a", &[], &["a.test"]));
+    let mut on_host = stack("a", &[], &[]);
+    container(&mut on_host, "web").network_mode = "host".into();
+    declared(&mut on_host, "web").task.get_or_insert_default().networks.clear();
+    deploy_as_admin(&mut cluster, on_host);
+    let task = crate::testing::task(1, cluster.store.service_by_name("a_web").unwrap(), 1);
+    cluster.put(node(1));
+    cluster.put(crate::testing::placed(task, 1, v1::TaskState::Running));
+    assert_eq!(try_deploy(&mut cluster, &routed, &["domain=*"]), "host", "the old task still runs");
+}

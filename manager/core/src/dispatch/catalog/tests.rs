@@ -244,3 +244,27 @@ fn resumed_sessions_keep_agents_in_sync() {
         }
     }
 }
+
+#[test]
+fn shared_namespace_is_published_while_its_owner_exists() {
+    let (mut cluster, vpn) = (Cluster::default(), networked_service(1, 1, false));
+    let mut web = crate::testing::service(2, "web", 1);
+    task_spec_of(&mut web).container.get_or_insert_default().network_mode = "service:vpn".into();
+    crate::testing::spec_of(&mut web).routes = vec![v1::HttpRoute::default()];
+    let owner = attached_task(1, &vpn, 1, 1, TaskState::Running);
+    let (id, network) = (owner.id, Key::Network(owner.networks[0].network));
+    let mut task = crate::testing::placed(crate::testing::task(2, &web, 1), 1, TaskState::Running);
+    task.colocated_tasks =
+        vec![crate::store::ColocatedTask { service: "vpn".into(), task: id, slot: owner.slot }];
+    cluster.put(vpn);
+    cluster.put(web);
+    cluster.put(owner);
+    let mut catalog = Catalog::from_store(&cluster.store);
+    let events = cluster.put(task);
+    catalog.observe(&cluster.store, &events);
+    assert!(catalog.is_in_topic(network, Topic::Published));
+    let events = cluster.delete(Key::Task(id));
+    catalog.observe(&cluster.store, &events);
+    assert!(!catalog.is_in_topic(network, Topic::Published));
+    assert_eq!(catalog, Catalog::from_store(&cluster.store));
+}
