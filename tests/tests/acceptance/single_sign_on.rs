@@ -1,6 +1,6 @@
 //! The `sso` example with Chromium, oauth2-proxy and an OIDC provider.
 
-use shoal_tests::{BrowserLab, images_missing, serial_guard, skip, workspace_root};
+use shoal_tests::{BrowserLab, images_missing, serial_guard, skip};
 
 #[test]
 #[ignore = "make acceptance"]
@@ -12,6 +12,6 @@ fn browser_logs_in_through_oauth2_proxy() {
     let Some(lab) = BrowserLab::start(0) else { return };
     let manager = &lab.cluster.managers[0];
     manager.import_packed("python");
-    let script = workspace_root().join("tests/tests/acceptance/single_sign_on/login.js");
-    lab.run(script.to_str().unwrap(), &[manager.host.address(), lab.host.address()]);
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/acceptance/single_sign_on/login.js");
+    lab.run(script, &[manager.host.address(), lab.host.address()]);
 }

@@ -135,7 +135,13 @@ function RestartDialog({ service }: { service: LiveService }) {
 }
 
 function secretsOf(spec?: ServiceSpec) {
-  const ofRoutes = spec?.routes.flatMap((route) => [route.certificate, route.key, route.basicAuth]);
+  const ofRoutes = spec?.routes.flatMap((route) => [
+    route.certificate,
+    route.key,
+    route.basicAuth,
+    route.backendTls?.ca,
+    route.forwardAuth?.backendTls?.ca,
+  ]);
   const all = [...(spec?.task?.container?.payloads ?? []), ...(ofRoutes ?? [])];
   return all.flatMap((used) => (used?.kind === PayloadKind.SECRET ? [used] : []));
 }
