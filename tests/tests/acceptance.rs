@@ -17,6 +17,7 @@ mod gateways;
 mod grpcurl;
 mod host_path_backups;
 mod hosts;
+mod ingress_backends;
 mod ingress_updates;
 mod laptop;
 mod load_balancer;

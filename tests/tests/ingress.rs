@@ -4,7 +4,7 @@ mod abuse;
 mod acme;
 mod addresses;
 pub(crate) mod availability;
-mod backends;
+pub(crate) mod backends;
 mod check;
 mod edge_nodes;
 mod failures;

@@ -1,8 +1,8 @@
-//! Tasks that speak TLS, share a network namespace, are busy, or lose their node.
+//! Tasks that speak TLS or share a network namespace.
 
 use std::fs;
 
-use shoal_tests::{Agent, TestCluster, ingress_failover, serial_guard, until};
+use shoal_tests::{Agent, TestCluster, until};
 
 use super::{Curl, cannot_run, self_signed, until_listed};
 
@@ -38,7 +38,7 @@ const SHARED: &str = "  home:
 ";
 
 /// Deploys `services`, and returns the path of the tasks' certificate.
-fn deploy(agent: &Agent, services: &str) -> String {
+pub(crate) fn deploy(agent: &Agent, services: &str) -> String {
     let [certificate, _] = self_signed(agent, "own", "DNS:web");
     let _ = agent.file("backends.py", include_str!("backends.py"));
     let file = agent.file("app.yml", &format!("{HEADER}{services}"));
@@ -89,48 +89,4 @@ fn edge_node_reaches_shared_namespaces_on_a_private_node() {
     curl.expect("home.test/hosts", "HTTP/1.1 200");
     curl.expect("joined.test/hosts", "HTTP/1.1 200");
     until_listed(manager, "the task listens only on localhost");
-}
-
-#[test]
-#[ignore = "make acceptance"]
-fn upload_waits_for_a_busy_task() {
-    if cannot_run() {
-        return;
-    }
-    let cluster = TestCluster::start(1, 0);
-    let agent = &cluster.managers[0];
-    agent.import_packed("python");
-    let services = "  web:
-    <<: *app
-    x-shoal-ingress:
-      - {host: a.test, port: 8000, response_timeout: 10m, idle_timeout: 10m}
-      - {host: b.test, port: 8443, backend_tls: {verify: false}}
-";
-    let curl = Curl { from: &agent.host, to: &agent.host, ca: &deploy(agent, services) };
-    curl.expect("-k https://a.test", "read 0 bytes");
-    let data = &format!("@{}", agent.file("upload", &"x".repeat(30_000_000)));
-    let host = &agent.host;
-    std::thread::scope(|scope| {
-        // One of the requests to a.test also waits in the accept queue.
-        for (version, name) in [("--http1.1", "a"), ("--http2", "a"), ("--http2", "b")] {
-            scope.spawn(move || {
-                let seconds = if name == "a" { 35 } else { 50 };
-                let url = format!("https://{name}.test/busy/{seconds}");
-                let args = ["-sk", version, "--noproxy", "*", "--connect-to", "::127.0.0.1:"];
-                let response =
-                    host.run("curl", &[&args[..], &["-d", data.as_str(), url.as_str()]].concat());
-                assert_eq!(response, "read 30000000 bytes", "{version} {url}");
-            });
-        }
-    });
-}
-
-#[test]
-#[ignore = "make acceptance"]
-fn safe_requests_leave_a_lost_node_within_five_seconds() {
-    let _turn = serial_guard();
-    if !cannot_run() && !shoal_tests::images_missing(["nginx"]) {
-        let seconds = ingress_failover::slowest_requests();
-        assert!(seconds.iter().all(|slowest| *slowest < 5.0), "{seconds:?}");
-    }
 }

@@ -173,7 +173,7 @@ pub(super) fn protocol(store: &Store, spec: &ServiceSpec) -> Result<(), SpecErro
     if let Some(outdated) = crate::ingress::compatibility::required_upgrade(store, spec) {
         let rule = format!(
             "upgrade {outdated} to use the route options backend_tls, compress, forward_auth and \
-             rate_limit"
+             rate_limit, or routes with network_mode"
         );
         return Err(invalid(&format!("service {:?}", spec.name), rule));
     }

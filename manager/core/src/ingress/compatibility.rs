@@ -29,8 +29,11 @@ pub(crate) fn stand_ins(routes: &[HttpRoute], pages: &[Maintenance]) -> Vec<Http
     routes
 }
 
-fn has_new_options(routes: &[HttpRoute]) -> bool {
-    routes.iter().any(HttpRoute::has_new_options)
+fn has_new_options(spec: &ServiceSpec) -> bool {
+    let is_shared = spec.task.as_ref().is_some_and(super::backends::shares_namespace);
+    spec.routes
+        .iter()
+        .any(|one| one.has_new_options() || (is_shared && one.target_port().is_some()))
 }
 
 pub(super) fn is_outdated(node: &Node) -> bool {
@@ -43,8 +46,8 @@ pub(super) fn is_outdated(node: &Node) -> bool {
 
 /// Returns what must be upgraded before a service can start to use the route options of `spec`.
 pub(crate) fn required_upgrade(store: &Store, spec: &ServiceSpec) -> Option<String> {
-    if !has_new_options(&spec.routes)
-        || store.service_by_name(&spec.name).is_some_and(|old| has_new_options(old.routes()))
+    if !has_new_options(spec)
+        || store.service_by_name(&spec.name).is_some_and(|old| has_new_options(&old.spec))
     {
         return None;
     }
@@ -60,9 +63,9 @@ pub fn node_error(store: &Store, node: &Node) -> Option<String> {
     if !is_outdated(node) {
         return None;
     }
-    let name = &store.routed_services().find(|one| has_new_options(one.routes()))?.spec.name;
+    let name = &store.routed_services().find(|one| has_new_options(&one.spec))?.spec.name;
     Some(format!(
-        "it answers 403 for routes with newer options, such as those of {name}; upgrade it"
+        "it answers 403 or 503 for routes with newer options, such as those of {name}; upgrade it"
     ))
 }
 

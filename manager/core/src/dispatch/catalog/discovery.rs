@@ -23,7 +23,7 @@ pub(crate) fn frontend(store: &Store, service: &Service) -> ServiceFrontend {
         let secret = store.payload(id.parse().ok()?)?;
         Some((id.clone(), String::from_utf8_lossy(&secret.data).into_owned()))
     });
-    let ca_files = service.routes().iter().flat_map(|route| backends::ca_files(store, route));
+    let ca_files = routes.iter().flat_map(|route| backends::ca_files(store, route));
     let password_files =
         password_files.chain(ca_files.map(|(used, pem)| (used.payload_id.clone(), pem)));
     // The allocated ports lag behind the spec, but host-mode ports must match the spec version.
