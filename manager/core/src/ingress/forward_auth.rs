@@ -57,6 +57,10 @@ pub(super) fn outage(
             format!("the auth service {} has no healthy task", auth.spec.name),
             format!("Find the cause with `ctl service ps {}`.", auth.spec.name),
         ),
+        Some(auth) if auth.stack != service.stack && crate::cutover::of(store, auth).is_some() => (
+            format!("the stack of the auth service {} accepts no traffic yet", auth.spec.name),
+            "Complete that stack's migration.".to_owned(),
+        ),
         Some(auth) => {
             let (name, failure) = (&auth.spec.name, reports.failure(auth, &target)?);
             (format!("the auth service {name} fails: {}", failure.reason), next_step(name))
