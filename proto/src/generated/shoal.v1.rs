@@ -25832,6 +25832,7 @@ impl ::prost::Name for DnsProvider {
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct SetDnsProviderRequest {
     /// The complete settings.
     #[prost(message, optional, tag = "1")]
@@ -27370,6 +27371,7 @@ impl ::prost::Name for HostCertificate {
 }
 /// A DNS provider with its credentials. Never leaves the managers.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DnsAccount {
     #[prost(message, optional, tag = "1")]
     pub provider: ::core::option::Option<DnsProvider>,
