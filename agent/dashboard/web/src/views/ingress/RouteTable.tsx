@@ -24,7 +24,7 @@ export function useRoutes(stack?: string) {
 }
 
 function routeStatus({ route, readyTasks, certificate, failure, maintenance }: RouteStatus): Status {
-  if (maintenance) return { tone: "warn", label: "Maintenance" };
+  if (maintenance) return { tone: "warning", label: "Maintenance" };
   if (failure) return { tone: "bad", label: sentenceCase(RouteFailure[failure]) };
   if (readyTasks === 0 && !route?.redirect) return { tone: "bad", label: "No healthy task" };
   const tls = certificateStatus(certificate);
