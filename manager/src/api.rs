@@ -8,6 +8,7 @@ mod backup_policy;
 mod backup_runs;
 mod cluster;
 mod control;
+mod dns_providers;
 mod edge;
 pub(crate) mod error;
 mod events;

@@ -3,16 +3,20 @@
 
 pub(crate) mod acme;
 mod acme_http;
+pub(crate) mod dns;
 mod error;
 mod internal_ca;
 mod verify;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::{self, Poll};
 use std::time::{Duration, SystemTime};
 
+use futures_util::future::join_all;
 use shoal_core::clock_random::Context;
 use shoal_core::ingress::certificates::{self, Attempt, Failure, IssuedCertificate, Source};
+use shoal_core::ingress::dns::challenges::{self, Cleanup};
 use shoal_core::store::{Change, Changes, Event, Object, Service, Store};
 use shoal_proto::v1::KeyPairPem;
 use tokio::sync::Mutex;
@@ -24,7 +28,7 @@ use crate::loops::{Environment, Jobs, Loop, Now, Step};
 use crate::raft::{Commit, ProposeError, Raft};
 use crate::transaction;
 
-/// Maximum number of concurrent attempts per kind of source.
+/// Maximum number of concurrent attempts per kind of source and DNS provider.
 const MAX_ATTEMPTS: usize = 16;
 /// Maximum sleep while a timer is pending.
 const MAX_SLEEP: Duration = Duration::from_secs(600);
@@ -36,12 +40,48 @@ pub(crate) struct CertificateLoop {
     env: Arc<dyn Environment>,
     /// The attempts whose results are not stored yet.
     running: Vec<Attempt>,
-    jobs: Jobs<(Attempt, Result<IssuedCertificate, Failure>)>,
+    /// The hosts whose challenge records are being deleted, with their providers. A cleanup and an
+    /// order of one host exclude each other, because the CA may ask for the same record again.
+    cleaning: BTreeMap<String, String>,
+    jobs: Jobs<Outcome>,
+}
+
+enum Outcome {
+    Attempt(Attempt, Result<IssuedCertificate, Failure>),
+    Cleanup(Cleanup, Vec<Result<(), Failure>>),
 }
 
 impl CertificateLoop {
     pub(crate) fn new(env: &Arc<dyn Environment>) -> Self {
-        Self { env: Arc::clone(env), running: Vec::new(), jobs: Jobs::new() }
+        let (running, cleaning) = (Vec::new(), BTreeMap::new());
+        Self { env: Arc::clone(env), running, cleaning, jobs: Jobs::new() }
+    }
+
+    /// Starts the cleanups that are due, and returns the time of the next one.
+    fn start_cleanups(&mut self, store: &Store, now: SystemTime) -> Option<SystemTime> {
+        let (due, later): (Vec<_>, Vec<_>) =
+            challenges::cleanups(store, now).into_iter().partition(|one| one.due_at <= now);
+        for cleanup in due {
+            let similar = self.cleaning.values().filter(|name| **name == cleanup.provider).count();
+            let is_busy = self.cleaning.contains_key(&cleanup.host)
+                || self.running.iter().any(|attempt| attempt.host == cleanup.host);
+            if similar < MAX_ATTEMPTS && !is_busy {
+                self.cleaning.insert(cleanup.host.clone(), cleanup.provider.clone());
+                self.jobs.start(clean_up(Arc::clone(&self.env), cleanup));
+            }
+        }
+        later.iter().map(|cleanup| cleanup.due_at).min()
+    }
+
+    fn can_start(&self, attempt: &Attempt) -> bool {
+        let is_similar = |other: &&Attempt| {
+            other.source.tls() == attempt.source.tls() && other.dns_provider == attempt.dns_provider
+        };
+        let is_same =
+            |other: &Attempt| other.host == attempt.host && other.source == attempt.source;
+        self.running.iter().filter(is_similar).count() < MAX_ATTEMPTS
+            && !self.running.iter().any(is_same)
+            && !self.cleaning.contains_key(&attempt.host)
     }
 }
 
@@ -50,25 +90,32 @@ impl Loop for CertificateLoop {
         let mut changes = Changes::default();
         // A commit can update each record only once, so the results get their own step.
         if !self.jobs.finished.is_empty() {
-            for (attempt, result) in &self.jobs.finished {
-                attempt.finish(store, result, &now.context, &mut changes);
+            for outcome in &self.jobs.finished {
+                match outcome {
+                    Outcome::Attempt(attempt, result) => {
+                        attempt.finish(store, result, &now.context, &mut changes);
+                    }
+                    Outcome::Cleanup(cleanup, results) => {
+                        cleanup.finish(store, results, &now.context, &mut changes);
+                    }
+                }
             }
             return Step::new(changes, Some(now.uptime));
         }
+        let next_cleanup = self.start_cleanups(store, now.context.now);
         let plan = certificates::reconcile(store, &mut now.context, &mut changes);
         for attempt in plan.due {
             // An order would use the original cluster's account and rate limits.
             if store.is_isolated() && matches!(attempt.source, Source::Acme(_)) {
                 continue;
             }
-            let tls = attempt.source.tls();
-            let similar = self.running.iter().filter(|other| other.source.tls() == tls).count();
-            if similar < MAX_ATTEMPTS && !self.running.contains(&attempt) {
+            if self.can_start(&attempt) {
                 self.running.push(attempt.clone());
                 self.jobs.start(perform(Arc::clone(&self.env), attempt));
             }
         }
-        Step::new(changes, plan.wake_at.map(|at| now.uptime_at(at, MAX_SLEEP)))
+        let wake_at = plan.wake_at.into_iter().chain(next_cleanup).min();
+        Step::new(changes, wake_at.map(|at| now.uptime_at(at, MAX_SLEEP)))
     }
 
     fn observe(&mut self, commit: &Commit) -> bool {
@@ -76,8 +123,11 @@ impl Loop for CertificateLoop {
     }
 
     fn committed(&mut self, _: Option<&Commit>) {
-        for (attempt, _) in self.jobs.finished.drain(..) {
-            self.running.retain(|other| *other != attempt);
+        for outcome in self.jobs.finished.drain(..) {
+            match outcome {
+                Outcome::Attempt(attempt, _) => self.running.retain(|other| *other != attempt),
+                Outcome::Cleanup(cleanup, _) => _ = self.cleaning.remove(&cleanup.host),
+            }
         }
     }
 
@@ -93,10 +143,7 @@ impl Loop for CertificateLoop {
     }
 }
 
-async fn perform(
-    env: Arc<dyn Environment>,
-    attempt: Attempt,
-) -> (Attempt, Result<IssuedCertificate, Failure>) {
+async fn perform(env: Arc<dyn Environment>, attempt: Attempt) -> Outcome {
     let result = env.obtain(&attempt).await;
     match &result {
         Ok(issued) => tracing::info!(attempt.host, issued.issuer, "obtained a certificate"),
@@ -104,7 +151,16 @@ async fn perform(
             tracing::warn!(attempt.host, error = failure.message, "cannot obtain a certificate");
         }
     }
-    (attempt, result)
+    Outcome::Attempt(attempt, result)
+}
+
+async fn clean_up(env: Arc<dyn Environment>, cleanup: Cleanup) -> Outcome {
+    let all: Vec<_> = cleanup.challenges.iter().map(|one| env.delete_dns_record(one)).collect();
+    let results = join_all(all).await;
+    if let Some(Err(failure)) = results.iter().find(|result| result.is_err()) {
+        tracing::warn!(cleanup.host, error = failure.message, "cannot delete a challenge record");
+    }
+    Outcome::Cleanup(cleanup, results)
 }
 
 /// Returns whether an event can change which certificates are needed or when they are due.
@@ -158,9 +214,9 @@ impl Issuer {
     }
 
     async fn issue(&self, attempt: &Attempt) -> Result<IssuedCertificate, IssueError> {
-        let pem = match &attempt.source {
+        let (pem, dns_provider) = match &attempt.source {
             Source::Acme(_) => self.order(attempt).await?,
-            Source::Internal => self.sign(&attempt.host).await?,
+            Source::Internal => (self.sign(&attempt.host).await?, None),
             Source::Secret { chain, key } => {
                 let store = self.raft.store();
                 let [chain, key] = [*chain, *key].map(|id| {
@@ -172,6 +228,7 @@ impl Issuer {
                     .map_err(IssueError::Secret);
             }
         };
-        verify::verify(pem, &attempt.host, SystemTime::now()).map_err(IssueError::Unusable)
+        let issued = verify::verify(pem, &attempt.host, SystemTime::now());
+        Ok(IssuedCertificate { dns_provider, ..issued.map_err(IssueError::Unusable)? })
     }
 }

@@ -13,7 +13,7 @@ use shoal_core::store::{Change, Notifier, Store};
 use shoal_core::volume_operation::backup::check;
 use shoal_core::volume_operation::backup::run::RunError;
 use shoal_proto::v1::{
-    BackupRun, BackupSource, ImagePlatforms, InspectRemoteImageRequest, SavedState,
+    BackupRun, BackupSource, DnsChallenge, ImagePlatforms, InspectRemoteImageRequest, SavedState,
 };
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -192,6 +192,10 @@ impl Environment for ManagerEnvironment {
 
     async fn notify(&self, notifier: &Notifier, batch: &Batch) -> Result<(), NotifyError> {
         alerts::send(&self.raft, notifier, batch).await
+    }
+
+    async fn delete_dns_record(&self, challenge: &DnsChallenge) -> Result<(), Failure> {
+        crate::certificates::dns::delete(challenge).await
     }
 
     async fn obtain(&self, attempt: &Attempt) -> Result<IssuedCertificate, Failure> {

@@ -29,7 +29,9 @@ use shoal_core::ingress::certificates::{Attempt, Failure, IssuedCertificate};
 use shoal_core::store::{Change, Changes, Notifier, Store};
 use shoal_core::volume_operation::backup::check;
 use shoal_core::volume_operation::backup::run::RunError;
-use shoal_proto::v1::{BackupRun, ImagePlatforms, InspectRemoteImageRequest, SavedState};
+use shoal_proto::v1::{
+    BackupRun, DnsChallenge, ImagePlatforms, InspectRemoteImageRequest, SavedState,
+};
 
 use crate::raft::{Commit, MemberChange, Members, ProposeError, PublishedState};
 use crate::{
@@ -111,6 +113,8 @@ pub trait Environment: Send + Sync {
     async fn save_state(&self, store: &Store, run: &BackupRun) -> Result<SavedState, RunError>;
     /// Sends `batch` to a notifier as one message.
     async fn notify(&self, notifier: &Notifier, batch: &Batch) -> Result<(), NotifyError>;
+    /// Deletes the TXT record of a DNS-01 challenge, if it exists.
+    async fn delete_dns_record(&self, challenge: &DnsChallenge) -> Result<(), Failure>;
     /// Obtains and verifies a certificate for the HTTP ingress.
     async fn obtain(&self, attempt: &Attempt) -> Result<IssuedCertificate, Failure>;
 }

@@ -1,6 +1,7 @@
 //! Implements `ctl ingress`.
 
 mod check;
+mod dns;
 mod list;
 mod maintenance;
 mod settings;
@@ -51,6 +52,9 @@ pub(crate) enum Command {
         #[arg(value_name = "HOST")]
         name: String,
     },
+    /// Manage the DNS providers for wildcard certificates and private hosts
+    #[command(subcommand)]
+    Dns(dns::Command),
     /// Print the root certificate for routes with "tls: internal"
     Ca,
 }
@@ -71,6 +75,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
             client.ingress.renew_host(RenewHostRequest { host: host.to_ascii_lowercase() }).await?;
             output::line(format!("Requested a certificate for {host}; see \"ctl ingress ls\""))?;
         }
+        Command::Dns(command) => dns::run(client, command).await?,
         Command::Ca => {
             let ingress = client.ingress.get_ingress(GetIngressRequest {}).await?.into_inner();
             ensure!(

@@ -7,6 +7,7 @@ pub(crate) mod backends;
 pub mod certificates;
 pub mod check;
 pub mod compatibility;
+pub mod dns;
 pub(crate) mod forward_auth;
 pub(crate) mod health;
 pub mod maintenance;
@@ -212,7 +213,7 @@ pub fn list_routes(store: &Store, stack: Option<StackId>) -> Vec<RouteStatus> {
         let ready_tasks = health::ready_tasks(store, service).count() as u32;
         let stack = service.stack.and_then(|id| store.stack(id));
         routes.extend(service.routes().iter().map(|route| {
-            let certificate = store.certificate_by_host(&route.host);
+            let certificate = certificates::serving(store, &route.host);
             let certificate = certificate.filter(|_| route.tls() != RouteTls::None);
             let failure = reports.failure(service, route);
             let failure = failure

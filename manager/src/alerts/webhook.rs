@@ -57,15 +57,20 @@ pub(crate) fn detect_kind(url: &Url) -> NotifierKind {
     }
 }
 
+/// Returns a client for calls to the operator's endpoints.
+pub(crate) fn client() -> Result<Client, WebhookError> {
+    // A redirect would turn a POST into a GET and lose the message.
+    let client = Client::builder().timeout(REQUEST_TIMEOUT).redirect(Policy::none());
+    Ok(client.user_agent(concat!("shoal/", env!("CARGO_PKG_VERSION"))).build()?)
+}
+
 /// Posts `batch` as one message. An empty batch is a test message.
 pub(crate) async fn send(
     sender: &Sender,
     notifier: &Notifier,
     batch: &Batch,
 ) -> Result<(), WebhookError> {
-    // A redirect would turn the POST into a GET and lose the message.
-    let client = Client::builder().timeout(REQUEST_TIMEOUT).redirect(Policy::none());
-    let client = client.user_agent(concat!("shoal/", env!("CARGO_PKG_VERSION"))).build()?;
+    let client = client()?;
     let method = if notifier.kind == NotifierKind::Heartbeat { Method::GET } else { Method::POST };
     let request = client.request(method, parse_url(&notifier.url)?);
     let request = match notifier.kind {

@@ -5,9 +5,11 @@ use shoal_core::ingress::{self, IngressError, certificates};
 use shoal_core::lookup;
 use shoal_proto::v1::ingress_server::Ingress;
 use shoal_proto::v1::{
-    GetIngressRequest, GetIngressResponse, ListRoutesRequest, ListRoutesResponse, RenewHostRequest,
-    RenewHostResponse, SetMaintenanceRequest, SetMaintenanceResponse, ShareHostRequest,
-    ShareHostResponse, UpdateIngressRequest, UpdateIngressResponse,
+    GetIngressRequest, GetIngressResponse, ListDnsProvidersRequest, ListDnsProvidersResponse,
+    ListRoutesRequest, ListRoutesResponse, RemoveDnsProviderRequest, RemoveDnsProviderResponse,
+    RenewHostRequest, RenewHostResponse, SetDnsProviderRequest, SetDnsProviderResponse,
+    SetMaintenanceRequest, SetMaintenanceResponse, ShareHostRequest, ShareHostResponse,
+    UpdateIngressRequest, UpdateIngressResponse,
 };
 use tonic::{Request, Response, Status};
 
@@ -94,6 +96,29 @@ impl Ingress for Api {
             ingress::share(store, host, stacks, context, changes).map_err(to_status)
         });
         Ok(Response::new(ShareHostResponse { stacks: shared.await?.0 }))
+    }
+
+    async fn list_dns_providers(
+        &self,
+        request: Request<ListDnsProvidersRequest>,
+    ) -> Result<Response<ListDnsProvidersResponse>, Status> {
+        Ok(Response::new(super::dns_providers::list(&self.store_for(&request).await?)))
+    }
+
+    async fn set_dns_provider(
+        &self,
+        request: Request<SetDnsProviderRequest>,
+    ) -> Result<Response<SetDnsProviderResponse>, Status> {
+        super::dns_providers::set(self, request.get_ref()).await?;
+        Ok(Response::new(SetDnsProviderResponse {}))
+    }
+
+    async fn remove_dns_provider(
+        &self,
+        request: Request<RemoveDnsProviderRequest>,
+    ) -> Result<Response<RemoveDnsProviderResponse>, Status> {
+        super::dns_providers::remove(self, request.get_ref()).await?;
+        Ok(Response::new(RemoveDnsProviderResponse {}))
     }
 
     async fn renew_host(

@@ -1,4 +1,4 @@
-//! Orders a certificate with the HTTP-01 challenge (RFC 8555).
+//! Orders a certificate with the HTTP-01 or DNS-01 challenge (RFC 8555).
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use shoal_proto::v1::{AcmeSettings, KeyPairPem};
 
 use super::Issuer;
 use super::acme_http::account_builder;
-use super::error::{IssueError, kind};
+use super::error::{IssueError, is_validation, kind};
 
 /// How long to wait for all nodes to serve a challenge. A slow node must not block every order.
 const CHALLENGE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -51,7 +51,49 @@ pub(crate) fn check_settings(settings: &AcmeSettings) -> Result<(), SettingsErro
 }
 
 impl Issuer {
-    pub(super) async fn order(&self, attempt: &Attempt) -> Result<KeyPairPem, IssueError> {
+    /// Orders a certificate, and returns it with the DNS provider that validated it. If both
+    /// challenges are possible, the second is tried when the first fails.
+    pub(super) async fn order(
+        &self,
+        attempt: &Attempt,
+    ) -> Result<(KeyPairPem, Option<String>), IssueError> {
+        let providers = match (attempt.dns_provider.as_deref(), attempt.host.starts_with('*')) {
+            (None, true) => Vec::new(),
+            (None, false) => vec![None],
+            (dns, true) => vec![dns],
+            (dns, false) if attempt.prefers_http(&self.raft.store()) => vec![None, dns],
+            (dns, false) => vec![dns, None],
+        };
+        let mut failure: Option<IssueError> = None;
+        for provider in providers {
+            if let Some(error) = &failure {
+                tracing::warn!(attempt.host, %error, "trying another ACME challenge");
+            }
+            let error = match self.order_with(attempt, provider).await {
+                Ok(pem) => return Ok((pem, provider.map(str::to_owned))),
+                Err(IssueError::Problem(why)) if provider.is_some() && is_validation(&why) => {
+                    IssueError::DnsValidation(why)
+                }
+                Err(error) => error,
+            };
+            let is_final = !error.depends_on_challenge();
+            failure = Some(match failure {
+                Some(first) => IssueError::Both(Box::new(first), Box::new(error)),
+                None => error,
+            });
+            if is_final {
+                break;
+            }
+        }
+        Err(failure.unwrap_or(IssueError::NoProvider))
+    }
+
+    /// Orders a certificate with DNS-01 if a provider is named, and otherwise with HTTP-01.
+    async fn order_with(
+        &self,
+        attempt: &Attempt,
+        provider: Option<&str>,
+    ) -> Result<KeyPairPem, IssueError> {
         let settings = ingress::acme_settings(&self.raft.store());
         let account = self.account(&settings).await?;
         let names = [Identifier::Dns(attempt.host.clone())];
@@ -60,7 +102,7 @@ impl Issuer {
             self.save_account(&settings, "").await;
         }
         let mut order = order?;
-        self.start_validation(attempt, &mut order).await?;
+        self.start_validation(attempt, provider, &mut order).await?;
         let polling = RetryPolicy::new().timeout(POLL_TIMEOUT);
         match order.poll_ready(&polling).await {
             Ok(OrderStatus::Ready) => {}
@@ -77,6 +119,7 @@ impl Issuer {
     async fn start_validation(
         &self,
         attempt: &Attempt,
+        provider: Option<&str>,
         order: &mut Order,
     ) -> Result<(), IssueError> {
         let mut authorizations = order.authorizations();
@@ -85,20 +128,31 @@ impl Issuer {
             if authorization.status != AuthorizationStatus::Pending {
                 continue;
             }
-            let missing = || IssueError::Incomplete("it offers no HTTP-01 challenge".to_owned());
-            let mut challenge =
-                authorization.challenge(ChallengeType::Http01).ok_or_else(missing)?;
+            let (wanted, name) = match provider {
+                Some(_) => (ChallengeType::Dns01, "DNS-01"),
+                None => (ChallengeType::Http01, "HTTP-01"),
+            };
+            let missing = || IssueError::Incomplete(format!("it offers no {name} challenge"));
+            let mut challenge = authorization.challenge(wanted).ok_or_else(missing)?;
             let (token, response) = (challenge.token.clone(), challenge.key_authorization());
-            let published = self.commit(|store, context, changes| {
-                attempt.publish_challenge(store, (&token, response.as_str()), context, changes);
-            });
-            let applied = self.dispatcher.applied_by_all(published.await.1.version());
-            if tokio::time::timeout(CHALLENGE_TIMEOUT, applied).await.is_err() {
-                tracing::warn!(attempt.host, "some nodes have not confirmed an ACME challenge");
+            match provider {
+                Some(name) => self.publish_record(attempt, name, response.dns_value()).await?,
+                None => self.publish_response(attempt, &token, response.as_str()).await,
             }
             challenge.set_ready().await?;
         }
         Ok(())
+    }
+
+    /// Makes all nodes answer an HTTP-01 challenge.
+    async fn publish_response(&self, attempt: &Attempt, token: &str, response: &str) {
+        let published = self.commit(|store, context, changes| {
+            attempt.publish_challenge(store, (token, response), context, changes);
+        });
+        let applied = self.dispatcher.applied_by_all(published.await.1.version());
+        if tokio::time::timeout(CHALLENGE_TIMEOUT, applied).await.is_err() {
+            tracing::warn!(attempt.host, "some nodes have not confirmed an ACME challenge");
+        }
     }
 
     /// Returns the cluster's account, and registers it on first use.

@@ -3,6 +3,7 @@
 use instant_acme::Problem;
 use shoal_core::ingress::certificates::Failure;
 
+use super::dns::ProviderError;
 use super::verify::VerifyError;
 
 #[derive(Debug, thiserror::Error)]
@@ -16,6 +17,20 @@ pub(super) enum IssueError {
     Incomplete(String),
     #[error("the ACME server reports: {}{}", .0.detail.as_deref().unwrap_or(kind(.0)), remedy(.0))]
     Problem(Box<Problem>),
+    #[error("DNS provider {0}: {1}")]
+    Provider(String, ProviderError),
+    #[error("the DNS provider was changed during the order")]
+    ProviderChanged,
+    #[error("a wildcard needs a DNS provider that the stack may use; see \"ctl ingress dns ls\"")]
+    NoProvider,
+    #[error(
+        "the ACME server reports: {}; check that the DNS provider updates the public zone, or \
+         raise its --propagation-delay",
+        .0.detail.as_deref().unwrap_or(kind(.0))
+    )]
+    DnsValidation(Box<Problem>),
+    #[error("{0}. The other challenge type failed too: {1}")]
+    Both(Box<IssueError>, Box<IssueError>),
     #[error("the secret is unusable: {0}; update the secret")]
     Secret(VerifyError),
     #[error("the CA returned an unusable certificate: {0}")]
@@ -29,9 +44,14 @@ pub(super) fn kind(problem: &Problem) -> &str {
     problem.r#type.as_deref().and_then(|urn| urn.rsplit(':').next()).unwrap_or("unknown error")
 }
 
+/// Returns whether the CA has tried a challenge and did not get the right response.
+pub(super) fn is_validation(problem: &Problem) -> bool {
+    matches!(kind(problem), "dns" | "connection" | "tls" | "unauthorized" | "incorrectResponse")
+}
+
 fn remedy(problem: &Problem) -> &'static str {
     match kind(problem) {
-        "dns" | "connection" | "unauthorized" | "incorrectResponse" => {
+        _ if is_validation(problem) => {
             "; check that all DNS records of the host point to nodes of this cluster, and that \
              port 80 is reachable from the internet"
         }
@@ -58,15 +78,28 @@ impl From<instant_acme::Error> for IssueError {
     }
 }
 
+impl IssueError {
+    /// Returns whether an order with another type of challenge could succeed.
+    pub(super) fn depends_on_challenge(&self) -> bool {
+        match self {
+            Self::Problem(problem) => is_validation(problem) || kind(problem) == "caa",
+            _ => matches!(self, Self::Provider(..) | Self::DnsValidation(_) | Self::Incomplete(_)),
+        }
+    }
+
+    fn is_rejection(&self) -> bool {
+        match self {
+            Self::Problem(problem) => !matches!(kind(problem), "badNonce" | "accountDoesNotExist"),
+            Self::Both(first, second) => first.is_rejection() || second.is_rejection(),
+            Self::Incomplete(_) | Self::Unusable(_) | Self::DnsValidation(_) => true,
+            Self::Unreachable(_) | Self::Secret(_) | Self::Internal(_) => false,
+            Self::Provider(..) | Self::ProviderChanged | Self::NoProvider => false,
+        }
+    }
+}
+
 impl From<IssueError> for Failure {
     fn from(error: IssueError) -> Self {
-        let is_rejection = match &error {
-            IssueError::Problem(problem) => {
-                !matches!(kind(problem), "badNonce" | "accountDoesNotExist")
-            }
-            IssueError::Incomplete(_) | IssueError::Unusable(_) => true,
-            IssueError::Unreachable(_) | IssueError::Secret(_) | IssueError::Internal(_) => false,
-        };
-        Self { message: error.to_string(), is_rejection }
+        Self { message: error.to_string(), is_rejection: error.is_rejection() }
     }
 }

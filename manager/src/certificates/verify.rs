@@ -55,7 +55,12 @@ pub(super) fn verify(
     }
     let issuer = leaf.issuer().iter_common_name().find_map(|name| name.as_str().ok());
     let issuer = issuer.unwrap_or_default().chars().filter(|c| !c.is_control());
-    Ok(IssuedCertificate { issuer: issuer.take(MAX_ISSUER_CHARS).collect(), pem, not_after })
+    Ok(IssuedCertificate {
+        issuer: issuer.take(MAX_ISSUER_CHARS).collect(),
+        pem,
+        not_after,
+        dns_provider: None,
+    })
 }
 
 /// Returns whether a name in a certificate is valid for `host` (RFC 9525, section 6.3).

@@ -21,7 +21,7 @@ use shoal_manager::raft::{
     Command, Commit, MemberChange, Members, ProposeError, PublishedState, Reply,
 };
 use shoal_proto::v1::{
-    BackupRun, ImagePlatforms, InspectRemoteImageRequest, KeyPairPem, SavedState,
+    BackupRun, DnsChallenge, ImagePlatforms, InspectRemoteImageRequest, KeyPairPem, SavedState,
 };
 use tokio::sync::oneshot;
 
@@ -195,12 +195,17 @@ impl Environment for SimEnvironment {
         if self.call_server().await { Ok(()) } else { Err("the endpoint is down".into()) }
     }
 
+    async fn delete_dns_record(&self, _: &DnsChallenge) -> Result<(), Failure> {
+        let failure = Failure { message: "the provider is down".to_owned(), is_rejection: false };
+        if self.call_server().await { Ok(()) } else { Err(failure) }
+    }
+
     async fn obtain(&self, attempt: &Attempt) -> Result<IssuedCertificate, Failure> {
         if !self.call_server().await {
             return Err(Failure { message: "the CA is down".to_owned(), is_rejection: false });
         }
         let pem = KeyPairPem { chain: attempt.host.clone(), key: self.random().to_string() };
         let not_after = self.now() + CERTIFICATE_VALIDITY;
-        Ok(IssuedCertificate { pem, issuer: "sim".to_owned(), not_after })
+        Ok(IssuedCertificate { pem, issuer: "sim".to_owned(), not_after, dns_provider: None })
     }
 }

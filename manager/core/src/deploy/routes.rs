@@ -31,6 +31,9 @@ pub enum RouteProblem {
         /// Name of the stack, or of a service outside a stack.
         owner: String,
     },
+    /// The DNS providers do not allow the route.
+    #[error(transparent)]
+    Dns(ingress::dns::DnsError),
     /// A service publishes a port that the ingress needs.
     #[error(
         "port {port}/tcp is published by service {owner}; remove that port, or change the ingress \
@@ -119,6 +122,8 @@ pub(super) fn check(store: &Store, changes: &Changes) -> Result<(), DeployError>
     check_ports(&after, &written)?;
     for service in &written {
         for (index, route) in service.routes().iter().enumerate() {
+            ingress::dns::wildcard::check_route(store, after.host_owner(service), route)
+                .map_err(|why| error(service, index, RouteProblem::Dns(why)))?;
             check_route(&after, service, route).map_err(|why| error(service, index, why))?;
             check_auth(store, &after, service, route).map_err(|why| error(service, index, why))?;
         }

@@ -10,7 +10,7 @@ use shoal_proto::api::time::{system_time, timestamp};
 use shoal_proto::v1::{CertificateStatus, HttpRoute, KeyPairPem, PayloadReference, RouteTls};
 use shoal_proto::{CertificateId, PayloadId};
 
-use super::{IngressError, acme_settings};
+use super::{IngressError, acme_settings, dns};
 use crate::clock_random::Context;
 use crate::store::{Certificate, Changes, Meta, Object, Store};
 
@@ -86,6 +86,8 @@ pub struct Attempt {
     pub host: String,
     /// Where to obtain the certificate from.
     pub source: Source,
+    /// Name of the DNS provider that can validate the host.
+    pub dns_provider: Option<String>,
 }
 
 /// The leader's next actions.
@@ -106,6 +108,8 @@ pub struct IssuedCertificate {
     pub issuer: String,
     /// End of the validity period.
     pub not_after: SystemTime,
+    /// Name of the DNS provider that validated the host.
+    pub dns_provider: Option<String>,
 }
 
 /// A failed attempt.
@@ -117,18 +121,53 @@ pub struct Failure {
     pub is_rejection: bool,
 }
 
-/// Returns the source for each host. If stacks that share a host disagree, the oldest service wins.
-fn sources(store: &Store) -> BTreeMap<&str, Source> {
+impl Failure {
+    /// Returns the message as one line of limited length.
+    pub(super) fn printable(&self) -> String {
+        let printable = self.message.chars().map(|c| if c.is_control() { ' ' } else { c });
+        printable.take(MAX_ERROR_CHARS).collect()
+    }
+}
+
+/// Returns how to obtain each certificate that is needed. If stacks that share a host disagree, the
+/// oldest service wins.
+fn sources(store: &Store) -> BTreeMap<&str, Attempt> {
     let directory = acme_settings(store).directory;
     let mut services: Vec<_> = store.routed_services().collect();
     services.sort_by_key(|service| service.meta.created_version);
+    let mut routed = BTreeMap::new();
+    for service in services {
+        for route in service.routes() {
+            if let Some(source) = Source::of(route, &directory) {
+                routed.entry(route.host.as_str()).or_insert((source, store.host_owner(service)));
+            }
+        }
+    }
     let mut sources = BTreeMap::new();
-    for route in services.into_iter().flat_map(|service| service.routes()) {
-        if let Some(source) = Source::of(route, &directory) {
-            sources.entry(route.host.as_str()).or_insert(source);
+    for provider in dns::providers(store) {
+        for host in &provider.wildcards {
+            let source = Source::Acme(directory.clone());
+            let dns_provider = Some(provider.name.clone());
+            sources.insert(host.as_str(), Attempt { host: host.clone(), source, dns_provider });
+        }
+    }
+    for (host, (source, owner)) in routed {
+        let is_acme = source.tls() == RouteTls::Acme;
+        if !is_acme || !dns::wildcard::is_used_by(store, host, owner) {
+            let provider = dns::provider_for(store, host, owner).filter(|_| is_acme);
+            let dns_provider = provider.map(|provider| provider.name.clone());
+            sources.insert(host, Attempt { host: host.to_owned(), source, dns_provider });
         }
     }
     sources
+}
+
+/// Returns the certificate record that applies to a host: its own, or that of a shared wildcard.
+#[must_use]
+pub fn serving<'a>(store: &'a Store, host: &str) -> Option<&'a Arc<Certificate>> {
+    let own = store.certificate_by_host(host);
+    let shared = || store.certificate_by_host(dns::wildcard::find(store, host)?.1);
+    own.filter(|own| !own.unused).or_else(shared).or(own)
 }
 
 /// Records the changes that give each routed host a certificate record, and returns what is due.
@@ -140,13 +179,17 @@ pub fn reconcile(store: &Store, context: &mut Context<'_>, changes: &mut Changes
     for old in store.certificates().filter(|one| !sources.contains_key(one.status.host.as_str())) {
         match retained_until(old).filter(|until| *until > context.now) {
             _ if !has_room(changes) => break,
-            Some(until) if old.unused => deadlines.push(until),
-            Some(_) => changes.update(context, Certificate { unused: true, ..(**old).clone() }),
-            None => changes.delete(&Object::Certificate(Arc::clone(old))),
+            None if old.dns_challenges.is_empty() => {
+                changes.delete(&Object::Certificate(Arc::clone(old)));
+            }
+            until if old.unused => deadlines.extend(until),
+            Some(until) if dns::wildcard::stands_in(store, old, sources.values()) => {
+                deadlines.push(until);
+            }
+            _ => changes.update(context, Certificate { unused: true, ..(**old).clone() }),
         }
     }
-    for (host, source) in sources {
-        let attempt = Attempt { host: host.to_owned(), source };
+    for attempt in sources.into_values() {
         match attempt.record(store) {
             Some(old) if !old.unused => match old.status.next_attempt.as_ref().map(system_time) {
                 Some(at) if at <= context.now => due.push((at, attempt)),
@@ -184,7 +227,7 @@ pub fn renew_now(
     context: &Context<'_>,
     changes: &mut Changes,
 ) -> Result<(), IngressError> {
-    let old = store.certificate_by_host(host).filter(|old| !old.unused);
+    let old = serving(store, host).filter(|old| !old.unused);
     let mut new = (**old.ok_or_else(|| IngressError::UnknownHost(host.to_owned()))?).clone();
     new.status.next_attempt = Some(context.stamp());
     changes.update(context, new);
@@ -193,7 +236,7 @@ pub fn renew_now(
 
 impl Attempt {
     /// Returns the host's record, unless it has another source.
-    fn record<'a>(&self, store: &'a Store) -> Option<&'a Certificate> {
+    pub(super) fn record<'a>(&self, store: &'a Store) -> Option<&'a Certificate> {
         let record = store.certificate_by_host(&self.host)?;
         (record.source == self.source.to_string()).then_some(&**record)
     }
@@ -201,11 +244,11 @@ impl Attempt {
     /// Returns a record that is due now. It keeps any previous certificate until it is replaced.
     fn new_record(&self, store: &Store, context: &mut Context<'_>) -> Certificate {
         let old = store.certificate_by_host(&self.host).map(|old| (**old).clone());
-        let (id, meta, status, pem) = match old {
-            Some(old) => (old.id, old.meta, old.status, old.pem),
+        let (id, meta, status, pem, dns_challenges) = match old {
+            Some(old) => (old.id, old.meta, old.status, old.pem, old.dns_challenges),
             None => {
                 let id = CertificateId::from_random(context.bits());
-                (id, Meta::default(), CertificateStatus::default(), None)
+                (id, Meta::default(), CertificateStatus::default(), None, Vec::new())
             }
         };
         let status = CertificateStatus {
@@ -217,7 +260,25 @@ impl Attempt {
             ..status
         };
         let (source, challenges) = (self.source.to_string(), BTreeMap::new());
-        Certificate { id, meta, status, pem, source, challenges, rejections: 0, unused: false }
+        Certificate {
+            id,
+            meta,
+            status,
+            pem,
+            source,
+            challenges,
+            dns_challenges,
+            rejections: 0,
+            unused: false,
+        }
+    }
+
+    /// Returns whether to try HTTP-01 before DNS-01, because it has worked for the host. A TXT
+    /// record below a host hides the host from a wildcard DNS record (RFC 4592, section 2.2.2).
+    #[must_use]
+    pub fn prefers_http(&self, store: &Store) -> bool {
+        self.record(store)
+            .is_some_and(|old| old.pem.is_some() && old.status.dns_provider.is_empty())
     }
 
     /// Records the response to an HTTP-01 challenge, which all nodes then serve.
@@ -258,6 +319,7 @@ fn install(record: &mut Certificate, issued: &IssuedCertificate, now: SystemTime
     (record.pem, record.rejections) = (Some(issued.pem.clone()), 0);
     let status = &mut record.status;
     (status.error, status.failures) = (String::new(), 0);
+    status.dns_provider = issued.dns_provider.clone().unwrap_or_default();
     status.issuer.clone_from(&issued.issuer);
     status.not_after = Some(timestamp(issued.not_after));
     let lifetime = issued.not_after.duration_since(now).unwrap_or_default();
@@ -274,8 +336,7 @@ fn install(record: &mut Certificate, issued: &IssuedCertificate, now: SystemTime
 /// Stores a failure and returns the delay before the retry.
 fn back_off(record: &mut Certificate, failure: &Failure) -> Option<Duration> {
     let status = &mut record.status;
-    let printable = failure.message.chars().map(|c| if c.is_control() { ' ' } else { c });
-    status.error = printable.take(MAX_ERROR_CHARS).collect();
+    status.error = failure.printable();
     let delay = match failure.is_rejection {
         true => {
             (MIN_REJECTION_DELAY * 4_u32.saturating_pow(record.rejections)).min(MAX_REJECTION_DELAY)

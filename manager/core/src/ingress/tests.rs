@@ -1,5 +1,7 @@
 mod maintenance_pages;
 
+mod dns;
+
 use std::time::Duration;
 
 use shoal_proto::v1::{ClusterState, HttpRoute, KeyPairPem, StackSpec};
@@ -129,7 +131,10 @@ fn certificate_outlives_its_route_and_a_failed_renewal() {
     let shop = stack("shop", &[("web", "x.org", "/"), ("api", "x.org", "/api")]);
     deploy(cluster, shop.clone());
     let (start, pem, issuer) = (cluster.now, KeyPairPem::default(), String::new());
-    finish(cluster, &Ok(IssuedCertificate { pem, issuer, not_after: start + HOUR * 90 }));
+    finish(
+        cluster,
+        &Ok(IssuedCertificate { pem, issuer, not_after: start + HOUR * 90, dns_provider: None }),
+    );
     deploy(cluster, stack("shop", &[]));
     assert_eq!(plan(cluster).wake_at, Some(start + HOUR * 90));
     deploy(cluster, shop);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use shoal_proto::CertificateId;
-use shoal_proto::v1::{CertificateStatus, HostCertificate, KeyPairPem, ObjectKind};
+use shoal_proto::v1::{CertificateStatus, DnsChallenge, HostCertificate, KeyPairPem, ObjectKind};
 
 use super::{ConvertError, Key, Meta, Store};
 
@@ -23,9 +23,11 @@ pub struct Certificate {
     pub source: String,
     /// Key authorizations of pending HTTP-01 challenges, by token.
     pub challenges: BTreeMap<String, String>,
+    /// The TXT records of DNS-01 challenges that may still exist.
+    pub dns_challenges: Vec<DnsChallenge>,
     /// Number of attempts that the CA has rejected since the last success.
     pub rejections: u32,
-    /// Whether the host has no route at present.
+    /// Whether the host has no route at present, or uses a shared wildcard certificate.
     pub unused: bool,
 }
 
@@ -60,6 +62,7 @@ impl From<&Certificate> for HostCertificate {
             pem: certificate.pem.clone(),
             source: certificate.source.clone(),
             challenges: certificate.challenges.clone(),
+            dns_challenges: certificate.dns_challenges.clone(),
             rejections: certificate.rejections,
             unused: certificate.unused,
         }
@@ -77,6 +80,7 @@ impl TryFrom<HostCertificate> for Certificate {
             pem: certificate.pem,
             source: certificate.source,
             challenges: certificate.challenges,
+            dns_challenges: certificate.dns_challenges,
             rejections: certificate.rejections,
             unused: certificate.unused,
         })

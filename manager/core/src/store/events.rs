@@ -391,10 +391,12 @@ fn cluster(old: &ClusterState, new: &ClusterState) -> Option<EntryBuilder> {
         let ingress = state.ingress.clone().unwrap_or_default();
         (ingress.settings, ingress.acme, ingress.shared_hosts)
     };
+    let dns = |state: &ClusterState| state.ingress.clone().unwrap_or_default().dns_accounts;
     let parts = [
         ("settings", old.spec != new.spec),
         ("name", old.name != new.name),
         ("dashboard URL", old.dashboard_url != new.dashboard_url),
+        ("DNS providers", dns(old) != dns(new)),
         ("silences", old.silences != new.silences),
         ("encryption", old.encryption != new.encryption),
         ("ingress", ingress(old) != ingress(new)),

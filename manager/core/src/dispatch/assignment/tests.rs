@@ -209,6 +209,7 @@ fn only_edge_nodes_hold_certificates_and_challenges() {
         pem: Some(Default::default()),
         source: String::new(),
         challenges: [("token".to_owned(), "proof".to_owned())].into(),
+        dns_challenges: Vec::new(),
         rejections: 0,
         unused: false,
     });

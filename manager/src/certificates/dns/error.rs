@@ -1,0 +1,42 @@
+//! The failures of DNS providers and name servers.
+
+use std::io;
+
+use shoal_core::store::PausedError;
+
+use crate::alerts::webhook::WebhookError;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ProviderError {
+    #[error("invalid {0}: expected {1}")]
+    Invalid(&'static str, &'static str),
+    #[error(transparent)]
+    Paused(#[from] PausedError),
+    #[error("earlier challenge records are not deleted yet; see \"ctl ingress dns ls\"")]
+    Untracked,
+    #[error("it did not respond in time")]
+    Timeout,
+    #[error(transparent)]
+    Http(#[from] WebhookError),
+    #[error(
+        "Cloudflare responded with {0}; the token needs the permissions Zone:Read and DNS:Edit"
+    )]
+    Cloudflare(String),
+    #[error("it has no zone that contains {0}, or the credentials have no access to that zone")]
+    NoZone(String),
+    #[error("cannot reach the name server: {0}")]
+    Unreachable(#[from] io::Error),
+    #[error("the name server refused to update {0}: {1}")]
+    Refused(String, String),
+    #[error("invalid DNS name or message: {0}")]
+    Protocol(#[from] hickory_proto::ProtoError),
+    #[error("cannot look up {0}; check the leader's DNS servers, or give the provider a resolver")]
+    Lookup(String),
+    #[error("the CNAME records of {0} form a loop")]
+    CnameLoop(String),
+    #[error(
+        "the TXT record {0} did not appear on {1}; raise --propagation-timeout, or give the \
+         provider a public resolver if the leader sees a private view of the zone"
+    )]
+    NotPropagated(String, String),
+}
