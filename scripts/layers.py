@@ -18,7 +18,7 @@ from pathlib import Path
 LAYERS = {
     "manager/core/src": "clock_random text store"
     " < name lookup settings upgrade revision placement colocation cron_schedule encryption ingress"
-    " cutover"
+    " cutover floating_address"
     " edge host_features host_firewall network_change network_path node_shutdown payload_version raft_membership"
     " < volume allocator scheduler orchestrator volume_operation alert control_loops"
     " < image secrets_configs network node standalone_container deploy stack_history"
@@ -30,7 +30,7 @@ LAYERS = {
     " < container < task < standalone < helper < build backup check volume_steps < ops < grpc",
     "agent/image/src": "concurrency < oci < progress layer registry error < store < peers < signature"
     " < archive < local_images < transfer < build",
-    "agent/network/src": "model < error journal < kernel < endpoint < overlay tunnel < firewall"
+    "agent/network/src": "model < error journal < kernel < endpoint < floating overlay tunnel < firewall"
     " < conntrack_cleanup < proxy < engine",
 }
 # The crates in these directories may use only the shared crates under agent/.

@@ -403,6 +403,7 @@ pub(crate) async fn end_containers(config: &Config) -> anyhow::Result<()> {
     let _data = (!is_lost).then(lock_data).transpose()?;
     let _run = dir_lock::acquire(&config.run_dir, 0o755, "--run-dir")?;
     let (runtime, network) = open_host(config).await?;
+    shoal_engine::FloatingAddresses::release_all(&runtime, &config.run_dir).await;
     let containers = runtime.list()?;
     futures_util::future::join_all(containers.iter().map(|id| runtime.stop_gracefully(id))).await;
     // Continue with the other containers if one fails.

@@ -31,6 +31,7 @@ fn main() -> ExitCode {
     shoal_runtime::run_if_shim();
     let confine = |profile: &str| shoal_runtime::confine(profile).map_err(std::io::Error::other);
     shoal_network::run_if_proxy(confine);
+    shoal_network::run_if_keeper(confine);
     shoal_ingress::run_if_proxy(confine);
     if std::env::args_os().nth(1).is_some_and(|argument| argument == trial::SUBCOMMAND) {
         return trial::run().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);

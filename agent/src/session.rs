@@ -221,6 +221,7 @@ async fn run_session(
     conflicts.mark_changed();
     let mut encryption = node.network.encryption();
     let mut addresses = node.network.host_addresses();
+    let mut floating = node.addresses.reports();
     let mut log_services = node.task_logs.services();
     let mut description = node.describe();
     description.volumes = volumes.borrow_and_update().clone();
@@ -282,13 +283,15 @@ async fn run_session(
                 let encryption = encryption.borrow().clone();
                 let host_addresses = addresses.borrow().iter().map(ToString::to_string).collect();
                 let log_service_ids = log_services.borrow().iter().cloned().collect();
-                let inventory = Inventory { log_service_ids, encryption, warnings, volumes, unschedulable_reason, port_conflicts, host_addresses };
+                let floating_addresses = floating.borrow().clone();
+                let inventory = Inventory { floating_addresses, log_service_ids, encryption, warnings, volumes, unschedulable_reason, port_conflicts, host_addresses };
                 outbound.send(wrap(agent_message::Message::Inventory(inventory))).await?;
             }
             // The next iteration sends the inventory.
             Ok(()) = encryption.changed() => conflicts.mark_changed(),
             Ok(()) = log_services.changed() => conflicts.mark_changed(),
             Ok(()) = addresses.changed() => conflicts.mark_changed(),
+            Ok(()) = floating.changed() => conflicts.mark_changed(),
             Ok(()) = warnings.changed() => conflicts.mark_changed(),
             Ok(()) = announcement.changed() => conflicts.mark_changed(),
             report = images.next() => {

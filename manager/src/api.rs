@@ -12,6 +12,7 @@ mod dns_providers;
 mod edge;
 pub(crate) mod error;
 mod events;
+mod floating_addresses;
 mod info;
 mod ingress;
 mod lists;

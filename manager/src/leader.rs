@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 use parking_lot::Mutex;
 use shoal_core::alert::outbox::Batch;
 use shoal_core::dispatch::liveness::Liveness;
+use shoal_core::floating_address::WebhookCall;
 use shoal_core::ingress::certificates::{Attempt, Failure, IssuedCertificate};
 use shoal_core::raft_membership;
 use shoal_core::store::{Change, Notifier, Store};
@@ -188,6 +189,10 @@ impl Environment for ManagerEnvironment {
     async fn check_backups(&self, name: &str) -> check::Outcome {
         let source = BackupSource { volume: name.to_owned(), ..BackupSource::default() };
         crate::backup_checks::run(&self.credentials, &self.raft.store(), &source, false).await
+    }
+
+    async fn route_address(&self, call: &WebhookCall) -> Result<(), NotifyError> {
+        Ok(crate::floating_addresses::post(call).await?)
     }
 
     async fn notify(&self, notifier: &Notifier, batch: &Batch) -> Result<(), NotifyError> {

@@ -12,6 +12,7 @@ mod ca_rotation;
 mod certificates;
 mod dispatcher;
 mod encryption;
+mod floating_addresses;
 mod gate;
 mod join;
 pub mod keys;

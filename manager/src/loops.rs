@@ -25,6 +25,7 @@ use parking_lot::Mutex;
 use shoal_core::alert::outbox::Batch;
 use shoal_core::clock_random::Context;
 use shoal_core::dispatch::liveness::Liveness;
+use shoal_core::floating_address::WebhookCall;
 use shoal_core::ingress::certificates::{Attempt, Failure, IssuedCertificate};
 use shoal_core::store::{Change, Changes, Notifier, Store};
 use shoal_core::volume_operation::backup::check;
@@ -54,6 +55,7 @@ pub fn all(env: &Arc<dyn Environment>, extra_grace: Duration) -> Vec<BoxFuture<'
     let always = |name, body: Box<dyn Loop>| start(name, body, |_| false);
     vec![
         always("liveness", Box::new(liveness::LivenessLoop::new(env, extra_grace))),
+        run("addresses", Box::new(crate::floating_addresses::AddressLoop::new(env))),
         always("control", Box::new(control::ControlLoop::new())),
         always("platforms", Box::new(platform_lookup::PlatformLoop::new(env))),
         always("restores", Box::<restores::RestoreLoop>::default()),
@@ -111,6 +113,8 @@ pub trait Environment: Send + Sync {
     async fn probe_backups(&self, store: &Store) -> Result<(), RunError>;
     /// Writes `store` and the images of `run` to the backup repository.
     async fn save_state(&self, store: &Store, run: &BackupRun) -> Result<SavedState, RunError>;
+    /// Asks the webhook to route a floating address to its holder.
+    async fn route_address(&self, call: &WebhookCall) -> Result<(), NotifyError>;
     /// Sends `batch` to a notifier as one message.
     async fn notify(&self, notifier: &Notifier, batch: &Batch) -> Result<(), NotifyError>;
     /// Deletes the TXT record of a DNS-01 challenge, if it exists.

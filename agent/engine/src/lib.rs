@@ -38,7 +38,7 @@ pub use grpc::images::ImagesApi;
 pub use grpc::stats::StatsApi;
 pub use grpc::volumes::VolumesApi;
 pub use log_driver::effective as effective_log_driver;
-pub use node::{DockerSockets, LeaderClient, Node, NodeConfig, Payloads};
+pub use node::{DockerSockets, FloatingAddresses, LeaderClient, Node, NodeConfig, Payloads};
 pub use ops::usage;
 pub use standalone::{PayloadLookup, StandaloneContainers, StandaloneError};
 pub use task::{Tasks, collect_garbage};

@@ -5,6 +5,7 @@ mod cluster_view;
 pub(crate) mod disk;
 mod docker_sockets;
 mod events;
+mod floating_addresses;
 mod health_results;
 mod ingress_drain;
 mod leader_client;
@@ -54,6 +55,7 @@ pub(crate) use assignments::Assigned;
 pub(crate) use cluster_view::ClusterView;
 pub use docker_sockets::DockerSockets;
 pub(crate) use events::{EventLog, is_ownership_label};
+pub use floating_addresses::FloatingAddresses;
 pub(crate) use health_results::HealthResults;
 pub(crate) use ingress_drain::IngressDrain;
 pub use leader_client::LeaderClient;
@@ -107,6 +109,8 @@ pub struct Shared {
     pub(crate) ingress_drain: IngressDrain,
     /// The container ports that HTTP routes use, by the ID of the local task.
     pub(crate) routed_ports: watch::Sender<BTreeMap<String, RoutedTask>>,
+    /// The floating addresses of the cluster.
+    pub addresses: FloatingAddresses,
     /// The allocated host ports.
     pub ports: Ports,
     /// The volumes on this node.
@@ -185,6 +189,7 @@ impl Node {
             tokio::select! {
                 () = self.ingress.monitor(&report) => {}
                 () = self.ingress.monitor_partition(|| !self.lease.is_expired()) => {}
+                () = floating_addresses::monitor(self) => {}
                 () = disk::watch(self, has_stuck_log) => {}
                 () = disk::evict_images(&self.images) => {}
                 () = self.task_logs.enforce_limits() => {}

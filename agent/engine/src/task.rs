@@ -136,6 +136,7 @@ impl Tasks {
         let own = self.node.id.to_string();
         let was_private = self.assigned.is_private(&own);
         let blocked_metadata = self.assigned.blocks_cloud_metadata();
+        let is_replaced = assignments.iter().any(|one| one.full);
         assignments.into_iter().for_each(|one| self.assigned.update(one));
         self.assigned.merge_terminal_statuses(|task| self.node.statuses.status(task));
         self.store_payloads();
@@ -186,6 +187,13 @@ impl Tasks {
         }
         if let Some(config) = self.network.ingress_config(self.node.fabric.network(), find) {
             self.node.ingress.apply(config).await;
+        }
+        // An address attracts clients, so it follows the ports and the proxy.
+        if is_replaced || self.assigned.ingress.is_some() {
+            let settings = self.assigned.ingress.iter().filter(|_| !self.assigned.is_private(&own));
+            self.node
+                .addresses
+                .assign(settings.flat_map(|one| one.address_assignments.clone()).collect());
         }
         if *self.node.cluster.borrow() != *self.network.view() {
             self.node.cluster.send_replace(self.network.view().clone());

@@ -13,6 +13,7 @@ pub(crate) const PROFILE: Profile = Profile {
     seccomp: include_str!("seccomp.json"),
     // Remote clients determine its size, so tasks must not be killed in its place.
     is_oom_protected: false,
+    configures_network: false,
 };
 
 /// Applies an encoded [`ProxyUpdate`]. The response describes the entries that were rejected.

@@ -10,6 +10,7 @@ mod endpoint;
 mod engine;
 mod error;
 mod firewall;
+mod floating;
 mod journal;
 mod kernel;
 mod model;
@@ -25,6 +26,7 @@ pub use engine::{
 };
 pub use error::NetworkError;
 pub use firewall::{FirewallKind, UnknownFirewall, check_firewall};
+pub use floating::{AddressKeeper, run_if_keeper};
 pub use kernel::drivers::missing_drivers;
 pub use kernel::port_owner::owner as port_owner;
 pub use model::collections::{CountedSet, OrdMap, OrdSet, map_changes, set_changes, set_entry};

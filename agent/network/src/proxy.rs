@@ -61,6 +61,7 @@ const PROFILE: Profile = Profile {
     id: DNS_PROXY_ID,
     seccomp: include_str!("proxy/seccomp.json"),
     is_oom_protected: true,
+    configures_network: false,
 };
 /// Control frame whose payload is a [`dns::DnsUpdate`].
 const SET_DNS: u8 = b'N';

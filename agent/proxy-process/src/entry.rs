@@ -22,6 +22,8 @@ pub struct Profile {
     pub seccomp: &'static str,
     /// Whether it inherits the agent's protection from the OOM killer.
     pub is_oom_protected: bool,
+    /// Whether it keeps `CAP_NET_ADMIN` and `CAP_NET_RAW`.
+    pub configures_network: bool,
 }
 
 impl Profile {
@@ -68,7 +70,10 @@ impl Profile {
             // This may fail if the inherited value is positive, which gives no protection either.
             let _ = fs::write("/proc/self/oom_score_adj", "0");
         }
-        privileges::drop_privileges(self.id)?;
+        match self.configures_network {
+            true => privileges::keep_network_privileges(self.id)?,
+            false => privileges::drop_privileges(self.id)?,
+        }
         confine(self.seccomp)?;
         Ok(agents)
     }

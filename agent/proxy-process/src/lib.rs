@@ -14,5 +14,5 @@ mod supervisor;
 pub use connection::Connection;
 pub use entry::{Confine, Profile};
 pub use pid_file::kill_all;
-pub use privileges::{DNS_PROXY_ID, INGRESS_PROXY_ID, random_uid, with_group};
+pub use privileges::{ADDRESS_KEEPER_ID, DNS_PROXY_ID, INGRESS_PROXY_ID, random_uid, with_group};
 pub use supervisor::Supervisor;

@@ -5,13 +5,18 @@ use std::hash::{BuildHasher, RandomState};
 use std::io;
 
 use rustix::process::{Gid, Uid};
-use rustix::thread::{set_no_new_privs, set_thread_groups, set_thread_res_gid, set_thread_res_uid};
+use rustix::thread::{
+    CapabilitySet, CapabilitySets, set_capabilities, set_keep_capabilities, set_no_new_privs,
+    set_thread_groups, set_thread_res_gid, set_thread_res_uid,
+};
 
 /// GID and fallback UID of the DNS proxy. Neither Debian (policy 9.2.2) nor systemd (UIDS-GIDS)
 /// allocates it, and it exists even if only 65536 IDs are mapped.
 pub const DNS_PROXY_ID: u32 = 65_530;
 /// GID and fallback UID of the HTTP ingress proxy. The firewall identifies its sockets by this GID.
 pub const INGRESS_PROXY_ID: u32 = 65_531;
+/// GID and fallback UID of the process that holds floating addresses.
+pub const ADDRESS_KEEPER_ID: u32 = 65_529;
 /// Start of a UID range that is never allocated (systemd's UIDS-GIDS).
 const UNUSED_UID_BASE: u32 = 0x7000_0000;
 const RANDOM_BITS: u32 = 27;
@@ -36,6 +41,16 @@ pub(super) fn drop_privileges(id: u32) -> io::Result<()> {
     // If the host is itself a container, only low UIDs may be mapped.
     become_user(random_uid()).or_else(|_| become_user(Uid::from_raw(id)))?;
     Ok(set_no_new_privs(true)?)
+}
+
+/// Like [`drop_privileges`], but keeps the capabilities to add addresses and to send ARP frames.
+pub(super) fn keep_network_privileges(id: u32) -> io::Result<()> {
+    set_keep_capabilities(true)?;
+    drop_privileges(id)?;
+    let kept = CapabilitySet::NET_ADMIN | CapabilitySet::NET_RAW;
+    let sets =
+        CapabilitySets { effective: kept, permitted: kept, inheritable: CapabilitySet::empty() };
+    Ok(set_capabilities(None, sets)?)
 }
 
 /// Runs `open` so that firewall rules attribute the sockets that it creates to the group `id`.

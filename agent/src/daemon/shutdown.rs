@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use shoal_core::floating_address;
 use shoal_core::node_shutdown::{is_handed_over, suspends_quorum};
 use shoal_engine::{Node, StandaloneContainers, Tasks};
 use shoal_runtime::uptime;
@@ -49,7 +50,10 @@ impl HostShutdown<'_> {
         if let Some(manager) = self.role.running()
             && suspends_quorum(&manager.store())
         {
-            let is_done = || is_handed_over(&manager.store(), self.node.id);
+            let is_done = || {
+                let store = manager.store();
+                is_handed_over(&store, self.node.id) && !floating_address::is_moving(&store)
+            };
             if !is_done() && timeout(REPLACEMENT_TIMEOUT, self.wait_until(is_done)).await.is_ok() {
                 self.flush_session().await;
             }

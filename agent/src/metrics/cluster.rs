@@ -21,6 +21,7 @@ pub(super) fn write(page: &mut Page<'_>, store: &Store, events: &TaskEvents) -> 
     let help = "Time from when a task may be scheduled until it has a node.";
     page.metric("shoal_scheduler_latency_seconds", help, &events.scheduling)?;
     backups(page, store)?;
+    floating_addresses(page, store)?;
     let certificates = store.certificates().filter(|one| !one.unused).filter_map(|one| {
         Some(([("host", &one.status.host)], one.status.not_after?.seconds as f64))
     });
@@ -52,6 +53,20 @@ fn services(page: &mut Page<'_>, store: &Store, events: &TaskEvents) -> fmt::Res
     page.series("shoal_service_replicas_desired", "Tasks that should be running.", desired)?;
     page.series("shoal_service_replicas_running", "Tasks that are running.", running)?;
     page.series("shoal_service_restarts_total", "Tasks replaced by the restart policy.", restarts)
+}
+
+fn floating_addresses(page: &mut Page<'_>, store: &Store) -> fmt::Result {
+    let all = shoal_core::floating_address::statuses(store);
+    let active = all
+        .iter()
+        .map(|one| ([("address", &one.address), ("node", &one.node)], f64::from(one.active)));
+    page.series(
+        "shoal_ingress_address_active",
+        "1 if the node serves the floating address.",
+        active,
+    )?;
+    let moves = all.iter().map(|one| ([("address", &one.address)], one.moves as f64));
+    page.series("shoal_ingress_address_moves_total", "Moves of a floating address.", moves)
 }
 
 fn backups(page: &mut Page<'_>, store: &Store) -> fmt::Result {

@@ -1,5 +1,6 @@
 //! Implements `ctl ingress`.
 
+pub(super) mod addresses;
 mod check;
 mod dns;
 mod list;
@@ -27,7 +28,7 @@ pub(crate) enum Command {
     Inspect,
     /// Change the ports, the ACME account and other ingress settings
     #[command(arg_required_else_help = true)]
-    Update(settings::Update),
+    Update(Box<settings::Update>),
     /// Show a maintenance page in place of a site
     #[command(subcommand)]
     Maintenance(maintenance::Command),
@@ -67,7 +68,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
             let ingress = client.ingress.get_ingress(GetIngressRequest {}).await?.into_inner();
             output::document(&output::api(&ingress))?;
         }
-        Command::Update(args) => settings::update(client, args).await?,
+        Command::Update(args) => settings::update(client, *args).await?,
         Command::Maintenance(command) => maintenance::run(client, command).await?,
         Command::Share { name: host, stacks } => share(client, &host, stacks).await?,
         Command::Unshare { name: host } => share(client, &host, Vec::new()).await?,

@@ -68,6 +68,9 @@ fn print(status: &GetClusterStatusResponse) -> anyhow::Result<()> {
         let nodes = super::cluster::edge::describe(edge);
         output::line(format!("Edge:      {}/{} ready{outdated}: {nodes}", edge.ready, edge.total))?;
     }
+    for address in status.floating_addresses.iter().map(super::ingress::addresses::describe) {
+        output::line(format!("Address:   {address}{outdated}"))?;
+    }
     let stopped = match status.stopped_services {
         0 => String::new(),
         count => format!(", {count} stopped"),

@@ -19,6 +19,7 @@ pub mod deploy;
 pub mod dispatch;
 pub mod edge;
 pub mod encryption;
+pub mod floating_address;
 pub mod host_features;
 pub mod host_firewall;
 pub mod image;

@@ -73,6 +73,7 @@ pub fn begin(
         changes.update(context, with_state(store, service, RunState::Stopped, context));
     }
     cluster.state.recovery = Some(recovery);
+    crate::floating_address::suspend(&mut cluster.state);
     edit(&mut cluster.state);
     changes.update(context, cluster);
     store.apply(store.version() + 1, changes.into_vec()).map(drop)

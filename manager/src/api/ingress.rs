@@ -60,6 +60,8 @@ impl Ingress for Api {
         Ok(Response::new(GetIngressResponse {
             settings: Some(ingress::settings(&store)),
             acme: Some(ingress::acme_settings(&store)),
+            addresses: shoal_core::floating_address::statuses(&store),
+            has_address_webhook: state.address_webhook.is_some(),
             shared_hosts: state.shared_hosts,
             internal_ca_pem: state.internal_ca.unwrap_or_default().chain,
         }))
@@ -69,7 +71,10 @@ impl Ingress for Api {
         &self,
         request: Request<UpdateIngressRequest>,
     ) -> Result<Response<UpdateIngressResponse>, Status> {
-        let UpdateIngressRequest { settings, acme } = request.into_inner();
+        let UpdateIngressRequest { mut settings, acme, addresses } = request.into_inner();
+        if let Some(settings) = &mut settings {
+            settings.address_assignments.clear();
+        }
         let checked = acme.iter().try_for_each(acme::check_settings);
         checked.map_err(|error| Status::invalid_argument(error.to_string()))?;
         self.change(|store, context, changes| {
@@ -77,6 +82,9 @@ impl Ingress for Api {
                 .map_err(to_status)
         })
         .await?;
+        if let Some(addresses) = &addresses {
+            self.update_addresses(addresses).await?;
+        }
         Ok(Response::new(UpdateIngressResponse {}))
     }
 

@@ -12,6 +12,7 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::{Mutex, MutexGuard};
 use shoal_core::alert::outbox::Batch;
 use shoal_core::dispatch::liveness::Liveness;
+use shoal_core::floating_address::WebhookCall;
 use shoal_core::ingress::certificates::{Attempt, Failure, IssuedCertificate};
 use shoal_core::store::{Change, Notifier, Origin, Store};
 use shoal_core::volume_operation::backup::check;
@@ -189,6 +190,10 @@ impl Environment for SimEnvironment {
     async fn save_state(&self, _: &Store, _: &BackupRun) -> Result<SavedState, RunError> {
         let saved = self.call_server().await.then(SavedState::default);
         saved.ok_or_else(|| RunError::Save("the repository is down".to_owned()))
+    }
+
+    async fn route_address(&self, _: &WebhookCall) -> Result<(), NotifyError> {
+        if self.call_server().await { Ok(()) } else { Err("the webhook is down".into()) }
     }
 
     async fn notify(&self, _: &Notifier, _: &Batch) -> Result<(), NotifyError> {

@@ -148,6 +148,7 @@ async fn open(config: NodeConfig) -> anyhow::Result<Node> {
         metrics_listen: config.metrics_listen,
         userns: UsernsPolicy::from_setting(config.userns_remap.as_deref())
             .map_err(|error| anyhow::anyhow!("userns-remap: {error}"))?,
+        addresses: Default::default(),
         ports,
         local_copies: LocalCopies::new(&config.data_dir),
         volumes: Volumes::open(config.data_dir.join("volumes"))?,

@@ -4,6 +4,7 @@ use anyhow::{Context, ensure};
 use clap::{Args, value_parser};
 use shoal_proto::v1::{AcmeSettings, GetIngressRequest, IngressSettings, UpdateIngressRequest};
 
+use super::addresses::{AddressArgs, describe};
 use crate::cli::bool_flag::parse_bool;
 use crate::client::Client;
 use crate::ui::output;
@@ -40,9 +41,13 @@ pub(crate) struct Update {
     /// Trust these PEM certificates when connecting to the ACME directory; "" removes them
     #[arg(long, value_name = "FILE")]
     acme_ca: Option<String>,
+    #[command(flatten)]
+    addresses: AddressArgs,
 }
 
 pub(super) async fn update(client: &mut Client, args: Update) -> anyhow::Result<()> {
+    let addresses = args.addresses.into_update()?;
+    let shows_addresses = addresses.is_some();
     let current = client.ingress.get_ingress(GetIngressRequest {}).await?.into_inner();
     let (settings, acme) = (current.settings.unwrap_or_default(), current.acme.unwrap_or_default());
     let mut trusted_proxies = [settings.trusted_proxies, args.trusted_proxy_add].concat();
@@ -58,6 +63,7 @@ pub(super) async fn update(client: &mut Client, args: Update) -> anyhow::Result<
         access_log: args.access_log.unwrap_or(settings.access_log),
         proxy_protocol: args.proxy_protocol,
         trusted_proxies,
+        address_assignments: Vec::new(),
     };
     let acme = AcmeSettings {
         directory: args.acme_directory.unwrap_or(acme.directory),
@@ -70,7 +76,11 @@ pub(super) async fn update(client: &mut Client, args: Update) -> anyhow::Result<
             }
         },
     };
-    let request = UpdateIngressRequest { settings: Some(settings), acme: Some(acme) };
+    let request = UpdateIngressRequest { settings: Some(settings), acme: Some(acme), addresses };
     client.ingress.update_ingress(request).await?;
+    if shows_addresses {
+        let ingress = client.ingress.get_ingress(GetIngressRequest {}).await?.into_inner();
+        ingress.addresses.iter().map(describe).try_for_each(output::line)?;
+    }
     output::line("Ingress updated.")
 }

@@ -15,8 +15,8 @@ use std::time::{Duration, SystemTime};
 
 use shoal_proto::api::time::{abs_diff, system_time, timestamp};
 use shoal_proto::v1::AlertCondition::{
-    self, BackupDamaged, CertificateFailed, CrashLoop, DiskFull, DiskNearlyFull, EdgeDown,
-    HostError, HostWarning, IngressFailed, LogShippingFailed, ManagerUnreachable,
+    self, AddressDown, BackupDamaged, CertificateFailed, CrashLoop, DiskFull, DiskNearlyFull,
+    EdgeDown, HostError, HostWarning, IngressFailed, LogShippingFailed, ManagerUnreachable,
     NetworkPathBroken, NodeDown, QuorumLost, RouteFailing, ServiceDown, ServiceUnhealthy,
     ServiceUnschedulable, VolumeOperationSlow,
 };
@@ -43,7 +43,9 @@ fn severity(condition: AlertCondition) -> AlertSeverity {
     match condition {
         QuorumLost | NodeDown | CrashLoop | ServiceUnhealthy | ServiceUnschedulable
         | IngressFailed | NetworkPathBroken | RouteFailing | ServiceDown | DiskFull
-        | BackupDamaged | EdgeDown | HostError | VolumeOperationSlow => AlertSeverity::Critical,
+        | BackupDamaged | EdgeDown | AddressDown | HostError | VolumeOperationSlow => {
+            AlertSeverity::Critical
+        }
         _ => AlertSeverity::Warning,
     }
 }
@@ -51,7 +53,9 @@ fn severity(condition: AlertCondition) -> AlertSeverity {
 /// Returns how long a problem must last before it raises an alert.
 fn grace_period(store: &Store, condition: AlertCondition) -> Duration {
     Duration::from_secs(match condition {
-        ServiceUnschedulable | IngressFailed | HostError | HostWarning | EdgeDown => 10,
+        ServiceUnschedulable | IngressFailed | HostError | HostWarning | EdgeDown | AddressDown => {
+            10
+        }
         ManagerUnreachable | LogShippingFailed => 30,
         // Nodes report one burst of errors as recent for slightly more than a minute.
         RouteFailing => 75,
@@ -89,6 +93,7 @@ pub(super) fn scan(
     nodes.for_each(|node| scan.node(node, unreachable));
     scan.network_paths();
     scan.edge_nodes();
+    scan.floating_addresses();
     for service in store.services().filter(|service| !service.removing && !service.is_stopped()) {
         scan.service(service, &routes, interruptions);
     }

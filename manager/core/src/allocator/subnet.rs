@@ -217,10 +217,17 @@ pub(super) fn overlap(store: &Store, spec: &NetworkSpec, subnet: IpNet) -> Optio
         let (node, route) = routes(store, spec, subnet).next().filter(|_| spec.lan.is_none())?;
         Some(format!("the route {route} of node {}", node.spec.name))
     };
+    let floating = || {
+        let mut all = crate::floating_address::all(store).iter().filter(|_| spec.lan.is_none());
+        let found =
+            all.find(|one| one.address.parse::<IpAddr>().is_ok_and(|ip| subnet.contains(&ip)))?;
+        Some(format!("the floating address {}", found.address))
+    };
     first_overlap(local_networks(store, spec).into_iter(), subnet)
         .map(|network| format!("the local {network}"))
         .or_else(|| first_overlap(other_cluster_networks(store, spec), subnet))
         .or_else(route)
+        .or_else(floating)
 }
 
 fn overlaps(one: &IpNet, other: &IpNet) -> bool {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use shoal_proto::NodeId;
 
 use crate::clock_random::Instant;
+use crate::floating_address::Contact;
 
 /// Maximum expected gap between liveness checks. A longer gap means that the leader stalled or was
 /// waiting for a commit.
@@ -74,6 +75,15 @@ impl Liveness {
     #[must_use]
     pub fn is_accepted(&self, node: NodeId) -> bool {
         self.nodes.get(&node).is_some_and(|seen| seen.accepted)
+    }
+
+    /// Returns the contact with a node that has not timed out. The silence ends at the last timeout
+    /// check, so that it does not include a stall of the leader.
+    #[must_use]
+    pub fn contact(&self, node: NodeId) -> Option<Contact> {
+        let seen = self.nodes.get(&node)?;
+        let silence = self.last_check.unwrap_or(seen.at).saturating_sub(seen.at);
+        Some(Contact { silence, has_session: seen.accepted })
     }
 
     /// Records a heartbeat. Returns `false` if the session is no longer current.

@@ -12,6 +12,7 @@ use shoal_proto::{Feature, NodeId, Timestamp};
 
 use super::{ObservedError, check_description};
 use crate::clock_random::Context;
+use crate::floating_address;
 use crate::network_path::MAX_PROBED_PEERS;
 use crate::settings::Settings;
 use crate::store::{Changes, Node, Observation, Store};
@@ -135,6 +136,9 @@ pub fn with_inventory(
     };
     new.status.host_addresses =
         addresses(false).chain(addresses(true)).map(|address| address.to_string()).collect();
+    new.status.host_addresses.retain(|address| !floating_address::contains(store, address));
+    new.status.floating_addresses =
+        floating_address::sanitize(store, &inventory.floating_addresses);
     new.status.logged_services = super::logs::accept(store, node, &inventory.log_service_ids);
     if let Some(report) = &inventory.encryption {
         new.status.encryption = crate::encryption::sanitize(store, node, report);

@@ -392,8 +392,14 @@ fn cluster(old: &ClusterState, new: &ClusterState) -> Option<EntryBuilder> {
         (ingress.settings, ingress.acme, ingress.shared_hosts)
     };
     let dns = |state: &ClusterState| state.ingress.clone().unwrap_or_default().dns_accounts;
+    let addresses = |state: &ClusterState| {
+        let ingress = state.ingress.clone().unwrap_or_default();
+        let holders = ingress.addresses.into_iter().map(|one| (one.address, one.node_id));
+        (Vec::from_iter(holders), ingress.address_webhook)
+    };
     let parts = [
         ("settings", old.spec != new.spec),
+        ("floating addresses", addresses(old) != addresses(new)),
         ("name", old.name != new.name),
         ("dashboard URL", old.dashboard_url != new.dashboard_url),
         ("DNS providers", dns(old) != dns(new)),

@@ -99,6 +99,7 @@ impl NetworkState {
     ) -> Option<IngressConfig> {
         let mut config = self.ingress.has_routes().then(|| self.ingress.clone())?;
         config.settings = self.assigned.ingress.clone()?;
+        config.settings.address_assignments.clear();
         config.certificates = self.assigned.certificates.clone();
         let networks = self.view.networks.values().chain([local]);
         config.cluster_addresses =

@@ -1,12 +1,27 @@
-//! The alert for a cluster without a working edge node.
+//! The alerts for a cluster without a working edge node or floating address.
 
-use shoal_proto::v1::AlertCondition::EdgeDown;
+use shoal_proto::v1::AlertCondition::{AddressDown, EdgeDown};
 
 use super::{Scan, subject};
 use crate::alert::sender::Sender;
-use crate::edge;
+use crate::{edge, floating_address};
 
 impl Scan<'_> {
+    /// Reports the floating addresses that do not work. A drill is not meant to have any.
+    pub(super) fn floating_addresses(&mut self) {
+        let store = self.store;
+        for one in
+            floating_address::statuses(store).iter().filter(|one| !one.active && !store.is_paused())
+        {
+            let reason =
+                if one.error.is_empty() { "its move has not finished" } else { &one.error };
+            let step =
+                "Correct the cause. `ctl ingress inspect` shows the holder and the standby nodes.";
+            let text = format!("is not active: {reason}");
+            self.report(AddressDown, subject("address", &one.address, &one.address), &text, step);
+        }
+    }
+
     /// Reports that clients cannot reach the cluster. A drain or a planned shutdown is no excuse,
     /// because no other node takes over.
     pub(super) fn edge_nodes(&mut self) {

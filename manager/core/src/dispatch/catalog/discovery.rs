@@ -58,7 +58,8 @@ pub(crate) fn frontend(store: &Store, service: &Service) -> ServiceFrontend {
 pub(super) fn http_ingress(object: &Object) -> Option<Change> {
     match object {
         Object::Cluster(cluster) => {
-            cluster.state.ingress.as_ref()?.settings.clone().map(Change::IngressSettings)
+            crate::floating_address::node_settings(cluster.state.ingress.as_ref()?)
+                .map(Change::IngressSettings)
         }
         Object::Certificate(one) if !one.unused => Some(Change::Certificate(ProxyCertificate {
             id: one.id.to_string(),

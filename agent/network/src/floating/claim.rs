@@ -1,0 +1,219 @@
+//! One floating address on this host: probing, holding, defending and releasing it.
+
+use std::net::IpAddr;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use nix::sys::socket::LinkAddr;
+use shoal_proto::v1::{AddressAssignment, AddressReport, AddressState};
+
+use super::frame::{self, Mac};
+use super::interfaces::{self, Interfaces, PlacementError};
+use super::neighbors::Neighbors;
+
+/// Number of unanswered probes after which an address counts as free.
+const PROBES: u8 = 3;
+const PROBE_INTERVAL: Duration = Duration::from_millis(200);
+/// Announcements never stop, because nothing else reveals that a partition has healed.
+const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
+const RENEW_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a conflict or a kernel error is reported. If a node forgot its error when the address
+/// moves away, the address could move back and forth.
+const PROBLEM_PERIOD: Duration = Duration::from_secs(15);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Standby,
+    /// Contains the number of unanswered probes.
+    Probing(u8),
+    Holding,
+    /// Another host has announced the address. Only a new assignment ends this phase.
+    Displaced,
+}
+
+pub(super) struct Claim {
+    address: IpAddr,
+    assignment: AddressAssignment,
+    phase: Phase,
+    /// The interface that has the address.
+    placed: Option<LinkAddr>,
+    socket: Option<(LinkAddr, Neighbors)>,
+    next_frame: Instant,
+    next_renewal: Instant,
+    /// The other host that uses the address, and when it was seen.
+    conflict: Option<(Mac, Instant)>,
+    failure: Option<(PlacementError, Instant)>,
+}
+
+impl Claim {
+    /// Creates a claim, which takes over the address if an earlier keeper has left it on the host.
+    pub(super) fn new(address: IpAddr, first: &AddressAssignment, host: &Interfaces) -> Self {
+        Self {
+            address,
+            assignment: AddressAssignment::default(),
+            phase: Phase::Standby,
+            placed: host.find(address).filter(|_| first.generation != 0 && !first.unverified),
+            socket: None,
+            next_frame: Instant::now(),
+            next_renewal: Instant::now(),
+            conflict: None,
+            failure: None,
+        }
+    }
+
+    /// Returns whether this node holds the address or is about to.
+    pub(super) fn is_active(&self) -> bool {
+        matches!(self.phase, Phase::Probing(_) | Phase::Holding)
+    }
+
+    pub(super) fn assign(&mut self, new: AddressAssignment) {
+        // Managers that were restored from a backup leave the address where it is.
+        if new.generation == 0 && self.is_active() {
+            return;
+        }
+        if new.generation != self.assignment.generation {
+            let must_probe = new.unverified && !new.routed && self.phase != Phase::Holding;
+            self.phase = match new.node_id.is_empty() {
+                true => Phase::Standby,
+                false if must_probe => Phase::Probing(0),
+                false => Phase::Holding,
+            };
+            (self.conflict, self.next_frame) = (None, Instant::now());
+        }
+        self.assignment = new;
+    }
+
+    /// Does whatever is due.
+    pub(super) fn advance(&mut self, host: &Interfaces) {
+        self.conflict.take_if(|(_, at)| at.elapsed() > PROBLEM_PERIOD);
+        self.failure.take_if(|(error, at)| {
+            !matches!(error, PlacementError::Io(_)) || at.elapsed() > PROBLEM_PERIOD
+        });
+        if let Err(error) = self.try_advance(host) {
+            self.failure = Some((error, Instant::now()));
+            self.release();
+            // The address may have moved by the time that the link is back.
+            if self.is_active() {
+                self.phase = Phase::Probing(0);
+            }
+        }
+    }
+
+    fn try_advance(&mut self, host: &Interfaces) -> Result<(), PlacementError> {
+        let (link, now) = (host.choose(self.address, self.assignment.routed)?, Instant::now());
+        if !self.is_active() {
+            self.release();
+            return Ok(());
+        }
+        if self.placed.is_some_and(|old| old.ifindex() != link.ifindex()) {
+            self.release();
+        }
+        self.socket
+            .take_if(|(old, _)| (old.ifindex(), old.addr()) != (link.ifindex(), link.addr()));
+        if self.socket.is_none() && interfaces::is_ethernet(&link) {
+            self.socket = Some((link, Neighbors::open(self.address, &link)?));
+        }
+        if let Phase::Probing(sent) = self.phase
+            && now >= self.next_frame
+        {
+            // A cloud's network may answer for every address.
+            if sent < PROBES && !self.assignment.routed {
+                self.send(|mac| vec![frame::probe(self.address, mac)]);
+                (self.phase, self.next_frame) = (Phase::Probing(sent + 1), now + PROBE_INTERVAL);
+            } else {
+                (self.phase, self.conflict) = (Phase::Holding, None);
+            }
+        }
+        if self.phase != Phase::Holding {
+            return Ok(());
+        }
+        // Network managers remove foreign addresses when they reconfigure an interface.
+        if now >= self.next_renewal || self.placed.is_none() || host.find(self.address).is_none() {
+            interfaces::add(self.address, &link)?;
+            (self.placed, self.next_renewal, self.failure) =
+                (Some(link), now + RENEW_INTERVAL, None);
+        }
+        if now >= self.next_frame {
+            self.announce();
+        }
+        Ok(())
+    }
+
+    fn announce(&mut self) {
+        let AddressAssignment { key, generation, .. } = &self.assignment;
+        self.send(|mac| frame::announcements(self.address, mac, key, *generation));
+        self.next_frame = Instant::now() + ANNOUNCE_INTERVAL;
+    }
+
+    fn send(&self, frames: impl FnOnce(Mac) -> Vec<Vec<u8>>) {
+        if let Some((link, socket)) = &self.socket {
+            frames(link.addr().unwrap_or_default()).iter().for_each(|frame| socket.send(frame));
+        }
+    }
+
+    /// Removes the address from the host.
+    pub(super) fn release(&mut self) {
+        self.socket = None;
+        if let Some(link) = self.placed.take() {
+            // If this fails, the address is gone already or expires.
+            let _ = interfaces::remove(self.address, &link);
+        }
+    }
+
+    /// Handles the frames of other hosts, and registers `context` for more.
+    pub(super) fn receive(
+        &mut self,
+        context: &mut Context<'_>,
+        host: &Interfaces,
+        has_agent: bool,
+    ) {
+        while let Some(Poll::Ready(bytes)) =
+            self.socket.as_ref().map(|(_, one)| one.poll_frame(context))
+        {
+            let seen = frame::parse(self.address, &self.assignment.key, &bytes);
+            let Some(seen) = seen.filter(|seen| !host.has_mac(seen.mac)) else { continue };
+            // A cloud's network may announce a routed address on behalf of its holder.
+            let is_foreign = seen.is_announcement && !self.assignment.routed;
+            let own = self.assignment.generation;
+            match (seen.generation, self.phase) {
+                (Some(other), _) if other > own => self.displace(),
+                // A former holder has just redirected the neighbors to itself.
+                (Some(other), _) if other < own => self.announce(),
+                (None, Phase::Probing(_)) => {
+                    self.conflict = Some((seen.mac, Instant::now()));
+                    self.phase = Phase::Probing(0);
+                    self.next_frame = Instant::now() + ANNOUNCE_INTERVAL;
+                }
+                // Without an agent, the keeper cannot learn that the cluster has given it up.
+                (None, _) if is_foreign && !has_agent => self.displace(),
+                (None, _) if is_foreign => self.conflict = Some((seen.mac, Instant::now())),
+                _ => {}
+            }
+        }
+    }
+
+    fn displace(&mut self) {
+        self.phase = Phase::Displaced;
+        self.release();
+    }
+
+    pub(super) fn report(&self) -> AddressReport {
+        let (state, error) = match (&self.failure, self.conflict, self.phase) {
+            (Some((error, _)), ..) => (AddressState::Unavailable, error.to_string()),
+            (.., Phase::Displaced) => (AddressState::Displaced, String::new()),
+            (_, Some((mac, _)), _) => {
+                let mac = mac.map(|byte| format!("{byte:02x}")).join(":");
+                (AddressState::Conflict, format!("the host with the MAC address {mac} uses it"))
+            }
+            (.., Phase::Holding) => (AddressState::Held, String::new()),
+            _ => (AddressState::Standby, String::new()),
+        };
+        AddressReport {
+            address: self.address.to_string(),
+            state: state.into(),
+            generation: if self.phase == Phase::Standby { 0 } else { self.assignment.generation },
+            error,
+            proxy_unresponsive: false,
+        }
+    }
+}
