@@ -41,10 +41,11 @@ const COLUMNS: Column<CertificateStatus>[] = [
   { title: "Status", cell: (certificate) => <Badge {...certificateStatus(certificate)} /> },
   {
     title: "Source",
-    cell: ({ tls, issuer }) => (
+    cell: ({ tls, issuer, dnsProvider }) => (
       <>
         {SOURCES[tls]}
         {tls !== RouteTls.INTERNAL && <small>{issuer}</small>}
+        {dnsProvider && <small>DNS-01 through {dnsProvider}</small>}
       </>
     ),
   },
