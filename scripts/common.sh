@@ -85,7 +85,7 @@ library_path() { echo "$1/usr/lib/$(uname -m)-linux-gnu"; }
 need_programs() {
     local home=$PWD/target/programs name file options recipe
     local root=$home/root packages=(docker.io containerd runc tini podman conmon skopeo docker-registry haproxy
-        openssh-server rsyslog apparmor e2fsprogs xfsprogs knot knot-dnsutils wireguard-tools)
+        openssh-server rsyslog apparmor e2fsprogs xfsprogs knot knot-dnsutils keepalived wireguard-tools)
     need ssh openssh-client
     recipe=$(echo "$home" && declare -f need_programs)
     if [ "$(cat "$home/recipe" 2>/dev/null)" = "$recipe" ]; then return; fi
@@ -95,7 +95,7 @@ need_programs() {
     unpack "$root" "${packages[@]}"
     mkdir -p "$home/bin"
     for name in docker dockerd containerd podman skopeo docker-registry sshd rsyslogd apparmor_parser haproxy \
-        mkfs.ext4 mkfs.xfs knotd kdig knsupdate wg; do
+        mkfs.ext4 mkfs.xfs knotd kdig knsupdate keepalived wg; do
         file=$root/usr/bin/$name options=
         [ -e "$file" ] || file=$root/usr/sbin/$name
         [ -e "$file" ] || fail "no unpacked package contains $name"

@@ -14,6 +14,7 @@ mod docker_compose;
 mod docker_swarm;
 mod drills;
 mod encryption_faults;
+mod floating_address;
 mod gateways;
 mod grpcurl;
 mod host_path_backups;

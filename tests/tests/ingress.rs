@@ -9,6 +9,7 @@ mod check;
 pub(crate) mod dns01;
 mod edge_nodes;
 mod failures;
+pub(crate) mod floating_address;
 mod forward_auth;
 mod isolation;
 pub(crate) mod load_balancer;

@@ -8,6 +8,7 @@
 //! - `ingress`: the HTTP ingress, compared with nginx, Caddy and Traefik.
 //! - `hostile`: the HTTP ingress under 1,000 hostile connections.
 //! - `retry`: how long requests through the HTTP ingress stall when a node is lost.
+//! - `address`: the failover of a floating address, compared with keepalived.
 //! - `dashboard`: the first load, a million log lines, and 500 nodes with 10,000 tasks.
 //! - `move`: moving a 1 GB volume, compared with rsync.
 //! - `migrate`: the downtime of moving a project with a 1 GB volume from Docker.
@@ -21,6 +22,7 @@
 mod agents;
 mod concurrent_pulls;
 mod dashboard;
+mod floating_address;
 mod ingress;
 mod ingress_failover;
 mod migration;
@@ -61,6 +63,9 @@ fn main() {
     }
     if is_selected("retry") {
         ingress_failover::measure(runs.min(PEER_RUNS));
+    }
+    if is_selected("address") {
+        floating_address::measure(runs);
     }
     if is_selected("dashboard") {
         dashboard::measure();

@@ -20,6 +20,7 @@ function subjectPath(subject?: AlertSubject): string {
       return paths.service(subject.name);
     case "volume":
       return paths.volume(subject.id);
+    case "address":
     case "certificate":
       return "/ingress";
     default:

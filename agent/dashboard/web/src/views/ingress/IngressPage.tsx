@@ -4,6 +4,7 @@ import { Page } from "@/ui/Page";
 import { Empty, Loaded, Notice } from "@/ui/states";
 import { Certificates } from "./Certificates";
 import { LoadBalancer } from "./LoadBalancer";
+import { FloatingAddresses } from "./FloatingAddresses";
 import { RouteTable, useRoutes } from "./RouteTable";
 
 export function IngressPage() {
@@ -38,6 +39,7 @@ export function IngressPage() {
                 </Empty>
               )}
             </Card>
+            <FloatingAddresses />
             <Certificates routes={routes} />
           </>
         )}
