@@ -90,7 +90,8 @@ impl DnsLab {
     pub(crate) fn route(&self, stack: &str, hosts: &[&str]) {
         let route = |host| format!("{{host: '{host}', redirect: 'https://x.org'}}");
         let routes = hosts.iter().map(route).collect::<Vec<_>>().join(", ");
-        let service = format!("image: hello, deploy: {{replicas: 0}}, x-shoal-ingress: [{routes}]");
+        let service =
+            format!("image: shoal-hello, deploy: {{replicas: 0}}, x-shoal-ingress: [{routes}]");
         let file = self.agent().file("stack.yml", &format!("services: {{web: {{{service}}}}}"));
         self.agent().must(&["stack", "deploy", "-f", &file, stack]);
     }
