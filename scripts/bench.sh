@@ -29,6 +29,7 @@ network/names DNS
 network/restart Agent restarts
 cluster/ingress HTTP ingress
 cluster/hostile HTTP ingress
+cluster/address HTTP ingress
 cluster/retry HTTP ingress
 cluster/move Volume moves
 cluster/migrate Migration from Docker

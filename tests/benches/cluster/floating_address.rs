@@ -28,7 +28,7 @@ pub(crate) fn measure(runs: usize) {
             percentile(&own, 50),
             percentile(&peer, 50)
         );
-        Figure::lower("ingress", &name, "s").shoal(&own).peer("keepalived", &peer).record();
+        Figure::lower("", &name, "s").shoal(&own).peer("keepalived", &peer).record();
     }
 }
 

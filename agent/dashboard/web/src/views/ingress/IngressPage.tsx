@@ -3,8 +3,8 @@ import { Card } from "@/ui/Card";
 import { Page } from "@/ui/Page";
 import { Empty, Loaded, Notice } from "@/ui/states";
 import { Certificates } from "./Certificates";
-import { LoadBalancer } from "./LoadBalancer";
 import { FloatingAddresses } from "./FloatingAddresses";
+import { LoadBalancer } from "./LoadBalancer";
 import { RouteTable, useRoutes } from "./RouteTable";
 
 export function IngressPage() {

@@ -23,7 +23,13 @@ export function useRoutes(stack?: string) {
   });
 }
 
-function routeStatus({ route, readyTasks, certificate, failure, maintenance }: RouteStatus): Status {
+function routeStatus({
+  route,
+  readyTasks,
+  certificate,
+  failure,
+  maintenance,
+}: RouteStatus): Status {
   if (maintenance) return { tone: "warning", label: "Maintenance" };
   if (failure) return { tone: "bad", label: sentenceCase(RouteFailure[failure]) };
   if (readyTasks === 0 && !route?.redirect) return { tone: "bad", label: "No healthy task" };
