@@ -102,12 +102,34 @@ pub(crate) fn measure(runs: usize) {
         }
     }
     drop(peers);
+    measure_options(&agent, runs, &mut report);
 
     let change = |run| [10, 1000].map(|routes| change_route(&agent, routes, run));
     let (few, many) = (0..runs).map(change).map(|[few, many]| (few, many)).unzip();
     report.add("route change among 10 routes, s", few, None, "");
     report.add("route change among 1,000 routes, s", many, None, "<= 2 x the above");
     report.print();
+}
+
+/// Compares routes that use one option each with a plain route of the same service.
+fn measure_options(agent: &Agent, runs: usize, report: &mut Report) {
+    let options = [
+        ("plain", "access_log: false"),
+        ("rate-limited", "rate_limit: 1000000/s"),
+        ("authenticated", "forward_auth: {url: 'http://web:8000/'}"),
+    ];
+    let routes = options.map(|(name, option)| {
+        format!("{{host: {name}.test, port: 8000, tls: internal, {option}}}")
+    });
+    deploy(agent, "options", &format!("[{}]", routes.join(", ")));
+    wait("the routes", || answers(agent, "https://localhost", "authenticated.test"));
+    let round = |_| options.map(|(name, _)| run_wrk(agent, 443, &format!("{name}.test"))[0]);
+    let rounds: Vec<_> = (0..runs).map(round).collect();
+    let samples = |route: usize| rounds.iter().map(|round| round[route]).collect();
+    for (route, (name, _)) in options.iter().enumerate().skip(1) {
+        let title = format!("{name} route: throughput, requests/s; vs. plain route");
+        report.add(&title, samples(route), Some(samples(0)), "");
+    }
 }
 
 /// Measures what 1,000 hostile connections from 50 addresses do to a client at another address.
@@ -207,8 +229,8 @@ fn start_peers(agent: &Agent) -> Vec<Peer> {
     peers
 }
 
-/// Returns the [`FIGURES`] for 64 concurrent HTTPS requests.
-fn load(agent: &Agent, port: u16) -> [f64; 4] {
+/// Returns the throughput and the p99 in milliseconds of 64 HTTP/1.1 connections.
+fn run_wrk(agent: &Agent, port: u16, host: &str) -> [f64; 2] {
     let url = format!("https://localhost:{port}/");
     let script = agent.file(
         "wrk.lua",
@@ -224,7 +246,7 @@ fn load(agent: &Agent, port: u16) -> [f64; 4] {
             "-d",
             LOAD_SECONDS,
             "-H",
-            "Host: localhost",
+            &format!("Host: {host}"),
             "-s",
             &script,
             &url,
@@ -232,7 +254,13 @@ fn load(agent: &Agent, port: u16) -> [f64; 4] {
     );
     assert!(!wrk.contains("Non-2xx"), "{wrk}");
     let (rate, p99) = wrk.lines().last().and_then(|line| line.split_once('\t')).unwrap();
+    [rate, p99].map(|figure| figure.parse().unwrap())
+}
 
+/// Returns the [`FIGURES`] for 64 concurrent HTTPS requests.
+fn load(agent: &Agent, port: u16) -> [f64; 4] {
+    let [rate, p99] = run_wrk(agent, port, "localhost");
+    let url = format!("https://localhost:{port}/");
     let log = agent.file("h2load.log", "");
     let _ = agent.host.run(
         "env",
@@ -254,5 +282,5 @@ fn load(agent: &Agent, port: u16) -> [f64; 4] {
     let micros = log.lines().filter_map(|line| line.split_once("\t200\t")?.1.parse().ok());
     let micros: Vec<f64> = micros.collect();
     let h2_rate = micros.len() as f64 / LOAD_SECONDS.parse::<f64>().unwrap();
-    [rate.parse().unwrap(), p99.parse().unwrap(), h2_rate, percentile(&micros, 99) / 1e3]
+    [rate, p99, h2_rate, percentile(&micros, 99) / 1e3]
 }
