@@ -88,7 +88,7 @@ async fn only_a_2xx_response_admits_a_request() {
 #[tokio::test]
 async fn clients_can_neither_supply_nor_remove_identity_headers() {
     let proxy = protected("").await;
-    proxy.trust("127.0.0.0/8");
+    proxy.trust("127.0.0.1/32");
     let forged = "x-USER: evil\nX_User: evil\nX.User: evil\nX-Role: evil\nRemote_Groups: evil\n";
     let rest = format!(
         "Cookie: 200\nConnection: x-user\nAuthorization: evil\nTrailer: x-role, X-Role\n\
@@ -107,7 +107,7 @@ async fn clients_can_neither_supply_nor_remove_identity_headers() {
 #[tokio::test]
 async fn auth_service_learns_the_request_that_was_routed() {
     let proxy = protected("").await;
-    proxy.trust("127.0.0.0/8");
+    proxy.trust("127.0.0.1/32");
     let request = "DELETE /a%20b?c HTTP/1.1\nHost: A.Test.:80\nConnection: close\n\
         X-Forwarded-For: evil, 192.0.2.1\nX-Forwarded-Host: evil\nX-Forwarded-Uri: evil\n\
         X_Forwarded_Method: evil\nX-Original-URI: evil\nX_Original_Method: evil\nX-User: evil\n\
