@@ -120,6 +120,7 @@ pub(super) fn check(store: &Store, changes: &Changes) -> Result<(), DeployError>
         return explain(store, &written, conflict).map_or(Ok(()), Err);
     }
     check_ports(&after, &written)?;
+    check_shared_certificates(store, &after, &written)?;
     for service in &written {
         for (index, route) in service.routes().iter().enumerate() {
             ingress::dns::wildcard::check_route(store, after.host_owner(service), route)
@@ -236,6 +237,46 @@ fn check_certificates<'a>(services: impl Iterator<Item = &'a Service>) -> Result
             if first != source {
                 return Err(error(service, index, RouteProblem::OtherCertificate(name.clone())));
             }
+        }
+    }
+    Ok(())
+}
+
+/// Returns the service that selects the certificate of each host, and its choice.
+fn certificate_choices(store: &Store) -> BTreeMap<&str, (&Service, RouteTls)> {
+    let mut services: Vec<_> = store.routed_services().collect();
+    services.sort_by_key(|service| service.meta.created_version);
+    let mut choices = BTreeMap::new();
+    for service in services {
+        for route in service.routes().iter().filter(|route| route.tls() != RouteTls::None) {
+            choices.entry(route.host.as_str()).or_insert((&**service, route.tls()));
+        }
+    }
+    choices
+}
+
+/// Checks that a new route of an older service does not override another stack's `tls` setting.
+fn check_shared_certificates(
+    before: &Store,
+    after: &Store,
+    written: &[&Service],
+) -> Result<(), DeployError> {
+    if ingress::state(before).is_none_or(|state| state.shared_hosts.is_empty()) {
+        return Ok(());
+    }
+    let old = certificate_choices(before);
+    for (host, (service, tls)) in certificate_choices(after) {
+        if let Some(&(other, old_tls)) = old.get(host)
+            && old_tls != tls
+            && before.host_owner(other) != after.host_owner(service)
+            && written.iter().any(|one| one.id == service.id)
+            && let Some(index) = service.routes().iter().position(|route| route.host == host)
+        {
+            return Err(error(
+                service,
+                index,
+                RouteProblem::OtherCertificate(other.spec.name.clone()),
+            ));
         }
     }
     Ok(())

@@ -155,3 +155,16 @@ fn certificate_outlives_its_route_and_a_failed_renewal() {
     assert_eq!(plan(cluster).wake_at, None);
     assert_eq!(cluster.store.certificates().count(), 0);
 }
+
+#[test]
+fn added_route_does_not_replace_the_certificate_of_another_stack() {
+    let (cluster, guests) = (&mut cluster(), ["blog".to_owned()]);
+    deploy(cluster, stack("blog", &[]));
+    deploy(cluster, stack("shop", &[("web", "a.x.org", "/")]));
+    cluster.commit(|store, at, changes| share(store, "a.x.org", &guests, at, changes)).unwrap();
+    let same = stack("blog", &[("web", "a.x.org", "/b")]);
+    let mut different = same.clone();
+    declared(&mut different, "web").routes[0].set_tls(RouteTls::Internal);
+    assert_rejected(cluster, different, "shop_web has a different tls setting");
+    deploy(cluster, same);
+}
