@@ -38,13 +38,13 @@ fn site_is_compressed_limited_and_put_into_maintenance() {
         output.stdout
     };
     deploy(&agent, "shop", STACK);
-    has(&until_contains("200 OK", || curl("shop.lan")), "vary: Accept-Encoding");
+    has(&until_contains("200 OK", || curl("shop.lan")), "Vary: Accept-Encoding");
     let page: String = (1..=50_000).map(|number| format!("{number}\n")).collect();
     for (name, version) in [("gzip", "--http1.1"), ("zstd", "--http2-prior-knowledge")] {
         let args = format!("{version} --compressed -H accept-encoding:{name} shop.lan");
         let (get, head) = (curl(&args), curl(&format!("-I {args}")));
         assert!(get.code == 0 && get.stdout.contains(page.trim()), "{}", get.stderr);
-        for response in [get.stdout, head.stdout] {
+        for response in [get.stdout, head.stdout].map(|text| text.to_lowercase()) {
             has(&response, &format!("content-encoding: {name}"));
             assert!(!response.contains("content-length"));
         }

@@ -15,7 +15,7 @@ async fn rate_limit_follows_the_real_client_and_outlives_other_changes() {
     let rate_limit = RateLimit::of(&HttpRoute { rate_limit, ..HttpRoute::default() });
     let proxy = Fixture::start([Route { rate_limit, ..route("/") }, route("/free")]).await;
     has(&get_as(&proxy, "192.0.2.1").await, "200 OK");
-    has(&get_as(&proxy, "192.0.2.2").await, "retry-after: 3");
+    has(&get_as(&proxy, "192.0.2.2").await, "Retry-After: 3");
     has(&proxy.get("/free").await, "200 OK");
     proxy.trust("127.0.0.1/32");
     has(&get_as(&proxy, "192.0.2.2").await, "200 OK");
@@ -32,7 +32,7 @@ async fn maintenance_page_spares_challenges_and_bypass_addresses() {
     let response_headers = vec![("cache-control".to_owned(), "max-age=9999".to_owned())];
     let proxy = Fixture::start([Route { maintenance, response_headers, ..route("/") }]).await;
     let response = get_as(&proxy, "192.0.2.1").await;
-    for expected in ["503 Service", "retry-after: 300", "cache-control: no-store", "&lt;b>Soon"] {
+    for expected in ["503 Service", "Retry-After: 300", "Cache-Control: no-store", "&lt;b>Soon"] {
         has(&response, expected);
     }
     proxy.proxy.apply(Change::Challenges([("a".to_owned(), "proof".to_owned())].into())).unwrap();
