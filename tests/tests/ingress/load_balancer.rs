@@ -39,7 +39,7 @@ fn first_order_succeeds_behind_a_proxy_that_redirects_to_https() {
            mode http
            bind :80
            bind :443 ssl crt CERT
-           http-request redirect scheme https unless {{ ssl_fc }}
+           http-request redirect prefix https://shop.example.com unless {{ ssl_fc }}
            server node {node}:443 ssl verify none sni req.hdr(host)
          listen tcp
            bind :8443
