@@ -8,10 +8,11 @@ const STACK: &str = "secrets: {cert: {file: own.crt}, key: {file: own.key}}
 services:
   web:
     image: busybox
-    command: httpd -f -p 80 -h /etc
+    command: httpd -f -p 80 -h /
     stop_grace_period: 0s
     x-shoal-ingress:
       - a.localhost:80
+      - {host: loop.localhost, port: 80, headers: {Location: /etc}}
       - {host: b.localhost, path: /api, port: 80, strip_prefix: true}
       - {host: own.localhost, port: 80, tls: {secret: cert, key_secret: key}}
       - {host: wrong.localhost, port: 80, tls: {secret: cert, key_secret: key}}
@@ -33,7 +34,7 @@ fn check_names_the_first_failing_step() {
     deploy(agent, "app", STACK);
     let (node, stranger) = (agent.host.address(), outside.address());
     for (args, step, detail) in [
-        ("a.localhost/hostname", None, "gets status 200"),
+        ("a.localhost/etc/hostname", None, "gets status 200"),
         ("a.localhost", None, "/idle: app_idle has no healthy task"),
         ("own.localhost", None, "does not trust"),
         (&format!("a.localhost --address {node} --address {stranger}"), Some("DNS"), "refuses"),
@@ -41,6 +42,7 @@ fn check_names_the_first_failing_step() {
         ("wrong.localhost", Some("Certificate"), "do not include wrong.localhost"),
         ("https://b.localhost", Some("Route"), "routes are /api"),
         ("unknown.localhost", Some("Route"), "no route matches"),
+        ("loop.localhost/etc", Some("Tasks"), "is redirected to itself"),
         ("a.localhost/idle/x", Some("Tasks"), "ctl service ps app_idle"),
     ] {
         let args = Vec::from_iter(["ingress", "check"].into_iter().chain(args.split(' ')));

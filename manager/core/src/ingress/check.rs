@@ -43,6 +43,8 @@ pub struct Endpoint {
 pub enum Reply {
     /// The ingress of the named node has answered a probe.
     Node(String),
+    /// A redirect to the requested URL that sets no cookie.
+    RedirectLoop,
     /// Any other HTTP response, with its status.
     Status(u16),
     /// The connection was refused.

@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
-use reqwest::{Certificate, Client, ClientBuilder, Response, redirect};
+use reqwest::{Certificate, Client, ClientBuilder, Response, header, redirect};
 use rustls::CertificateError;
 use shoal_core::ingress;
 use shoal_core::ingress::check::{CertificateFault, Endpoint, Reply};
@@ -77,10 +77,10 @@ impl Prober<'_> {
         Some((endpoint, certificate_fault(&error)?))
     }
 
-    /// Requests `path`, and reads only the status.
+    /// Requests `path`, and reads only the head of the response.
     pub(super) async fn request(&self, endpoint: Endpoint, path: &str) -> (Endpoint, Reply) {
         let response = self.get(unverified(REQUEST_TIMEOUT), endpoint, path).await;
-        (endpoint, response.map_or_else(failure, |one| Reply::Status(one.status().as_u16())))
+        (endpoint, response.map_or_else(failure, classify))
     }
 
     async fn get(
@@ -107,6 +107,15 @@ fn unverified(limit: Duration) -> ClientBuilder {
         .tls_built_in_root_certs(false)
         .danger_accept_invalid_certs(true)
         .timeout(limit)
+}
+
+fn classify(response: Response) -> Reply {
+    let (url, headers) = (response.url(), response.headers());
+    let location = headers.get(header::LOCATION).and_then(|to| url.join(to.to_str().ok()?).ok());
+    let is_loop = response.status().is_redirection()
+        && location.as_ref() == Some(url)
+        && !headers.contains_key(header::SET_COOKIE);
+    if is_loop { Reply::RedirectLoop } else { Reply::Status(response.status().as_u16()) }
 }
 
 fn failure(error: reqwest::Error) -> Reply {

@@ -48,7 +48,9 @@ fn describe((Endpoint { address, https }, reply): &Probe) -> String {
     let protocol = if *https { "HTTPS" } else { "HTTP" };
     match reply {
         Reply::Node(name) => format!("{address} reaches the ingress of node {name}"),
-        Reply::Status(300..400) => format!("{address} answers with a redirect"),
+        Reply::RedirectLoop | Reply::Status(300..400) => {
+            format!("{address} answers with a redirect")
+        }
         Reply::Status(status) => format!("another server answers at {address} (status {status})"),
         Reply::Refused => format!("{address} refuses connections"),
         Reply::Unreachable => format!("{address} does not respond"),

@@ -189,6 +189,12 @@ fn renewal_advice(certificate: &CertificateStatus) -> String {
 /// Returns the outcome of a request for the route, its description and what to do.
 fn judge_response(route: &HttpRoute, service: &str, reply: &Reply) -> (Outcome, String, String) {
     let logs = format!("Read `ctl service logs {service}`.");
+    if *reply == Reply::RedirectLoop {
+        let advice = "A load balancer or CDN that terminates TLS must use the nodes' HTTPS port, or \
+                      be a trusted proxy that sends X-Forwarded-Proto. The application must \
+                      honor that header too.";
+        return (Outcome::Failed, "is redirected to itself".to_owned(), advice.to_owned());
+    }
     let Reply::Status(status) = *reply else {
         return (Outcome::Failed, "gets no response".to_owned(), logs);
     };
