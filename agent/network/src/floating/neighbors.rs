@@ -3,15 +3,17 @@
 use std::io::{self, Read as _};
 use std::net::IpAddr;
 use std::os::fd::AsRawFd as _;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use nix::sys::socket::{LinkAddr, bind};
-use socket2::{Domain, Protocol, SockFilter, Socket, Type};
-use tokio::io::unix::AsyncFd;
+use socket2::{Domain, Protocol, SockFilter, SockRef, Socket, Type};
+use tokio::io::ReadBuf;
+use tokio::net::UdpSocket;
 
 use super::frame;
 
-pub(super) struct Neighbors(AsyncFd<Socket>);
+/// Tokio's UDP type works for any datagram socket, as long as no call involves an address.
+pub(super) struct Neighbors(UdpSocket);
 
 impl Neighbors {
     pub(super) fn open(address: IpAddr, link: &LinkAddr) -> io::Result<Self> {
@@ -23,28 +25,20 @@ impl Neighbors {
         socket.attach_filter(&filter.collect::<Vec<_>>())?;
         bind(socket.as_raw_fd(), link)?;
         // Until now, the socket has received unfiltered frames from all interfaces.
-        while receive(&socket).is_ok() {}
-        Ok(Self(AsyncFd::new(socket)?))
+        while (&socket).read(&mut [0]).is_ok_and(|length| length > 0) {}
+        Ok(Self(UdpSocket::from_std(socket.into())?))
     }
 
     /// Sends a frame. A failure counts as packet loss, because all frames are repeated.
     pub(super) fn send(&self, frame: &[u8]) {
-        let _ = self.0.get_ref().send(frame);
+        let _ = SockRef::from(&self.0).send(frame);
     }
 
     pub(super) fn poll_frame(&self, context: &mut Context<'_>) -> Poll<Vec<u8>> {
-        while let Poll::Ready(Ok(mut ready)) = self.0.poll_read_ready(context) {
-            // The socket reports one error when its interface goes down.
-            if let Ok(Ok(frame)) = ready.try_io(|socket| receive(socket.get_ref())) {
-                return Poll::Ready(frame);
-            }
-        }
-        Poll::Pending
+        let mut bytes = [0; frame::MAX_LEN];
+        let mut buffer = ReadBuf::new(&mut bytes);
+        // The socket reports one error when its interface goes down.
+        while ready!(self.0.poll_recv(context, &mut buffer)).is_err() {}
+        Poll::Ready(buffer.filled().to_vec())
     }
-}
-
-fn receive(mut socket: &Socket) -> io::Result<Vec<u8>> {
-    let mut frame = [0; frame::MAX_LEN];
-    let length = socket.read(&mut frame)?;
-    Ok(frame[..length].to_vec())
 }
