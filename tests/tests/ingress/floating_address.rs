@@ -11,7 +11,9 @@ const STACK: &str = "services:
     image: busybox
     command: httpd -f -h /etc
     stop_grace_period: 0s
-    ports: [{target: 80, published: 8080, mode: ingress}]
+    ports:
+      - {target: 80, published: 8080, mode: ingress}
+      - {target: 80, published: 8081, mode: ingress, host_ip: 'fd00:db8::100'}
     deploy: {placement: {constraints: [node.role==worker]}}
     x-shoal-ingress: [{host: shop.lan, tls: none, port: 80}]
 ";
@@ -87,6 +89,11 @@ fn address_serves_clients_and_leaves_a_drained_node() {
     manager.must(&["node", "update", "--availability", "drain", "m1"]);
     until("the addresses have left", || has(manager, IPV4) || has(manager, IPV6), |has| !has);
     expect_served(&client);
+    until(
+        "the new holder has bound the address",
+        || get(&client, "http://[fd00:db8::100]:8081/hosts"),
+        Option::is_some,
+    );
     super::until_contains("192.0.2.100 on w1 (no standby node)", || manager.ctl(&["status"]));
 
     let receiver = HttpReceiver::default();

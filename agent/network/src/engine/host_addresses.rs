@@ -25,6 +25,25 @@ impl Engine {
         self.shared.host_addresses.subscribe()
     }
 
+    /// Opens the ports that are published on an address that the host has gained.
+    async fn bind_new_addresses(&self, before: &[IpAddr]) {
+        let mut gained = self.shared.host_addresses.borrow().clone();
+        gained.retain(|address| !before.contains(address));
+        if gained.is_empty() {
+            return;
+        }
+        let applied = self.shared.applied.lock().await;
+        let Some(desired) = applied.desired.clone() else { return };
+        let is_affected = desired
+            .services
+            .values()
+            .flat_map(|service| &service.ports)
+            .any(|port| port.host_ip.is_some_and(|address| gained.contains(&address)));
+        if is_affected && let Err(error) = self.reconcile(applied, desired).await {
+            tracing::warn!(%error, "cannot open the published ports of a new address");
+        }
+    }
+
     fn refresh_host_addresses(&self) -> Result<(), NetworkError> {
         let mut found = link::host_addresses(|device| !self.shared.names.is_own(device))?;
         found.retain(|address| !matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local()));
@@ -48,9 +67,11 @@ pub(super) fn watch(engine: &Engine) -> Result<(), NetworkError> {
             while netlink::receive(events.socket_ref()).is_ok() {
                 tokio::task::yield_now().await;
             }
+            let before = engine.shared.host_addresses.borrow().clone();
             if let Err(error) = engine.refresh_host_addresses() {
                 tracing::warn!(%error, "cannot list the host's addresses");
             }
+            engine.bind_new_addresses(&before).await;
             tokio::time::sleep(REFRESH_INTERVAL).await;
         }
     });
