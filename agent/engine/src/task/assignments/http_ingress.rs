@@ -4,6 +4,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 
 use shoal_ingress::RoutedService;
 use shoal_network::Network;
+use shoal_proto::spec::namespace::NamespaceMode;
 use shoal_proto::v1::{Endpoint, HttpRoute, ProxyClusterAddresses, ProxyRoutes, ServiceFrontend};
 
 use super::desired_network::{address, is_ready};
@@ -66,11 +67,18 @@ impl Assigned {
         backends.collect()
     }
 
-    /// Returns the local tasks that have routes, by ID.
+    /// Returns the IDs of the local tasks whose stop would interrupt requests, with the routes. They
+    /// include the tasks whose namespaces a routed task shares.
     pub(crate) fn routed_tasks(&self) -> impl Iterator<Item = (&str, &[HttpRoute])> {
-        self.tasks().filter_map(|task| {
+        let routed = self.tasks().filter_map(|task| {
             let routes = self.frontends.get(&task.service_id)?.routes.as_slice();
-            (!routes.is_empty()).then_some((task.id.as_str(), routes))
+            (!routes.is_empty()).then_some((task, routes))
+        });
+        routed.flat_map(move |(task, routes)| {
+            let owner = NamespaceMode::parse(&task.spec().container().network_mode).service();
+            let owner = task.colocated_tasks.iter().find(|one| Some(one.service.as_str()) == owner);
+            let ids = [Some(&task.id), owner.and_then(|one| Some(&self.task(&one.task_id)?.id))];
+            ids.into_iter().flatten().map(move |id| (id.as_str(), routes))
         })
     }
 
