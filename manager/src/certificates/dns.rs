@@ -34,9 +34,15 @@ pub(crate) async fn check(
 ) -> Result<(), ProviderError> {
     store.check_not_paused()?;
     let name = Provider::new(account)?.record_name(zone).await?;
-    Provider::new(dns::writer(store, account, &name))?
-        .apply(Action::Delete, &name, CHECK_VALUE)
-        .await
+    Provider::new(writer(store, account, &name)?)?.apply(Action::Delete, &name, CHECK_VALUE).await
+}
+
+fn writer<'a>(
+    store: &'a Store,
+    own: &'a DnsAccount,
+    name: &str,
+) -> Result<&'a DnsAccount, ProviderError> {
+    dns::writer(store, own, name).ok_or_else(|| ProviderError::Forbidden(name.to_owned()))
 }
 
 /// Deletes one value, and leaves the other values of the name in place.
@@ -76,7 +82,7 @@ impl Issuer {
     ) -> Result<(), ProviderError> {
         self.raft.store().check_not_paused()?;
         let name = Provider::new(account)?.record_name(&attempt.host).await?;
-        let account = dns::writer(&self.raft.store(), account, &name).clone();
+        let account = writer(&self.raft.store(), account, &name)?.clone();
         let provider = Provider::new(&account)?;
         let mut record = DnsChallenge { name, value, account: Some(account), ..Default::default() };
         let was_unanswered = challenges::is_unanswered(&self.raft.store(), attempt, &record);

@@ -128,7 +128,7 @@ struct Settings {
     /// Do not check that the provider accepts the credentials
     #[arg(long)]
     skip_check: bool,
-    /// Proceed even if hosts lose the provider that their certificates depend on
+    /// Proceed even if hosts lose their provider, or a wildcard covers routes of excluded stacks
     #[arg(short, long)]
     force: bool,
 }

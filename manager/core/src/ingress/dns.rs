@@ -64,6 +64,12 @@ pub enum DnsError {
          allow it with \"ctl ingress dns update {0} --stack-add STACK\""
     )]
     NotAllowed(String),
+    /// An existing route of a stack that is not admitted could be served with a shared wildcard.
+    #[error(
+        "{0} routes {1}, and could be served with the wildcard certificate although it is not \
+         among the provider's stacks; remove that route or allow the stack, or use --force"
+    )]
+    ForeignRoute(String, String),
     /// The route would replace the wildcard certificate of the named provider.
     #[error("DNS provider {0} has a shared certificate for this wildcard; set tls to acme")]
     SharedWildcard(String),
@@ -114,13 +120,22 @@ pub fn provider_for<'a>(store: &'a Store, host: &str, owner: &str) -> Option<&'a
 }
 
 /// Returns the account that writes the record `name`, to which a CNAME record may have led from a
-/// zone of `own`.
+/// zone of `own`. Returns `None` if the name is in a zone that excludes stacks that `own` admits,
+/// because their users may control that CNAME record.
 #[must_use]
-pub fn writer<'a>(store: &'a Store, own: &'a DnsAccount, name: &str) -> &'a DnsAccount {
-    let len = |account: &&DnsAccount| zone_len(account.provider.as_ref()?, name);
-    let others = accounts(store).iter().filter(|other| name_of(other) != name_of(own));
-    // The last of equal elements wins.
-    others.chain([own]).max_by_key(len).unwrap_or(own)
+pub fn writer<'a>(store: &'a Store, own: &'a DnsAccount, name: &str) -> Option<&'a DnsAccount> {
+    let origin = own.provider.as_ref()?;
+    let mut closer = closest(accounts(store), name);
+    closer.retain(|one| one.name != origin.name && zone_len(one, name) > zone_len(origin, name));
+    if closer.is_empty() {
+        return Some(own);
+    }
+    // A pattern that matches the text of another pattern also matches all of its names.
+    let target = closer.into_iter().find(|one| match origin.stacks.as_slice() {
+        [] => admits(one, "*"),
+        patterns => patterns.iter().all(|pattern| admits(one, pattern)),
+    });
+    account(store, &target?.name)
 }
 
 /// Returns whether two accounts send their requests to the same server.
@@ -193,7 +208,7 @@ pub fn requested(store: &Store, request: &SetDnsProviderRequest) -> Result<DnsAc
 ///
 /// # Errors
 ///
-/// Returns an error as [`requested`] does, or if hosts would lose their provider.
+/// Returns an error as [`requested`] does, or if the change conflicts with existing routes.
 pub fn set(
     store: &Store,
     request: &SetDnsProviderRequest,
@@ -202,6 +217,9 @@ pub fn set(
 ) -> Result<(), DnsError> {
     let new = requested(store, request)?;
     let provider = new.provider.clone().unwrap_or_default();
+    if !request.force {
+        wildcard::check_provider(store, &provider)?;
+    }
     replace(store, (&provider.name, Some(new)), request.force, context, changes)?;
     let affected = store.certificates().filter(|one| {
         (one.status.failures > 0 || !one.dns_challenges.is_empty())

@@ -32,6 +32,10 @@ pub(crate) enum ProviderError {
     Protocol(#[from] hickory_proto::ProtoError),
     #[error("cannot look up {0}; check the leader's DNS servers, or give the provider a resolver")]
     Lookup(String),
+    #[error(
+        "the record {0} belongs to a provider that does not allow all of this provider's stacks"
+    )]
+    Forbidden(String),
     #[error("the CNAME records of {0} form a loop")]
     CnameLoop(String),
     #[error(

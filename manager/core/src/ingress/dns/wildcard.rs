@@ -68,8 +68,8 @@ pub(crate) fn check_route(store: &Store, owner: &str, route: &HttpRoute) -> Resu
         (Some((provider, _)), RouteTls::Internal | RouteTls::Secret) if is_wildcard => {
             DnsError::SharedWildcard(provider.name.clone())
         }
-        // The wildcard would be served if the order failed or the secret were unusable.
-        (Some((provider, _)), RouteTls::Acme | RouteTls::Secret) if !admits(provider, owner) => {
+        // A client can request any route over a connection that has the wildcard certificate.
+        (Some((provider, _)), _) if !admits(provider, owner) => {
             DnsError::NotAllowed(provider.name.clone())
         }
         (None, RouteTls::Acme) if is_wildcard && provider_for(store, host, owner).is_none() => {
@@ -79,5 +79,22 @@ pub(crate) fn check_route(store: &Store, owner: &str, route: &HttpRoute) -> Resu
     };
     let services = store.routed_services().filter(|service| store.host_owner(service) == owner);
     let mut routes = services.flat_map(|service| service.routes());
-    if routes.any(|old| old.host == host && old.tls() == tls) { Ok(()) } else { Err(error) }
+    let exists = routes.any(|old| old.host == host && (!is_wildcard || old.tls() == tls));
+    if exists { Ok(()) } else { Err(error) }
+}
+
+/// Checks that new settings put no further route of an excluded stack below a shared wildcard.
+pub(super) fn check_provider(store: &Store, new: &DnsProvider) -> Result<(), DnsError> {
+    for service in store.routed_services() {
+        let owner = store.host_owner(service);
+        for HttpRoute { host, .. } in service.routes() {
+            if !admits(new, owner)
+                && new.wildcards.iter().any(|wildcard| covers(wildcard, host))
+                && find(store, host).is_none_or(|(old, _)| admits(old, owner))
+            {
+                return Err(DnsError::ForeignRoute(owner.to_owned(), host.clone()));
+            }
+        }
+    }
+    Ok(())
 }

@@ -178,3 +178,37 @@ fn challenge_record_outlives_its_leader_route_and_provider() {
     plan(cluster);
     assert_eq!(cluster.store.certificates().count(), 0);
 }
+
+#[test]
+fn excluded_stack_has_no_route_below_a_shared_wildcard() {
+    for tls in [RouteTls::None, RouteTls::Internal] {
+        let (cluster, provider) = (&mut cluster(), request("x.org", "bank", "*.x.org"));
+        let mut spec = stack("blog", &[("web", "login.x.org", "/")]);
+        declared(&mut spec, "web").routes[0].set_tls(tls);
+        deploy(cluster, spec.clone());
+        assert!(matches!(set(cluster, &provider), Err(DnsError::ForeignRoute(..))));
+        deploy(cluster, stack("blog", &[]));
+        set(cluster, &provider).unwrap();
+        assert_rejected(cluster, spec, "may not use");
+    }
+}
+
+#[test]
+fn cname_does_not_lead_into_the_zone_of_other_stacks() {
+    let cluster = &mut cluster();
+    for (zone, stacks) in
+        [("x.org", "pr-*"), ("bank.x.org", "pr-1"), ("y.org", "p*"), ("z.org", "")]
+    {
+        set(cluster, &request(zone, stacks, "")).unwrap();
+    }
+    let account = |name: &str| dns::account(&cluster.store, name);
+    for (own, target, expected) in [
+        ("x.org", "a.bank.x.org", "none"),
+        ("z.org", "a.y.org", "none"),
+        ("x.org", "a.y.org", "y.org"),
+        ("x.org", "a.other.org", "x.org"),
+    ] {
+        let writer = dns::writer(&cluster.store, account(own).unwrap(), target);
+        assert_eq!(writer, account(expected), "{own} to {target}");
+    }
+}
