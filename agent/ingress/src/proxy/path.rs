@@ -11,9 +11,11 @@ const TERMINATORS: [char; 3] = ['?', '#', '\0'];
 /// Limits of the readings of one path, which bound the CPU time that a request can cost.
 const MAX_READINGS: usize = 64;
 const MAX_READING_BYTES: usize = 16 << 10;
+/// How many times a path is assumed to be decoded on its way through a task.
+const MAX_DECODINGS: usize = 4;
 
 /// The normalization steps of real servers. Each applies some of them, in its own order.
-const STEPS: [fn(&str) -> String; 10] = [
+const STEPS: [fn(&str) -> String; 11] = [
     decode,
     // Kestrel keeps encoded slashes.
     |path| decode(&path.replace("%2F", "%252F").replace("%2f", "%252f")),
@@ -21,6 +23,8 @@ const STEPS: [fn(&str) -> String; 10] = [
     |path| path.replace("%2E", ".").replace("%2e", "."),
     |path| path.replace('\\', "/"),
     |path| path.split(TERMINATORS).next().unwrap_or_default().to_owned(),
+    // URL parsers drop tabs and newlines, and input filters drop all control characters.
+    |path| path.replace(char::is_control, ""),
     // Servlet containers drop path parameters.
     |path| join(segments(path).filter_map(|segment| segment.split(';').next())),
     |path| join(segments(path).map(trim)),
@@ -66,8 +70,7 @@ pub(super) fn fold(path: &str) -> String {
 
 /// Returns whether a server could find a `..` segment in `path`.
 pub(super) fn may_ascend(path: &str) -> bool {
-    (path.contains('%') || path.contains(".."))
-        && names(&decode(&decode(path))).any(|name| name == "..")
+    (path.contains('%') || path.contains("..")) && names(&expand(path)).any(|name| name == "..")
 }
 
 /// Returns whether the start of a path that does not ascend rules out the folded `prefix`. This
@@ -84,7 +87,7 @@ pub(super) fn diverges(path: &str, prefix: &str) -> bool {
 
 /// Returns the folded names that the readings of `path` can consist of, sorted.
 pub(super) fn vocabulary(path: &str) -> Vec<String> {
-    let decoded = fold_case(&decode(&decode(path)));
+    let decoded = fold_case(&expand(path));
     let mut all = Vec::from_iter(names(&decoded).map(|name| name.trim_end_matches('.')));
     all.sort_unstable();
     all.dedup();
@@ -94,6 +97,20 @@ pub(super) fn vocabulary(path: &str) -> Vec<String> {
 /// Returns the segments of an absolute path.
 pub(super) fn segments(path: &str) -> impl Iterator<Item = &str> {
     path.split('/').skip(1)
+}
+
+/// Decodes `path` repeatedly and drops control characters. A NUL character either ends a name or
+/// is dropped, so the result of a path that has one contains both forms.
+fn expand(path: &str) -> String {
+    let mut text = path.to_owned();
+    for _ in 0..MAX_DECODINGS {
+        text = decode(&text);
+        text.retain(|c| c == '\0' || !c.is_control());
+        if !text.contains('%') {
+            break;
+        }
+    }
+    if text.contains('\0') { text.replace('\0', "") + text.as_str() } else { text }
 }
 
 /// Splits a decoded path at everything that can end a name.

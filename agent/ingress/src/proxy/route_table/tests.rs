@@ -123,7 +123,15 @@ fn stripped_path_is_read_as_the_task_receives_it() {
 fn only_a_difference_in_protection_refuses_a_path() {
     let same = table(&[protected("/"), protected("/admin")], &[]);
     let different = table(&[open("/"), protected("/admin")], &[]);
-    for path in ["//ADMIN", "/adm%C4%B1n", &format!("/{}/../admin", "x".repeat(20_000))] {
+    for path in [
+        "//ADMIN",
+        "/ad%09min",
+        "/ad%00min",
+        "/x/.%0A./admin",
+        "/%252561dmin",
+        "/adm%C4%B1n",
+        &format!("/{}/../admin", "x".repeat(20_000)),
+    ] {
         assert_eq!(find(&same, path), Ok("/"));
         assert_eq!(find(&different, path), Err(Rejection::AmbiguousPath));
     }
