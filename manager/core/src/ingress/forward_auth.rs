@@ -35,7 +35,7 @@ pub(crate) fn naming_hint(store: &Store, url: &AuthUrl) -> String {
     let named = store.service_by_name(&url.host);
     match named.and_then(|one| Some((&one.short_name, store.stack(one.stack?)?))) {
         Some((name, stack)) => format!("write {name}.{} (SERVICE.STACK)", stack.spec.name),
-        None => "write SERVICE for a service of this stack, or SERVICE.STACK".to_owned(),
+        None => "name a SERVICE of this stack, or SERVICE.STACK of a deployed stack".to_owned(),
     }
 }
 
