@@ -75,6 +75,8 @@ pub(super) struct OriginalRequest<'a> {
     pub(super) head: &'a Parts,
     pub(super) authority: &'a Authority,
     pub(super) origin: Origin,
+    /// The HTTP and HTTPS ports of the ingress.
+    pub(super) ports: [u16; 2],
 }
 
 impl OriginalRequest<'_> {
@@ -82,11 +84,12 @@ impl OriginalRequest<'_> {
         if self.origin.is_https { "https" } else { "http" }
     }
 
-    /// Returns the host in the form that selected the route. Another spelling could miss the auth
-    /// service's rule for it.
+    /// Returns the host in the form that selected the route. Another spelling, or a port that the
+    /// client has made up, could miss the auth service's rule for it.
     fn host(&self) -> String {
         let host = self.authority.host().trim_end_matches('.').to_ascii_lowercase();
-        match (self.authority.port_u16(), self.origin.is_https) {
+        let own_port = self.ports[usize::from(self.origin.is_https)];
+        match (self.authority.port_u16().filter(|port| *port == own_port), self.origin.is_https) {
             (None, _) | (Some(80), false) | (Some(443), true) => host,
             (Some(port), _) => format!("{host}:{port}"),
         }

@@ -209,10 +209,7 @@ impl Exchange<'_> {
     async fn forward(&self, mut head: Parts, mut body: RequestBody) -> Outcome {
         let route = &self.route.config;
         let balancer = self.balancer.as_deref().ok_or(Rejection::NoTasks)?;
-        let upgrade = self.rewrite(&mut head, &body)?;
-        if let Some(names) = &route.identity_headers {
-            names.replace(&mut head, &mut body);
-        }
+        let upgrade = self.rewrite(&mut head, &mut body)?;
         let cookie_name = route.sticky_cookie.as_deref();
         let cookie =
             cookie_name.and_then(|name| headers::cookie(&head.headers, name)).map(str::to_owned);
@@ -255,12 +252,16 @@ impl Exchange<'_> {
     fn rewrite(
         &self,
         head: &mut Parts,
-        body: &RequestBody,
+        body: &mut RequestBody,
     ) -> Result<Option<OnUpgrade>, Rejection> {
         let config = &self.route.config;
         let protocol = headers::requested_upgrade(head);
         let is_http2 = protocol.is_none() && (config.http2 || headers::is_grpc(head));
+        let identity = config.identity_headers.as_ref().and_then(|names| names.strip(head, body));
         headers::rewrite_request(&mut head.headers, self.connection, self.origin)?;
+        if let Some(identity) = identity {
+            head.headers.extend(identity);
+        }
 
         let mut target = uri::Parts::default();
         target.path_and_query = head.uri.path_and_query().cloned();
@@ -350,6 +351,9 @@ impl Exchange<'_> {
             } else {
                 response.headers_mut().insert(name, value.clone());
             }
+        }
+        if self.route.config.forward_auth.is_some() {
+            authentication::finish(&mut response);
         }
         self.route.counters.record(response.status(), latency);
         if let Some(mut entry) = entry {

@@ -9,23 +9,23 @@ use shoal_proto::v1::HttpRoute;
 
 use super::body::RequestBody;
 
-/// Prefixes of the headers of oauth2-proxy, Authelia and Authentik. An application that trusts one
-/// of them may also read those that its route does not list.
-const WELL_KNOWN_PREFIXES: [&str; 12] = [
+/// Prefixes of the headers of oauth2-proxy, Authelia and Authentik, which an application may read
+/// although its route does not list them, and of those that select another host or path than the
+/// one that was checked. Trusted proxies pass most of them on from their clients.
+const CLAIM_PREFIXES: [&str; 10] = [
+    "forwarded",
     "remote-email",
     "remote-groups",
     "remote-name",
     "remote-user",
     "x-auth-request-",
     "x-authentik-",
-    "x-forwarded-email",
-    "x-forwarded-groups",
-    "x-forwarded-preferred-username",
-    "x-forwarded-user",
-    // These make some frameworks serve another path than the one that was checked.
-    "x-original-url",
+    "x-forwarded-",
+    "x-original-",
     "x-rewrite-url",
 ];
+/// Exceptions to [`CLAIM_PREFIXES`], which are accepted from trusted proxies as on other routes.
+const CONNECTION_HEADERS: [&str; 2] = ["x-forwarded-for", "x-forwarded-port"];
 
 /// The names of the identity headers of one service.
 #[derive(Debug, Clone, PartialEq)]
@@ -55,7 +55,9 @@ impl IdentityHeaders {
     pub(super) fn remove_from(&self, headers: &mut HeaderMap) {
         let is_identity = |name: &&HeaderName| {
             let name = canonical(name.as_str());
-            self.0.contains(&name) || WELL_KNOWN_PREFIXES.iter().any(|one| name.starts_with(one))
+            self.0.contains(&name)
+                || (CLAIM_PREFIXES.iter().any(|one| name.starts_with(one))
+                    && !CONNECTION_HEADERS.contains(&name.as_str()))
         };
         let names: Vec<HeaderName> = headers.keys().filter(is_identity).cloned().collect();
         for name in names {
@@ -63,13 +65,11 @@ impl IdentityHeaders {
         }
     }
 
-    /// Replaces the client's claims with the request's [`Identity`], if it has one. This must
-    /// follow the removal of hop-by-hop headers, which the client chooses.
-    pub(super) fn replace(&self, head: &mut Parts, body: &mut RequestBody) {
+    /// Removes the client's claims from a request, and returns the request's [`Identity`]. Add it
+    /// after the removal of hop-by-hop headers, which the client chooses.
+    pub(super) fn strip(&self, head: &mut Parts, body: &mut RequestBody) -> Option<HeaderMap> {
         self.remove_from(&mut head.headers);
         body.identity_headers = Some(self.clone());
-        if let Some(Identity(headers)) = head.extensions.remove::<Identity>() {
-            head.headers.extend(headers);
-        }
+        head.extensions.remove::<Identity>().map(|identity| identity.0)
     }
 }

@@ -76,6 +76,12 @@ pub enum RouteProblem {
     /// The proxies cannot reach the tasks of the named auth service.
     #[error("forward_auth: service {0} needs a network that is not internal, macvlan or ipvlan")]
     UnreachableAuthService(String),
+    /// The named service routes to the same socket, and only one of the two has a given check.
+    #[error(
+        "service {0} routes to the same port of the same network namespace, so clients could forge \
+         the headers of forward_auth; move these routes to one service"
+    )]
+    SharedAuthPort(String),
     /// The named secret is not a usable password file.
     #[error(
         "secret {0} must have one USER:HASH line per user, with bcrypt hashes; create them with \
@@ -205,6 +211,9 @@ fn check_auth(
     service: &Service,
     route: &HttpRoute,
 ) -> Result<(), RouteProblem> {
+    if let Some(other) = ingress::forward_auth::port_sharer(after, service, route) {
+        return Err(RouteProblem::SharedAuthPort(other.spec.name.clone()));
+    }
     let Some(url) = route.auth_url() else { return Ok(()) };
     let old = before.service(service.id).map_or(&[][..], |old| old.routes());
     match after.auth_service(service, route) {

@@ -25,7 +25,7 @@ fn is_reachable(store: &Store, network: NetworkId) -> bool {
 }
 
 /// Returns the spec that defines the network namespace of a service's tasks.
-fn namespace_spec<'a>(store: &'a Store, service: &'a Service) -> Option<&'a TaskSpec> {
+pub(super) fn namespace_spec<'a>(store: &'a Store, service: &'a Service) -> Option<&'a TaskSpec> {
     let next =
         |spec: &&'a TaskSpec| store.service_by_name(mode(spec).service()?)?.spec.task.as_ref();
     successors(service.spec.task.as_ref(), next).take(MAX_CHAIN_LEN).last()

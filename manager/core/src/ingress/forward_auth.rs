@@ -4,6 +4,7 @@ use shoal_proto::ServiceId;
 use shoal_proto::spec::route::AuthUrl;
 use shoal_proto::v1::{HttpRoute, RouteFailure};
 
+use super::backends::namespace_spec;
 use super::health::{Failure, Reports, ready_tasks};
 use crate::store::{Service, Store};
 
@@ -28,6 +29,26 @@ pub(crate) fn proxy_routes(store: &Store, service: &Service) -> Vec<HttpRoute> {
 pub(crate) fn linked_services(store: &Store, service: &Service) -> impl Iterator<Item = ServiceId> {
     let used = service.routes().iter().filter_map(move |route| store.auth_service(service, route));
     used.map(|auth| auth.id).chain(store.possible_auth_users(service))
+}
+
+/// Returns another service of the stack that routes to the same socket as `route`, if either route
+/// has an auth service. Identity headers are removed only on the routes of one service.
+pub(crate) fn port_sharer<'a>(
+    store: &'a Store,
+    service: &Service,
+    route: &HttpRoute,
+) -> Option<&'a Service> {
+    let (port, stack) = (route.target_port()?, service.stack?);
+    let namespace = namespace_spec(store, store.service(service.id)?)?;
+    let conflicts = |other: &HttpRoute| {
+        other.target_port() == Some(port)
+            && (route.forward_auth.is_some() || other.forward_auth.is_some())
+    };
+    store.stack_services(stack).map(|other| &**other).find(|other| {
+        other.id != service.id
+            && namespace_spec(store, other).is_some_and(|theirs| std::ptr::eq(theirs, namespace))
+            && other.routes().iter().any(conflicts)
+    })
 }
 
 /// Says what to write instead of a URL that names no service.

@@ -1,7 +1,7 @@
 //! Asks a route's auth service about a request. Only a 2xx response admits it.
 
 use http::request::Parts;
-use http::{HeaderValue, Method, Response, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 
 use super::{Exchange, HEADER_ENTRY_BYTES, Outcome, redirect};
 use crate::proxy::body::{Content, RequestBody};
@@ -14,6 +14,13 @@ use crate::proxy::rejection::Rejection;
 /// Memory of a check, apart from its copies of the client's headers and path.
 const CHECK_BYTES: usize = 8 << 10;
 
+/// A response extension that marks an admitted request.
+#[derive(Clone)]
+struct Admission {
+    /// The auth service's `Set-Cookie` headers.
+    cookies: HeaderMap,
+}
+
 impl Exchange<'_> {
     /// Serves the request if the auth service admits it. Its body is not read until then.
     pub(super) async fn respond_if_admitted(
@@ -24,8 +31,12 @@ impl Exchange<'_> {
     ) -> Outcome {
         let request_bytes = self.charge.extra_bytes();
         self.charge.set_extra_bytes(2 * request_bytes + CHECK_BYTES);
+        let ports = {
+            let state = self.connection.shared.state.read();
+            [state.settings.http_port, state.settings.https_port]
+        };
         let original =
-            OriginalRequest { head: &head, authority: &self.authority, origin: self.origin };
+            OriginalRequest { head: &head, authority: &self.authority, origin: self.origin, ports };
         let answer = self.ask(auth, &original).await;
         let is_decided = answer.as_ref().is_ok_and(|one| !one.status().is_server_error());
         self.route.counters.record_auth(is_decided);
@@ -45,15 +56,9 @@ impl Exchange<'_> {
             (None, Ok(body)) => self.forward(head, body).await,
             (None, Err(rejection)) => Err(rejection),
         };
-        if cookies.is_empty() {
-            return outcome;
-        }
         // A refreshed session may have invalidated the old cookie, so even an error carries it.
         let mut response = outcome.unwrap_or_else(Rejection::into_response);
-        for (name, value) in &cookies {
-            response.headers_mut().append(name, value.clone());
-        }
-        response.headers_mut().append(header::CACHE_CONTROL, HeaderValue::from_static("private"));
+        response.extensions_mut().insert(Admission { cookies });
         Ok(response)
     }
 
@@ -92,10 +97,36 @@ fn deny(
     let challenges = select(fields, &[header::PROXY_AUTHENTICATE]);
     headers::remove_hop_by_hop(fields, |_| false);
     fields.extend(challenges);
-    // A cache would store the refusal under the URL of the protected page.
-    fields.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     if original.head.method == Method::HEAD {
         *answer.body_mut() = Content::Text(None);
     }
     Ok(answer)
+}
+
+/// Adds the auth service's cookies to the response of a protected route. Keeps them out of shared
+/// caches, and refusals out of all caches, whatever headers the route or the application has set.
+pub(super) fn finish(response: &mut Response<Content>) {
+    let admission = response.extensions_mut().remove::<Admission>();
+    let fields = response.headers_mut();
+    match admission {
+        Some(Admission { cookies }) if cookies.is_empty() => return,
+        Some(Admission { cookies }) => {
+            for (name, value) in &cookies {
+                fields.append(name, value.clone());
+            }
+            fields.append(header::CACHE_CONTROL, HeaderValue::from_static("private"));
+        }
+        None => {
+            fields.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        }
+    }
+    // CDNs prefer these to Cache-Control (RFC 9213).
+    let overrides = fields.keys().filter(|name| {
+        name.as_str().ends_with("-cache-control")
+            || matches!(name.as_str(), "edge-control" | "surrogate-control" | "x-accel-expires")
+    });
+    let overrides: Vec<_> = overrides.cloned().collect();
+    for name in overrides {
+        fields.remove(name);
+    }
 }

@@ -45,10 +45,15 @@ async fn protected(sign_in: &str) -> Fixture {
     (brief.timeout, gone.target) = (Duration::from_millis(20), None);
     let routes =
         [("/", Some(auth)), ("/open", None), ("/brief", Some(brief)), ("/gone", Some(gone))];
-    let fixture = Fixture::start(routes.map(|(path, auth)| Route {
-        forward_auth: auth.map(Box::new),
-        identity_headers: IdentityHeaders::of(&declared),
-        ..route(path)
+    let fixture = Fixture::start(routes.map(|(path, auth)| {
+        Route {
+            forward_auth: auth.map(Box::new),
+            identity_headers: IdentityHeaders::of(&declared),
+            response_headers: ["cache-control", "cdn-cache-control"]
+                .map(|name| (name.to_owned(), "max-age=9".to_owned()))
+                .into(),
+            ..route(path)
+        }
     }))
     .await;
     let addresses = vec![FIRST.parse().unwrap()];
@@ -62,6 +67,7 @@ async fn only_a_2xx_response_admits_a_request() {
     for status in ["302", "304", "401", "403", "404", "500"] {
         let response = proxy.request("GET /", &format!("Cookie: {status}\n\n")).await;
         has(&response, &format!("HTTP/1.1 {status} "));
+        assert!(response.contains("no-store") && !response.contains("max-age"), "{response}");
         has(&response, "Location: /portal\r");
         has(&response, "Set-Cookie: b=2\r");
     }
@@ -79,6 +85,7 @@ async fn only_a_2xx_response_admits_a_request() {
     for expected in [r#""x-user": "ann""#, r#"b"hi""#, "Set-Cookie: a=1\r", "Set-Cookie: b=2\r"] {
         has(&response, expected);
     }
+    assert!(response.contains("Control: private") && !response.contains("Cdn-"), "{response}");
     assert!(!response.to_lowercase().contains("x-unlisted"), "{response}");
     proxy.proxy.apply(Change::RemoveService("auth".to_owned())).unwrap();
     has(&proxy.request("GET /", "Cookie: 200\n\n").await, "HTTP/1.1 503 ");
@@ -89,7 +96,8 @@ async fn only_a_2xx_response_admits_a_request() {
 async fn clients_can_neither_supply_nor_remove_identity_headers() {
     let proxy = protected("").await;
     proxy.trust("127.0.0.1/32");
-    let forged = "x-USER: evil\nX_User: evil\nX.User: evil\nX-Role: evil\nRemote_Groups: evil\n";
+    let forged = "X-Forwarded-Host: evil\nX-Forwarded-Prefix: /evil\nForwarded: host=evil\n\
+        x-USER: evil\nX_User: evil\nX.User: evil\nX-Role: evil\nRemote_Groups: evil\n";
     let rest = format!(
         "Cookie: 200\nConnection: x-user\nAuthorization: evil\nTrailer: x-role, X-Role\n\
          Transfer-Encoding: chunked\n{forged}\n1\na\n0\n{forged}\n"
@@ -108,7 +116,7 @@ async fn clients_can_neither_supply_nor_remove_identity_headers() {
 async fn auth_service_learns_the_request_that_was_routed() {
     let proxy = protected("").await;
     proxy.trust("127.0.0.1/32");
-    let request = "DELETE /a%20b?c HTTP/1.1\nHost: A.Test.:80\nConnection: close\n\
+    let request = "DELETE /a%20b?c HTTP/1.1\nHost: A.Test.:81\nConnection: close\n\
         X-Forwarded-For: evil, 192.0.2.1\nX-Forwarded-Host: evil\nX-Forwarded-Uri: evil\n\
         X_Forwarded_Method: evil\nX-Original-URI: evil\nX_Original_Method: evil\nX-User: evil\n\
         If-None-Match: evil\nAuthorization: token\n\n";

@@ -111,3 +111,15 @@ fn older_nodes_and_clients_cannot_drop_the_check() {
     compatibility::restore_options(stored, &mut returned);
     assert_eq!(&returned, stored);
 }
+
+#[test]
+fn sidecar_cannot_route_to_a_protected_port() {
+    let (cluster, mut spec) = (&mut cluster_at(PROTOCOL_VERSION), protected("http://auth:1"));
+    let open = declared(&mut spec, "web").routes.split_off(1);
+    declared(&mut spec, "auth").routes = open;
+    propose(cluster, spec.clone()).unwrap();
+    declared(&mut spec, "auth").task.as_mut().unwrap().networks.clear();
+    container(&mut spec, "auth").network_mode = "service:a_web".to_owned();
+    let error = propose(cluster, spec).unwrap_err().to_string();
+    assert!(error.contains("move these routes to one service"), "{error}");
+}
