@@ -45,6 +45,10 @@ impl Usage {
     fn add_stack(&mut self, store: &Store, stack: &Stack) {
         let reserved = stack.reserved.hosts.len() + stack.reserved.ports.len();
         self.add(true, stored(stack.spec.encoded_len(), 1 + reserved));
+        // Nodes receive the maintenance pages with each service that has routes.
+        let pages: usize = stack.maintenance.iter().map(|entry| entry.encoded_len()).sum();
+        let routed = store.stack_services(stack.id).filter(|one| !one.routes().is_empty());
+        self.add(true, stored(pages * routed.count().max(1), 0));
         for revision in store.stack_revisions(stack.id) {
             let source = revision.source.as_ref().map_or(0, |source| source.encoded_len());
             self.add(false, stored(revision.snapshot.encoded_len() + source, 0));

@@ -39,6 +39,24 @@ fn quota_counts_each_task_with_its_spec() {
 }
 
 #[test]
+fn maintenance_page_counts_once_per_routed_service() {
+    let cluster = &mut cluster_at(PROTOCOL_VERSION);
+    let mut spec = stack_spec("a", &["web", "api"]);
+    for name in ["web", "api"] {
+        let (host, path) = (format!("{name}.org"), "/".to_owned());
+        declared(&mut spec, name).routes = vec![v1::HttpRoute { host, path, port: 80, ..Default::default() }];
+    }
+    deploy_as_admin(cluster, spec);
+    let page = Some(v1::MaintenancePage { html: "x".repeat(60_000), ..Default::default() });
+    let request = v1::SetMaintenanceRequest { stack: "a".to_owned(), host: String::new(), page };
+    let (verdict, _) = cluster.propose(|store, context, changes| {
+        crate::ingress::maintenance::set(store, &request, context, changes).unwrap();
+        authorize(store, &["quota-size=100k"], changes)
+    });
+    assert_eq!(verdict, "quota-size=1MiB");
+}
+
+#[test]
 fn history_and_reservations_count() {
     let cluster = &mut cluster_at(PROTOCOL_VERSION);
     let verdicts =
