@@ -4,14 +4,15 @@
 //! done in small slices, between which the thread serves its other connections.
 
 use std::io::{self, Write};
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use hyper::body::{Body, Frame};
+use tokio::task::JoinHandle;
 use zstd::stream::raw::CParameter;
 
 use super::Encoding;
@@ -98,6 +99,8 @@ pub(in crate::proxy) struct Compressed<B> {
     bytes_in_turn: usize,
     /// The remaining turns before a flush, if the encoder has unflushed data.
     turns_until_flush: Option<u8>,
+    /// Finishes once the other connections have had their turn.
+    pause: Option<JoinHandle<()>>,
 }
 
 impl<B: Body<Data = Bytes, Error = io::Error> + Unpin> Compressed<B> {
@@ -109,17 +112,23 @@ impl<B: Body<Data = Bytes, Error = io::Error> + Unpin> Compressed<B> {
             trailers: None,
             bytes_in_turn: 0,
             turns_until_flush: None,
+            pause: None,
         }
     }
 
     /// Returns the next compressed chunk, or `None` after the last.
     fn poll_data(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Option<Vec<u8>>>> {
         while let Some(encoder) = &mut self.encoder {
+            if let Some(pause) = &mut self.pause {
+                ready!(Pin::new(pause).poll(context)).map_err(io::Error::other)?;
+                self.pause = None;
+            }
             if encoder.output().len() >= SLICE_BYTES {
                 return Poll::Ready(Ok(Some(std::mem::take(encoder.output()))));
             }
             if self.bytes_in_turn >= SLICE_BYTES {
-                return self.end_turn(context);
+                self.end_turn();
+                continue;
             }
             if !self.input.is_empty() {
                 let slice = self.input.split_to(self.input.len().min(SLICE_BYTES));
@@ -140,7 +149,8 @@ impl<B: Body<Data = Bytes, Error = io::Error> + Unpin> Compressed<B> {
                     let Some(turns) = self.turns_until_flush.take() else { return Poll::Pending };
                     if turns > 0 && self.bytes_in_turn > 0 {
                         self.turns_until_flush = Some(turns - 1);
-                        return self.end_turn(context);
+                        self.end_turn();
+                        continue;
                     }
                     encoder.writer().flush()?;
                     return Poll::Ready(Ok(Some(std::mem::take(encoder.output()))));
@@ -150,11 +160,11 @@ impl<B: Body<Data = Bytes, Error = io::Error> + Unpin> Compressed<B> {
         Poll::Ready(self.encoder.take().map(Encoder::finish).transpose())
     }
 
-    /// Asks to be polled again. Unlike a plain wake-up, this lets the runtime poll its sockets first.
-    fn end_turn<T>(&mut self, context: &mut Context<'_>) -> Poll<T> {
+    /// Pauses until the runtime has polled its sockets and other tasks. Yielding in place would not
+    /// ensure that, because an HTTP/1 connection polls its body several times in one turn.
+    fn end_turn(&mut self) {
         self.bytes_in_turn = 0;
-        let _ = pin!(tokio::task::yield_now()).poll(context);
-        Poll::Pending
+        self.pause = Some(tokio::spawn(tokio::task::yield_now()));
     }
 }
 
@@ -167,7 +177,7 @@ impl<B: Body<Data = Bytes, Error = io::Error> + Unpin> Body for Compressed<B> {
         context: &mut Context<'_>,
     ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         let this = self.get_mut();
-        let data = std::task::ready!(this.poll_data(context))?;
+        let data = ready!(this.poll_data(context))?;
         let frame = data.map(|data| Frame::data(Bytes::from(data)));
         Poll::Ready(frame.or_else(|| this.trailers.take()).map(Ok))
     }

@@ -143,7 +143,7 @@ async fn large_body_shares_the_thread_and_its_failure_is_passed_on() {
     let (sender, mut body) = open(Encoding::Gzip);
     sender.send(Ok(Frame::data(vec![0; 1 << 20].into()))).unwrap();
     sender.send(Err(io::ErrorKind::UnexpectedEof.into())).unwrap();
-    for _ in 0..50 {
+    for _ in 0..1000 {
         assert!(
             Pin::new(&mut body).poll_frame(&mut Context::from_waker(Waker::noop())).is_pending()
         );

@@ -44,7 +44,8 @@ fn maintenance_page_counts_once_per_routed_service() {
     let mut spec = stack_spec("a", &["web", "api"]);
     for name in ["web", "api"] {
         let (host, path) = (format!("{name}.org"), "/".to_owned());
-        declared(&mut spec, name).routes = vec![v1::HttpRoute { host, path, port: 80, ..Default::default() }];
+        declared(&mut spec, name).routes =
+            vec![v1::HttpRoute { host, path, port: 80, ..Default::default() }];
     }
     deploy_as_admin(cluster, spec);
     let page = Some(v1::MaintenancePage { html: "x".repeat(60_000), ..Default::default() });
