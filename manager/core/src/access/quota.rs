@@ -12,6 +12,7 @@ use shoal_proto::v1::{self, MountType, PayloadKind, build_request};
 use super::target::target;
 use super::token::is_legacy_cluster;
 use super::{Denied, Grant, GrantKind, Policy, RequestError};
+use crate::ingress::backends::ca_references;
 use crate::stack_history;
 use crate::store::{Changes, Key, Payload, Service, ServiceMode, Stack, Store};
 use crate::volume::mounts;
@@ -69,6 +70,12 @@ impl Usage {
         let claims = if is_current { spec.ports.len() + spec.routes.len() } else { 0 };
         let bytes = spec.encoded_len() + service.short_name.len() + login;
         self.add(is_current, stored(bytes, 1 + claims));
+        // Nodes receive password and CA files with each service, and proxies load them per route.
+        for route in service.routes() {
+            let used = route.basic_auth.iter().chain(ca_references(route));
+            let files = used.filter_map(|used| store.payload(used.payload_id.parse().ok()?));
+            self.add(true, stored(files.map(|file| file.data.len()).sum(), 0));
+        }
         for revision in store.revisions(service.id) {
             self.add(false, stored(revision.spec.encoded_len(), 0));
         }

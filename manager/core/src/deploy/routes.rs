@@ -126,12 +126,14 @@ pub(super) fn check(store: &Store, changes: &Changes) -> Result<(), DeployError>
         return explain(store, &written, conflict).map_or(Ok(()), Err);
     }
     check_ports(&after, &written)?;
+    let mut parsed = BTreeSet::new();
     check_shared_certificates(store, &after, &written)?;
     for service in &written {
         for (index, route) in service.routes().iter().enumerate() {
             ingress::dns::wildcard::check_route(store, after.host_owner(service), route)
                 .map_err(|why| error(service, index, RouteProblem::Dns(why)))?;
-            check_route(&after, service, route).map_err(|why| error(service, index, why))?;
+            check_route(&after, service, route, &mut parsed)
+                .map_err(|why| error(service, index, why))?;
             check_auth(store, &after, service, route).map_err(|why| error(service, index, why))?;
         }
     }
@@ -179,7 +181,13 @@ fn check_ports(store: &Store, written: &[&Service]) -> Result<(), DeployError> {
     routed.map_or(Ok(()), |one| Err(error(one, 0, RouteProblem::PortTaken { port, owner })))
 }
 
-fn check_route(store: &Store, service: &Service, route: &HttpRoute) -> Result<(), RouteProblem> {
+/// Checks one route. `parsed` has the files that were checked before, and whether as a CA.
+fn check_route(
+    store: &Store,
+    service: &Service,
+    route: &HttpRoute,
+    parsed: &mut BTreeSet<(shoal_proto::PayloadId, bool)>,
+) -> Result<(), RouteProblem> {
     if let Some(port) = route.target_port() {
         if !backends::is_routable(store, service) {
             return Err(RouteProblem::NoNetwork);
@@ -190,14 +198,20 @@ fn check_route(store: &Store, service: &Service, route: &HttpRoute) -> Result<()
             return Err(RouteProblem::IngressPort(port));
         }
     }
-    if let Some((used, _)) = backends::ca_files(store, route).find(|(_, pem)| pem.is_empty()) {
-        return Err(RouteProblem::CaFile(used.name.clone()));
-    }
     for used in route.secrets() {
         let secret = used.payload_id.parse().ok().and_then(|id| store.payload(id));
         let secret = secret.filter(|secret| secret.kind() == used.kind());
         let secret = secret.ok_or_else(|| RouteProblem::MissingSecret(used.name.clone()))?;
-        if route.basic_auth.as_ref() == Some(used) && !is_password_file(&secret.data) {
+        if backends::ca_references(route).any(|ca| ca == used)
+            && parsed.insert((secret.id, true))
+            && backends::certificates(&secret.data).is_empty()
+        {
+            return Err(RouteProblem::CaFile(used.name.clone()));
+        }
+        if route.basic_auth.as_ref() == Some(used)
+            && parsed.insert((secret.id, false))
+            && !is_password_file(&secret.data)
+        {
             return Err(RouteProblem::PasswordFile(used.name.clone()));
         }
     }

@@ -1,5 +1,6 @@
 //! How the proxies reach a service's tasks: in which network namespace, and with which CAs.
 
+use std::collections::BTreeMap;
 use std::iter::successors;
 
 use shoal_proto::NetworkId;
@@ -75,23 +76,36 @@ pub(crate) fn shared_namespace<'a>(
     reachable.rev().max_by_key(priority).map(SharedNamespace::Task)
 }
 
-/// Returns a route's CA files with the certificates in each.
-pub(crate) fn ca_files<'a>(
-    store: &'a Store,
-    route: &'a HttpRoute,
-) -> impl Iterator<Item = (&'a PayloadReference, String)> {
-    route.backend_ca().into_iter().chain(route.auth_ca()).filter_map(move |used| {
-        Some((used, certificates(&store.payload(used.payload_id.parse().ok()?)?.data)))
-    })
+/// Returns the CA files for a route's tasks and for its auth service.
+pub(crate) fn ca_references(route: &HttpRoute) -> impl Iterator<Item = &PayloadReference> {
+    route.backend_ca().into_iter().chain(route.auth_ca())
+}
+
+/// Returns the contents of the routes' password and CA files, by payload ID.
+pub(crate) fn files(store: &Store, routes: &[HttpRoute]) -> BTreeMap<String, String> {
+    let passwords = routes.iter().flat_map(|route| &route.basic_auth).map(|used| (used, false));
+    let cas = routes.iter().flat_map(ca_references).map(|used| (used, true));
+    let ids: BTreeMap<&String, bool> =
+        passwords.chain(cas).map(|(used, is_ca)| (&used.payload_id, is_ca)).collect();
+    let files = ids.into_iter().filter_map(|(id, is_ca)| {
+        let data = &store.payload(id.parse().ok()?)?.data;
+        let text =
+            if is_ca { certificates(data) } else { String::from_utf8_lossy(data).into_owned() };
+        Some((id.clone(), text))
+    });
+    files.collect()
 }
 
 /// Returns only the certificates of a PEM file, so that a CA's key never reaches a proxy.
-fn certificates(pem: &[u8]) -> String {
+pub(crate) fn certificates(pem: &[u8]) -> String {
     const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
     const END: &str = "-----END CERTIFICATE-----";
     let text = String::from_utf8_lossy(pem);
     let blocks = text.split(BEGIN).skip(1).filter_map(|rest| rest.split_once(END));
-    blocks.flat_map(|(base64, _)| [BEGIN, base64, END, "\n"]).collect()
+    blocks
+        .filter(|(base64, _)| base64.is_ascii())
+        .flat_map(|(base64, _)| [BEGIN, base64, END, "\n"])
+        .collect()
 }
 
 #[cfg(test)]

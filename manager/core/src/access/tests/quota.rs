@@ -127,3 +127,22 @@ fn ulimits_above_the_defaults_need_a_grant() {
         }
     }
 }
+
+#[test]
+fn ca_file_counts_once_per_route() {
+    let cluster = &mut cluster_at(PROTOCOL_VERSION);
+    let mut spec = with_secret(stack_spec("a", &["web"]));
+    let pem = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
+    spec.payloads[0].data = pem.repeat(500).into_bytes();
+    let ca = Some(v1::PayloadReference { payload_id: "key".into(), ..Default::default() });
+    for (path, verdict) in [("/a", "ok"), ("/b", "quota-size=1MiB")] {
+        declared(&mut spec, "web").routes.push(v1::HttpRoute {
+            host: "a.org".into(),
+            path: path.into(),
+            port: 443,
+            backend_tls: Some(v1::BackendTls { ca: ca.clone(), ..Default::default() }),
+            ..Default::default()
+        });
+        assert_eq!(try_deploy(cluster, &spec, &["domain=*", "quota-size=80k"]), verdict);
+    }
+}

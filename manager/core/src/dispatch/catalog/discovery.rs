@@ -18,14 +18,6 @@ pub(crate) fn frontend(store: &Store, service: &Service) -> ServiceFrontend {
     let routes = forward_auth::proxy_routes(store, service);
     let maintenance = maintenance::of_service(store, service);
     let stand_ins = compatibility::stand_ins(&routes, &maintenance);
-    let password_files = routes.iter().filter_map(|route| {
-        let id = &route.basic_auth.as_ref()?.payload_id;
-        let secret = store.payload(id.parse().ok()?)?;
-        Some((id.clone(), String::from_utf8_lossy(&secret.data).into_owned()))
-    });
-    let ca_files = routes.iter().flat_map(|route| backends::ca_files(store, route));
-    let password_files =
-        password_files.chain(ca_files.map(|(used, pem)| (used.payload_id.clone(), pem)));
     // The allocated ports lag behind the spec, but host-mode ports must match the spec version.
     let ingress = service.ports.iter().filter(|port| port.mode() == PublishMode::Ingress);
     let host = service.spec.ports.iter().filter(|port| port.mode() == PublishMode::Host);
@@ -33,7 +25,7 @@ pub(crate) fn frontend(store: &Store, service: &Service) -> ServiceFrontend {
     ServiceFrontend {
         current_routes: if stand_ins == routes { Vec::new() } else { routes.clone() },
         routes: stand_ins,
-        password_files: password_files.collect(),
+        password_files: backends::files(store, &routes),
         service_id: service.id.to_string(),
         name: service.spec.name.clone(),
         short_name: service.short_name.to_string(),
