@@ -139,6 +139,21 @@ impl Check<'_> {
         }
     }
 
+    /// Names the nodes that are too old to serve the route. A load balancer may use any of them.
+    pub(super) fn judge_versions(&self, seen: &Observations, report: &mut Report) {
+        if !self.matched().is_some_and(|(route, _)| route.has_new_options()) {
+            return;
+        }
+        for node in edge::nodes(self.store).filter(|node| is_outdated(node)) {
+            let is_in_dns = addresses_of(node).any(|address| seen.addresses.contains(&address));
+            let message = format!(
+                "node {} is too old for the route's options, and refuses its requests",
+                node.spec.name
+            );
+            report.add(Step::Route, failed_if(is_in_dns), message, "Upgrade Shoal on that node.");
+        }
+    }
+
     fn dns_advice(&self) -> String {
         let own = edge::nodes(self.store).flat_map(|node| addresses_of(node));
         let example = own.min_by_key(|address| (address.is_ipv6(), !is_public(*address)));

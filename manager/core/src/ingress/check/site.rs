@@ -156,8 +156,9 @@ impl Check<'_> {
         let verdicts = Vec::from_iter(verdicts);
         let problem = self.task_problem(route, status);
         if let Some((message, advice)) = &problem {
-            // A report covers other requests too, and can be a minute old.
-            let works = verdicts.iter().any(|(outcome, ..)| *outcome == Outcome::Ok);
+            // A report covers other requests too, and can be a minute old. Other statuses than
+            // 2xx may come from the route's access checks.
+            let works = seen.responses.iter().any(|one| matches!(one.1, Reply::Status(200..300)));
             report.add(Step::Tasks, failed_if(!works), message, advice);
         } else if route.target_port().is_some() {
             let plural = if status.ready_tasks == 1 { "" } else { "s" };
@@ -219,5 +220,5 @@ fn judge_response(route: &HttpRoute, service: &str, reply: &Reply) -> (Outcome, 
         500.. => return (Outcome::Failed, result, logs),
         _ => return (Outcome::Ok, result, String::new()),
     };
-    (Outcome::Skipped, format!("{result}, as expected with {option}"), String::new())
+    (Outcome::Ok, format!("{result}, as expected with {option}"), String::new())
 }

@@ -85,3 +85,17 @@ fn only_admins_probe_private_addresses_and_other_ports() {
     }
     assert_eq!([ports("10.0.0.1", false), ports("203.0.113.1", false)], [[443], [443]]);
 }
+
+#[test]
+fn node_that_is_too_old_for_the_route_fails_it() {
+    let (mut cluster, mut old, mut api) = (cluster("10.0.0.1"), node(2), service(2, "api", 1));
+    (old.status.address, old.description.protocol) = ("10.0.0.2:7300".to_owned(), 9);
+    let (host, path, tls) = ("y.org".to_owned(), "/".to_owned(), RouteTls::None.into());
+    let route = HttpRoute { host, path, tls, port: 80, compress: true, ..HttpRoute::default() };
+    spec_of(&mut api).routes.push(route);
+    cluster.put(old);
+    cluster.put(api);
+    let replies = [("10.0.0.2", Reply::Status(403))];
+    assert_eq!(failed_step(&cluster, &target("y.org", "/"), &replies), Step::Route);
+    assert_eq!(failed_step(&cluster, &target("a.x.org", "/"), &replies), Step::Tasks);
+}
