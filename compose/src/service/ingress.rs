@@ -24,6 +24,7 @@ pub(super) fn read(
 }
 
 fn route(names: &ProjectIndex<'_>, path: &str, node: &Node, log: &mut Log) -> Option<HttpRoute> {
+    report_blank_checks(path, node, log);
     let mut section = Section::new(path, node);
     let secret = |key: &str| secret(names, key);
     let prefix = section.text("path").unwrap_or_default();
@@ -76,6 +77,21 @@ fn route(names: &ProjectIndex<'_>, path: &str, node: &Node, log: &mut Log) -> Op
         }
     }
     Some(route)
+}
+
+/// Reports the access checks whose key has no value, as when its block is commented out.
+fn report_blank_checks(path: &str, route: &Node, log: &mut Log) {
+    for key in ["allow", "basic_auth", "forward_auth"] {
+        if route.get(key).is_none() && route.as_map().is_some_and(|map| map.get(key).is_some()) {
+            let message =
+                format!("{path}: {key} has no value and protects nothing; set or remove it");
+            match key {
+                "forward_auth" => log.error(route.location, message),
+                // Release 0.1 accepts the others.
+                _ => log.warn(route.location, message),
+            }
+        }
+    }
 }
 
 fn tls_mode(text: &str) -> Result<RouteTls, ValueError> {

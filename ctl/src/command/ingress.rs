@@ -13,7 +13,7 @@ use anyhow::ensure;
 use clap::Subcommand;
 use shoal_proto::v1::{GetIngressRequest, RenewHostRequest, ShareHostRequest};
 
-pub(super) use self::list::report_routes;
+pub(super) use self::list::{report_lost_auth, report_routes};
 use crate::client::Client;
 use crate::ui::output;
 

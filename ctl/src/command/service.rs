@@ -115,7 +115,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
 async fn rm(client: &mut Client, services: Vec<String>, detach: bool) -> anyhow::Result<ExitCode> {
     let mut outcome = Batch::new();
     let mut removing = Vec::new();
-    for service in services {
+    for service in &services {
         let request = RemoveServiceRequest { service: service.clone() };
         let removed = client.control.remove_service(request).await;
         if let Some(removed) = outcome.value(removed) {
@@ -123,6 +123,7 @@ async fn rm(client: &mut Client, services: Vec<String>, detach: bool) -> anyhow:
             output::line(service)?;
         }
     }
+    super::ingress::report_lost_auth(client, &services).await;
     for service in removing.into_iter().filter(|_| !detach) {
         let code =
             wait_for_removal(client, WatchRequest { service, ..WatchRequest::default() }).await?;

@@ -355,6 +355,7 @@ async fn rm(
         };
         let Some(removed) = outcome.value(removed) else { continue };
         let removed = removed.into_inner();
+        super::ingress::report_lost_auth(client, &removed.services).await;
         for (kind, names) in [
             ("service", removed.services),
             ("secret", removed.secrets),

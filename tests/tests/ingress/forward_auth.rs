@@ -41,7 +41,8 @@ fn auth_service_decides_and_its_removal_admits_nobody() {
     let seen = curl.expect(&format!("{forged} -d text https://wiki.lan/"), "port 8000: post / ");
     assert!(seen.contains("x-auth-request-email: ann@") && !seen.contains("evil"), "{seen}");
 
-    manager.must(&["service", "rm", "docs_auth"]);
+    let removed = manager.ctl(&["service", "rm", "docs_auth"]);
+    assert!(removed.stderr.contains("https://wiki.lan answers 503"), "{removed:?}");
     curl.expect(&format!("{forged} https://wiki.lan/"), "authentication service is unavailable");
     until_listed(manager, "the auth service auth does not exist");
     let seen = curl.expect(&format!("{forged} https://wiki.lan/open"), "port 8000: get /open ");

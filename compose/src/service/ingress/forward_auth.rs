@@ -107,6 +107,7 @@ mod tests {
         for auth in [
             "''",
             "{}",
+            "null",
             "'${UNSET}'",
             "{url: '${UNSET}'}",
             "{url: 'auth:80'}",

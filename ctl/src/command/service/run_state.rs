@@ -53,7 +53,7 @@ impl Stacks {
             let request = SetStackRunStateRequest { stack, state: Some(state.into()) };
             if let Some(response) = outcome.value(client.control.set_stack_run_state(request).await)
             {
-                print(response.get_ref(), state)?;
+                print(client, response.get_ref(), state).await?;
                 awaited.extend(response.into_inner().awaited);
             }
         }
@@ -74,12 +74,20 @@ pub(super) async fn set_services(
 ) -> anyhow::Result<ExitCode> {
     let request = SetServiceRunStateRequest { services, state: Some(state.into()) };
     let response = client.control.set_service_run_state(request).await?.into_inner();
-    print(&response, state)?;
+    print(client, &response, state).await?;
     wait.for_all(client, response.awaited, MONITOR_PERIOD).await
 }
 
-fn print(response: &SetRunStateResponse, state: RunState) -> anyhow::Result<()> {
+async fn print(
+    client: &mut Client,
+    response: &SetRunStateResponse,
+    state: RunState,
+) -> anyhow::Result<()> {
     output::warnings(&response.warnings);
+    if state == RunState::Stopped {
+        let names: Vec<String> = response.awaited.iter().map(|one| one.name.clone()).collect();
+        crate::command::ingress::report_lost_auth(client, &names).await;
+    }
     let verb = match state {
         RunState::Started => "Starting",
         RunState::Stopped => "Stopping",

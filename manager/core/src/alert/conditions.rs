@@ -256,6 +256,9 @@ impl Scan<'_> {
             let step = "If another process has the port, stop it or change the ports with `ctl \
                         ingress update`. Otherwise, read the agent's log on that node.";
             self.report(IngressFailed, subject(), &text, step);
+        } else if let Some(error) = crate::ingress::compatibility::node_error(self.store, node) {
+            let text = format!("cannot serve all HTTP routes: {error}");
+            self.report(IngressFailed, subject(), &text, "Install the managers' release on it.");
         }
     }
 

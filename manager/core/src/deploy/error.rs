@@ -4,6 +4,7 @@ use shoal_proto::v1::PayloadKind;
 
 use super::{RouteProblem, SpecError};
 use crate::allocator::PortInUse;
+use crate::ingress::forward_auth::ExposedRoute;
 use crate::lookup::LookupError;
 use crate::network::NetworkError;
 use crate::secrets_configs::PayloadError;
@@ -389,4 +390,10 @@ pub enum DeployError {
 
 fn list(numbers: &[u64]) -> String {
     numbers.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")
+}
+
+impl From<ExposedRoute> for DeployError {
+    fn from(error: ExposedRoute) -> Self {
+        super::validate::invalid("cannot roll back", error.to_string()).into()
+    }
 }

@@ -164,6 +164,7 @@ pub fn roll_back_service(
             })?
         }
     };
+    crate::ingress::forward_auth::check_rollback(service.routes(), &revision.spec.routes)?;
     let mut revision = (**revision).clone();
     if secrets != SecretChoice::Replace {
         let (current, restored) = ((*service.spec).clone(), Arc::make_mut(&mut revision.spec));

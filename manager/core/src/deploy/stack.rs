@@ -83,6 +83,7 @@ pub fn deploy_stack(
     let to_remove: BTreeSet<ServiceId> = services.map(|service| service.id).collect();
     let mut pass = StackPass { store, spec: &spec, stack, to_remove, context, changes };
     let mut warnings = semantics::change_warnings(store, &spec);
+    warnings.extend(crate::ingress::forward_auth::sign_in_warning(store, &spec));
     warnings.extend(super::traefik::placement_warning(store, &spec));
     warnings.extend(backup::policy::deploy_warnings(store, &spec));
     let networks = pass.networks(&mut warnings)?;

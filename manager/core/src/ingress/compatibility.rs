@@ -60,10 +60,15 @@ pub(crate) fn required_upgrade(store: &Store, spec: &ServiceSpec) -> Option<Stri
 /// Returns an error message if `node` refuses the requests of some routes because of its version.
 #[must_use]
 pub fn node_error(store: &Store, node: &Node) -> Option<String> {
-    if !is_outdated(node) {
+    if !is_outdated(node) || !edge::includes(store, node) {
         return None;
     }
-    let name = &store.routed_services().find(|one| has_new_options(&one.spec))?.spec.name;
+    let refused = store.routed_services().find(|one| {
+        let pages = super::maintenance::of_service(store, one);
+        has_new_options(&one.spec)
+            || one.routes().iter().any(|route| route.maintenance(&pages).is_some())
+    });
+    let name = &refused?.spec.name;
     Some(format!(
         "it answers 403 or 503 for routes with newer options, such as those of {name}; upgrade it"
     ))

@@ -2,11 +2,11 @@
 
 use shoal_proto::ServiceId;
 use shoal_proto::spec::route::AuthUrl;
-use shoal_proto::v1::{HttpRoute, RouteFailure};
+use shoal_proto::v1::{HttpRoute, RouteFailure, StackSpec};
 
 use super::backends::namespace_spec;
 use super::health::{Failure, Reports, ready_tasks};
-use crate::store::{Service, Store};
+use crate::store::{Service, Store, hosts_overlap};
 
 /// Returns the routes that proxies need for a service: its own, whose auth services have their full
 /// names, and those without a host that lead to it as an auth service.
@@ -51,6 +51,72 @@ pub(crate) fn port_sharer<'a>(
     })
 }
 
+/// Returns the route that gets the requests for a host and path.
+fn serving<'a>(routes: &[&'a HttpRoute], host: &str, path: &str) -> Option<&'a HttpRoute> {
+    let matching = routes.iter().copied().filter(|route| {
+        let rest = path.strip_prefix(route.path.trim_end_matches('/'));
+        hosts_overlap(&route.host, host)
+            && rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['/', '?']))
+    });
+    matching.max_by_key(|route| (route.host == host, route.path.len()))
+}
+
+/// A rollback would admit anyone to this host and path.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{0} would become public, because that revision has no forward_auth for it; to remove the \
+     check, deploy a compose file without it"
+)]
+pub struct ExposedRoute(String);
+
+/// Checks that the `restored` routes open nothing that the `current` ones have an auth service for.
+pub(crate) fn check_rollback<'a>(
+    current: impl IntoIterator<Item = &'a HttpRoute>,
+    restored: impl IntoIterator<Item = &'a HttpRoute>,
+) -> Result<(), ExposedRoute> {
+    let restored: Vec<&HttpRoute> = restored.into_iter().collect();
+    for route in current.into_iter().filter(|route| route.forward_auth.is_some()) {
+        if let Some(old) = serving(&restored, &route.host, &route.path)
+            && old.target_port().is_some()
+            && old.forward_auth.is_none()
+            && old.basic_auth.is_none()
+            && old.allow.is_empty()
+        {
+            return Err(ExposedRoute(format!(
+                "{}{}",
+                route.host,
+                route.path.trim_end_matches('/')
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the routes of all services of a stack.
+pub(crate) fn declared_routes(stack: &StackSpec) -> impl Iterator<Item = &HttpRoute> {
+    stack.services.iter().flat_map(|one| &one.spec).flat_map(|spec| &spec.routes)
+}
+
+/// Returns a warning if a sign-in page has no open route. It is not an error, because the auth
+/// service may admit that path, or another stack may be about to route it.
+pub(crate) fn sign_in_warning(store: &Store, stack: &StackSpec) -> Option<String> {
+    let pages = declared_routes(stack)
+        .filter_map(|one| Some((&one.host, &one.forward_auth.as_ref()?.sign_in)));
+    let mut pages = pages.filter(|(_, page)| page.starts_with('/')).peekable();
+    pages.peek()?;
+    let others = store.routed_services().filter(|one| store.host_owner(one) != stack.name);
+    let all: Vec<&HttpRoute> =
+        declared_routes(stack).chain(others.flat_map(|one| one.routes())).collect();
+    let (host, page) = pages.find(|(host, page)| {
+        serving(&all, host, page).is_none_or(|one| one.forward_auth.is_some())
+    })?;
+    let segment = page.split(['/', '?']).nth(1)?;
+    Some(format!(
+        "the sign-in page {host}{page} has no route without forward_auth, so users cannot log in; \
+         give the auth service a route for {host}/{segment}"
+    ))
+}
+
 /// Says what to write instead of a URL that names no service.
 pub(crate) fn naming_hint(store: &Store, url: &AuthUrl) -> String {
     let named = store.service_by_name(&url.host);
@@ -73,6 +139,10 @@ pub(super) fn outage(
         None => (
             format!("the auth service {} does not exist", url.host),
             "Deploy it, or correct the URL in `forward_auth`.".to_owned(),
+        ),
+        Some(auth) if auth.is_stopped() => (
+            format!("the auth service {} is stopped", auth.spec.name),
+            format!("Start it with `ctl service start {}`.", auth.spec.name),
         ),
         Some(auth) if ready_tasks(store, auth).next().is_none() => (
             format!("the auth service {} has no healthy task", auth.spec.name),

@@ -33,6 +33,8 @@ const PROGRESS_DEADLINE: Duration = Duration::from_secs(600);
 /// The reason why a failed update cannot be rolled back automatically.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RollbackBlocked {
+    #[error(transparent)]
+    Exposed(#[from] ingress::forward_auth::ExposedRoute),
     #[error("there is no earlier revision")]
     NoEarlierRevision,
     #[error("its earlier version would run again, and release the services that wait for it")]
@@ -579,7 +581,7 @@ impl Updater<'_> {
     }
 }
 
-/// Checks that nothing else has taken the ports and names of `earlier`.
+/// Checks that nothing else has taken the ports and names of `earlier`, and that it opens no route.
 pub(super) fn check_rollback(
     store: &Store,
     service: &Service,
@@ -602,6 +604,7 @@ pub(super) fn check_rollback(
             owner: owner.spec.name.clone(),
         });
     }
+    ingress::forward_auth::check_rollback(service.routes(), &earlier.spec.routes)?;
     for route in &earlier.spec.routes {
         let own = Key::Service(service.id);
         if let Some(owner) = store.route_conflict(own, &route.host, &route.path) {

@@ -12,6 +12,7 @@ use shoal_proto::v1::{
 use super::{diff, revert, snapshot};
 use crate::clock_random::Context;
 use crate::deploy::{DeployError, DeploySummary, WriterOptions, check_writers, deploy_stack};
+use crate::ingress::forward_auth;
 use crate::orchestrator;
 use crate::store::{Changes, Service, StackRevision, Store};
 use crate::upgrade::cluster_protocol;
@@ -40,6 +41,8 @@ pub fn roll_back(
     changes: &mut Changes,
 ) -> Result<DeploySummary, DeployError> {
     let (spec, mut notes) = restored_spec(store, revision, options);
+    let routes = store.stack_services(revision.id.stack).flat_map(|one| one.routes());
+    forward_auth::check_rollback(routes, forward_auth::declared_routes(&spec))?;
     notes.extend(secrets_changed_by(store, &spec).map(|name| format!("restoring secret {name}")));
     let mut summary = deploy_stack(store, spec.clone(), true, context, changes)?;
     let status = |state: UpdateState, context: &Context<'_>| UpdateStatus {

@@ -123,3 +123,31 @@ fn sidecar_cannot_route_to_a_protected_port() {
     let error = propose(cluster, spec).unwrap_err().to_string();
     assert!(error.contains("move these routes to one service"), "{error}");
 }
+
+#[test]
+fn rollback_cannot_make_a_protected_route_public() {
+    let (cluster, mut open) = (&mut cluster_at(PROTOCOL_VERSION), protected(""));
+    declared(&mut open, "web").routes[0].forward_auth = None;
+    for spec in [open, protected("http://auth:1"), protected("http://auth:2")] {
+        publish(cluster, spec);
+    }
+    for (revision, is_refused) in [(1, true), (2, false)] {
+        let (result, _) = cluster.propose(|store, context, changes| {
+            let (web, keep) = (store.service_by_name("a_web").unwrap(), v1::SecretChoice::Keep);
+            crate::deploy::roll_back_service(store, web, revision, keep, context, changes)
+        });
+        assert_eq!(result.is_err(), is_refused, "{result:?}");
+    }
+}
+
+#[test]
+fn sign_in_page_behind_its_own_check_causes_a_warning() {
+    for (page, warns) in [("/oauth2/start", true), ("/open?to=", false), ("https://id.lan/", false)]
+    {
+        let mut spec = protected("http://auth");
+        declared(&mut spec, "web").routes[0].forward_auth.as_mut().unwrap().sign_in = page.into();
+        let warning =
+            crate::ingress::forward_auth::sign_in_warning(&Cluster::default().store, &spec);
+        assert_eq!(warning.is_some(), warns, "{page}");
+    }
+}
