@@ -6,6 +6,7 @@ mod acme_http;
 pub(crate) mod dns;
 mod error;
 mod internal_ca;
+mod load_balancer;
 mod verify;
 
 use std::collections::BTreeMap;

@@ -153,6 +153,9 @@ impl Issuer {
         if tokio::time::timeout(CHALLENGE_TIMEOUT, applied).await.is_err() {
             tracing::warn!(attempt.host, "some nodes have not confirmed an ACME challenge");
         }
+        if attempt.may_precede_balancer(&self.raft.store()) {
+            super::load_balancer::await_forwarding(&attempt.host, token).await;
+        }
     }
 
     /// Returns the cluster's account, and registers it on first use.

@@ -281,6 +281,19 @@ impl Attempt {
             .is_some_and(|old| old.pem.is_some() && old.status.dns_provider.is_empty())
     }
 
+    /// Returns whether this is a first order behind a load balancer. The nodes open their ports
+    /// with the first route, so the balancer may still consider them down.
+    #[must_use]
+    pub fn may_precede_balancer(&self, store: &Store) -> bool {
+        let has_passed_balancer = |one: &Arc<Certificate>| {
+            let is_http = one.status.tls() == RouteTls::Acme && one.status.dns_provider.is_empty();
+            is_http && one.pem.is_some() && !one.unused
+        };
+        !super::settings(store).trusted_proxies.is_empty()
+            && self.record(store).is_some_and(|record| record.status.failures == 0)
+            && !store.certificates().any(has_passed_balancer)
+    }
+
     /// Records the response to an HTTP-01 challenge, which all nodes then serve.
     pub fn publish_challenge(
         &self,
