@@ -6,6 +6,7 @@
 //! May depend on `kernel`.
 
 mod claim;
+mod connections;
 mod frame;
 mod interfaces;
 mod keeper;

@@ -45,7 +45,12 @@ pub(crate) fn node_settings(state: &IngressState) -> Option<IngressSettings> {
         node_id: one.node_id.clone(),
         generation: one.generation,
         key: one.key.clone(),
-        unverified: one.unverified,
+        // Nodes do not probe a routed address. The webhook verifies each move instead, and former
+        // holders keep the address until then.
+        unverified: match state.address_webhook {
+            Some(_) => one.confirmed_generation != one.generation,
+            None => one.unverified,
+        },
         routed: state.address_webhook.is_some(),
     });
     Some(IngressSettings { address_assignments: assignments.collect(), ..state.settings.clone()? })

@@ -1,5 +1,7 @@
 //! Floating addresses under failures.
 
+use std::io::{ErrorKind, Read as _};
+use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use shoal_tests::{
@@ -98,7 +100,21 @@ fn address_leaves_a_hung_proxy_and_a_host_that_shuts_down() {
         1,
         &["ingress", "update", "--address-webhook", url, "--address-webhook-token-file", &token],
     );
+    manager.must(&["node", "update", "--availability", "drain", "m1"]);
     expect_status(manager, "CRITICAL address_down");
+    assert!(
+        has(manager, IPV4) && has(&cluster.workers[0], IPV4),
+        "the provider still routes to m1"
+    );
+    manager.must(&["node", "update", "--availability", "active", "m1"]);
+    let proxy = cluster.workers[0].ingress_proxies()[0].to_string();
+    let _ = manager.host.run("kill", &["-STOP", &proxy]);
+    until(
+        "the addresses return",
+        || manager.must(&["ingress", "inspect"]),
+        |text| !text.contains(r#""node": "w1""#),
+    );
+    let _ = manager.host.run("kill", &["-CONT", &proxy]);
     let receiver = HttpReceiver::default();
     receiver.listen(&manager.host, 9000);
     expect_status(manager, "on m1 (standby: w1)");
@@ -108,4 +124,26 @@ fn address_leaves_a_hung_proxy_and_a_host_that_shuts_down() {
     assert_eq!(holder(&cluster), 1);
     assert_eq!(receiver.requests("/move").last().unwrap().json()["node"]["name"], "w1");
     expect_served(&client);
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn planned_move_resets_waiting_clients() {
+    let _turn = serial_guard();
+    if skip() {
+        return;
+    }
+    let cluster = TestCluster::start(1, 1);
+    let client = set_up(&cluster);
+    let streams = [IPV4, IPV6]
+        .map(|address| client.block_on(async move || TcpStream::connect((address, 80)).unwrap()));
+    cluster.managers[0].must(&["node", "update", "--availability", "drain", "m1"]);
+    for mut stream in streams {
+        stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+        assert_eq!(
+            stream.read(&mut [0]).map_err(|error| error.kind()),
+            Err(ErrorKind::ConnectionReset)
+        );
+    }
+    assert_eq!(holder(&cluster), 1);
 }

@@ -87,7 +87,7 @@ fn address_serves_clients_and_leaves_a_drained_node() {
     }
 
     manager.must(&["node", "update", "--availability", "drain", "m1"]);
-    until("the addresses have left", || has(manager, IPV4) || has(manager, IPV6), |has| !has);
+    until("the addresses have moved", || has(worker, IPV4) && has(worker, IPV6), |has| *has);
     expect_served(&client);
     until(
         "the new holder has bound the address",
@@ -117,5 +117,7 @@ fn address_serves_clients_and_leaves_a_drained_node() {
         Option::is_some,
     );
     assert!(!manager.must(&["ingress", "inspect"]).contains("s3cret"));
+    let error = manager.expect_exit(1, &["ingress", "update", "--address-webhook", ""]).stderr;
+    assert!(error.contains("cannot remove the webhook"), "{error}");
     until("the addresses are removed", || has(worker, IPV4) || has(worker, IPV6), |has| !has);
 }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use nix::sys::socket::LinkAddr;
 use shoal_proto::v1::{AddressAssignment, AddressReport, AddressState};
 
+use super::connections;
 use super::frame::{self, Mac};
 use super::interfaces::{self, Interfaces, PlacementError};
 use super::neighbors::Neighbors;
@@ -17,6 +18,12 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// Announcements never stop, because nothing else reveals that a partition has healed.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 const RENEW_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a former holder keeps the address to finish its responses. It still answers ARP
+/// requests, so this is short.
+const DRAIN_PERIOD: Duration = Duration::from_secs(2);
+/// The same for a routed address, counted from the webhook's confirmation. Providers often respond
+/// before they have moved the traffic.
+const ROUTED_DRAIN_PERIOD: Duration = Duration::from_secs(60);
 /// How long a conflict or a kernel error is reported. If a node forgot its error when the address
 /// moves away, the address could move back and forth.
 const PROBLEM_PERIOD: Duration = Duration::from_secs(15);
@@ -40,6 +47,8 @@ pub(super) struct Claim {
     socket: Option<(LinkAddr, Neighbors)>,
     next_frame: Instant,
     next_renewal: Instant,
+    /// When this node last expected traffic for the address.
+    last_needed: Instant,
     /// The other host that uses the address, and when it was seen.
     conflict: Option<(Mac, Instant)>,
     failure: Option<(PlacementError, Instant)>,
@@ -52,17 +61,25 @@ impl Claim {
             address,
             assignment: AddressAssignment::default(),
             phase: Phase::Standby,
-            placed: host.find(address).filter(|_| first.generation != 0 && !first.unverified),
+            placed: host
+                .find(address)
+                .filter(|_| first.generation != 0 && (first.routed || !first.unverified)),
             socket: None,
             next_frame: Instant::now(),
             next_renewal: Instant::now(),
+            last_needed: Instant::now(),
             conflict: None,
             failure: None,
         }
     }
 
+    /// Returns whether the claim needs a keeper.
+    pub(super) fn is_in_use(&self) -> bool {
+        self.is_active() || self.placed.is_some()
+    }
+
     /// Returns whether this node holds the address or is about to.
-    pub(super) fn is_active(&self) -> bool {
+    fn is_active(&self) -> bool {
         matches!(self.phase, Phase::Probing(_) | Phase::Holding)
     }
 
@@ -101,8 +118,16 @@ impl Claim {
 
     fn try_advance(&mut self, host: &Interfaces) -> Result<(), PlacementError> {
         let (link, now) = (host.choose(self.address, self.assignment.routed)?, Instant::now());
+        let AddressAssignment { routed, unverified, .. } = self.assignment;
+        if self.is_active() || (routed && unverified) {
+            self.last_needed = now;
+        }
         if !self.is_active() {
-            self.release();
+            let period = if routed { ROUTED_DRAIN_PERIOD } else { DRAIN_PERIOD };
+            match self.placed.filter(|_| now < self.last_needed + period) {
+                Some(placed) => self.place(placed, host)?,
+                None => self.give_up(),
+            }
             return Ok(());
         }
         if self.placed.is_some_and(|old| old.ifindex() != link.ifindex()) {
@@ -127,14 +152,21 @@ impl Claim {
         if self.phase != Phase::Holding {
             return Ok(());
         }
+        self.place(link, host)?;
+        if now >= self.next_frame {
+            self.announce();
+        }
+        Ok(())
+    }
+
+    /// Adds or renews the address, if that is due.
+    fn place(&mut self, link: LinkAddr, host: &Interfaces) -> Result<(), PlacementError> {
+        let now = Instant::now();
         // Network managers remove foreign addresses when they reconfigure an interface.
         if now >= self.next_renewal || self.placed.is_none() || host.find(self.address).is_none() {
             interfaces::add(self.address, &link)?;
             (self.placed, self.next_renewal, self.failure) =
                 (Some(link), now + RENEW_INTERVAL, None);
-        }
-        if now >= self.next_frame {
-            self.announce();
         }
         Ok(())
     }
@@ -151,8 +183,17 @@ impl Claim {
         }
     }
 
+    /// Resets the connections to the address, and removes it.
+    pub(super) fn give_up(&mut self) {
+        if self.placed.is_some() {
+            // Otherwise, the new holder resets each connection when its client sends again.
+            let _ = connections::reset(self.address);
+        }
+        self.release();
+    }
+
     /// Removes the address from the host.
-    pub(super) fn release(&mut self) {
+    fn release(&mut self) {
         self.socket = None;
         if let Some(link) = self.placed.take() {
             // If this fails, the address is gone already or expires.
@@ -176,7 +217,9 @@ impl Claim {
             let is_foreign = seen.is_announcement && !self.assignment.routed;
             let own = self.assignment.generation;
             match (seen.generation, self.phase) {
-                (Some(other), _) if other > own => self.displace(),
+                (Some(_), _) if !self.is_active() && !has_agent => self.give_up(),
+                _ if !self.is_active() => {}
+                (Some(other), _) if other > own => self.phase = Phase::Displaced,
                 // A former holder has just redirected the neighbors to itself.
                 (Some(other), _) if other < own => self.announce(),
                 (None, Phase::Probing(_)) => {
@@ -185,16 +228,11 @@ impl Claim {
                     self.next_frame = Instant::now() + ANNOUNCE_INTERVAL;
                 }
                 // Without an agent, the keeper cannot learn that the cluster has given it up.
-                (None, _) if is_foreign && !has_agent => self.displace(),
+                (None, _) if is_foreign && !has_agent => self.phase = Phase::Displaced,
                 (None, _) if is_foreign => self.conflict = Some((seen.mac, Instant::now())),
                 _ => {}
             }
         }
-    }
-
-    fn displace(&mut self) {
-        self.phase = Phase::Displaced;
-        self.release();
     }
 
     pub(super) fn report(&self) -> AddressReport {

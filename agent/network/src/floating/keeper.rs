@@ -61,7 +61,7 @@ async fn serve(agents: &UnixListener, keeper: &RefCell<Keeper>) -> io::Result<()
             }
             keeper.borrow_mut().has_agent = false;
         }
-        if !keeper.borrow().claims.values().any(Claim::is_active) {
+        if !keeper.borrow().claims.values().any(Claim::is_in_use) {
             return Ok(());
         }
     }
@@ -92,7 +92,7 @@ impl Keeper {
             claim.assign(assignment);
             self.claims.insert(address, claim);
         }
-        old.values_mut().for_each(Claim::release);
+        old.values_mut().for_each(Claim::give_up);
         self.advance();
         let floating_addresses = self.claims.values().map(Claim::report).collect();
         Ok(Inventory { floating_addresses, ..Inventory::default() }.encode_to_vec())

@@ -13,6 +13,8 @@ use crate::ingress;
 use crate::store::{Changes, Network, Store, cluster_protocol};
 
 const MAX_ADDRESSES: usize = 32;
+/// Wider routes act as default routes.
+const MIN_SUBNET_PREFIX_LEN: u8 = 8;
 
 /// Error returned when the floating addresses cannot be changed as requested.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -28,6 +30,11 @@ pub enum AddressError {
     /// The cluster does not have the address.
     #[error("{0} is not a floating address; \"ctl status\" lists them")]
     Unknown(IpAddr),
+    /// An address would stop working without the webhook.
+    #[error(
+        "cannot remove the webhook: {0} is on no edge node's subnet; remove that address first"
+    )]
+    NeedsWebhook(String),
     /// The cluster would have too many addresses.
     #[error("a cluster can have at most {MAX_ADDRESSES} floating addresses")]
     TooMany,
@@ -78,6 +85,18 @@ pub fn owner(store: &Store, address: IpAddr) -> Option<String> {
     })
 }
 
+/// Returns whether a route of an edge node covers both the address and one of the node's own.
+fn is_on_subnet(store: &Store, address: &FloatingAddress) -> bool {
+    crate::edge::nodes(store).any(|node| {
+        let routes =
+            node.description.host_routes.iter().filter_map(|text| text.parse::<IpNet>().ok());
+        routes.filter(|net| net.prefix_len() >= MIN_SUBNET_PREFIX_LEN).any(|net| {
+            let covers = |text: &String| text.parse::<IpAddr>().is_ok_and(|ip| net.contains(&ip));
+            covers(&address.address) && node.status.host_addresses.iter().any(covers)
+        })
+    })
+}
+
 /// Records a change to the addresses and the webhook. The caller validates the webhook.
 ///
 /// # Errors
@@ -124,6 +143,12 @@ pub fn update(
             since: Some(timestamp(context.now)),
             ..FloatingAddress::default()
         });
+    }
+    if super::webhook(store).is_some()
+        && request.webhook.as_ref().is_some_and(|one| one.url.is_empty())
+        && let Some(routed) = addresses.iter().find(|one| !is_on_subnet(store, one))
+    {
+        return Err(AddressError::NeedsWebhook(routed.address.clone()));
     }
     ingress::edit_state(store, context, changes, |state| {
         if let Some(webhook) = &request.webhook {
