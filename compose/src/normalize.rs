@@ -25,6 +25,9 @@ pub(crate) struct Reader<'a> {
     pub(crate) path: String,
 }
 
+/// Keys of other products, each with the key to suggest in its place.
+const SYNONYMS: [(&str, &str); 2] = [("compression", "compress"), ("scheme", "backend_tls")];
+
 impl Reader<'_> {
     /// Reports an error, prefixed with the path of the current node.
     pub(crate) fn error(&mut self, place: SourceLocation, rule: impl Display) {
@@ -165,7 +168,10 @@ impl Reader<'_> {
             // Version 1 of the file format had services at the top level.
             let is_service = self.path.is_empty()
                 && ["image", "build"].into_iter().any(|key| node.get(key).is_some());
-            let rule = match (home, nearest(name, known)) {
+            let synonym = SYNONYMS
+                .iter()
+                .find(|(other, own)| *other == name && spec::attribute(attributes, own).is_some());
+            let rule = match (home, synonym.map(|(_, own)| *own).or(nearest(name, known))) {
                 // For example, `network` is valid under `build`, but in a service it is probably a
                 // typo.
                 (Some(home), Some(near)) if edit_distance(near, name) == 1 => {

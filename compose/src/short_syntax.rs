@@ -12,7 +12,7 @@ use crate::syntax_tree::{Key, Map, Node, Value};
 
 pub(crate) use extra_hosts::hosts;
 pub(crate) use port::{port_key, ports};
-pub(crate) use route::{rate_limit, route_key, routes};
+pub(crate) use route::{backend_tls, rate_limit, route_key, routes};
 pub(crate) use top_level::{external, volume_resource};
 pub(crate) use volume::volume;
 

@@ -63,3 +63,13 @@ pub(crate) fn rate_limit(reader: &mut Reader<'_>, node: &mut Node) {
     let fields = fields.map(|(name, value)| (name.to_owned(), Value::text(value)));
     node.value = Node::map(node.location, fields).value;
 }
+
+/// Explains the values with which other proxies turn certificate verification off.
+pub(crate) fn backend_tls(reader: &mut Reader<'_>, node: &mut Node) {
+    if let Value::Text(text) = &node.value
+        && ["insecure", "verif"].into_iter().any(|word| text.contains(word))
+    {
+        reader.error(node.location, "to accept any certificate, use {verify: false}");
+        node.value = Value::Invalid;
+    }
+}

@@ -22,7 +22,10 @@ const RATE_LIMIT: &[Attribute] = &[
     required("requests", Kind::Count),
 ];
 
-const BACKEND_TLS: Kind = Kind::Either(&Kind::Bool, &Kind::Record(BACKEND_TLS_SETTINGS));
+const BACKEND_TLS: Kind = Kind::Short(
+    short_syntax::backend_tls,
+    &Kind::Either(&Kind::Bool, &Kind::Record(BACKEND_TLS_SETTINGS)),
+);
 
 const BACKEND_TLS_SETTINGS: &[Attribute] = &[
     print_if_set("ca_config", Kind::Content),

@@ -71,12 +71,23 @@ impl Page {
     }
 }
 
+/// Accepts a host, or its URL as `ctl ingress ls` prints it.
+fn host_of(text: &str) -> anyhow::Result<String> {
+    let rest = text.split_once("://").map_or(text, |(_, rest)| rest).trim_end_matches('/');
+    let host = rest.split(':').next().unwrap_or_default();
+    ensure!(
+        !host.is_empty() && !rest.contains('/'),
+        "invalid host {text:?}: expected a host without a path"
+    );
+    Ok(host.to_ascii_lowercase())
+}
+
 pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result<()> {
     let (routes, page, state) = match command {
         Command::On { routes, page } => (routes, Some(page.load()?), "on"),
         Command::Off(routes) => (routes, None, "off"),
     };
-    let host = routes.name.unwrap_or_default().to_ascii_lowercase();
+    let host = routes.name.as_deref().map(host_of).transpose()?.unwrap_or_default();
     let request = SetMaintenanceRequest { stack: routes.stack.unwrap_or_default(), host, page };
     let response = client.ingress.set_maintenance(request).await?.into_inner();
     if response.urls.is_empty() {

@@ -192,7 +192,11 @@ impl Check<'_> {
             return is_reached;
         }
         if is_reached {
-            add(Outcome::Ok, "leads to this cluster", "");
+            let advice = "If this is a load balancer or CDN, all clients appear with its address until \
+                          you run `ctl ingress update --trusted-proxy-add`.";
+            let trusts_none = ingress::settings(self.store).trusted_proxies.is_empty();
+            let advice = if trusts_none && !address.is_loopback() { advice } else { "" };
+            add(Outcome::Ok, "leads to this cluster", advice);
             return true;
         }
         let https = self.ends_in_https();
@@ -203,6 +207,12 @@ impl Check<'_> {
         };
         if matches!(probe.1, Reply::Status(502..=504 | 520..=530)) {
             add(Outcome::Warning, "is a proxy that cannot reach its servers", "");
+            return true;
+        }
+        if probes.iter().any(|probe| probe.1 == Reply::Invalid)
+            && matches!(probe.1, Reply::Invalid | Reply::Status(400))
+        {
+            add(Outcome::Warning, "is no node, but may be a load balancer in TCP mode", "");
             return true;
         }
         let found = describe(probe);
@@ -272,7 +282,9 @@ impl Check<'_> {
         let port = self.port(endpoint.https);
         let Some(node) = node else {
             return format!(
-                "Make the load balancer or router forward to port {port} of the nodes."
+                "Make the load balancer or router forward to port {port} of the nodes. If it sends \
+                 the PROXY protocol, run `ctl ingress update --proxy-protocol --trusted-proxy-add \
+                 ADDRESS` with the address that it connects from."
             );
         };
         let name = node.shell_safe_name();

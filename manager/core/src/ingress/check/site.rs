@@ -37,8 +37,11 @@ impl Check<'_> {
             let advice = "Use http://, or remove that option.";
             return add(Outcome::Failed, "the route has \"tls: none\"", advice);
         } else if let Some((certificate, left)) = valid {
-            let days = left.as_secs() / SECONDS_PER_DAY;
-            let message = format!("issued by {}, valid for {days} more days", certificate.issuer);
+            let left = match left.as_secs() / SECONDS_PER_DAY {
+                0 | 1 => "less than 2 days".to_owned(),
+                days => format!("{days} more days"),
+            };
+            let message = format!("issued by {}, valid for {left}", certificate.issuer);
             let is_internal = certificate.tls() == RouteTls::Internal;
             let advice = "Clients must trust the certificate that `ctl ingress ca` prints.";
             add(Outcome::Ok, &message, if is_internal { advice } else { "" });
@@ -58,7 +61,10 @@ impl Check<'_> {
                 None => add(Outcome::Failed, state, "`ctl ingress ls` shows when it is issued."),
             };
         }
-        for (endpoint, fault) in &seen.certificate_faults {
+        for alike in seen.certificate_faults.chunk_by(|one, next| one.1 == next.1) {
+            let fault = &alike[0].1;
+            let places =
+                Vec::from_iter(alike.iter().map(|one| one.0.address.to_string())).join(", ");
             let replace =
                 "If a load balancer or CDN terminates TLS there, replace its certificate.";
             let (what, advice) = match fault {
@@ -70,7 +76,7 @@ impl Check<'_> {
                      certificate or a staging CA.",
                 ),
             };
-            let message = format!("{} presents a certificate that {what}", endpoint.address);
+            let message = format!("found a certificate that {what} at {places}");
             add(failed_if(*fault != CertificateFault::Untrusted), &message, advice);
         }
     }

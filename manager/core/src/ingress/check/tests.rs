@@ -43,6 +43,7 @@ fn address_fails_only_if_it_cannot_work_for_clients() {
     for (node, address, reply, expected) in [
         ("10.0.0.1", "10.0.0.1", Reply::Refused, Step::Ports),
         ("10.0.0.1", "10.0.0.1", Reply::Status(200), Step::Ports),
+        ("10.0.0.1", "10.0.0.8", Reply::Invalid, Step::Ports),
         ("10.0.0.1", "10.0.0.9", Reply::Unreachable, Step::Dns),
         ("10.0.0.1", "203.0.113.1", Reply::Status(200), Step::Dns),
         ("10.0.0.1", "203.0.113.1", Reply::Status(522), Step::Ports),
