@@ -1,7 +1,7 @@
 //! The HTTP(S) ingress, with curl, Python's HTTP client and the Pebble ACME server.
 
 mod abuse;
-mod acme;
+pub(crate) mod acme;
 mod addresses;
 pub(crate) mod availability;
 pub(crate) mod backends;
@@ -70,7 +70,7 @@ fn until_contains(expected: &str, probe: impl Fn() -> Output) -> String {
     until(expected, text, |text| text.contains(expected))
 }
 
-fn until_listed(agent: &Agent, expected: &str) -> String {
+pub(crate) fn until_listed(agent: &Agent, expected: &str) -> String {
     until_contains(expected, || agent.ctl(&["ingress", "ls"]))
 }
 

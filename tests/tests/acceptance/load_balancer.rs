@@ -4,8 +4,9 @@ use std::thread;
 
 use shoal_tests::{Agent, Host, Output, TestCluster, images_missing, serial_guard, skip, until};
 
+use crate::ingress::acme::pebble;
 use crate::ingress::load_balancer::{HEALTH_PATH, haproxy};
-use crate::ingress::{Curl, deploy};
+use crate::ingress::{Curl, deploy, self_signed, until_listed};
 
 const STACK: &str = "services:
   web:
@@ -122,4 +123,34 @@ fn health_path_fails_on_a_taken_port_and_a_partition_but_not_on_quorum_loss() {
     route("del");
     expect_health(&client, faulty, "200 OK");
     manager.restart();
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn first_order_waits_until_the_balancer_finds_the_nodes_healthy() {
+    if skip() || images_missing(["python"]) {
+        return;
+    }
+    let mut cluster = TestCluster::start(1, 0);
+    let (balancer, agent) = (cluster.switch.host(50), &mut cluster.managers[0]);
+    let address = balancer.address();
+    // The proxy setting stands in for a DNS record that points to the balancer.
+    agent.set_environment(&[("HTTP_PROXY", &format!("http://{address}")), ("NO_PROXY", address)]);
+    agent.kill("-TERM");
+    agent.restart();
+    let server = format!("server node {}:80 check inter 1s rise 20", agent.host.address());
+    let _haproxy = haproxy(&balancer, agent, &format!("listen tcp\n bind :80\n {server}"));
+    let only_dns = ["-http01", "", "-https01", "", "-tlsalpn01", "", "-defaultIPv6", ""];
+    let _dns = balancer.start("pebble-challtestsrv", &only_dns);
+    let [trusted, _] = self_signed(agent, "pebble", &format!("IP:{address}"));
+    let _pebble = pebble(&balancer, agent, 14000, 3600);
+    Curl { from: &balancer, to: &balancer, ca: &trusted }
+        .expect("-k https://ca:14000/dir", "newOrder");
+    let directory = format!("https://{address}:14000/dir");
+    agent.must(&["ingress", "update", "--acme-directory", &directory, "--acme-ca", &trusted]);
+    agent.must(&["ingress", "update", "--trusted-proxy-add", address]);
+    agent.import_packed("python");
+    deploy(agent, "shop", "services: {web: {<<: *app, x-shoal-ingress: 'shop.example.com:8000'}}");
+    until_listed(agent, "ready");
+    assert!(!agent.log().contains("cannot obtain a certificate"));
 }

@@ -21,7 +21,7 @@ const STACK: &str = "services:
 
 /// Starts a CA whose certificates last `seconds`, and returns it with the path of its log. Its
 /// management API is on the next port.
-pub(super) fn pebble(
+pub(crate) fn pebble(
     host: &Host,
     agent: &Agent,
     port: u16,

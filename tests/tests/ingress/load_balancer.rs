@@ -83,33 +83,3 @@ fn first_order_succeeds_behind_a_proxy_that_redirects_to_https() {
         &format!("x-forwarded-for: {}\r", client.address()),
     );
 }
-
-#[test]
-#[ignore = "make acceptance"]
-fn first_order_waits_until_the_balancer_finds_the_nodes_healthy() {
-    if cannot_run() {
-        return;
-    }
-    let mut cluster = TestCluster::start(1, 0);
-    let (balancer, agent) = (cluster.switch.host(50), &mut cluster.managers[0]);
-    let address = balancer.address();
-    // The proxy setting stands in for a DNS record that points to the balancer.
-    agent.set_environment(&[("HTTP_PROXY", &format!("http://{address}")), ("NO_PROXY", address)]);
-    agent.kill("-TERM");
-    agent.restart();
-    let server = format!("server node {}:80 check inter 1s rise 20", agent.host.address());
-    let _haproxy = haproxy(&balancer, agent, &format!("listen tcp\n bind :80\n {server}"));
-    let only_dns = ["-http01", "", "-https01", "", "-tlsalpn01", "", "-defaultIPv6", ""];
-    let _dns = balancer.start("pebble-challtestsrv", &only_dns);
-    let [trusted, _] = self_signed(agent, "pebble", &format!("IP:{address}"));
-    let _pebble = pebble(&balancer, agent, 14000, 3600);
-    Curl { from: &balancer, to: &balancer, ca: &trusted }
-        .expect("-k https://ca:14000/dir", "newOrder");
-    let directory = format!("https://{address}:14000/dir");
-    agent.must(&["ingress", "update", "--acme-directory", &directory, "--acme-ca", &trusted]);
-    agent.must(&["ingress", "update", "--trusted-proxy-add", address]);
-    agent.import_packed("python");
-    deploy(agent, "shop", "services: {web: {<<: *app, x-shoal-ingress: 'shop.example.com:8000'}}");
-    until_listed(agent, "ready");
-    assert!(!agent.log().contains("cannot obtain a certificate"));
-}
