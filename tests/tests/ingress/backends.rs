@@ -75,6 +75,14 @@ fn routes_use_tls_and_explain_mismatches() {
     until("the cause is logged", log, |log| log.contains(r#""error":"no trusted CA"#));
     curl.expect("home.test/hosts", "HTTP/1.1 200");
     curl.expect("joined.test/hosts", "HTTP/1.1 200");
+
+    // The task with the renewed certificate never becomes healthy, so the old task keeps serving.
+    let stalled = "    healthcheck: {test: 'false', start_period: 1h}
+    deploy: {update_config: {order: start-first}}
+";
+    let renewed = TLS.replace("host: ca.test,", "host: ca.test, headers: {Renewed: 1},");
+    deploy(agent, &format!("{renewed}{stalled}{SHARED}"));
+    assert!(curl.expect("ca.test", "Renewed: 1").ends_with("read 0 bytes"));
 }
 
 #[test]

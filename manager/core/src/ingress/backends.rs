@@ -5,12 +5,14 @@ use std::iter::successors;
 
 use shoal_proto::NetworkId;
 use shoal_proto::spec::namespace::NamespaceMode;
-use shoal_proto::v1::{HttpRoute, PayloadReference, TaskSpec};
+use shoal_proto::v1::{HttpRoute, PayloadReference, TaskSpec, UpdateState};
 
 use crate::store::{Attachment, Service, Store, Task};
 
 /// Maximum length of a chain of `network_mode: service:` references that is followed.
 const MAX_CHAIN_LEN: usize = 16;
+/// Number of bytes by which a replaced CA file may exceed the new file and still be trusted.
+const MAX_FORMER_CA_EXCESS: usize = 8 << 10;
 
 fn mode(spec: &TaskSpec) -> NamespaceMode<'_> {
     NamespaceMode::parse(&spec.container().network_mode)
@@ -35,6 +37,12 @@ pub(super) fn namespace_spec<'a>(store: &'a Store, service: &'a Service) -> Opti
 /// Returns whether a service's tasks run in the network namespaces of their nodes.
 pub(crate) fn uses_host_network(store: &Store, service: &Service) -> bool {
     namespace_spec(store, service).is_some_and(|spec| mode(spec) == NamespaceMode::Host)
+}
+
+/// Returns whether a route forwards requests to the network namespaces of a service's nodes.
+pub(crate) fn is_routed_on_host(store: &Store, service: &Service) -> bool {
+    service.routes().iter().any(|route| route.target_port().is_some())
+        && uses_host_network(store, service)
 }
 
 /// Returns whether the proxies can connect to a service's tasks.
@@ -82,7 +90,11 @@ pub(crate) fn ca_references(route: &HttpRoute) -> impl Iterator<Item = &PayloadR
 }
 
 /// Returns the contents of the routes' password and CA files, by payload ID.
-pub(crate) fn files(store: &Store, routes: &[HttpRoute]) -> BTreeMap<String, String> {
+pub(crate) fn files(
+    store: &Store,
+    service: &Service,
+    routes: &[HttpRoute],
+) -> BTreeMap<String, String> {
     let passwords = routes.iter().flat_map(|route| &route.basic_auth).map(|used| (used, false));
     let cas = routes.iter().flat_map(ca_references).map(|used| (used, true));
     let ids: BTreeMap<&String, bool> =
@@ -93,7 +105,36 @@ pub(crate) fn files(store: &Store, routes: &[HttpRoute]) -> BTreeMap<String, Str
             if is_ca { certificates(data) } else { String::from_utf8_lossy(data).into_owned() };
         Some((id.clone(), text))
     });
-    files.collect()
+    let mut files: BTreeMap<String, String> = files.collect();
+    for (id, former) in former_cas(store, service) {
+        let former = former.parse().ok().and_then(|id| store.payload(id));
+        // Only the current file counts against the quota.
+        if let (Some(pem), Some(former)) = (files.get_mut(id), former)
+            && former.data.len() <= pem.len() + MAX_FORMER_CA_EXCESS
+        {
+            pem.push_str(&certificates(&former.data));
+        }
+    }
+    files
+}
+
+/// Maps the payload ID of each CA that an unfinished update introduces to that of the CA it
+/// replaces. The old tasks serve requests with their old certificates until the update ends.
+fn former_cas<'a>(store: &'a Store, service: &'a Service) -> BTreeMap<&'a str, &'a str> {
+    use UpdateState::{Paused, RollbackPaused, RollingBack, Updating};
+    let mut pairs = BTreeMap::new();
+    if !matches!(service.update.state(), Updating | Paused | RollingBack | RollbackPaused) {
+        return pairs;
+    }
+    let former = store.revisions(service.id).rfind(|one| one.spec_version != service.spec_version);
+    for old in former.into_iter().flat_map(|revision| &revision.spec.routes) {
+        let Some(old_ca) = old.backend_ca() else { continue };
+        let new = service.routes().iter().find(|new| new.host == old.host && new.path == old.path);
+        if let Some(new_ca) = new.and_then(HttpRoute::backend_ca).filter(|ca| *ca != old_ca) {
+            pairs.insert(new_ca.payload_id.as_str(), old_ca.payload_id.as_str());
+        }
+    }
+    pairs
 }
 
 /// Returns only the certificates of a PEM file, so that a CA's key never reaches a proxy.

@@ -176,6 +176,7 @@ fn node(kind: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
         .or_else(|| rules(kind, load))
         .or_else(|| encryption(kind, load))
         .or_else(|| host_features(kind, load))
+        .or_else(|| host_routes(kind, load))
 }
 
 /// Applies the filters that depend on the node's other tasks.
@@ -221,6 +222,11 @@ fn available(load: &NodeLoad) -> Option<Rejection> {
 fn host_features(kind: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
     let mut required = kind.host_features.iter().copied();
     required.find(|one| crate::host_features::lacks(&load.node, *one)).map(Rejection::HostFeature)
+}
+
+fn host_routes(kind: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
+    (kind.is_routed_on_host && !Feature::OverlayAddresses.is_in(load.node.description.protocol))
+        .then_some(Rejection::Outdated("serve routes with network_mode: host"))
 }
 
 fn encryption(kind: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {

@@ -45,6 +45,8 @@ pub(super) struct TaskGroup {
     ports: Vec<PortSpec>,
     pub(super) rules: PlacementRules,
     pub(super) needs_encryption: bool,
+    /// Whether the ingress reaches the tasks at the overlay addresses of their nodes.
+    pub(super) is_routed_on_host: bool,
     pub(super) host_features: std::collections::BTreeSet<shoal_proto::v1::HostFeature>,
     pub(super) max_per_node: Option<u64>,
     /// Where the current task finds its data.
@@ -123,6 +125,9 @@ impl TaskGroup {
             ports: task.ports.clone(),
             rules: PlacementRules::for_task(store, task),
             host_features: crate::host_features::required(store, &task.spec, &Default::default()),
+            is_routed_on_host: store
+                .service(task.service)
+                .is_some_and(|service| crate::ingress::backends::is_routed_on_host(store, service)),
             needs_encryption: crate::encryption::is_needed_by(store, &task.spec),
             max_per_node: match placement.max_replicas_per_node {
                 0 => None,

@@ -25,7 +25,7 @@ pub(crate) fn frontend(store: &Store, service: &Service) -> ServiceFrontend {
     ServiceFrontend {
         current_routes: if stand_ins == routes { Vec::new() } else { routes.clone() },
         routes: stand_ins,
-        password_files: backends::files(store, &routes),
+        password_files: backends::files(store, service, &routes),
         service_id: service.id.to_string(),
         name: service.spec.name.clone(),
         short_name: service.short_name.to_string(),
