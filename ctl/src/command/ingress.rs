@@ -1,6 +1,7 @@
 //! Implements `ctl ingress`.
 
 pub(super) mod addresses;
+mod auth_users;
 mod check;
 mod dns;
 mod list;
@@ -13,7 +14,8 @@ use anyhow::ensure;
 use clap::Subcommand;
 use shoal_proto::v1::{GetIngressRequest, RenewHostRequest, ShareHostRequest};
 
-pub(super) use self::list::{report_lost_auth, report_routes};
+pub(super) use self::auth_users::{confirm_auth_loss, report_lost_auth};
+pub(super) use self::list::report_routes;
 use crate::client::Client;
 use crate::ui::output;
 

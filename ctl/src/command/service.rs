@@ -39,7 +39,13 @@ pub(crate) enum Command {
     /// Update a service and wait for it to converge
     Update(LazyArgs<update::Update>),
     /// Stop one or more services, keeping their replica counts, data and logs
-    Stop(run_state::Services),
+    Stop {
+        #[command(flatten)]
+        args: run_state::Services,
+        /// Do not prompt if routes of other stacks lose their auth service
+        #[arg(short, long)]
+        force: bool,
+    },
     /// Start one or more stopped services and their dependencies
     Start(run_state::Services),
     /// Replace all tasks of one or more services with a rolling update, or start them if stopped
@@ -82,6 +88,9 @@ pub(crate) enum Command {
         /// Do not wait for the removal to finish
         #[arg(short, long)]
         detach: bool,
+        /// Do not prompt if routes of other stacks lose their auth service
+        #[arg(short, long)]
+        force: bool,
     },
 }
 
@@ -89,7 +98,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
     match command {
         Command::Create(args) => create::run(client, *args.0).await,
         Command::Update(args) => update::run(client, *args.0).await,
-        Command::Stop(args) => args.set(client, RunState::Stopped).await,
+        Command::Stop { args, force } => args.stop(client, force).await,
         Command::Start(args) => args.set(client, RunState::Started).await,
         Command::Restart(args) => update::restart(client, args).await,
         Command::Rollback(args) => rollback::run(client, args).await,
@@ -106,7 +115,10 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
         }
         Command::Scale(args) => scale::run(client, args).await,
         Command::Inspect(args) => inspect::run(client, args).await,
-        Command::Rm { services, detach } => rm(client, services, detach).await,
+        Command::Rm { services, detach, force } => {
+            super::ingress::confirm_auth_loss(client, &[], &services, force).await?;
+            rm(client, services, detach).await
+        }
     }
 }
 

@@ -68,7 +68,13 @@ pub(crate) enum Command {
         args: super::backup::run::Run,
     },
     /// Stop one or more stacks, dependents first, keeping their replica counts, data and logs
-    Stop(service::run_state::Stacks),
+    Stop {
+        #[command(flatten)]
+        args: service::run_state::Stacks,
+        /// Do not prompt if routes of other stacks lose their auth service
+        #[arg(short, long)]
+        force: bool,
+    },
     /// Start one or more stopped stacks in dependency order
     Start(service::run_state::Stacks),
     /// Stop one or more stacks and start them again. They are unavailable in between
@@ -135,7 +141,8 @@ pub(crate) enum Command {
         /// Also delete the volumes that the stacks created, including their data, on all nodes
         #[arg(short, long, conflicts_with = "detach")]
         volumes: bool,
-        /// Do not prompt before deleting volumes, or a stack that was last edited in the dashboard
+        /// Do not prompt before deleting volumes, an auth service that other stacks use, or a stack
+        /// that was last edited in the dashboard
         #[arg(short, long)]
         force: bool,
     },
@@ -166,7 +173,7 @@ pub(super) async fn run(
         Command::Restore(args) => args.run(client).await,
         Command::Rollback(args) => args.run(client).await,
         Command::Backup { stack, args } => args.run(client, stack).await,
-        Command::Stop(args) => args.set(client, RunState::Stopped).await,
+        Command::Stop { args, force } => args.stop(client, force).await,
         Command::Start(args) => args.set(client, RunState::Started).await,
         Command::Restart(args) => args.set(client, RunState::Restarting).await,
         Command::Clone(args) => args.run(client).await,
@@ -206,6 +213,7 @@ pub(super) async fn run(
             logs::show(client, LogsRequest { stack, ..LogsRequest::default() }, &args).await
         }
         Command::Rm { stacks, detach, volumes, force } => {
+            super::ingress::confirm_auth_loss(client, &stacks, &[], force).await?;
             rm(client, stacks, detach, volumes, force).await
         }
     }

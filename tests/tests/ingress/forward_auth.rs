@@ -1,6 +1,6 @@
 //! Forward authentication with an auth service on another node and network, without a route.
 
-use shoal_tests::{TestCluster, serial_guard};
+use shoal_tests::{TestCluster, serial_guard, until};
 
 use super::{Curl, cannot_run, deploy, internal_ca, until_listed};
 
@@ -22,6 +22,12 @@ services:
         forward_auth: {url: "http://auth:4180/oauth2/auth", headers: [X-Auth-Request-Email]}
       - wiki.lan/open:8000
 "#;
+const GUEST: &str = "services:
+  web:
+    <<: *app
+    deploy: {replicas: 0}
+    x-shoal-ingress: [{host: blog.lan, port: 8000, forward_auth: {url: 'http://auth.docs:4180'}}]
+";
 
 #[test]
 fn auth_service_decides_and_its_removal_admits_nobody() {
@@ -41,7 +47,19 @@ fn auth_service_decides_and_its_removal_admits_nobody() {
     let seen = curl.expect(&format!("{forged} -d text https://wiki.lan/"), "port 8000: post / ");
     assert!(seen.contains("x-auth-request-email: ann@") && !seen.contains("evil"), "{seen}");
 
-    let removed = manager.ctl(&["service", "rm", "docs_auth"]);
+    deploy(manager, "blog", GUEST);
+    until(
+        "both stacks' routes work",
+        || manager.must(&["ingress", "ls"]),
+        |listed| !listed.contains("auth unavailable"),
+    );
+    for command in
+        ["stack stop docs", "stack rm docs", "service stop docs_auth", "service rm docs_auth"]
+    {
+        let refused = manager.ctl(&command.split(' ').collect::<Vec<_>>());
+        assert!(refused.code != 0 && refused.stderr.contains("https://blog.lan"), "{refused:?}");
+    }
+    let removed = manager.ctl(&["service", "rm", "--force", "docs_auth"]);
     assert!(removed.stderr.contains("https://wiki.lan answers 503"), "{removed:?}");
     curl.expect(&format!("{forged} https://wiki.lan/"), "authentication service is unavailable");
     until_listed(manager, "the auth service auth does not exist");

@@ -82,20 +82,6 @@ pub(crate) async fn report_routes(client: &mut Client, stack: String) {
     }
 }
 
-/// Names the routes that admit nobody since `services` were stopped or removed. Prints nothing if
-/// the routes cannot be listed, because the command has succeeded.
-pub(crate) async fn report_lost_auth(client: &mut Client, services: &[String]) {
-    let Ok(listed) = client.ingress.list_routes(ListRoutesRequest::default()).await else { return };
-    let lost = listed.get_ref().routes.iter().filter_map(|status| {
-        let url = status.route.as_ref()?.auth_url()?;
-        let (name, stack) = url.service();
-        let auth = format!("{}_{name}", stack.unwrap_or(&status.stack));
-        (status.failure() == RouteFailure::AuthUnavailable && services.contains(&auth))
-            .then(|| format!("{} answers 503 until its auth service {auth} is back", status.url))
-    });
-    output::warnings(&lost.collect::<Vec<_>>());
-}
-
 /// Prints which nodes serve the routes, unless all do, and why routes fail.
 fn print_remarks(listed: &ListRoutesResponse) {
     if let Some(nodes) = listed.edge_nodes.as_ref().filter(|_| !listed.routes.is_empty()) {

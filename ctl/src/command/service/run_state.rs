@@ -9,6 +9,7 @@ use shoal_proto::v1::{
 
 use super::wait::{MONITOR_PERIOD, Wait};
 use crate::client::Client;
+use crate::command::ingress;
 use crate::ui::batch_errors::Batch;
 use crate::ui::output;
 
@@ -33,6 +34,11 @@ pub(crate) struct Stacks {
 }
 
 impl Services {
+    pub(super) async fn stop(self, client: &mut Client, force: bool) -> anyhow::Result<ExitCode> {
+        ingress::confirm_auth_loss(client, &[], &self.services, force).await?;
+        self.set(client, RunState::Stopped).await
+    }
+
     pub(super) async fn set(
         self,
         client: &mut Client,
@@ -43,6 +49,11 @@ impl Services {
 }
 
 impl Stacks {
+    pub(crate) async fn stop(self, client: &mut Client, force: bool) -> anyhow::Result<ExitCode> {
+        ingress::confirm_auth_loss(client, &self.stacks, &[], force).await?;
+        self.set(client, RunState::Stopped).await
+    }
+
     pub(crate) async fn set(
         self,
         client: &mut Client,
@@ -86,7 +97,7 @@ async fn print(
     output::warnings(&response.warnings);
     if state == RunState::Stopped {
         let names: Vec<String> = response.awaited.iter().map(|one| one.name.clone()).collect();
-        crate::command::ingress::report_lost_auth(client, &names).await;
+        ingress::report_lost_auth(client, &names).await;
     }
     let verb = match state {
         RunState::Started => "Starting",

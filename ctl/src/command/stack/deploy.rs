@@ -320,6 +320,7 @@ async fn prompt_remove_orphans(client: &mut Client, orphans: &[String]) -> anyho
     }
     output::note(format!("Services in this stack but not in the compose file: {names}."));
     if confirm("them")? {
+        crate::command::ingress::confirm_auth_loss(client, &[], orphans, false).await?;
         for service in orphans {
             let request = RemoveServiceRequest { service: service.clone() };
             client.control.remove_service(request).await?;

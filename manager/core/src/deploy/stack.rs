@@ -81,6 +81,9 @@ pub fn deploy_stack(
     let services =
         store.stack_services(stack).filter(|service| !service.removing && to_remove(service));
     let to_remove: BTreeSet<ServiceId> = services.map(|service| service.id).collect();
+    for service in to_remove.iter().filter_map(|id| store.service(*id)) {
+        super::routes::check_removal(store, service)?;
+    }
     let mut pass = StackPass { store, spec: &spec, stack, to_remove, context, changes };
     let mut warnings = semantics::change_warnings(store, &spec);
     warnings.extend(crate::ingress::forward_auth::sign_in_warning(store, &spec));

@@ -71,8 +71,12 @@ fn auth_service_of_another_stack_needs_a_grant_for_its_port() {
 fn service_with_the_same_full_name_cannot_replace_the_auth_service() {
     let cluster = &mut cluster_at(PROTOCOL_VERSION);
     let remove = |cluster: &mut Cluster, stack: &str| {
-        let id = cluster.store.service_by_name("x_y_z").unwrap().id;
-        publish(cluster, stack_spec(stack, &["other"]));
+        let service = cluster.store.service_by_name("x_y_z").unwrap().clone();
+        let (id, pruned) = (service.id, propose(cluster, stack_spec(stack, &["other"])));
+        assert_eq!(pruned.is_err(), stack == "x_y", "a deploy removes only an unused auth service");
+        cluster.commit(|_, context, changes| {
+            crate::deploy::remove_service(&service, context, changes)
+        });
         let revisions = cluster.store.revisions(id).map(|one| Key::Revision(one.id));
         for key in revisions.chain([Key::Service(id)]).collect::<Vec<_>>() {
             cluster.delete(key);
