@@ -1323,6 +1323,7 @@ pub struct AddressAssignment {
     #[prost(string, tag = "4")]
     pub key: ::prost::alloc::string::String,
     /// Whether no node has held the address yet, so that another host may be using it.
+    /// For a routed address, whether the webhook has yet to confirm this generation.
     #[prost(bool, tag = "5")]
     pub unverified: bool,
     /// Whether a webhook routes the address, so that the holder need not be on its subnet.
