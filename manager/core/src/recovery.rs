@@ -104,7 +104,7 @@ fn disconnect_former_nodes(store: &Store, recovery: &ClusterRecovery, changes: &
         status.address.clear();
         status.host_addresses.clear();
         status.unschedulable_reason = None;
-        changes.observe(node.id, Observation::Status(status));
+        changes.observe(node.id, Observation::Status(Box::new(status)));
     }
 }
 

@@ -497,7 +497,7 @@ impl Store {
         match seen {
             Observation::Description(description) => new.description = *description,
             Observation::Volumes(volumes) => new.description.volumes = volumes,
-            Observation::Status(status) => new.status = status,
+            Observation::Status(status) => new.status = *status,
         }
         if new == *old {
             return None;

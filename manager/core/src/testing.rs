@@ -94,7 +94,7 @@ impl Cluster {
                 let description = Box::new(node.description.clone());
                 let seen = [
                     Observation::Description(description),
-                    Observation::Status(node.status.clone()),
+                    Observation::Status(Box::new(node.status.clone())),
                 ];
                 changes.extend(seen.map(|seen| Change::Observe { node: node.id, seen }));
             }

@@ -192,7 +192,7 @@ impl Reports {
                     write(Observation::Volumes(new.description.volumes));
                 }
                 if new.status != old.status {
-                    write(Observation::Status(new.status));
+                    write(Observation::Status(Box::new(new.status)));
                 }
             }
             Err(error) => batch.refused.push((id, error)),

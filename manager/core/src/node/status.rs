@@ -51,7 +51,7 @@ pub fn record_changes(old: &Node, new: Node, context: &Context<'_>, changes: &mu
         changes.observe(new.id, Observation::Description(Box::new(new.description.clone())));
     }
     if old.status != new.status {
-        changes.observe(new.id, Observation::Status(new.status.clone()));
+        changes.observe(new.id, Observation::Status(Box::new(new.status.clone())));
     }
     // The node name is part of the spec and must be unique, so it needs a versioned update.
     if old.spec != new.spec {
@@ -167,7 +167,7 @@ pub fn mark_unknown(store: &Store, changes: &mut Changes) {
         let mut status = node.status.clone();
         status.set_state(NodeState::Unknown);
         status.message = "has not connected since the cluster was restored".to_owned();
-        changes.observe(node.id, Observation::Status(status));
+        changes.observe(node.id, Observation::Status(Box::new(status)));
     }
 }
 

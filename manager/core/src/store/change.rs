@@ -14,6 +14,7 @@ use crate::clock_random::Context;
 
 /// One operation in a change set.
 #[derive(Debug, Clone, PartialEq)]
+#[allow(clippy::large_enum_variant)] // Most changes are task reports.
 pub enum Change {
     /// Creates an object or replaces the version that the writer read.
     Put {
@@ -59,14 +60,13 @@ pub enum Change {
 
 /// A part of a node's observed state.
 #[derive(Debug, Clone, PartialEq)]
-#[allow(clippy::large_enum_variant)] // Most observations are statuses.
 pub enum Observation {
     /// The host description reported by the agent.
     Description(Box<NodeDescription>),
     /// Only the volume list of the description.
     Volumes(BTreeMap<String, VolumeCopy>),
     /// The node's status, including reachability.
-    Status(NodeStatus),
+    Status(Box<NodeStatus>),
 }
 
 impl Change {

@@ -552,7 +552,7 @@ impl From<&Change> for v1::Change {
                     Observation::Description(description) => {
                         Wired::Description((**description).clone())
                     }
-                    Observation::Status(status) => Wired::Status(status.clone()),
+                    Observation::Status(status) => Wired::Status((**status).clone()),
                     Observation::Volumes(copies) => {
                         Wired::Volumes(v1::NamedVolumes { copies: copies.clone() })
                     }
@@ -586,7 +586,7 @@ impl TryFrom<v1::Change> for Change {
                     Wired::Description(description) => {
                         Observation::Description(Box::new(description))
                     }
-                    Wired::Status(status) => Observation::Status(status),
+                    Wired::Status(status) => Observation::Status(Box::new(status)),
                     Wired::Volumes(volumes) => Observation::Volumes(volumes.copies),
                 };
                 Self::Observe { node: report.node_id.parse()?, seen }

@@ -72,12 +72,15 @@ impl Host {
         let mut changes = Vec::new();
         if !self.is_connected {
             if is_ready && rng.chance(40) {
-                changes.push(observe(Observation::Status(node::marked_down(own, now).status)));
+                changes.push(observe(Observation::Status(Box::new(
+                    node::marked_down(own, now).status,
+                ))));
             }
             return changes;
         }
         if !is_ready {
-            changes.push(observe(Observation::Status(node::marked_ready(own, now).status)));
+            changes
+                .push(observe(Observation::Status(Box::new(node::marked_ready(own, now).status))));
         }
         if !is_ready || rng.chance(60) {
             changes.push(observe(Observation::Description(Box::new(self.description()))));

@@ -154,7 +154,7 @@ impl Simulation {
         self.hosts[host].former.push(old);
         self.change(|store, context, changes| {
             let status = node::marked_down(store.node(old)?, context.now).status;
-            changes.observe(old, Observation::Status(status));
+            changes.observe(old, Observation::Status(Box::new(status)));
             Some(())
         });
         self.join(host);
@@ -205,7 +205,7 @@ impl Simulation {
             for node in store.nodes().filter(|node| !present.contains(&node.id)) {
                 changes.observe(
                     node.id,
-                    Observation::Status(node::marked_down(node, context.now).status),
+                    Observation::Status(Box::new(node::marked_down(node, context.now).status)),
                 );
             }
             Some(())

@@ -74,7 +74,7 @@ fn node_observations_do_not_conflict() {
         let seen = [
             Observation::Description(Box::new(description)),
             Observation::Volumes([("data".to_owned(), Default::default())].into()),
-            Observation::Status(shoal_proto::v1::NodeStatus::default()),
+            Observation::Status(Box::default()),
         ];
         let seen = seen.map(|seen| Change::Observe { node: node.id, seen });
         assert_eq!(leader.cluster.apply(seen.to_vec()).len(), 3);

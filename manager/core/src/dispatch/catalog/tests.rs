@@ -73,7 +73,7 @@ fn any_change(cluster: &Cluster, random: &mut Lcg) -> Vec<Change> {
             let mut node = with_address(node(node_number));
             node.status.set_state([NodeState::Ready, NodeState::Down][random.below(2) as usize]);
             if cluster.store.node(node.id).is_some() {
-                let seen = Observation::Status(node.status);
+                let seen = Observation::Status(Box::new(node.status));
                 return vec![Change::Observe { node: node.id, seen }];
             }
             node.into()
