@@ -15,7 +15,6 @@ use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 use shoal_proto::api::route_check::{PROBE_PREFIX, probe_answer};
 
-use super::Redirect;
 use super::activity::RequestActivity;
 use super::backlog::BodyBacklog;
 use super::balancer::Balancer;
@@ -29,7 +28,8 @@ use super::health_check::HEALTH_PATH;
 use super::https_redirect;
 use super::listener::{Connection, MAX_BUFFER_BYTES, until_evicted};
 use super::rejection::Rejection;
-use super::route_table::ActiveRoute;
+use super::route_table::{ActiveRoute, RouteMatch};
+use super::{RateLimit, Redirect};
 
 const CHALLENGE_PREFIX: &str = "/.well-known/acme-challenge/";
 /// Maximum number of characters of a path or user agent in the access log.
@@ -48,6 +48,7 @@ struct Exchange<'a> {
     /// Whether the route admits the client's address.
     is_allowed: bool,
     route: Arc<ActiveRoute>,
+    other_limits: Vec<RateLimit>,
     balancer: Option<Arc<Balancer>>,
     is_logged: bool,
 }
@@ -128,7 +129,8 @@ async fn route(
         if let Some(nonce) = head.uri.path().strip_prefix(PROBE_PREFIX) {
             return Ok(Content::text(StatusCode::OK, probe_answer(&state.node_id, nonce)));
         }
-        let route = state.routes.find(authority.host(), head.uri.path())?.clone();
+        let RouteMatch { route, other_limits } =
+            state.routes.find(authority.host(), head.uri.path())?;
         if endpoint::idle_connections() > connection.shared.max_idle_connections {
             state.services.values().for_each(|balancer| balancer.shrink_pools());
         }
@@ -141,7 +143,8 @@ async fn route(
             is_allowed: allow.is_empty() || state.cluster_addresses.matches(allow, origin.address),
             balancer: state.services.get(&route.config.service).cloned(),
             is_logged: state.settings.access_log || route.config.access_log,
-            route,
+            route: route.clone(),
+            other_limits,
         }
     };
     let entry = exchange.is_logged.then(|| exchange.log_entry(&head));
@@ -168,11 +171,12 @@ impl Exchange<'_> {
         {
             return Ok(response);
         }
-        if let Some(limit) = &config.rate_limit
-            && let Some(response) =
+        for limit in self.other_limits.iter().chain(&config.rate_limit) {
+            if let Some(response) =
                 self.connection.shared.rate_limits.refusal(limit, self.origin.address)
-        {
-            return Ok(response);
+            {
+                return Ok(response);
+            }
         }
         if let Some(users) = &self.route.basic_auth {
             let login = users.login(head.headers.get(header::AUTHORIZATION));

@@ -14,7 +14,7 @@ use shoal_proto::spec::route::is_hop_by_hop;
 use super::basic_auth::BasicAuth;
 use super::rejection::Rejection;
 use super::stats::Counters;
-use super::{ConfigError, Route, path};
+use super::{ConfigError, RateLimit, Route, path};
 
 /// A route, with its options parsed.
 pub(super) struct ActiveRoute {
@@ -56,6 +56,13 @@ impl ActiveRoute {
     }
 }
 
+/// The result of routing a request.
+pub(super) struct RouteMatch<'a> {
+    pub(super) route: &'a Arc<ActiveRoute>,
+    /// The limits of other routes that apply too, such as that of `/login` to `/Login`.
+    pub(super) other_limits: Vec<RateLimit>,
+}
+
 /// The routes of each host, longest prefix first.
 #[derive(Default)]
 pub(super) struct RouteTable(HashMap<String, Vec<Arc<ActiveRoute>>>);
@@ -83,17 +90,18 @@ impl RouteTable {
 
     /// Returns the host's route with the longest matching prefix, or else that of its wildcard.
     /// Rejects a path that could evade the checks of another route.
-    pub(super) fn find(&self, host: &str, path: &str) -> Result<&Arc<ActiveRoute>, Rejection> {
+    pub(super) fn find(&self, host: &str, path: &str) -> Result<RouteMatch<'_>, Rejection> {
         let normalized = || host.trim_end_matches('.').to_ascii_lowercase();
         let exact = self.0.get(host).or_else(|| self.0.get(&normalized()));
         let wildcard = || self.0.get(&format!("*.{}", normalized().split_once('.')?.1));
         let routes = exact.into_iter().chain(std::iter::once_with(wildcard).flatten()).flatten();
         let found = routes.clone().find(|route| path::has_prefix(path, route.prefix()));
         let found = found.ok_or(Rejection::NoRoute)?;
-        match ambiguity::is_ambiguous(path, found, routes.map(|route| &**route)) {
-            true => Err(Rejection::AmbiguousPath),
-            false => Ok(found),
+        let routes = routes.map(|route| &**route);
+        if ambiguity::is_ambiguous(path, found, routes.clone()) {
+            return Err(Rejection::AmbiguousPath);
         }
+        Ok(RouteMatch { route: found, other_limits: ambiguity::evaded_limits(path, found, routes) })
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (&str, &Arc<ActiveRoute>)> {

@@ -24,7 +24,7 @@ fn table(exact: &[Route], wildcard: &[Route]) -> RouteTable {
 }
 
 fn find<'a>(table: &'a RouteTable, path: &str) -> Result<&'a str, Rejection> {
-    table.find(HOST, path).map(|route| route.config.path.as_str())
+    table.find(HOST, path).map(|found| found.route.config.path.as_str())
 }
 
 fn paths() -> Vec<String> {

@@ -8,11 +8,28 @@ async fn get_as(proxy: &Fixture, client: &str) -> String {
     proxy.request("GET /", &format!("X-Forwarded-For: {client}\n\n")).await
 }
 
-#[tokio::test]
-async fn rate_limit_follows_the_real_client_and_outlives_other_changes() {
+fn hourly_limit() -> Option<RateLimit> {
     let period = Some(shoal_proto::ProtoDuration { seconds: 3600, nanos: 0 });
     let rate_limit = Some(RouteRateLimit { requests: 1, period, burst: None });
-    let rate_limit = RateLimit::of(&HttpRoute { rate_limit, ..HttpRoute::default() });
+    RateLimit::of(&HttpRoute { rate_limit, ..HttpRoute::default() })
+}
+
+#[tokio::test]
+async fn other_spellings_of_a_path_are_served_within_its_rate_limit() {
+    let proxy =
+        Fixture::start([route("/"), Route { rate_limit: hourly_limit(), ..route("/login") }]).await;
+    has(&proxy.get("/Login").await, "200 OK");
+    for path in ["/login", "/Login", "//login", "/%6cogin", "/a/../login"] {
+        has(&proxy.get(path).await, "429 Too Many Requests");
+    }
+    for path in ["/", "/logins", "/a/login", "/a/b/../login"] {
+        has(&proxy.get(path).await, "200 OK");
+    }
+}
+
+#[tokio::test]
+async fn rate_limit_follows_the_real_client_and_outlives_other_changes() {
+    let rate_limit = hourly_limit();
     let proxy = Fixture::start([Route { rate_limit, ..route("/") }, route("/free")]).await;
     has(&get_as(&proxy, "192.0.2.1").await, "200 OK");
     has(&get_as(&proxy, "192.0.2.2").await, "Retry-After: 3");
