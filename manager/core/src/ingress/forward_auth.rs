@@ -100,16 +100,21 @@ pub(crate) fn declared_routes(stack: &StackSpec) -> impl Iterator<Item = &HttpRo
 /// Returns a warning if a sign-in page has no open route. It is not an error, because the auth
 /// service may admit that path, or another stack may be about to route it.
 pub(crate) fn sign_in_warning(store: &Store, stack: &StackSpec) -> Option<String> {
-    let pages = declared_routes(stack)
-        .filter_map(|one| Some((&one.host, &one.forward_auth.as_ref()?.sign_in)));
-    let mut pages = pages.filter(|(_, page)| page.starts_with('/')).peekable();
-    pages.peek()?;
+    declared_routes(stack).find(|one| one.forward_auth.is_some())?;
     let others = store.routed_services().filter(|one| store.host_owner(one) != stack.name);
     let all: Vec<&HttpRoute> =
         declared_routes(stack).chain(others.flat_map(|one| one.routes())).collect();
-    let (host, page) = pages.find(|(host, page)| {
-        serving(&all, host, page).is_none_or(|one| one.forward_auth.is_some())
-    })?;
+    declared_routes(stack).find_map(|route| unrouted_sign_in(route, &all))
+}
+
+/// Describes the problem if none of `all` serves the sign-in page of `route` without a login.
+pub(super) fn unrouted_sign_in(route: &HttpRoute, all: &[&HttpRoute]) -> Option<String> {
+    let (host, page) = (&route.host, &route.forward_auth.as_ref()?.sign_in);
+    if !page.starts_with('/')
+        || serving(all, host, page).is_some_and(|one| one.forward_auth.is_none())
+    {
+        return None;
+    }
     let segment = page.split(['/', '?']).nth(1)?;
     Some(format!(
         "the sign-in page {host}{page} has no route without forward_auth, so users cannot log in; \

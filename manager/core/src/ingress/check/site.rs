@@ -10,6 +10,7 @@ use shoal_proto::v1::{
 
 use super::{CertificateFault, Check, Observations, Reply, Report, failed_if};
 use crate::cutover;
+use crate::ingress::forward_auth::unrouted_sign_in;
 
 const SECONDS_PER_DAY: u64 = 24 * 3600;
 /// Maximum number of the host's other routes that are named.
@@ -108,6 +109,10 @@ impl Check<'_> {
         }
         if status.failure() == RouteFailure::AuthUnavailable {
             add(Outcome::Failed, &status.error, &status.next_step);
+        }
+        let all = Vec::from_iter(self.store.routed_services().flat_map(|one| one.routes()));
+        if let Some(problem) = unrouted_sign_in(route, &all) {
+            add(Outcome::Warning, &problem, "");
         }
     }
 
