@@ -53,9 +53,13 @@ fn auth_service_decides_and_its_removal_admits_nobody() {
         || manager.must(&["ingress", "ls"]),
         |listed| !listed.contains("auth unavailable"),
     );
-    for command in
-        ["stack stop docs", "stack rm docs", "service stop docs_auth", "service rm docs_auth"]
-    {
+    for command in [
+        "stack stop docs",
+        "stack rm docs",
+        "service stop docs_auth",
+        "service rm docs_auth",
+        "service scale docs_auth=0",
+    ] {
         let refused = manager.ctl(&command.split(' ').collect::<Vec<_>>());
         assert!(refused.code != 0 && refused.stderr.contains("https://blog.lan"), "{refused:?}");
     }

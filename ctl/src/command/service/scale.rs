@@ -20,6 +20,9 @@ pub(crate) struct Scale {
     /// Services and their new replica counts
     #[arg(required = true, value_name = "SERVICE=REPLICAS", value_parser = replicas)]
     services: Vec<(String, u64)>,
+    /// Do not prompt if routes of other stacks lose their auth service
+    #[arg(short, long)]
+    force: bool,
     #[command(flatten)]
     volume_replicas: VolumeReplicasFlag,
     #[command(flatten)]
@@ -33,6 +36,11 @@ fn replicas(text: &str) -> Result<(String, u64), String> {
 }
 
 pub(super) async fn run(client: &mut Client, args: Scale) -> anyhow::Result<ExitCode> {
+    let emptied = args.services.iter().filter(|(_, replicas)| *replicas == 0);
+    let emptied: Vec<String> = emptied.map(|(service, _)| service.clone()).collect();
+    if !emptied.is_empty() {
+        crate::command::ingress::confirm_auth_loss(client, &[], &emptied, args.force).await?;
+    }
     let mut scaled = Vec::new();
     let volume_replicas = args.volume_replicas.choice().into();
     for (service, replicas) in args.services {
