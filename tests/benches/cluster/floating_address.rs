@@ -12,15 +12,15 @@ const ADDRESS: &str = "192.0.2.100";
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(20);
 
 pub(crate) fn measure(runs: usize) {
-    let samples = |prepare: fn(&TestCluster) -> Vec<BackgroundProcess>| {
-        Vec::from_iter((0..runs).map(|_| fail_over(prepare)))
-    };
-    let peer = samples(|cluster| cluster.managers.iter().map(keepalived).collect());
-    let leader = samples(add_address);
-    let follower = samples(|cluster| {
-        cluster.managers[0].must(&["node", "update", "--availability", "drain", "m1"]);
-        add_address(cluster)
-    });
+    let (mut peer, mut leader, mut follower) = (Vec::new(), Vec::new(), Vec::new());
+    for _ in 0..runs {
+        peer.push(fail_over(|cluster| cluster.managers.iter().map(keepalived).collect()));
+        leader.push(fail_over(add_address));
+        follower.push(fail_over(|cluster| {
+            cluster.managers[0].must(&["node", "update", "--availability", "drain", "m1"]);
+            add_address(cluster)
+        }));
+    }
     for (role, own) in [("a follower", follower), ("the leader", leader)] {
         let name = format!("Floating address moves from {role}");
         println!(
