@@ -120,6 +120,7 @@ measure() {
     local file=$1/${part/\//-}.jsonl started=$SECONDS path=$PATH program argument executable
     IFS=/ read -r program argument <<<"$part"
     [ "$program" != config ] || path=$compose_path
+    [ "$part" != cluster/address ] || path=$path:$PWD/target/programs/bin
     executable=$(grep -E "/$program(-[0-9a-f]+)?$" <<<"$programs")
     [[ $executable != */release/examples/* ]] || executable=target/$2/examples/$program
     echo "{\"part\": \"$part\", \"section\": \"$section\", \"environment\": $environment}" >"$file"
