@@ -32,12 +32,12 @@ fn check_names_the_first_failing_step() {
     agent.import_busybox();
     self_signed(agent, "own", "DNS:own.localhost");
     deploy(agent, "app", STACK);
-    let (node, stranger) = (agent.host.address(), outside.address());
+    let (node, external) = (agent.host.address(), outside.address());
     for (args, step, detail) in [
         ("a.localhost/etc/hostname", None, "gets status 200"),
         ("a.localhost", None, "/idle: app_idle has no healthy task"),
         ("own.localhost", None, "does not trust"),
-        (&format!("a.localhost --address {node} --address {stranger}"), Some("DNS"), "refuses"),
+        (&format!("a.localhost --address {node} --address {external}"), Some("DNS"), "refuses"),
         (&format!("a.localhost:444 --address {node}"), Some("Ports"), "listens on port 443"),
         ("wrong.localhost", Some("Certificate"), "do not include wrong.localhost"),
         ("https://b.localhost", Some("Route"), "routes are /api"),

@@ -80,7 +80,7 @@ impl Encoding {
     }
 }
 
-/// What a request says about the compression of its response.
+/// A request's preferences for the compression of its response.
 #[derive(Clone, Copy)]
 pub(super) struct Negotiation {
     encoding: Option<Encoding>,

@@ -21,7 +21,7 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a former holder keeps the address to finish its responses. It still answers ARP
 /// requests, so this is short.
 const DRAIN_PERIOD: Duration = Duration::from_secs(2);
-/// The same for a routed address, counted from the webhook's confirmation. Providers often respond
+/// Drain time of a routed address, from the webhook's confirmation. Providers often respond
 /// before they have moved the traffic.
 const ROUTED_DRAIN_PERIOD: Duration = Duration::from_secs(60);
 /// How long a conflict or a kernel error is reported. If a node forgot its error when the address

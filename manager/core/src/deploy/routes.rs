@@ -70,7 +70,7 @@ pub enum RouteProblem {
     MissingAuthService {
         /// The host of the URL.
         name: String,
-        /// What to write instead.
+        /// Advice on how to name the service.
         hint: String,
     },
     /// The proxies cannot reach the tasks of the named auth service.

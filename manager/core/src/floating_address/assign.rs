@@ -14,7 +14,7 @@ use crate::{edge, host_firewall, ingress};
 
 /// Silence after which a holder loses its addresses, however long its tasks may stay.
 const HOLDER_TIMEOUT: Duration = Duration::from_secs(3);
-/// The same for a manager that has not connected to a new leader. It is probably the old leader,
+/// Timeout for a manager that has not connected to a new leader. It is probably the old leader,
 /// and has been silent during the election too.
 const MANAGER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Silence after which a node gets no address, because it has missed a heartbeat.
@@ -22,7 +22,7 @@ const CANDIDATE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long a new address waits for the reports of all nodes.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What the leader has heard from a node.
+/// The state of the leader's contact with a node.
 #[derive(Debug, Clone, Copy)]
 pub struct Contact {
     /// Time since the last heartbeat or, without one, since the election.

@@ -55,7 +55,7 @@ pub(crate) fn is_routable(store: &Store, service: &Service) -> bool {
 /// A network namespace that a task has joined.
 pub(crate) enum SharedNamespace<'a> {
     Host,
-    /// That of another task, whose default route is on this network.
+    /// The namespace of another task, whose default route is on this network.
     Task(&'a Attachment),
 }
 

@@ -70,7 +70,7 @@ pub enum CertificateFault {
     Untrusted,
 }
 
-/// What the manager has found out on the network.
+/// Results of the manager's DNS lookups and probes.
 #[derive(Debug, Default)]
 pub struct Observations {
     /// The host's addresses.
