@@ -73,6 +73,8 @@ pub enum Feature {
     EdgeNodes,
     /// The cluster can have [`crate::v1::FloatingAddress`]es.
     FloatingAddresses,
+    /// Volumes can have a [`crate::v1::VolumeMirror`].
+    Mirrors,
     /// The cluster has a backup policy and an instance, and an operation can pause, back up and
     /// restore several volumes.
     ClusterBackups,
@@ -111,6 +113,7 @@ impl Feature {
             | Self::ProxyProtocol
             | Self::EdgeNodes
             | Self::FloatingAddresses
+            | Self::Mirrors
             | Self::ClusterBackups
             | Self::ImageLimits => 10,
         };

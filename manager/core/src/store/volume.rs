@@ -55,6 +55,10 @@ pub struct Volume {
     pub backup: v1::BackupStatus,
     /// The running or most recent operation. See [`crate::volume_operation`].
     pub operation: Option<VolumeOperation>,
+    /// Size that `x-shoal-mirror` asks for, or 0 if the volume is not to be mirrored.
+    pub mirror_bytes: u64,
+    /// Set if the current copy is on a replicated block device. See [`crate::mirror`].
+    pub mirror: Option<v1::VolumeMirror>,
 }
 
 impl Volume {
@@ -83,6 +87,8 @@ impl Volume {
             storage: v1::VolumeStorage::default(),
             backup: v1::BackupStatus::default(),
             operation: None,
+            mirror_bytes: 0,
+            mirror: None,
         }
     }
 
@@ -278,6 +284,9 @@ impl From<&Volume> for v1::ClusterVolume {
                 .filter(|own| *own != v1::VolumeStorage::default()),
             backup: Some(volume.backup.clone()),
             operation: volume.operation.clone(),
+            mirror_bytes: volume.mirror_bytes,
+            mirror: volume.mirror.clone(),
+            mirror_status: None,
         }
     }
 }
@@ -303,6 +312,8 @@ impl TryFrom<v1::ClusterVolume> for Volume {
             storage: volume.storage.unwrap_or_default(),
             backup: volume.backup.unwrap_or_default(),
             operation: volume.operation,
+            mirror_bytes: volume.mirror_bytes,
+            mirror: volume.mirror,
         })
     }
 }
