@@ -4387,9 +4387,6 @@ pub struct VolumeMirror {
     /// Whether an operator's command or a host shutdown caused the present loss of protection.
     #[prost(bool, tag = "11")]
     pub planned: bool,
-    /// Images of the volume's users, which the standby pulls in advance. Set only in assignments.
-    #[prost(string, repeated, tag = "12")]
-    pub images: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for VolumeMirror {
     const NAME: &'static str = "VolumeMirror";
@@ -31369,7 +31366,7 @@ impl ::prost::Name for Peer {
 pub struct AssignmentChange {
     #[prost(
         oneof = "assignment_change::Change",
-        tags = "1, 2, 3, 15, 16, 4, 5, 6, 7, 8, 9, 10, 18, 19, 20, 11, 12, 13, 14, 17"
+        tags = "1, 2, 3, 15, 16, 4, 5, 6, 7, 8, 9, 10, 18, 19, 20, 11, 12, 13, 14, 17, 140"
     )]
     pub change: ::core::option::Option<assignment_change::Change>,
 }
@@ -31423,6 +31420,9 @@ pub mod assignment_change {
         /// Replaces the previous list.
         #[prost(message, tag = "17")]
         VolumeSteps(super::VolumeSteps),
+        /// Replaces the previous list.
+        #[prost(message, tag = "140")]
+        StandbyTasks(super::StandbyTasks),
     }
 }
 impl ::prost::Name for AssignmentChange {
@@ -31433,6 +31433,23 @@ impl ::prost::Name for AssignmentChange {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.AssignmentChange".into()
+    }
+}
+/// What a node needs in advance to take over the mirrored volumes of which it is the standby.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StandbyTasks {
+    /// One template for each service, with only its images and host paths.
+    #[prost(message, repeated, tag = "1")]
+    pub tasks: ::prost::alloc::vec::Vec<Task>,
+}
+impl ::prost::Name for StandbyTasks {
+    const NAME: &'static str = "StandbyTasks";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StandbyTasks".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StandbyTasks".into()
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -45,7 +45,8 @@ impl ClusterView {
                 Change::IngressSettings(_)
                 | Change::Certificate(_)
                 | Change::RemoveCertificate(_)
-                | Change::VolumeSteps(_) => continue,
+                | Change::VolumeSteps(_)
+                | Change::StandbyTasks(_) => continue,
                 Change::RemoveNetwork(id) => (Kind::Network, id),
                 Change::RemoveFrontend(id) => (Kind::Frontend, id),
                 Change::RemoveEndpoint(id) => (Kind::Endpoint, id),

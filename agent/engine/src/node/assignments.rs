@@ -43,6 +43,8 @@ pub struct Assigned {
     pub(crate) volumes: Arc<BTreeMap<String, ClusterVolume>>,
     /// Running volume operations. They are not saved, so they are unknown after a restart.
     volume_steps: Option<Arc<[VolumeStep]>>,
+    /// Templates of the tasks that a mirror's failover would start here. They are not saved.
+    pub(crate) standby_tasks: Arc<[Task]>,
     /// Settings of the HTTP ingress. Like its certificates and password files, they are not saved,
     /// so they are unknown after a restart.
     pub(crate) ingress: Option<IngressSettings>,
@@ -137,6 +139,7 @@ impl Assigned {
             }
             Change::Volume(one) => _ = Arc::make_mut(&mut self.volumes).insert(one.id.clone(), one),
             Change::VolumeSteps(all) => self.volume_steps = Some(all.steps.into()),
+            Change::StandbyTasks(all) => self.standby_tasks = all.tasks.into(),
             Change::IngressSettings(settings) => self.ingress = Some(settings),
             Change::Certificate(one) => _ = self.certificates.insert(one.id.clone(), one.into()),
             Change::RemoveTask(id) => _ = self.tasks.remove(&id),

@@ -135,6 +135,7 @@ enum Kind {
     Payload,
     Volume,
     VolumeSteps,
+    StandbyTasks,
     IngressSettings,
     Certificate,
     Peer,
@@ -166,6 +167,7 @@ fn subject(change: &Change) -> (Kind, &str, bool) {
         Change::Endpoint(object) => (Kind::Endpoint, object.task_id.as_str(), true),
         Change::RemoveEndpoint(id) => (Kind::Endpoint, id.as_str(), false),
         Change::VolumeSteps(all) => (Kind::VolumeSteps, "", !all.steps.is_empty()),
+        Change::StandbyTasks(all) => (Kind::StandbyTasks, "", !all.tasks.is_empty()),
         Change::IngressSettings(_) => (Kind::IngressSettings, "", true),
     }
 }
@@ -183,6 +185,7 @@ fn removal((kind, id): ObjectKey) -> Change {
         Kind::Container => Change::RemoveContainer(id.into()),
         Kind::Endpoint => Change::RemoveEndpoint(id.into()),
         Kind::VolumeSteps => Change::VolumeSteps(Default::default()),
+        Kind::StandbyTasks => Change::StandbyTasks(Default::default()),
         Kind::IngressSettings => Change::IngressSettings(Default::default()),
     }
 }

@@ -45,6 +45,7 @@ impl Agent {
                 Change::Container(one) => drop(self.containers.insert(one.id.clone(), one)),
                 Change::Volume(one) => drop(self.volumes.insert(one.id.clone(), one)),
                 Change::VolumeSteps(_)
+                | Change::StandbyTasks(_)
                 | Change::IngressSettings(_)
                 | Change::Certificate(_)
                 | Change::RemoveCertificate(_) => {}
