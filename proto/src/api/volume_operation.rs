@@ -53,6 +53,12 @@ impl VolumeOperation {
     pub fn acting_node(&self) -> Option<&String> {
         match self.phase() {
             _ if self.step_done => None,
+            // The mirror does the work of these phases.
+            VolumePhase::Online | VolumePhase::Offline
+                if self.kind() == VolumeOperationKind::Switch =>
+            {
+                None
+            }
             VolumePhase::Committed => Some(&self.target_node_id),
             _ if !self.error.is_empty() => None,
             VolumePhase::Online | VolumePhase::Offline => Some(&self.target_node_id),
@@ -74,7 +80,8 @@ impl fmt::Display for VolumeOperationKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Unspecified => "operation",
-            Self::Move => "move",
+            Self::Move | Self::Switch => "move",
+            Self::Convert => "conversion",
             Self::Copy => "copy",
             Self::Import => "import",
             Self::Restore => "restore",

@@ -4777,6 +4777,9 @@ pub struct VolumeOperation {
         ::prost::alloc::string::String,
         VolumeMirror,
     >,
+    /// Whether the commit has replaced a protected copy, so that the users wait for a new standby.
+    #[prost(bool, tag = "143")]
+    pub awaits_protection: bool,
 }
 impl ::prost::Name for VolumeOperation {
     const NAME: &'static str = "VolumeOperation";
@@ -4916,7 +4919,8 @@ pub struct MoveVolumeRequest {
     /// Target node by name or ID. If empty, the eligible node with the fewest tasks is chosen.
     #[prost(string, tag = "2")]
     pub to: ::prost::alloc::string::String,
-    /// Move even if anonymous volumes of the users stay behind.
+    /// Move even if anonymous volumes of the users stay behind, or a mirrored volume is unprotected
+    /// during the move.
     #[prost(bool, tag = "3")]
     pub force: bool,
 }
@@ -5015,6 +5019,9 @@ pub struct VolumeOperationStatus {
     /// Whether the target is down or was removed.
     #[prost(bool, tag = "6")]
     pub target_down: bool,
+    /// The least advanced of the volumes' mirrors, while the operation waits for a standby.
+    #[prost(message, optional, tag = "143")]
+    pub mirror_status: ::core::option::Option<MirrorStatus>,
 }
 impl ::prost::Name for VolumeOperationStatus {
     const NAME: &'static str = "VolumeOperationStatus";
@@ -16740,7 +16747,8 @@ pub struct UpdateNodeRequest {
     /// New role. Demotion fails if too few managers would remain.
     #[prost(enumeration = "NodeRole", optional, tag = "5")]
     pub role: ::core::option::Option<i32>,
-    /// Drain the node even if services cannot leave it because of their data.
+    /// Drain the node even if services cannot leave it because of their data. Drain or demote it even
+    /// if mirrored volumes lose their protection.
     #[prost(bool, tag = "6")]
     pub accept_impact: bool,
     /// Fail with ABORTED unless the node has this version. 0 skips the check.
@@ -16837,6 +16845,15 @@ pub struct NodeImpact {
     /// Tasks, as SERVICE.SLOT, that would leave anonymous volumes behind.
     #[prost(string, repeated, tag = "3")]
     pub anonymous_volume_tasks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Mirrored volumes among `volumes` that a drain switches to their standbys, by name.
+    #[prost(string, repeated, tag = "143")]
+    pub switching_volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Mirrored volumes whose standby is on the node.
+    #[prost(message, repeated, tag = "144")]
+    pub standby_volumes: ::prost::alloc::vec::Vec<ClusterVolume>,
+    /// Describes the mirrored volumes that a drain would leave without a usable standby.
+    #[prost(string, repeated, tag = "145")]
+    pub drain_risks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for NodeImpact {
     const NAME: &'static str = "NodeImpact";
@@ -16954,6 +16971,9 @@ pub struct AdoptVolumeRequest {
     /// The node whose data to use.
     #[prost(string, tag = "2")]
     pub node: ::prost::alloc::string::String,
+    /// Adopt a copy of a mirrored volume even if it may lack acknowledged writes.
+    #[prost(bool, tag = "143")]
+    pub accept_loss: bool,
 }
 impl ::prost::Name for AdoptVolumeRequest {
     const NAME: &'static str = "AdoptVolumeRequest";
