@@ -5571,6 +5571,13 @@ pub struct VolumeCopy {
     /// replaced.
     #[prost(bool, tag = "40")]
     pub displaced: bool,
+    /// Set if the copy is on a replicated block device. Has only the ID, and for a stale copy the size
+    /// and the newest epoch that the node knows.
+    #[prost(message, optional, tag = "137")]
+    pub mirror: ::core::option::Option<VolumeMirror>,
+    /// Whether a stale copy on such a device is unusable, because its resync did not finish.
+    #[prost(bool, tag = "138")]
+    pub inconsistent: bool,
 }
 impl ::prost::Name for VolumeCopy {
     const NAME: &'static str = "VolumeCopy";
