@@ -1439,6 +1439,332 @@ impl ::prost::Name for Meta {
         "/shoal.v1.Meta".into()
     }
 }
+/// The replicated block device that holds a volume's current copy.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumeMirror {
+    /// Identifies the device's data on both nodes. A failover or switch keeps it.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(enumeration = "MirrorState", tag = "2")]
+    pub state: i32,
+    /// Incremented by every transition. Reports from other epochs cause no transition.
+    #[prost(uint64, tag = "3")]
+    pub epoch: u64,
+    #[prost(uint64, tag = "4")]
+    pub size_bytes: u64,
+    /// Unset while no node can be the standby.
+    #[prost(message, optional, tag = "5")]
+    pub standby: ::core::option::Option<MirrorStandby>,
+    /// When the volume ceased to be protected. Unset while it is protected, and if it never was.
+    #[prost(message, optional, tag = "6")]
+    pub degraded_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Why the last transition happened, for operators.
+    #[prost(string, tag = "7")]
+    pub reason: ::prost::alloc::string::String,
+    /// Number of standbys that the device has had. Only the first can skip the unwritten blocks.
+    #[prost(uint32, tag = "8")]
+    pub standby_count: u32,
+    /// Whether an operator has accepted the primary's copy, whatever the other copy has.
+    #[prost(bool, tag = "9")]
+    pub forced: bool,
+    /// Whether the cluster was restored, so that the record may name the wrong primary.
+    #[prost(bool, tag = "10")]
+    pub restored: bool,
+    /// Whether an operator's command or a host shutdown caused the present loss of protection.
+    #[prost(bool, tag = "11")]
+    pub planned: bool,
+}
+impl ::prost::Name for VolumeMirror {
+    const NAME: &'static str = "VolumeMirror";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.VolumeMirror".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.VolumeMirror".into()
+    }
+}
+/// The second copy of a mirror.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MirrorStandby {
+    #[prost(string, tag = "1")]
+    pub node_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub node_name: ::prost::alloc::string::String,
+    /// The attachment that was up to date when the volume became protected. See MirrorReport.
+    #[prost(string, tag = "3")]
+    pub attachment_id: ::prost::alloc::string::String,
+    /// TCP port on the overlay addresses of both nodes.
+    #[prost(uint32, tag = "4")]
+    pub port: u32,
+    /// Authenticates the two copies to each other. Sent only to their nodes.
+    #[prost(string, tag = "5")]
+    pub secret: ::prost::alloc::string::String,
+    /// Since when the standby has been unusable. Unset while it is connected.
+    #[prost(message, optional, tag = "6")]
+    pub away_since: ::core::option::Option<::prost_types::Timestamp>,
+}
+impl ::prost::Name for MirrorStandby {
+    const NAME: &'static str = "MirrorStandby";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.MirrorStandby".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.MirrorStandby".into()
+    }
+}
+/// A node's report about its copy of a mirror.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MirrorReport {
+    /// The newest epoch that the node knew before it observed the device.
+    #[prost(uint64, tag = "1")]
+    pub epoch: u64,
+    /// Changes whenever the disk is attached, as after a reboot, but not when the agent restarts.
+    #[prost(string, tag = "2")]
+    pub attachment_id: ::prost::alloc::string::String,
+    /// Whether the device has DRBD's primary role.
+    #[prost(bool, tag = "3")]
+    pub primary: bool,
+    /// Whether the device holds back writes because it has lost its peer.
+    #[prost(bool, tag = "4")]
+    pub suspended: bool,
+    #[prost(enumeration = "MirrorConnection", tag = "5")]
+    pub connection: i32,
+    #[prost(enumeration = "MirrorDisk", tag = "6")]
+    pub disk: i32,
+    #[prost(enumeration = "MirrorDisk", tag = "7")]
+    pub peer_disk: i32,
+    /// Progress of a running resync, from 0 to 100.
+    #[prost(uint32, optional, tag = "8")]
+    pub resync_percent: ::core::option::Option<u32>,
+    /// Size of the node's backing storage.
+    #[prost(uint64, tag = "9")]
+    pub size_bytes: u64,
+    /// Why the node cannot do what the record asks for.
+    #[prost(string, tag = "10")]
+    pub error: ::prost::alloc::string::String,
+}
+impl ::prost::Name for MirrorReport {
+    const NAME: &'static str = "MirrorReport";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.MirrorReport".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.MirrorReport".into()
+    }
+}
+/// Whether a node can hold a copy of a mirror.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MirrorCapability {
+    /// What the node lacks, and how to install it. Empty if the node is capable.
+    #[prost(string, tag = "1")]
+    pub missing: ::prost::alloc::string::String,
+}
+impl ::prost::Name for MirrorCapability {
+    const NAME: &'static str = "MirrorCapability";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.MirrorCapability".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.MirrorCapability".into()
+    }
+}
+/// Summary of a volume's mirror for clients.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MirrorStatus {
+    #[prost(enumeration = "VolumeProtection", tag = "1")]
+    pub protection: i32,
+    /// Why the volume is not protected, and what to do about it.
+    #[prost(string, tag = "2")]
+    pub message: ::prost::alloc::string::String,
+    /// Progress of a running resync, from 0 to 100.
+    #[prost(uint32, optional, tag = "3")]
+    pub resync_percent: ::core::option::Option<u32>,
+}
+impl ::prost::Name for MirrorStatus {
+    const NAME: &'static str = "MirrorStatus";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.MirrorStatus".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.MirrorStatus".into()
+    }
+}
+/// What the two copies of a mirror may do. The primary is the node of the volume's record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum MirrorState {
+    Unspecified = 0,
+    /// The primary is disconnected and acknowledges writes by itself. A standby is outdated.
+    Standalone = 1,
+    /// The copies connect, and the standby catches up. It must not be promoted.
+    Syncing = 2,
+    /// The standby has every acknowledged write, for as long as it has the recorded attachment.
+    Protected = 3,
+    /// The standby stays disconnected until the primary has certainly stopped serving.
+    FailingOver = 4,
+    /// The volume's users stop, and the primary demotes its copy so that the roles can be exchanged.
+    Switching = 5,
+}
+impl MirrorState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "MIRROR_STATE_UNSPECIFIED",
+            Self::Standalone => "MIRROR_STATE_STANDALONE",
+            Self::Syncing => "MIRROR_STATE_SYNCING",
+            Self::Protected => "MIRROR_STATE_PROTECTED",
+            Self::FailingOver => "MIRROR_STATE_FAILING_OVER",
+            Self::Switching => "MIRROR_STATE_SWITCHING",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "MIRROR_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "MIRROR_STATE_STANDALONE" => Some(Self::Standalone),
+            "MIRROR_STATE_SYNCING" => Some(Self::Syncing),
+            "MIRROR_STATE_PROTECTED" => Some(Self::Protected),
+            "MIRROR_STATE_FAILING_OVER" => Some(Self::FailingOver),
+            "MIRROR_STATE_SWITCHING" => Some(Self::Switching),
+            _ => None,
+        }
+    }
+}
+/// State of a copy's disk, as in DRBD.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum MirrorDisk {
+    /// Unknown, as for a peer that is disconnected.
+    Unspecified = 0,
+    /// Not attached, or detached after an I/O error.
+    Diskless = 1,
+    /// Unusable until a resync has finished.
+    Inconsistent = 2,
+    /// Usable, but known to lack writes.
+    Outdated = 3,
+    /// Usable, but may lack writes.
+    Consistent = 4,
+    /// Current as far as DRBD knows. An excluded standby also has this state.
+    UpToDate = 5,
+}
+impl MirrorDisk {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "MIRROR_DISK_UNSPECIFIED",
+            Self::Diskless => "MIRROR_DISK_DISKLESS",
+            Self::Inconsistent => "MIRROR_DISK_INCONSISTENT",
+            Self::Outdated => "MIRROR_DISK_OUTDATED",
+            Self::Consistent => "MIRROR_DISK_CONSISTENT",
+            Self::UpToDate => "MIRROR_DISK_UP_TO_DATE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "MIRROR_DISK_UNSPECIFIED" => Some(Self::Unspecified),
+            "MIRROR_DISK_DISKLESS" => Some(Self::Diskless),
+            "MIRROR_DISK_INCONSISTENT" => Some(Self::Inconsistent),
+            "MIRROR_DISK_OUTDATED" => Some(Self::Outdated),
+            "MIRROR_DISK_CONSISTENT" => Some(Self::Consistent),
+            "MIRROR_DISK_UP_TO_DATE" => Some(Self::UpToDate),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum MirrorConnection {
+    Unspecified = 0,
+    /// Neither connected nor trying to connect.
+    Standalone = 1,
+    Connecting = 2,
+    Connected = 3,
+}
+impl MirrorConnection {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "MIRROR_CONNECTION_UNSPECIFIED",
+            Self::Standalone => "MIRROR_CONNECTION_STANDALONE",
+            Self::Connecting => "MIRROR_CONNECTION_CONNECTING",
+            Self::Connected => "MIRROR_CONNECTION_CONNECTED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "MIRROR_CONNECTION_UNSPECIFIED" => Some(Self::Unspecified),
+            "MIRROR_CONNECTION_STANDALONE" => Some(Self::Standalone),
+            "MIRROR_CONNECTION_CONNECTING" => Some(Self::Connecting),
+            "MIRROR_CONNECTION_CONNECTED" => Some(Self::Connected),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum VolumeProtection {
+    Unspecified = 0,
+    /// The cluster cannot protect the volume yet.
+    Unprotected = 1,
+    /// The standby is catching up.
+    Syncing = 2,
+    /// The volume survives the loss of any one node.
+    Protected = 3,
+    /// The volume has lost its standby, and does not fail over.
+    Degraded = 4,
+    FailingOver = 5,
+    Switching = 6,
+    /// No reachable copy is known to have every write, so the volume's users do not start.
+    Waiting = 7,
+}
+impl VolumeProtection {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "VOLUME_PROTECTION_UNSPECIFIED",
+            Self::Unprotected => "VOLUME_PROTECTION_UNPROTECTED",
+            Self::Syncing => "VOLUME_PROTECTION_SYNCING",
+            Self::Protected => "VOLUME_PROTECTION_PROTECTED",
+            Self::Degraded => "VOLUME_PROTECTION_DEGRADED",
+            Self::FailingOver => "VOLUME_PROTECTION_FAILING_OVER",
+            Self::Switching => "VOLUME_PROTECTION_SWITCHING",
+            Self::Waiting => "VOLUME_PROTECTION_WAITING",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "VOLUME_PROTECTION_UNSPECIFIED" => Some(Self::Unspecified),
+            "VOLUME_PROTECTION_UNPROTECTED" => Some(Self::Unprotected),
+            "VOLUME_PROTECTION_SYNCING" => Some(Self::Syncing),
+            "VOLUME_PROTECTION_PROTECTED" => Some(Self::Protected),
+            "VOLUME_PROTECTION_DEGRADED" => Some(Self::Degraded),
+            "VOLUME_PROTECTION_FAILING_OVER" => Some(Self::FailingOver),
+            "VOLUME_PROTECTION_SWITCHING" => Some(Self::Switching),
+            "VOLUME_PROTECTION_WAITING" => Some(Self::Waiting),
+            _ => None,
+        }
+    }
+}
 /// Selects a backup and supplies its keys.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
@@ -2477,6 +2803,12 @@ pub struct GetClusterStatusResponse {
     /// The floating addresses.
     #[prost(message, repeated, tag = "123")]
     pub floating_addresses: ::prost::alloc::vec::Vec<FloatingAddressStatus>,
+    /// The volumes that have or ask for a mirror, by name.
+    #[prost(btree_map = "string, message", tag = "147")]
+    pub mirrors: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        MirrorStatus,
+    >,
 }
 impl ::prost::Name for GetClusterStatusResponse {
     const NAME: &'static str = "GetClusterStatusResponse";
@@ -3014,6 +3346,10 @@ pub enum AlertCondition {
     HostError = 76,
     /// No node holds a floating address, or its webhook fails.
     AddressDown = 123,
+    /// A mirrored volume has lost its protection, and does not fail over.
+    MirrorDegraded = 147,
+    /// No reachable copy of a mirrored volume is known to have every write, so its services wait.
+    MirrorWaiting = 148,
 }
 impl AlertCondition {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -3050,6 +3386,8 @@ impl AlertCondition {
             Self::HostWarning => "ALERT_CONDITION_HOST_WARNING",
             Self::HostError => "ALERT_CONDITION_HOST_ERROR",
             Self::AddressDown => "ALERT_CONDITION_ADDRESS_DOWN",
+            Self::MirrorDegraded => "ALERT_CONDITION_MIRROR_DEGRADED",
+            Self::MirrorWaiting => "ALERT_CONDITION_MIRROR_WAITING",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -3083,6 +3421,8 @@ impl AlertCondition {
             "ALERT_CONDITION_HOST_WARNING" => Some(Self::HostWarning),
             "ALERT_CONDITION_HOST_ERROR" => Some(Self::HostError),
             "ALERT_CONDITION_ADDRESS_DOWN" => Some(Self::AddressDown),
+            "ALERT_CONDITION_MIRROR_DEGRADED" => Some(Self::MirrorDegraded),
+            "ALERT_CONDITION_MIRROR_WAITING" => Some(Self::MirrorWaiting),
             _ => None,
         }
     }
@@ -4353,332 +4693,6 @@ crate::grpc::wire_message!(GetBackupRunRequest);
 crate::grpc::wire_message!(GetBackupRunResponse);
 crate::grpc::wire_message!(ListBackupsRequest);
 crate::grpc::wire_message!(ListBackupsResponse);
-/// The replicated block device that holds a volume's current copy.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct VolumeMirror {
-    /// Identifies the device's data on both nodes. A failover or switch keeps it.
-    #[prost(string, tag = "1")]
-    pub id: ::prost::alloc::string::String,
-    #[prost(enumeration = "MirrorState", tag = "2")]
-    pub state: i32,
-    /// Incremented by every transition. Reports from other epochs cause no transition.
-    #[prost(uint64, tag = "3")]
-    pub epoch: u64,
-    #[prost(uint64, tag = "4")]
-    pub size_bytes: u64,
-    /// Unset while no node can be the standby.
-    #[prost(message, optional, tag = "5")]
-    pub standby: ::core::option::Option<MirrorStandby>,
-    /// When the volume ceased to be protected. Unset while it is protected, and if it never was.
-    #[prost(message, optional, tag = "6")]
-    pub degraded_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Why the last transition happened, for operators.
-    #[prost(string, tag = "7")]
-    pub reason: ::prost::alloc::string::String,
-    /// Number of standbys that the device has had. Only the first can skip the unwritten blocks.
-    #[prost(uint32, tag = "8")]
-    pub standby_count: u32,
-    /// Whether an operator has accepted the primary's copy, whatever the other copy has.
-    #[prost(bool, tag = "9")]
-    pub forced: bool,
-    /// Whether the cluster was restored, so that the record may name the wrong primary.
-    #[prost(bool, tag = "10")]
-    pub restored: bool,
-    /// Whether an operator's command or a host shutdown caused the present loss of protection.
-    #[prost(bool, tag = "11")]
-    pub planned: bool,
-}
-impl ::prost::Name for VolumeMirror {
-    const NAME: &'static str = "VolumeMirror";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.VolumeMirror".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.VolumeMirror".into()
-    }
-}
-/// The second copy of a mirror.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct MirrorStandby {
-    #[prost(string, tag = "1")]
-    pub node_id: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub node_name: ::prost::alloc::string::String,
-    /// The attachment that was up to date when the volume became protected. See MirrorReport.
-    #[prost(string, tag = "3")]
-    pub attachment_id: ::prost::alloc::string::String,
-    /// TCP port on the overlay addresses of both nodes.
-    #[prost(uint32, tag = "4")]
-    pub port: u32,
-    /// Authenticates the two copies to each other. Sent only to their nodes.
-    #[prost(string, tag = "5")]
-    pub secret: ::prost::alloc::string::String,
-    /// Since when the standby has been unusable. Unset while it is connected.
-    #[prost(message, optional, tag = "6")]
-    pub away_since: ::core::option::Option<::prost_types::Timestamp>,
-}
-impl ::prost::Name for MirrorStandby {
-    const NAME: &'static str = "MirrorStandby";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.MirrorStandby".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.MirrorStandby".into()
-    }
-}
-/// A node's report about its copy of a mirror.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct MirrorReport {
-    /// The newest epoch that the node knew before it observed the device.
-    #[prost(uint64, tag = "1")]
-    pub epoch: u64,
-    /// Changes whenever the disk is attached, as after a reboot, but not when the agent restarts.
-    #[prost(string, tag = "2")]
-    pub attachment_id: ::prost::alloc::string::String,
-    /// Whether the device has DRBD's primary role.
-    #[prost(bool, tag = "3")]
-    pub primary: bool,
-    /// Whether the device holds back writes because it has lost its peer.
-    #[prost(bool, tag = "4")]
-    pub suspended: bool,
-    #[prost(enumeration = "MirrorConnection", tag = "5")]
-    pub connection: i32,
-    #[prost(enumeration = "MirrorDisk", tag = "6")]
-    pub disk: i32,
-    #[prost(enumeration = "MirrorDisk", tag = "7")]
-    pub peer_disk: i32,
-    /// Progress of a running resync, from 0 to 100.
-    #[prost(uint32, optional, tag = "8")]
-    pub resync_percent: ::core::option::Option<u32>,
-    /// Size of the node's backing storage.
-    #[prost(uint64, tag = "9")]
-    pub size_bytes: u64,
-    /// Why the node cannot do what the record asks for.
-    #[prost(string, tag = "10")]
-    pub error: ::prost::alloc::string::String,
-}
-impl ::prost::Name for MirrorReport {
-    const NAME: &'static str = "MirrorReport";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.MirrorReport".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.MirrorReport".into()
-    }
-}
-/// Whether a node can hold a copy of a mirror.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct MirrorCapability {
-    /// What the node lacks, and how to install it. Empty if the node is capable.
-    #[prost(string, tag = "1")]
-    pub missing: ::prost::alloc::string::String,
-}
-impl ::prost::Name for MirrorCapability {
-    const NAME: &'static str = "MirrorCapability";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.MirrorCapability".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.MirrorCapability".into()
-    }
-}
-/// Summary of a volume's mirror for clients.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct MirrorStatus {
-    #[prost(enumeration = "VolumeProtection", tag = "1")]
-    pub protection: i32,
-    /// Why the volume is not protected, and what to do about it.
-    #[prost(string, tag = "2")]
-    pub message: ::prost::alloc::string::String,
-    /// Progress of a running resync, from 0 to 100.
-    #[prost(uint32, optional, tag = "3")]
-    pub resync_percent: ::core::option::Option<u32>,
-}
-impl ::prost::Name for MirrorStatus {
-    const NAME: &'static str = "MirrorStatus";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.MirrorStatus".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.MirrorStatus".into()
-    }
-}
-/// What the two copies of a mirror may do. The primary is the node of the volume's record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum MirrorState {
-    Unspecified = 0,
-    /// The primary is disconnected and acknowledges writes by itself. A standby is outdated.
-    Standalone = 1,
-    /// The copies connect, and the standby catches up. It must not be promoted.
-    Syncing = 2,
-    /// The standby has every acknowledged write, for as long as it has the recorded attachment.
-    Protected = 3,
-    /// The standby stays disconnected until the primary has certainly stopped serving.
-    FailingOver = 4,
-    /// The volume's users stop, and the primary demotes its copy so that the roles can be exchanged.
-    Switching = 5,
-}
-impl MirrorState {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Unspecified => "MIRROR_STATE_UNSPECIFIED",
-            Self::Standalone => "MIRROR_STATE_STANDALONE",
-            Self::Syncing => "MIRROR_STATE_SYNCING",
-            Self::Protected => "MIRROR_STATE_PROTECTED",
-            Self::FailingOver => "MIRROR_STATE_FAILING_OVER",
-            Self::Switching => "MIRROR_STATE_SWITCHING",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "MIRROR_STATE_UNSPECIFIED" => Some(Self::Unspecified),
-            "MIRROR_STATE_STANDALONE" => Some(Self::Standalone),
-            "MIRROR_STATE_SYNCING" => Some(Self::Syncing),
-            "MIRROR_STATE_PROTECTED" => Some(Self::Protected),
-            "MIRROR_STATE_FAILING_OVER" => Some(Self::FailingOver),
-            "MIRROR_STATE_SWITCHING" => Some(Self::Switching),
-            _ => None,
-        }
-    }
-}
-/// State of a copy's disk, as in DRBD.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum MirrorDisk {
-    /// Unknown, as for a peer that is disconnected.
-    Unspecified = 0,
-    /// Not attached, or detached after an I/O error.
-    Diskless = 1,
-    /// Unusable until a resync has finished.
-    Inconsistent = 2,
-    /// Usable, but known to lack writes.
-    Outdated = 3,
-    /// Usable, but may lack writes.
-    Consistent = 4,
-    /// Current as far as DRBD knows. An excluded standby also has this state.
-    UpToDate = 5,
-}
-impl MirrorDisk {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Unspecified => "MIRROR_DISK_UNSPECIFIED",
-            Self::Diskless => "MIRROR_DISK_DISKLESS",
-            Self::Inconsistent => "MIRROR_DISK_INCONSISTENT",
-            Self::Outdated => "MIRROR_DISK_OUTDATED",
-            Self::Consistent => "MIRROR_DISK_CONSISTENT",
-            Self::UpToDate => "MIRROR_DISK_UP_TO_DATE",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "MIRROR_DISK_UNSPECIFIED" => Some(Self::Unspecified),
-            "MIRROR_DISK_DISKLESS" => Some(Self::Diskless),
-            "MIRROR_DISK_INCONSISTENT" => Some(Self::Inconsistent),
-            "MIRROR_DISK_OUTDATED" => Some(Self::Outdated),
-            "MIRROR_DISK_CONSISTENT" => Some(Self::Consistent),
-            "MIRROR_DISK_UP_TO_DATE" => Some(Self::UpToDate),
-            _ => None,
-        }
-    }
-}
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum MirrorConnection {
-    Unspecified = 0,
-    /// Neither connected nor trying to connect.
-    Standalone = 1,
-    Connecting = 2,
-    Connected = 3,
-}
-impl MirrorConnection {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Unspecified => "MIRROR_CONNECTION_UNSPECIFIED",
-            Self::Standalone => "MIRROR_CONNECTION_STANDALONE",
-            Self::Connecting => "MIRROR_CONNECTION_CONNECTING",
-            Self::Connected => "MIRROR_CONNECTION_CONNECTED",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "MIRROR_CONNECTION_UNSPECIFIED" => Some(Self::Unspecified),
-            "MIRROR_CONNECTION_STANDALONE" => Some(Self::Standalone),
-            "MIRROR_CONNECTION_CONNECTING" => Some(Self::Connecting),
-            "MIRROR_CONNECTION_CONNECTED" => Some(Self::Connected),
-            _ => None,
-        }
-    }
-}
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum VolumeProtection {
-    Unspecified = 0,
-    /// The cluster cannot protect the volume yet.
-    Unprotected = 1,
-    /// The standby is catching up.
-    Syncing = 2,
-    /// The volume survives the loss of any one node.
-    Protected = 3,
-    /// The volume has lost its standby, and does not fail over.
-    Degraded = 4,
-    FailingOver = 5,
-    Switching = 6,
-    /// No reachable copy is known to have every write, so the volume's users do not start.
-    Waiting = 7,
-}
-impl VolumeProtection {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Unspecified => "VOLUME_PROTECTION_UNSPECIFIED",
-            Self::Unprotected => "VOLUME_PROTECTION_UNPROTECTED",
-            Self::Syncing => "VOLUME_PROTECTION_SYNCING",
-            Self::Protected => "VOLUME_PROTECTION_PROTECTED",
-            Self::Degraded => "VOLUME_PROTECTION_DEGRADED",
-            Self::FailingOver => "VOLUME_PROTECTION_FAILING_OVER",
-            Self::Switching => "VOLUME_PROTECTION_SWITCHING",
-            Self::Waiting => "VOLUME_PROTECTION_WAITING",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "VOLUME_PROTECTION_UNSPECIFIED" => Some(Self::Unspecified),
-            "VOLUME_PROTECTION_UNPROTECTED" => Some(Self::Unprotected),
-            "VOLUME_PROTECTION_SYNCING" => Some(Self::Syncing),
-            "VOLUME_PROTECTION_PROTECTED" => Some(Self::Protected),
-            "VOLUME_PROTECTION_DEGRADED" => Some(Self::Degraded),
-            "VOLUME_PROTECTION_FAILING_OVER" => Some(Self::FailingOver),
-            "VOLUME_PROTECTION_SWITCHING" => Some(Self::Switching),
-            "VOLUME_PROTECTION_WAITING" => Some(Self::Waiting),
-            _ => None,
-        }
-    }
-}
 /// A part of a byte stream with a volume's data.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolumeChunk {
@@ -15706,6 +15720,9 @@ pub struct StackRollout {
     /// Why the automatic rollback failed.
     #[prost(string, repeated, tag = "14")]
     pub rollback_reasons: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Names of the volumes that must be copied onto a mirror, or back into a plain directory.
+    #[prost(string, repeated, tag = "147")]
+    pub converted_volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for StackRollout {
     const NAME: &'static str = "StackRollout";
@@ -17067,6 +17084,10 @@ pub struct DeployStackRequest {
     /// a stack that is still closed, and refused for an open stack. Only admins may set it.
     #[prost(message, optional, tag = "96")]
     pub cutover: ::core::option::Option<StackCutover>,
+    /// Confirms that volumes which no longer have `x-shoal-mirror` lose their mirrors. Without it, such
+    /// a deploy fails with the reason MIRROR_REMOVAL.
+    #[prost(bool, tag = "147")]
+    pub remove_mirrors: bool,
 }
 impl ::prost::Name for DeployStackRequest {
     const NAME: &'static str = "DeployStackRequest";
@@ -26577,6 +26598,8 @@ pub enum ErrorReason {
     /// The operation would replace the value of a secret, and needs a SecretChoice. The error's name
     /// lists the secrets.
     SecretConflict = 15,
+    /// The deploy would remove mirrors, and needs `remove_mirrors`. The error's name lists the volumes.
+    MirrorRemoval = 147,
 }
 impl ErrorReason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -26598,6 +26621,7 @@ impl ErrorReason {
             Self::DataAtRisk => "ERROR_REASON_DATA_AT_RISK",
             Self::PermissionRequired => "ERROR_REASON_PERMISSION_REQUIRED",
             Self::SecretConflict => "ERROR_REASON_SECRET_CONFLICT",
+            Self::MirrorRemoval => "ERROR_REASON_MIRROR_REMOVAL",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -26616,6 +26640,7 @@ impl ErrorReason {
             "ERROR_REASON_DATA_AT_RISK" => Some(Self::DataAtRisk),
             "ERROR_REASON_PERMISSION_REQUIRED" => Some(Self::PermissionRequired),
             "ERROR_REASON_SECRET_CONFLICT" => Some(Self::SecretConflict),
+            "ERROR_REASON_MIRROR_REMOVAL" => Some(Self::MirrorRemoval),
             _ => None,
         }
     }
@@ -28580,6 +28605,9 @@ pub struct StackPlan {
     /// Routine information that needs no action.
     #[prost(string, repeated, tag = "30")]
     pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Names of the volumes that would lose their mirrors. If any, the deploy needs `remove_mirrors`.
+    #[prost(string, repeated, tag = "147")]
+    pub removed_mirrors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for StackPlan {
     const NAME: &'static str = "StackPlan";
@@ -29536,6 +29564,10 @@ pub struct ProjectOptions {
     /// Choice for secrets that were rotated by hand.
     #[prost(enumeration = "SecretChoice", tag = "15")]
     pub secrets: i32,
+    /// Confirms that volumes which no longer have `x-shoal-mirror` lose their mirrors. Without it, such
+    /// a deploy fails with the reason MIRROR_REMOVAL.
+    #[prost(bool, tag = "147")]
+    pub remove_mirrors: bool,
 }
 impl ::prost::Name for ProjectOptions {
     const NAME: &'static str = "ProjectOptions";

@@ -92,7 +92,8 @@ fn declare_volumes(stack: &mut StackSpec, service: &Service) {
         let options = options.filter(|own| own.labels.get(STACK_LABEL) == Some(&stack.name));
         let name = mount.source.clone();
         let key = name.strip_prefix(&format!("{}_", stack.name)).unwrap_or(&name).to_owned();
-        let new = StackVolume { key, name, external: options.is_none(), options, backup: None };
+        let new =
+            StackVolume { key, name, external: options.is_none(), options, ..Default::default() };
         match stack.volumes.iter_mut().find(|old| old.name == new.name) {
             Some(old) => *old = new,
             None => stack.volumes.push(new),

@@ -108,7 +108,13 @@ mod tests {
         let options = options.iter().map(|(name, value)| ((*name).into(), (*value).into()));
         let options = VolumeOptions { options: options.collect(), ..VolumeOptions::default() };
         let (key, name) = ("data".to_owned(), "app_data".to_owned());
-        StackVolume { key, name, external, options: (!external).then_some(options), backup: None }
+        StackVolume {
+            key,
+            name,
+            external,
+            options: (!external).then_some(options),
+            ..Default::default()
+        }
     }
 
     #[test]

@@ -24,6 +24,8 @@ pub(super) struct VolumeIndex {
     busy: OrdSet<VolumeId>,
     /// Each `x-shoal-backup` by mount source, as a stack and a position among its volumes.
     policies: OrdMap<PathBuf, OrdSet<(StackId, usize)>>,
+    /// Each `x-shoal-mirror` by volume name, as a size and the stack that declares it.
+    mirror_sizes: OrdMap<String, OrdSet<(u64, StackId)>>,
 }
 
 impl VolumeIndex {
@@ -51,6 +53,9 @@ impl VolumeIndex {
                 let volumes = stack.spec.volumes.iter().enumerate();
                 for (at, volume) in volumes.filter(|(_, volume)| volume.backup.is_some()) {
                     set(&mut self.policies, &PathBuf::from(&volume.name), (stack.id, at), add);
+                }
+                for volume in stack.spec.volumes.iter().filter(|volume| volume.mirror_bytes > 0) {
+                    set(&mut self.mirror_sizes, &volume.name, (volume.mirror_bytes, stack.id), add);
                 }
             }
             Object::Task(task) if task.holds_resources() => {
@@ -110,6 +115,19 @@ impl Store {
             let stack = &**self.stack(id)?;
             Some((stack, stack.spec.volumes.get(at)?.backup.as_ref()?))
         })
+    }
+
+    /// Returns the `x-shoal-mirror` sizes that stacks declare for a mount source, smallest first.
+    pub(crate) fn declared_mirrors<'a>(
+        &'a self,
+        source: &str,
+    ) -> impl Iterator<Item = (u64, StackId)> + use<'a> {
+        self.volume_index.mirror_sizes.get(source).into_iter().flatten().copied()
+    }
+
+    /// Returns the `mirror_bytes` of a new record for a mount source.
+    pub(crate) fn declared_mirror_bytes(&self, source: &str) -> u64 {
+        self.declared_mirrors(source).last().map_or(0, |(bytes, _)| bytes)
     }
 
     /// Returns all volume records in ID order.
