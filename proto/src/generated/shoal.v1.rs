@@ -1461,7 +1461,7 @@ pub struct VolumeMirror {
     /// Why the last transition happened, for operators.
     #[prost(string, tag = "7")]
     pub reason: ::prost::alloc::string::String,
-    /// Number of standbys that the device has had. Only the first can skip the unwritten blocks.
+    /// Number of standbys that the device has had. A standby discards a copy from a lower count.
     #[prost(uint32, tag = "8")]
     pub standby_count: u32,
     /// Whether an operator has accepted the primary's copy, whatever the other copy has.
@@ -1473,6 +1473,18 @@ pub struct VolumeMirror {
     /// Whether an operator's command or a host shutdown caused the present loss of protection.
     #[prost(bool, tag = "11")]
     pub planned: bool,
+    /// Asks the primary to disconnect and to request the exclusion of the standby.
+    #[prost(bool, tag = "131")]
+    pub excluding: bool,
+    /// The node that replaces the standby after its exclusion.
+    #[prost(string, tag = "132")]
+    pub next_standby_id: ::prost::alloc::string::String,
+    /// Whether the users of a switching volume have stopped, so that the primary demotes its copy.
+    #[prost(bool, tag = "133")]
+    pub demoting: bool,
+    /// An attachment on the primary's node that has every acknowledged write, whatever its DRBD role.
+    #[prost(string, tag = "134")]
+    pub primary_attachment_id: ::prost::alloc::string::String,
 }
 impl ::prost::Name for VolumeMirror {
     const NAME: &'static str = "VolumeMirror";
@@ -1491,7 +1503,7 @@ pub struct MirrorStandby {
     pub node_id: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub node_name: ::prost::alloc::string::String,
-    /// The attachment that was up to date when the volume became protected. See MirrorReport.
+    /// The attachment that the primary has synchronized, or is synchronizing. See MirrorReport.
     #[prost(string, tag = "3")]
     pub attachment_id: ::prost::alloc::string::String,
     /// TCP port on the overlay addresses of both nodes.
@@ -1503,6 +1515,12 @@ pub struct MirrorStandby {
     /// Since when the standby has been unusable. Unset while it is connected.
     #[prost(message, optional, tag = "6")]
     pub away_since: ::core::option::Option<::prost_types::Timestamp>,
+    /// Whether no standby has connected yet, so that a new copy needs only the written blocks.
+    #[prost(bool, tag = "131")]
+    pub first: bool,
+    /// Number of resyncs that have failed since the volume was last protected.
+    #[prost(uint32, tag = "132")]
+    pub failures: u32,
 }
 impl ::prost::Name for MirrorStandby {
     const NAME: &'static str = "MirrorStandby";
@@ -1544,6 +1562,19 @@ pub struct MirrorReport {
     /// Why the node cannot do what the record asks for.
     #[prost(string, tag = "10")]
     pub error: ::prost::alloc::string::String,
+    /// Whether the primary has every acknowledged write, and stays disconnected until the standby is
+    /// excluded.
+    #[prost(bool, tag = "131")]
+    pub requests_exclusion: bool,
+    /// Whether the filesystem is mounted.
+    #[prost(bool, tag = "132")]
+    pub mounted: bool,
+    /// Whether DRBD has given up connecting several times in a row, as it does for diverged copies.
+    #[prost(bool, tag = "133")]
+    pub refused: bool,
+    /// The newest roles that the node has acted on. Set only in response to a restored record.
+    #[prost(message, optional, tag = "134")]
+    pub roles: ::core::option::Option<MirrorRoles>,
 }
 impl ::prost::Name for MirrorReport {
     const NAME: &'static str = "MirrorReport";
@@ -1553,6 +1584,32 @@ impl ::prost::Name for MirrorReport {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.MirrorReport".into()
+    }
+}
+/// The roles of a mirror's nodes in one epoch.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MirrorRoles {
+    #[prost(uint64, tag = "1")]
+    pub epoch: u64,
+    #[prost(string, tag = "2")]
+    pub primary_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub standby_id: ::prost::alloc::string::String,
+    /// Whether the state was MIRROR_STATE_STANDALONE.
+    #[prost(bool, tag = "4")]
+    pub standalone: bool,
+    /// See VolumeMirror.
+    #[prost(uint32, tag = "5")]
+    pub standby_count: u32,
+}
+impl ::prost::Name for MirrorRoles {
+    const NAME: &'static str = "MirrorRoles";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.MirrorRoles".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.MirrorRoles".into()
     }
 }
 /// Whether a node can hold a copy of a mirror.

@@ -1,0 +1,96 @@
+//! The boundary between the protocol and DRBD.
+
+use std::net::SocketAddr;
+
+use shoal_proto::v1::MirrorReport;
+
+use crate::SavedState;
+
+/// What DRBD assumes about a new copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Contents {
+    /// All zeros and consistent, with the generation UUID with which every device begins.
+    Zeros,
+    /// Inconsistent, so that the copy receives every block.
+    Unknown,
+}
+
+/// The grounds on which a copy takes DRBD's primary role.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Promotion {
+    /// The peer is connected. Fencing stays on, so the promotion fails if the peer has been lost.
+    Connected,
+    /// The record allows the copy to run alone. Fencing is off during the promotion.
+    Alone,
+    /// An operator has accepted a copy that DRBD considers outdated or inconsistent.
+    Forced,
+}
+
+/// The parameters of a replication connection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Link<'a> {
+    /// Address on which this node listens.
+    pub local: SocketAddr,
+    /// Address on which the peer listens.
+    pub peer: SocketAddr,
+    /// Authenticates the copies to each other.
+    pub secret: &'a str,
+}
+
+/// Controls one copy of a mirror. No method may block indefinitely on a suspended device, and each
+/// must cope with what an interrupted call has left behind.
+///
+/// # Errors
+///
+/// Every method fails if the host or DRBD refuses the request. The next reconciliation retries.
+pub trait Driver {
+    /// Describes a failure to operators.
+    type Error: std::fmt::Display;
+
+    /// Reads the saved state, or returns the default if there is none.
+    fn load(&mut self) -> Result<SavedState, Self::Error>;
+
+    /// Replaces the saved state atomically and durably, even if the host's disk is full.
+    fn save(&mut self, state: &SavedState) -> Result<(), Self::Error>;
+
+    /// Returns the device's state, or `None` if the kernel has no such device.
+    ///
+    /// Sets `attachment_id`, `primary`, `suspended`, `connection`, `disk`, `peer_disk`,
+    /// `resync_percent`, `size_bytes` and `mounted`. A device is connected only once its handshake
+    /// is complete, and has a new size only once [`Self::grow`] is complete.
+    fn observe(&mut self) -> Result<Option<MirrorReport>, Self::Error>;
+
+    /// Creates the backing storage, replacing any that exists. Keeps the saved state.
+    fn create(&mut self, size_bytes: u64, contents: Contents) -> Result<(), Self::Error>;
+
+    /// Brings up a disconnected secondary on the existing storage, with a new attachment ID.
+    fn attach(&mut self) -> Result<(), Self::Error>;
+
+    /// Turns fencing on, in case a promotion was interrupted, and starts connecting.
+    fn connect(&mut self, link: &Link<'_>) -> Result<(), Self::Error>;
+
+    /// Drops the connection without negotiating with the peer, which suspends a primary.
+    fn disconnect(&mut self) -> Result<(), Self::Error>;
+
+    /// Lets a suspended primary acknowledge writes by itself.
+    fn resume(&mut self) -> Result<(), Self::Error>;
+
+    /// Takes the primary role.
+    fn promote(&mut self, promotion: Promotion) -> Result<(), Self::Error>;
+
+    /// Creates the filesystem durably.
+    fn format(&mut self) -> Result<(), Self::Error>;
+
+    /// Mounts the filesystem.
+    fn mount(&mut self) -> Result<(), Self::Error>;
+
+    /// Grows a disconnected copy: the storage and, on a primary, the device and its filesystem.
+    fn grow(&mut self, size_bytes: u64) -> Result<(), Self::Error>;
+
+    /// Kills the remaining users, unmounts and takes the secondary role. Keeps the connection.
+    fn demote(&mut self) -> Result<(), Self::Error>;
+
+    /// Kills the users and removes the device from the kernel, failing any suspended writes. Keeps
+    /// the storage.
+    fn tear_down(&mut self) -> Result<(), Self::Error>;
+}

@@ -1,0 +1,14 @@
+//! A node's half of the protocol for mirrored volumes (decision 0123).
+//!
+//! [`reconcile`] makes one DRBD device follow its volume's record and returns the report for the
+//! leader. It does all I/O through a [`Driver`], and the process may be killed between any two calls.
+
+mod assignment;
+mod driver;
+mod protocol;
+mod saved_state;
+
+pub use assignment::Assignment;
+pub use driver::{Contents, Driver, Link, Promotion};
+pub use protocol::reconcile;
+pub use saved_state::SavedState;

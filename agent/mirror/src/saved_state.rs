@@ -1,0 +1,53 @@
+//! What a node remembers about its copy across reboots.
+
+use serde::{Deserialize, Serialize};
+use shoal_proto::v1::{MirrorRoles, MirrorState};
+
+use crate::Assignment;
+
+/// The durable protocol state of one copy. Its JSON form is shorter than 400 bytes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SavedState {
+    /// The highest epoch that the node has acted on.
+    pub epoch: u64,
+    primary_id: String,
+    standby_id: String,
+    standalone: bool,
+    standby_count: u32,
+    /// The `standby_count` at which the copy last belonged to the pair. `None` until it is created.
+    pub(crate) generation: Option<u32>,
+    pub(crate) needs_format: bool,
+    /// Whether the primary has promised not to connect before the standby is excluded.
+    pub(crate) requests_exclusion: bool,
+    /// Number of attempts to connect in this epoch since the last connection.
+    pub(crate) attempts: u8,
+}
+
+impl SavedState {
+    /// Takes over the epoch and the roles of `assignment`.
+    pub(crate) fn follow(&mut self, assignment: &Assignment<'_>) {
+        let mirror = assignment.mirror;
+        if self.epoch != mirror.epoch {
+            (self.epoch, self.attempts) = (mirror.epoch, 0);
+        }
+        assignment.primary_id.clone_into(&mut self.primary_id);
+        assignment.standby_id().unwrap_or_default().clone_into(&mut self.standby_id);
+        self.standalone = mirror.state() == MirrorState::Standalone;
+        self.standby_count = mirror.standby_count;
+        self.requests_exclusion &= assignment.is_primary() && !self.standalone;
+        if assignment.is_primary() {
+            self.generation = self.generation.and(Some(mirror.standby_count));
+        }
+    }
+
+    pub(crate) fn roles(&self) -> MirrorRoles {
+        MirrorRoles {
+            epoch: self.epoch,
+            primary_id: self.primary_id.clone(),
+            standby_id: self.standby_id.clone(),
+            standalone: self.standalone,
+            standby_count: self.standby_count,
+        }
+    }
+}
