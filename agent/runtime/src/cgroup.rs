@@ -2,6 +2,7 @@
 //! hosts (cgroups(7)).
 
 mod device;
+mod freezer;
 mod limits;
 mod reservation;
 mod service;
@@ -19,6 +20,7 @@ use std::time::{Duration, Instant};
 use oci_spec::runtime::LinuxResources;
 use shoal_files::{MountEntry, MountTable};
 
+pub(crate) use freezer::Freezer;
 pub(crate) use tree::kill;
 
 use crate::error::RuntimeError;
@@ -73,8 +75,6 @@ const CONTROLLERS: [&str; 11] = [
 ];
 /// How long to retry removing a cgroup whose processes are still being reaped.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long to wait for all processes to freeze.
-const FREEZE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Cgroups {
     /// Detects the mounted hierarchies. `parent` is the cgroup, relative to each hierarchy's root,
@@ -313,57 +313,13 @@ impl Group {
         })
     }
 
-    /// Freezes or thaws all processes in the cgroup. A process in a long system call delays
-    /// freezing. After `limit` or [`FREEZE_TIMEOUT`], the cgroup is thawed again.
-    pub(crate) fn freeze(&self, frozen: bool, limit: Duration) -> Result<(), RuntimeError> {
-        let Some((file, freeze_value, thaw_value)) = self.freezer() else {
-            let message = "this host has no cgroup freezer: containers cannot be paused";
-            return Err(RuntimeError::Invalid(message.to_owned()));
-        };
-        let set_state =
-            |freeze_value| fs::write(&file, freeze_value).map_err(RuntimeError::io("write", &file));
-        if !frozen {
-            return set_state(thaw_value);
-        }
-        // v2 reports the state in a separate file (cgroup-v2.rst, "cgroup.freeze").
-        let (status_file, done) = match freeze_value {
-            "1" => (file.with_file_name("cgroup.events"), "frozen 1"),
-            _ => (file.clone(), freeze_value),
-        };
-        let (deadline, mut pause) =
-            (Instant::now() + limit.min(FREEZE_TIMEOUT), Duration::from_micros(100));
-        while Instant::now() < deadline {
-            // Repeat the write, because v1 can miss a newly forked process.
-            set_state(freeze_value)?;
-            if fs::read_to_string(&status_file)
-                .is_ok_and(|text| text.lines().any(|line| line == done))
-            {
-                return Ok(());
-            }
-            std::thread::sleep(pause);
-            pause = (pause * 2).min(Duration::from_millis(50));
-        }
-        set_state(thaw_value)?;
-        let message =
-            "timed out pausing the container: one of its processes is blocked in the kernel";
-        Err(RuntimeError::Invalid(message.to_owned()))
-    }
-
-    pub(crate) fn is_frozen(&self) -> bool {
-        let Some((file, freeze_value, _)) = self.freezer() else { return false };
-        let text = fs::read_to_string(file).unwrap_or_default();
-        // v1 reports FREEZING until the last process has stopped.
-        text.trim() == freeze_value || text.trim() == "FREEZING"
-    }
-
-    /// Returns the freezer's control file and the values that freeze and thaw it.
-    pub(crate) fn freezer(&self) -> Option<(PathBuf, &'static str, &'static str)> {
+    /// Returns the control file of the cgroup's freezer.
+    pub(crate) fn freezer_file(&self) -> Option<PathBuf> {
         self.paths.iter().find_map(|(hierarchy, path)| {
             if hierarchy.controllers.iter().any(|name| name == "freezer") {
-                return Some((path.join("freezer.state"), "FROZEN", "THAWED"));
+                return Some(path.join("freezer.state"));
             }
-            let is_unified = hierarchy.v2 && self.mode == CgroupMode::V2;
-            is_unified.then(|| (path.join("cgroup.freeze"), "1", "0"))
+            (hierarchy.v2 && self.mode == CgroupMode::V2).then(|| path.join("cgroup.freeze"))
         })
     }
 

@@ -11,6 +11,12 @@ pub use setup::{SetupError, UserError};
 /// An error from a container runtime operation.
 #[derive(Debug, thiserror::Error)]
 pub enum RuntimeError {
+    /// The container is frozen, because writes to its mirrored volume are suspended.
+    #[error(
+        "the container is frozen, because its mirrored volume has lost the other copy and waits \
+         for the managers; see \"ctl volume ls\""
+    )]
+    Fenced,
     /// An operation on a runtime file, directory or socket failed.
     #[error("{what} {}: {source}", path.display())]
     Io {

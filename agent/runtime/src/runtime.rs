@@ -22,7 +22,7 @@ use tokio::io::AsyncReadExt;
 use crate::archive::{
     ActiveCopies, Archive, ArchiveProcess, ContainerFs, MountSources, StoppedFiles,
 };
-use crate::cgroup::{CgroupMode, Cgroups, Group, Usage};
+use crate::cgroup::{CgroupMode, Cgroups, Freezer, Group, Usage};
 use crate::container_types::ContainerState;
 use crate::error::RuntimeError;
 use crate::exit::ExitStatus;
@@ -125,6 +125,13 @@ impl Runtime {
         self.shared.cgroups.group(id, &parent)
     }
 
+    pub(crate) fn freezer(&self, id: &str) -> Result<Freezer, RuntimeError> {
+        let message = "this host has no cgroup freezer: containers cannot be paused";
+        let file = self.group(id).freezer_file();
+        let file = file.ok_or_else(|| RuntimeError::Invalid(message.to_owned()))?;
+        Ok(Freezer { file, dir: self.dir(id) })
+    }
+
     /// Starts a created container. Returns the host PID of its init process, which may differ from
     /// the process that set up the container.
     ///
@@ -156,7 +163,8 @@ impl Runtime {
         }
     }
 
-    /// Pauses or resumes all processes in the container. Pausing blocks until they are frozen.
+    /// Pauses or resumes all processes in the container. Pausing blocks until they are frozen. A
+    /// [fenced](Self::is_fenced) container cannot be paused, and resumes when its fence ends.
     ///
     /// # Errors
     ///
@@ -164,13 +172,17 @@ impl Runtime {
     /// does not exist.
     pub fn pause(&self, id: &str, paused: bool) -> Result<(), RuntimeError> {
         self.check_exists(id)?;
-        self.group(id).freeze(paused, Duration::MAX)
+        let freezer = self.freezer(id)?;
+        match paused {
+            true => freezer.pause(Duration::MAX),
+            false => freezer.thaw().map_err(RuntimeError::io("write", &freezer.file)),
+        }
     }
 
-    /// Returns whether the container has been paused with [`Self::pause`].
+    /// Returns whether the container has been paused with [`Self::pause`], or is fenced.
     #[must_use]
     pub fn is_paused(&self, id: &str) -> bool {
-        self.group(id).is_frozen()
+        self.freezer(id).is_ok_and(|freezer| freezer.is_frozen())
     }
 
     /// Returns the container's ID mapping, or `None` if it has no user namespace or does not exist.
@@ -337,7 +349,7 @@ impl Runtime {
     pub fn release_killed(&self) {
         for id in self.list().unwrap_or_default() {
             let group = self.group(&id);
-            if group.is_frozen()
+            if self.is_paused(&id)
                 && group.processes().iter().all(|pid| has_pending_sigkill(pid.as_raw()))
             {
                 // Any problem is reported when that container is stopped.

@@ -32,6 +32,7 @@ use crate::launch::settings::{Settings, StreamSettings};
 use crate::launch::signals::wait_for_signals;
 use crate::launch::{mount_lock, user_namespace};
 use crate::log::sink::Sink;
+use crate::mirror_fence::MirrorFence;
 use crate::rootfs::upperdir_lock::{self, UpperdirLock};
 use crate::sys::{self, Forked, Process, Successor, Termination};
 use crate::{init, shim_protocol};
@@ -125,6 +126,8 @@ struct Shim<'a> {
     waiting: Vec<UnixStream>,
     /// The lease watchdog, once a lease has been set.
     watchdog: Option<LeaseWatchdog>,
+    /// The watchdog of mirrored volumes, and its initial state for a restart.
+    mirror_watchdog: Option<(LeaseWatchdog, MirrorFence)>,
     /// The container's open `cgroup.kill` file, if its cgroup has one.
     kill: Option<fs::File>,
     /// The rootfs without submounts, which exports access through [`BARE_ROOT`].
@@ -217,6 +220,7 @@ impl<'a> Shim<'a> {
             partial_requests: Vec::new(),
             waiting: Vec::new(),
             watchdog: None,
+            mirror_watchdog: None,
             kill: settings.open_kill(),
             bare_root: None,
             layer,
@@ -340,6 +344,14 @@ impl<'a> Shim<'a> {
             if pid == self.init.pid() {
                 return Some(end);
             }
+            // A watchdog that exits by itself has already killed the container.
+            if let Some((_, fence)) = self.mirror_watchdog.take_if(|(own, _)| own.pid == pid)
+                && matches!(end, Termination::Killed(_))
+                && self.start_mirror_watchdog(fence).is_err()
+            {
+                // The container must not run unwatched, and there is no client to notify.
+                let _ = self.settings.kill_all(self.kill.as_ref());
+            }
         }
         None
     }
@@ -347,7 +359,7 @@ impl<'a> Shim<'a> {
     /// Records the exit status and notifies attached and waiting clients. Returns the rootfs, if
     /// its unmount is deferred, and the lock on the layer.
     fn finish(mut self, end: Termination) -> (Option<OwnedFd>, UpperdirLock) {
-        self.watchdog = None;
+        (self.watchdog, self.mirror_watchdog) = (None, None);
         if !self.settings.dir.join(DEFER_UNMOUNT).exists() {
             // Unmounting syncs the filesystem, so a recorded exit implies durable data.
             self.bare_root = None;

@@ -64,6 +64,8 @@ pub(crate) enum Request {
     Attach,
     /// Requests the held socket, whose descriptor follows the response.
     HeldSocket,
+    /// Starts the watchdog of mirrored volumes. The payload is an encoded `MirrorFence`.
+    WatchMirrors,
 }
 
 impl Request {
@@ -77,6 +79,7 @@ impl Request {
             Self::Attach => b'A',
             Self::Lease => b'L',
             Self::HeldSocket => b'H',
+            Self::WatchMirrors => b'M',
         }
     }
 
@@ -90,6 +93,7 @@ impl Request {
             Self::Attach,
             Self::Lease,
             Self::HeldSocket,
+            Self::WatchMirrors,
         ];
         all.into_iter()
             .find(|request| request.byte() == byte)

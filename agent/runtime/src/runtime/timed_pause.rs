@@ -2,24 +2,23 @@
 //! agent exits. The shims cannot do that, because they may belong to an earlier release.
 
 use std::ffi::OsString;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
-use std::{fs, io, thread};
+use std::{io, thread};
 
 use super::Runtime;
-use crate::cgroup::Group;
+use crate::cgroup::Freezer;
 use crate::error::RuntimeError;
 use crate::sys;
 
 /// The watchdog's `argv[0]`. Its arguments are the limit in milliseconds, followed by each
-/// freezer's control file and the value that thaws it.
+/// freezer's control file and its container's directory.
 const NAME: &str = "shoal-unpause";
 
 /// Keeps containers paused until it is dropped or its limit is reached.
 pub struct TimedPause {
-    groups: Vec<Group>,
+    freezers: Vec<Freezer>,
     watchdog: Child,
 }
 
@@ -31,20 +30,24 @@ impl Runtime {
     /// Fails like [`Self::pause`], or if the watchdog cannot be started. Nothing is paused then.
     pub fn pause_for(&self, ids: &[String], limit: Duration) -> Result<TimedPause, RuntimeError> {
         let started = Instant::now();
-        let groups = ids.iter().map(|id| self.group(id));
-        let groups: Vec<Group> = groups.filter(|group| !group.is_frozen()).collect();
+        let mut freezers = ids.iter().map(|id| self.freezer(id)).collect::<Result<Vec<_>, _>>()?;
+        // A fence can end at any time, so it does not count as a pause.
+        if freezers.iter().any(Freezer::is_fenced) {
+            return Err(RuntimeError::Fenced);
+        }
+        freezers.retain(|freezer| !freezer.is_frozen());
         let mut command = Command::new(self.binary_path());
         command.arg0(NAME).env_clear().current_dir("/").process_group(0);
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         command.arg(limit.as_millis().to_string());
-        for (file, _, thaw_value) in groups.iter().filter_map(Group::freezer) {
-            command.arg(file).arg(thaw_value);
+        for Freezer { file, dir } in &freezers {
+            command.arg(file).arg(dir);
         }
         let what = "start the process that ends the pause";
         let watchdog = command.spawn().map_err(|source| RuntimeError::System { what, source })?;
-        let pause = TimedPause { groups, watchdog };
-        for group in &pause.groups {
-            group.freeze(true, limit.saturating_sub(started.elapsed()))?;
+        let pause = TimedPause { freezers, watchdog };
+        for freezer in &pause.freezers {
+            freezer.pause(limit.saturating_sub(started.elapsed()))?;
         }
         Ok(pause)
     }
@@ -52,9 +55,9 @@ impl Runtime {
 
 impl Drop for TimedPause {
     fn drop(&mut self) {
-        for group in &self.groups {
+        for freezer in &self.freezers {
             // This fails only if the container has been deleted.
-            let _ = group.freeze(false, Duration::ZERO);
+            let _ = freezer.thaw();
         }
         // A watchdog that was left running could end the next pause.
         let _ = self.watchdog.kill();
@@ -84,6 +87,6 @@ pub(crate) fn run_if_watchdog() {
 fn thaw(freezers: &[OsString]) {
     for pair in freezers.chunks_exact(2) {
         // This fails only if the container has been deleted.
-        let _ = fs::write(&pair[0], pair[1].as_bytes());
+        let _ = Freezer { file: pair[0].clone().into(), dir: pair[1].clone().into() }.thaw();
     }
 }

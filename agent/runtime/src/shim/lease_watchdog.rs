@@ -1,4 +1,5 @@
-//! The lease watchdog, which kills a container when its lease expires or its shim exits.
+//! The lease watchdog, which kills a container when its lease expires or its shim exits. It can
+//! also enforce a [`MirrorFence`].
 //!
 //! It is a separate process that shares no descriptors with the container. A process blocked in
 //! splice(2) holds the pipe's lock, which could put the shim into uninterruptible sleep. The
@@ -15,18 +16,26 @@ use nix::sys::time::TimeSpec;
 use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
 
 use super::Settings;
+use crate::clock::uptime;
+use crate::mirror_fence::MirrorFence;
 use crate::sys::{self, Forked};
+
+/// Milliseconds between checks of a fence's devices.
+const FENCE_INTERVAL_MS: u16 = 200;
 
 /// The shim's handle to the watchdog. Dropping it blocks until all container processes have been
 /// killed.
-pub(super) struct LeaseWatchdog(UnixStream);
+pub(super) struct LeaseWatchdog {
+ socket: UnixStream,
+ pub(super) pid: libc::pid_t,
+}
 
 impl LeaseWatchdog {
-    pub(super) fn start(settings: &Settings) -> io::Result<Self> {
+    pub(super) fn start(settings: &Settings, fence: Option<MirrorFence>) -> io::Result<Self> {
         let (socket, other) = UnixStream::pair()?;
         let timer = TimerFd::new(ClockId::CLOCK_BOOTTIME, TimerFlags::TFD_CLOEXEC)?;
         match sys::fork()? {
-            Forked::Parent(_) => Ok(Self(socket)),
+            Forked::Parent(pid) => Ok(Self { socket, pid }),
             Forked::Child => {
                 sys::set_name(c"shoal-lease");
                 sys::set_command_line(&format!("shoal-lease {}", settings.dir.display()));
@@ -35,7 +44,7 @@ impl LeaseWatchdog {
                 let _ = nix::unistd::setsid();
                 let closed = sys::close_others(&[other.as_fd(), timer.as_fd()]);
                 let kill = settings.open_kill();
-                let _ = closed.and_then(|()| wait(&other, &timer));
+                let _ = closed.and_then(|()| wait(&other, &timer, fence));
                 sys::exit_now(settings.kill_all(kill.as_ref()).is_err().into())
             }
         }
@@ -43,23 +52,27 @@ impl LeaseWatchdog {
 
     /// Sets the lease deadline, in little-endian milliseconds since boot.
     pub(super) fn set(&mut self, until: &[u8; 8]) -> io::Result<()> {
-        self.0.write_all(until)
+        self.socket.write_all(until)
     }
 }
 
 impl Drop for LeaseWatchdog {
     fn drop(&mut self) {
         // The watchdog never writes, so the read returns when it exits.
-        let _ = self.0.shutdown(Shutdown::Write).and_then(|()| self.0.read(&mut [0]));
+        let _ = self.socket.shutdown(Shutdown::Write).and_then(|()| self.socket.read(&mut [0]));
     }
 }
 
-/// Waits until the latest deadline passes or the shim closes the socket.
-fn wait(mut socket: &UnixStream, timer: &TimerFd) -> io::Result<()> {
+/// Waits until the latest deadline passes, the shim closes the socket or the fence loses a device.
+fn wait(mut socket: &UnixStream, timer: &TimerFd, mut fence: Option<MirrorFence>) -> io::Result<()> {
+    let timeout = if fence.is_some() { FENCE_INTERVAL_MS.into() } else { PollTimeout::NONE };
     loop {
+        if let Some(fence) = &mut fence && !fence.enforce(uptime())? {
+            return Ok(());
+        }
         let mut fds = [timer.as_fd(), socket.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
-        match poll(&mut fds, PollTimeout::NONE) {
-            Err(nix::Error::EINTR) => continue,
+        match poll(&mut fds, timeout) {
+            Ok(0) | Err(nix::Error::EINTR) => continue,
             polled => polled?,
         };
         if fds[1].any() != Some(true) {

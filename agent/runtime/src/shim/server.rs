@@ -12,6 +12,7 @@ use super::exec_status::{self, is_readable, read_until};
 use super::lease_watchdog::LeaseWatchdog;
 use super::stdio_relay::Token;
 use super::{Shim, exec, nanos};
+use crate::mirror_fence::MirrorFence;
 use crate::shim_protocol::{self, Request};
 use crate::sys::{self, Forked};
 
@@ -102,6 +103,7 @@ impl Shim<'_> {
             Request::Start => self.start(),
             Request::Signal => self.signal(payload),
             Request::Lease => self.set_lease(payload),
+            Request::WatchMirrors => self.watch_mirrors(payload),
             Request::Wait if self.waiting.len() < MAX_WAITING => {
                 return self.waiting.push(connection);
             }
@@ -175,10 +177,26 @@ impl Shim<'_> {
             let failed = |error| {
                 (shim_protocol::FAILED, format!("cannot start the lease watchdog: {error}"))
             };
-            let keeper = LeaseWatchdog::start(self.settings).map_err(failed)?;
+            let keeper = LeaseWatchdog::start(self.settings, None).map_err(failed)?;
             self.watchdog.insert(keeper).set(millis).map_err(failed)?;
         }
         Ok(String::new())
+    }
+
+    fn watch_mirrors(&mut self, payload: &[u8]) -> Result<String, (u8, String)> {
+        let fence = MirrorFence::decode(payload, &self.settings.dir);
+        let Some(fence) = fence.filter(|_| self.mirror_watchdog.is_none()) else {
+            return Err((shim_protocol::FAILED, "invalid request to watch mirrors".to_owned()));
+        };
+        self.start_mirror_watchdog(fence).map(|()| String::new()).map_err(|error| {
+            (shim_protocol::FAILED, format!("cannot start the mirror watchdog: {error}"))
+        })
+    }
+
+    pub(super) fn start_mirror_watchdog(&mut self, fence: MirrorFence) -> std::io::Result<()> {
+        let watchdog = LeaseWatchdog::start(self.settings, Some(fence.clone()))?;
+        self.mirror_watchdog = Some((watchdog, fence));
+        Ok(())
     }
 
     fn send_held_socket(&self, mut connection: UnixStream) {

@@ -9,6 +9,7 @@ mod cgroups;
 mod execs;
 mod fixture;
 mod keyrings;
+mod mirror_fence;
 mod path_escapes;
 mod seccomp;
 mod setup_failures;
@@ -97,6 +98,7 @@ const TESTS: &[(&str, Test)] = named![
     protective_mounts_outlive_container,
     exit_codes_and_signals,
     expired_lease_kills_container,
+    mirror_fence::suspended_mirror_freezes_container,
     commands_that_cannot_run,
     output_is_logged,
     default_privileges_match_docker,
