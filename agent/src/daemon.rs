@@ -377,6 +377,10 @@ async fn close(config: &Config, node: &Node, tasks: &Tasks, standalone: &Standal
         tracing::info!(containers = left.len(), "stopping; containers keep running");
         return;
     }
+    if node.network.has_mirrors().await {
+        tracing::info!("stopping; mirrored volumes keep replicating");
+        return;
+    }
     if node.network.is_forwarding().await {
         tracing::info!("stopping; published ports keep forwarding to other nodes");
         return;

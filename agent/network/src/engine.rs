@@ -9,6 +9,7 @@ mod encryption;
 mod guard;
 mod host_addresses;
 mod host_firewall;
+mod mirrors;
 mod observed_state;
 mod persisted_state;
 mod port_conflicts;
@@ -45,7 +46,7 @@ use crate::firewall::{Firewall, FirewallKind, PreviousBackend};
 use crate::kernel::namespace::AddressEvents;
 use crate::kernel::route_events::RouteEvents;
 use crate::kernel::{link, sysctl};
-use crate::model::desired::{Desired, Network, Peer, PublishedPort};
+use crate::model::desired::{Desired, MirrorPorts, Network, Peer, PublishedPort};
 use crate::model::effective::EffectiveState;
 use crate::model::firewall::{
     Device, Family, FirewallModel, FirewallModels, HostState, ServiceSnapshot,
@@ -137,6 +138,8 @@ struct Shared {
     are_rules_lost: AtomicBool,
     /// IDs of the networks whose firewall rules are applied.
     applied_networks: watch::Sender<BTreeSet<String>>,
+    /// The ports of mirrored volumes whose firewall rules are applied.
+    guarded_mirrors: parking_lot::Mutex<MirrorPorts>,
     /// MTU of the host interface that leads to other nodes.
     host_mtu: OnceCell<u32>,
     /// Whether the overlay uses the tunnel.
@@ -183,6 +186,10 @@ struct Applied {
     invalid_peers: BTreeSet<Ipv4Addr>,
     /// Whether the guard's routing rule is installed, if that is known.
     has_guard_rule: Option<bool>,
+    /// Whether the node replicates a volume.
+    has_mirrors: bool,
+    /// Whether the blackhole route of mirrors is installed, if that is known.
+    has_blackhole: Option<bool>,
     /// Index of the overlay interface on which the guard was last installed.
     guarded_overlay: Option<u32>,
     /// Whether the veths of older releases have received the guard.
@@ -254,7 +261,7 @@ impl Engine {
                 has_rules: true,
                 is_forwarding: false,
                 invalid_peers: BTreeSet::new(),
-                has_guard_rule: None,
+                has_guard_rule: None, has_mirrors: false, has_blackhole: None,
                 guarded_overlay: None,
                 are_veths_guarded: Persisted::open(config.state_dir.join("guarded")),
             }),
@@ -263,6 +270,7 @@ impl Engine {
             detaching: Mutex::default(),
             are_rules_lost: AtomicBool::new(false),
             applied_networks: watch::Sender::default(),
+            guarded_mirrors: parking_lot::Mutex::default(),
             host_mtu: OnceCell::new(),
             is_encrypted: AtomicBool::new(false),
             encryption: watch::Sender::default(),
@@ -413,7 +421,10 @@ impl Engine {
         self.shared.traffic.lock().proxied.update(ServiceSnapshot::new(&reachable, &applied.host));
         let traffic = host_firewall::traffic_of(&reachable, &views);
         self.apply_rules(applied, &views, traffic).await?;
+        let mirrors = others.map(|overlay| overlay.mirrors.clone()).unwrap_or_default();
+        applied.has_mirrors = !mirrors.is_empty();
         self.ensure_guard(applied).await?;
+        *self.shared.guarded_mirrors.lock() = mirrors;
         if !removed.is_empty() {
             self.ensure_gateways(&desired.networks).await?;
         }
@@ -606,7 +617,14 @@ impl Engine {
         let foreign =
             |device: &u32| devices.get(device).is_none_or(|name| !self.shared.names.is_own(name));
         let routes = link::routes(&netlink).await?.into_iter();
+        let routes = routes.filter(|(net, _)| *net != IpNet::V4(NODE_SUBNET));
         Ok(routes.filter(|(_, device)| foreign(device)).map(|(net, _)| net).collect())
+    }
+
+    /// Returns whether this node replicates a volume, which needs the overlay even after the engine
+    /// stops.
+    pub async fn has_mirrors(&self) -> bool {
+        self.shared.applied.lock().await.has_mirrors
     }
 
     /// Returns whether this node forwards any published port, VIP or HTTP route. Forwarding continues

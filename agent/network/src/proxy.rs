@@ -40,7 +40,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use crate::error::NetworkError;
 use crate::model::DNS_PORT;
 use crate::model::collections::{CountedSet, OrdMap, OrdSet, set_entry};
-use crate::model::desired::{Desired, HostPort, HostPorts};
+use crate::model::desired::{PublishedPort, Desired, HostPort, HostPorts};
 use crate::model::port_holders::Holdings;
 use config::{Config, DnsClient, Role, Settings};
 pub(crate) use namespace_sockets::NamespaceSockets;
@@ -92,6 +92,8 @@ pub(crate) struct Proxy {
     sockets: Sockets,
     /// The agent's own ports.
     reserved: Holdings,
+    /// The ports of mirrored volumes, which are reserved too.
+    mirror_ports: Vec<PublishedPort>,
     /// Host-mode ports by container ID, kept open even while they are not in the desired state.
     claims: BTreeMap<String, Claim>,
     /// Ports that are held without a claim: ingress ports, and those of standalone containers,
@@ -181,6 +183,7 @@ impl Proxy {
             setup,
             sockets,
             reserved: Holdings::default(),
+ mirror_ports: Vec::new(),
             claims: BTreeMap::new(),
             unclaimed: Holdings::default(),
             requests: Requests::default(),
@@ -210,6 +213,7 @@ impl Proxy {
             self.open_gateways(desired);
         }
         self.requests.update(&desired.services);
+        self.reserve_mirror_ports(desired.overlay.as_ref());
         self.prune_claims();
         let mut outcome = self.open_ports();
         if self.close_unused() && !outcome.refusals.is_empty() {

@@ -10,6 +10,7 @@ impl Engine {
     /// after this run has applied its firewall rules: those of an older release vouch for nothing.
     pub(super) async fn ensure_guard(&self, applied: &mut Applied) -> Result<(), NetworkError> {
         let Shared { netlink, names, guard, .. } = &*self.shared;
+        self.ensure_blackhole(applied).await?;
         let is_needed = applied.is_in_use;
         if applied.has_guard_rule != Some(is_needed) {
             applied.has_guard_rule = None;

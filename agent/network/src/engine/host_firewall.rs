@@ -117,6 +117,7 @@ pub(super) fn traffic_of(desired: &Desired, views: &[FirewallModel]) -> Traffic 
         families: families(FirewallModel::is_in_use),
         published: families(FirewallModel::has_ports),
         peers: desired.overlay.iter().flat_map(|overlay| overlay.peers.keys().copied()).collect(),
+        mirror_ports: views.iter().flat_map(|view| view.mirrors()).map(|(port, _)| *port).collect(),
         listeners: OrdSet::unit(overlay),
     }
 }

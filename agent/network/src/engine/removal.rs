@@ -80,6 +80,8 @@ impl Engine {
         self.shared.applied_networks.send_replace(BTreeSet::new());
         applied.has_rules = true;
         applied.is_forwarding = false;
+        applied.has_mirrors = false;
+        self.shared.guarded_mirrors.lock().clear();
         let Shared { netlink, names, .. } = &*self.shared;
         let overlay = applied.overlay.remove(netlink, &names.overlay()).await;
         let tunnel = applied.tunnel.remove().await;

@@ -75,6 +75,7 @@ impl Engine {
         let Shared { netlink, names, .. } = &*self.shared;
         if applied.route_events.take() {
             (applied.are_routes_verified, applied.overlay.is_verified) = (false, false);
+            applied.has_blackhole.take_if(|is_installed| *is_installed);
             applied.has_guard_rule.take_if(|is_installed| *is_installed);
         }
         let already_reported = applied.overlay.is_incomplete();

@@ -30,12 +30,12 @@ use tokio::time::Instant;
 use crate::error::NetworkError;
 use crate::firewall::{Firewall, FirewallKind, nft};
 use crate::kernel::link;
+use crate::model::firewall::Family;
 use crate::model::name::InstanceNames;
 use crate::model::traffic::Traffic;
 
 use diagnosis::Diagnosis;
 use firewalld::Zones;
-use host_iptables::AcceptChain;
 use ruleset::Ruleset;
 use survey::Survey;
 pub(crate) use survey::has_nat_rules;
@@ -48,8 +48,7 @@ const MAX_PAUSE: Duration = Duration::from_secs(5);
 /// Keeps other firewalls on the host from blocking the node's traffic.
 pub(crate) struct Coexist {
     names: InstanceNames,
-    /// Empty with the iptables backend, which manages the host's chains itself.
-    additions: Vec<AcceptChain>,
+    backend: FirewallKind,
     connection: nft::Connection,
     /// The other firewalls' rules, and the foreign generation before they were listed.
     survey: Option<(u32, Survey)>,
@@ -67,10 +66,7 @@ impl Coexist {
     pub(crate) fn new(names: &InstanceNames, backend: &Firewall) -> Self {
         Self {
             names: names.clone(),
-            additions: match backend.kind() {
-                FirewallKind::Nftables => host_iptables::accept_chains(names),
-                FirewallKind::Iptables => Vec::new(),
-            },
+            backend: backend.kind(),
             connection: backend.connection(),
             survey: None,
             verified: None,
@@ -148,10 +144,16 @@ impl Coexist {
         traffic: &Traffic,
     ) -> Result<bool, NetworkError> {
         let mut result = Ok(false);
+        // The iptables backend manages the host's chains itself.
+        if matches!(self.backend, FirewallKind::Iptables) {
+            return result;
+        }
         for table in &survey.iptables {
             let family = table.variant.family;
             let is_wanted = traffic.families.contains(&family);
-            let change = host_iptables::change(&self.additions, &table.listing, is_wanted);
+            let mirror_ports: &[u16] = if family == Family::V4 { &traffic.mirror_ports } else { &[] };
+            let additions = host_iptables::accept_chains(&self.names, mirror_ports);
+            let change = host_iptables::change(&additions, &table.listing, is_wanted);
             if !change.is_empty() {
                 tracing::info!(?family, "updating the accept rules in the host's iptables chains");
                 result = result.and(table.variant.restore(&change).await.map(|()| true));

@@ -55,7 +55,13 @@ pub struct Overlay {
     /// Overlay addresses of this node and its peers, by node address. A peer without an overlay
     /// address may be too old to accept traffic from such addresses.
     pub addresses: BTreeMap<Ipv4Addr, Ipv4Addr>,
+    /// The ports on which this node replicates volumes.
+    pub mirrors: MirrorPorts,
 }
+
+/// TCP ports of mirrored volumes, each with the overlay address of the only node that may use it.
+/// A port without an address is closed in both directions.
+pub type MirrorPorts = BTreeMap<u16, Option<Ipv4Addr>>;
 
 impl Overlay {
     /// Returns this node's overlay address. It is configured only while there are peers.

@@ -16,7 +16,7 @@ use ipnet::IpNet;
 use crate::model::DNS_PORT;
 use crate::model::collections::{OrdMap, OrdSet, map_changes};
 use crate::model::desired::{
-    Desired, HostPort, Network, Protocol, PublishedPort, Service, TrafficPolicy,
+    Desired, HostPort, MirrorPorts, Network, Protocol, PublishedPort, Service, TrafficPolicy,
 };
 use crate::model::lan::DNS_NETWORK;
 use crate::model::masquerade::SourcePorts;
@@ -177,6 +177,8 @@ pub(crate) struct OverlayPeers {
     pub(crate) private_addr: Option<Ipv4Addr>,
     /// This node's address inside the overlay. Always `None` for IPv6.
     pub(crate) overlay_address: Option<Ipv4Addr>,
+    /// The ports of mirrored volumes. Always empty for IPv6.
+    pub(crate) mirrors: MirrorPorts,
     /// Peers without an overlay address. Host processes reach their containers from `local_addr`.
     pub(crate) old_peers: BTreeSet<Ipv4Addr>,
     /// Address and conntrack mark of each peer.
@@ -265,6 +267,11 @@ impl FirewallModel {
     pub(crate) fn blocked_metadata(&self) -> impl Iterator<Item = IpAddr> {
         let all = shoal_proto::net::cloud_metadata::ADDRESSES.into_iter();
         all.filter(|address| self.block_cloud_metadata && self.family.has(*address))
+    }
+
+    /// Returns the [`MirrorPorts`].
+    pub(crate) fn mirrors(&self) -> impl Iterator<Item = (&u16, &Option<Ipv4Addr>)> {
+        self.peers.iter().flat_map(|peers| &peers.mirrors)
     }
 
     /// Returns whether any rule forwards a published port.

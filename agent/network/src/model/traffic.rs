@@ -16,6 +16,8 @@ pub(crate) struct Traffic {
     /// Address families in which it forwards published ports.
     pub(crate) published: Vec<Family>,
     pub(crate) peers: Vec<Ipv4Addr>,
+    /// TCP ports on the overlay address on which peers replicate volumes.
+    pub(crate) mirror_ports: Vec<u16>,
     pub(crate) listeners: OrdSet<Listener>,
 }
 

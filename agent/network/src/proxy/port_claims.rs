@@ -14,7 +14,7 @@ use super::sockets::ListenAddr;
 use super::{Acknowledgement, Proxy};
 use crate::error::NetworkError;
 use crate::kernel::port_owner::owner_at;
-use crate::model::desired::{PortMode, Protocol, PublishedPort};
+use crate::model::desired::{Overlay, PortMode, Protocol, PublishedPort};
 use crate::model::port_holders::{Holding, Holdings, PortHolder};
 
 /// The host-mode ports of one container, each with its sockets.
@@ -34,6 +34,26 @@ impl Proxy {
     pub(crate) fn reserve(&mut self, purpose: &str, port: &PublishedPort) {
         self.reserved.insert(&PortHolder::Agent(purpose.to_owned()), port);
         self.requests.invalidate(port);
+    }
+
+    /// Keeps the ports of mirrored volumes from being published. DRBD listens only while it is
+    /// disconnected, so a bind would not detect the conflict.
+    pub(super) fn reserve_mirror_ports(&mut self, overlay: Option<&Overlay>) {
+        let numbers = overlay.iter().flat_map(|overlay| overlay.mirrors.keys());
+        let ports = Vec::from_iter(numbers.map(|&number| PublishedPort {
+            protocol: Protocol::Tcp,
+            target: number,
+            published: number,
+            host_ip: overlay.and_then(Overlay::own_address).map(IpAddr::V4),
+            mode: PortMode::Host,
+            proxy_protocol: false,
+            span: Default::default(),
+        }));
+        if ports != self.mirror_ports {
+            // Refused requests are retried anyway, so released ports need no invalidation.
+            ports.iter().for_each(|port| self.requests.invalidate(port));
+            self.mirror_ports = ports;
+        }
     }
 
     /// Claims the host-mode ports of the container `owner`, and checks its ingress ports. On
@@ -113,6 +133,9 @@ impl Proxy {
     /// Returns the reserved and the claimed ports.
     pub(super) fn claimed(&self) -> Holdings {
         let mut claimed = self.reserved.clone();
+        for port in &self.mirror_ports {
+            claimed.insert(&PortHolder::Agent("mirrored volume".to_owned()), port);
+        }
         for Claim { holder, ports } in self.claims.values() {
             ports.iter().for_each(|(port, _)| claimed.insert(holder, port));
         }

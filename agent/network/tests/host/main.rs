@@ -13,6 +13,7 @@ mod host_protection;
 mod icmp6;
 mod lan;
 mod load_balancing;
+mod mirrors;
 mod other_programs;
 mod port_shadowing;
 mod published_ports;
@@ -68,6 +69,7 @@ const TESTS: &[(&str, fn())] = named![
     switching::broadcast_and_multicast_stay_in_their_network,
     switching::floating_address_follows_latest_claim,
     switching::default_container_cannot_abuse_the_switch,
+    mirrors::mirror_port_is_left_to_the_kernels_of_the_pair,
     lan::macvlan_attaches_containers_to_lan,
     lan::ipvlan_attaches_containers_to_vlan,
     icmp6::drops_link_local_and_forged_icmpv6,

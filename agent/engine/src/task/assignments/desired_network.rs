@@ -39,7 +39,23 @@ impl Assigned {
             Some((node, peer.overlay_address.parse().ok()?))
         });
         let (peers, addresses) = (peers.collect(), addresses.collect());
-        net::Overlay { local_addr: address, peers, routes, addresses }
+        net::Overlay { local_addr: address, peers, routes, addresses, mirrors: self.mirror_ports(own) }
+    }
+
+    /// Returns the ports of the mirrors of the node `own`. They are closed without encryption.
+    fn mirror_ports(&self, own: &str) -> net::MirrorPorts {
+        let ports = self.volumes.values().filter_map(|volume| {
+            let standby = volume.mirror.as_ref()?.standby.as_ref()?;
+            let peer = match (volume.node_id == own, standby.node_id == own) {
+                (true, _) => &standby.node_id,
+                (_, true) => &volume.node_id,
+                _ => return None,
+            };
+            let peer = self.peers.get(peer).filter(|_| self.is_encrypted());
+            let address = peer.and_then(|peer| peer.overlay_address.parse::<Ipv4Addr>().ok());
+            Some((u16::try_from(standby.port).ok()?, address))
+        });
+        ports.collect()
     }
 
     /// Returns the network that published ports forward to: the first with the highest gateway

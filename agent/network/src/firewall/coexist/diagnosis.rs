@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
 use shoal_findings::{Finding, HostCheck};
+use shoal_proto::net::NODE_SUBNET;
 
 use super::firewalld::{self, Zones};
 use super::nft_parser::BaseChain;
@@ -99,6 +100,7 @@ impl Diagnosis<'_> {
                 );
                 if chain.hook == "input" && chain.family != "ip6" {
                     findings.extend(self.closed_ports(tool, &table.rules, &chain.name));
+                    findings.extend(self.mirrors(tool, &table.rules, chain));
                 }
             }
         }
@@ -166,6 +168,27 @@ impl Diagnosis<'_> {
         };
         let fix = if matches!(tool, Tool::Firewalld) { firewalld_fix } else { nft(chain, missing) };
         Some(HostCheck::Firewall.error(format!("{} blocks {blocked}", tool.name()), fix))
+    }
+
+    /// Returns a finding if an input chain that the engine cannot change blocks mirrored volumes.
+    fn mirrors(&self, tool: Tool<'_>, rules: &Ruleset, chain: &BaseChain) -> Option<Finding> {
+        let (overlay, node) = (self.names.overlay(), Some(IpAddr::V4(NODE_SUBNET.addr())));
+        let is_blocked = |port: &&u16| {
+            let packet = Packet {
+                input_device: Some(&overlay),
+                source: node,
+                destination: node,
+                protocol: Protocol::Tcp,
+                port: Some(**port),
+                states: &["new"],
+                ..Packet::ANY
+            };
+            matches!(tool, Tool::Nft(_)) && rules.drops(&chain.name, &packet)
+        };
+        let blocked = self.traffic.mirror_ports.iter().filter(is_blocked).take(MAX_PORTS);
+        let missing = Vec::from_iter(blocked.map(|port| format!("iifname \"{overlay}\" tcp dport {port}")));
+        let problem = format!("{} blocks the replication of mirrored volumes", tool.name());
+        (!missing.is_empty()).then(|| HostCheck::Firewall.error(problem, nft(chain, missing)))
     }
 
     /// Returns one finding for each purpose whose IPv4 ports the input chain blocks.

@@ -16,6 +16,8 @@ use crate::model::traffic::{Listener, Purpose, Traffic};
 const TRUSTED_ZONE: &str = "trusted";
 /// Priority of the default instance's rich rules. The highest valid priority is 32,767.
 const BASE_PRIORITY: u16 = 32_000;
+/// Priority of the default instance's rules for mirrored volumes, which precede its reject rules.
+const MIRROR_PRIORITY: u16 = 31_000;
 /// The protocols in which other nodes must not bypass the host's zones through its overlay address:
 /// TCP, UDP and SCTP. Numbers need no /etc/protocols.
 const OVERLAY_PROTOCOLS: [u8; 3] = [6, 17, 132];
@@ -106,8 +108,13 @@ impl Zones {
         let overlay_rules = OVERLAY_PROTOCOLS.map(|protocol| {
             format!("{prefix}family=\"ipv4\" destination address=\"{NODE_SUBNET}\" protocol value=\"{protocol}\" reject")
         });
+        let mirror_prefix = format!(
+            "rule priority=\"{}\" family=\"ipv4\" destination address=\"{NODE_SUBNET}\" ",
+            MIRROR_PRIORITY + u16::from(names.number())
+        );
+        let mirror_rule = |port| format!("{mirror_prefix}port port=\"{port}\" protocol=\"tcp\" accept");
         let is_own = |rule: &&String| {
-            overlay_rules.contains(rule) || (rule.starts_with(&prefix) && rule.ends_with(" accept"))
+            overlay_rules.contains(rule) || rule.starts_with(&mirror_prefix) || (rule.starts_with(&prefix) && rule.ends_with(" accept"))
         };
         let is_opened = |one: &&Listener| matches!(one.purpose, Purpose::Http | Purpose::Published);
         for zone in &self.0 {
@@ -118,6 +125,7 @@ impl Zones {
             } else if zone.name == TRUSTED_ZONE && !zone.is_default && !traffic.families.is_empty()
             {
                 wanted.extend(overlay_rules.clone());
+                wanted.extend(traffic.mirror_ports.iter().map(mirror_rule));
             }
             call(&zone.name, "add-rich-rule", wanted.difference(&zone.rich_rules).collect());
             let obsolete = zone.rich_rules.difference(&wanted).filter(is_own);

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use shoal_proto::net::NODE_SUBNET;
+
 use crate::firewall::iptables::Chains;
 use crate::model::name::InstanceNames;
 
@@ -16,7 +18,7 @@ pub(super) struct AcceptChain {
 
 /// Returns the chains to add. They have the same names as the iptables driver's chains, so that
 /// either can take over chains left by the other.
-pub(super) fn accept_chains(names: &InstanceNames) -> Vec<AcceptChain> {
+pub(super) fn accept_chains(names: &InstanceNames, mirror_ports: &[u16]) -> Vec<AcceptChain> {
     let chains = Chains::new(names);
     let veths = names.veths().replace('*', "+");
     let (anchor, overlay) = (names.anchor(), names.overlay());
@@ -27,6 +29,9 @@ pub(super) fn accept_chains(names: &InstanceNames) -> Vec<AcceptChain> {
     let dns_rules = ["udp", "tcp"]
         .into_iter()
         .map(|protocol| format!("-i {veths} -p {protocol} {dns_match} -j ACCEPT"));
+    let mirror_rules = mirror_ports.iter().map(|port| {
+        format!("-d {NODE_SUBNET} -i {overlay} -p tcp -m tcp --dport {port} -j ACCEPT")
+    });
     vec![
         AcceptChain {
             hook: "FORWARD",
@@ -37,7 +42,7 @@ pub(super) fn accept_chains(names: &InstanceNames) -> Vec<AcceptChain> {
         },
         // Containers send DNS queries to port 53 of their gateway, which is redirected to the
         // node's DNS server.
-        AcceptChain { hook: "INPUT", chain: chains.named("INPUT"), rules: dns_rules.collect() },
+        AcceptChain { hook: "INPUT", chain: chains.named("INPUT"), rules: dns_rules.chain(mirror_rules).collect() },
     ]
 }
 
@@ -87,7 +92,7 @@ impl<'a> Filter<'a> {
     }
 
     /// Returns the commands that reconcile one chain. Rules are counted rather than compared
-    /// because `iptables-save` normalizes them.
+    /// because `iptables-save` normalizes them, except for those with a mirror's port.
     fn change(&self, addition: &AcceptChain, is_wanted: bool) -> String {
         let AcceptChain { hook, chain, rules } = addition;
         let jump = format!("-j {chain}");
@@ -103,7 +108,10 @@ impl<'a> Filter<'a> {
         }
         let before = &existing[..refusal.unwrap_or(existing.len())];
         let is_reached = before.iter().any(|rule| **rule == jump);
-        if exists && self.rules(chain).len() == rules.len() && jumps == 1 && is_reached {
+        let mut with_port = rules.iter().filter(|rule| rule.contains(" --dport "));
+        let is_current = self.rules(chain).len() == rules.len()
+            && with_port.all(|rule| self.rules(chain).contains(&rule.as_str()));
+        if exists && is_current && jumps == 1 && is_reached {
             return String::new();
         }
         // Declaring an existing chain flushes it.
@@ -138,7 +146,7 @@ mod tests {
         -A SHOAL-FORWARD -o shoalvx-00 -j ACCEPT\n-A SHOAL-FORWARD -o shoal-00 -j ACCEPT\n";
 
     fn change_of(found: &str, is_wanted: bool) -> String {
-        change(&accept_chains(&InstanceNames::new("")), found, is_wanted)
+        change(&accept_chains(&InstanceNames::new(""), &[]), found, is_wanted)
     }
 
     /// Returns Docker's ruleset with the given engine rules and jumps inserted.

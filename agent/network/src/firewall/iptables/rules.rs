@@ -5,6 +5,7 @@
 mod cloud_metadata;
 mod filter;
 mod guard;
+mod mirrors;
 mod nat;
 
 use std::collections::BTreeMap;
@@ -49,6 +50,7 @@ impl Rules {
         builder.block_cloud_metadata();
         builder.vouch();
         builder.protect_overlay_address();
+        builder.confine_mirrors();
         builder.drop_forged_icmp_errors();
         builder.input();
         builder.idle_ports();

@@ -4,6 +4,7 @@
 mod chains;
 mod cloud_metadata;
 mod load_balance;
+mod mirrors;
 mod pools;
 mod port_ranges;
 mod sets;
@@ -125,6 +126,7 @@ fn static_chains(names: &InstanceNames, view: &FirewallModel) -> String {
         .replace("MARKED", &format!("{:#x}", conntrack_marks::MARK))
         .replace("MASK", &format!("{:#x}", conntrack_marks::MARK_MASK));
     text.push_str(&chains);
+    mirrors::append(&mut text, names, view);
     cloud_metadata::append(&mut text, names, view);
     confine_ingress_proxy(&mut text, view);
     family.expand(&text)

@@ -164,6 +164,7 @@ impl FamilyState {
         let stale = host.stale_endpoints.iter().filter(|(_, one)| family.has(*one));
         OverlayPeers {
             overlay_address: overlay.own_address().filter(|_| family == Family::V4),
+            mirrors: if family == Family::V4 { overlay.mirrors.clone() } else { BTreeMap::new() },
             old_peers: overlay.peers.keys().copied().filter(is_old).collect(),
             local_addr: overlay.local_addr,
             private_addr: host.private_addr,
