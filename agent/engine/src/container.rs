@@ -17,6 +17,7 @@ pub(crate) mod image_mounts;
 pub(crate) mod isolation;
 mod limits;
 mod log;
+mod mirror_fence;
 mod mount_sources;
 mod mounts;
 mod namespaces;

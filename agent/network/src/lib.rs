@@ -31,8 +31,8 @@ pub use kernel::drivers::missing_drivers;
 pub use kernel::port_owner::owner as port_owner;
 pub use model::collections::{CountedSet, OrdMap, OrdSet, map_changes, set_changes, set_entry};
 pub use model::desired::{
-    Attachment, Container, Desired, Endpoint, Exposure, MirrorPorts, Network, NetworkId, Overlay, Peer,
-    PortMode, Protocol, PublishedPort, Service, TrafficPolicy,
+    Attachment, Container, Desired, Endpoint, Exposure, MirrorPorts, Network, NetworkId, Overlay,
+    Peer, PortMode, Protocol, PublishedPort, Service, TrafficPolicy,
 };
 pub use model::encryption::{Encryption, PeerKey, PublicKey};
 pub use model::name::hardware_address;

@@ -40,7 +40,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use crate::error::NetworkError;
 use crate::model::DNS_PORT;
 use crate::model::collections::{CountedSet, OrdMap, OrdSet, set_entry};
-use crate::model::desired::{PublishedPort, Desired, HostPort, HostPorts};
+use crate::model::desired::{Desired, HostPort, HostPorts, PublishedPort};
 use crate::model::port_holders::Holdings;
 use config::{Config, DnsClient, Role, Settings};
 pub(crate) use namespace_sockets::NamespaceSockets;
@@ -183,7 +183,7 @@ impl Proxy {
             setup,
             sockets,
             reserved: Holdings::default(),
- mirror_ports: Vec::new(),
+            mirror_ports: Vec::new(),
             claims: BTreeMap::new(),
             unclaimed: Holdings::default(),
             requests: Requests::default(),

@@ -10,4 +10,3 @@ pub fn uptime() -> Duration {
     // CLOCK_BOOTTIME has existed since Linux 2.6.39, so this cannot fail.
     clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(Duration::MAX, Duration::from)
 }
-

@@ -41,6 +41,7 @@ pub use archive::{Archive, ArchiveError, ArchiveProcess, MountSources, PathStat,
 pub use binfmt::protect_emulators;
 pub use cgroup::support::missing_controllers;
 pub use cgroup::{CgroupMode, DeviceUsage, Usage, detach_from_service, service_cgroup};
+pub use clock::uptime;
 pub use console::{ConsoleEvent, ConsoleInput, ConsoleReader, ConsoleWriter};
 pub use container_types::{
     AppArmor, ContainerState, CreateRequest, Created, LogConfig, Namespace, NamespaceFile,
@@ -53,7 +54,6 @@ pub use init_config::{ExecMode, ExecRequest, ExecResult, IdRange, Rootfs};
 pub use kernel::{KernelError, check_kernel};
 pub use launch::held_socket::HeldSocket;
 pub use launch::mount_lock::userns_disabled;
-pub use clock::uptime;
 pub use log::cursor::{CursorReader, LogCursor};
 pub use log::is_log_read;
 pub use log::reader::{LogEntry, LogQuery, LogReader};

@@ -106,6 +106,7 @@ pub(crate) async fn start<T>(
     let registered = dns_clients::register(node, params, &created.netns.path()).await;
     registered.map_err(|error| StartError::Setup(error.to_string()))?;
     drop(created);
+    super::mirror_fence::watch(node, params.id, spec).await?;
     let prepared = prepared.await.map_err(Into::into)?;
     let (runtime, id) = (node.runtime.clone(), params.id.to_owned());
     let pid = blocking(move || runtime.start(&id)).await?;

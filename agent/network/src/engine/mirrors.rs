@@ -41,7 +41,9 @@ impl Engine {
         };
         match done {
             Err(error) if link::exists_already(&error) || link::is_missing(&error) => {}
-            other => other.map_err(NetworkError::netlink("update the blackhole route of mirrors"))?,
+            other => {
+                other.map_err(NetworkError::netlink("update the blackhole route of mirrors"))?
+            }
         }
         applied.has_blackhole = Some(applied.has_mirrors);
         Ok(())

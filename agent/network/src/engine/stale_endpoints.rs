@@ -212,7 +212,8 @@ mod tests {
             }],
         };
         let peers = [([192, 0, 2, 2].into(), Peer { port: 2377, is_unresponsive })].into();
-        let overlay = Some(Overlay { mirrors: Default::default(),
+        let overlay = Some(Overlay {
+            mirrors: Default::default(),
             local_addr: [192, 0, 2, 1].into(),
             peers,
             routes: OrdMap::new(),

@@ -151,7 +151,8 @@ impl Coexist {
         for table in &survey.iptables {
             let family = table.variant.family;
             let is_wanted = traffic.families.contains(&family);
-            let mirror_ports: &[u16] = if family == Family::V4 { &traffic.mirror_ports } else { &[] };
+            let mirror_ports: &[u16] =
+                if family == Family::V4 { &traffic.mirror_ports } else { &[] };
             let additions = host_iptables::accept_chains(&self.names, mirror_ports);
             let change = host_iptables::change(&additions, &table.listing, is_wanted);
             if !change.is_empty() {

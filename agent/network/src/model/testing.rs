@@ -147,7 +147,8 @@ impl Random {
 
     fn edit(&mut self, Step { desired, host, invalid }: &mut Step) {
         let (id, (_, address)) = (self.name(), self.address());
-        let overlay = desired.overlay.get_or_insert_with(|| Overlay { mirrors: Default::default(),
+        let overlay = desired.overlay.get_or_insert_with(|| Overlay {
+            mirrors: Default::default(),
             local_addr: Ipv4Addr::new(192, 0, 2, 1),
             peers: BTreeMap::new(),
             routes: Default::default(),

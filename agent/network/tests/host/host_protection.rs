@@ -139,8 +139,13 @@ pub(crate) fn overlay_port_squatter_receives_nothing() {
     let other = neighbour("up0", "192.0.2");
     let (local_addr, peer) = (Ipv4Addr::new(192, 0, 2, 1), Ipv4Addr::new(192, 0, 2, 2));
     let peers = [(peer, Peer { port: 2377, is_unresponsive: false })].into();
-    let overlay =
-        Overlay { mirrors: Default::default(), local_addr, peers, routes: Default::default(), addresses: Default::default() };
+    let overlay = Overlay {
+        mirrors: Default::default(),
+        local_addr,
+        peers,
+        routes: Default::default(),
+        addresses: Default::default(),
+    };
     let desired = Desired { overlay: Some(overlay), ..desired() };
     for kind in FIREWALLS {
         let dir = tempfile::tempdir().unwrap();
@@ -193,7 +198,8 @@ const REMOTE_CONTAINER: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 77);
 /// Returns a desired state with one peer and a port published to the container's UDP port 53.
 fn with_peer() -> Desired {
     let peers = [(PEER, Peer { port: 2377, is_unresponsive: false })].into();
-    let overlay = Overlay { mirrors: Default::default(),
+    let overlay = Overlay {
+        mirrors: Default::default(),
         local_addr: NODE,
         peers,
         routes: vec![(REMOTE_CONTAINER, PEER)].into(),
@@ -627,7 +633,8 @@ pub(crate) fn restores_deleted_routes_and_rules() {
             let peer_addresses =
                 ["192.0.2.2", "224.0.0.1", "255.255.255.255", "192.0.2.255", "10.64.0.1"]
                     .map(|node| node.parse::<Ipv4Addr>().unwrap());
-            let overlay = Overlay { mirrors: Default::default(),
+            let overlay = Overlay {
+                mirrors: Default::default(),
                 local_addr: Ipv4Addr::new(192, 0, 2, 1),
                 peers: peer_addresses
                     .map(|node| (node, Peer { port: 2377, is_unresponsive: false }))

@@ -14,7 +14,8 @@ fn sh(script: &str) -> String {
 }
 
 fn with_peer() -> Desired {
-    let overlay = Overlay { mirrors: Default::default(),
+    let overlay = Overlay {
+        mirrors: Default::default(),
         local_addr: [192, 0, 2, 1].into(),
         peers: [([192, 0, 2, 2].into(), Peer { port: 2377, is_unresponsive: false })].into(),
         routes: Default::default(),

@@ -26,8 +26,8 @@ const FENCE_INTERVAL_MS: u16 = 200;
 /// The shim's handle to the watchdog. Dropping it blocks until all container processes have been
 /// killed.
 pub(super) struct LeaseWatchdog {
- socket: UnixStream,
- pub(super) pid: libc::pid_t,
+    socket: UnixStream,
+    pub(super) pid: libc::pid_t,
 }
 
 impl LeaseWatchdog {
@@ -64,10 +64,16 @@ impl Drop for LeaseWatchdog {
 }
 
 /// Waits until the latest deadline passes, the shim closes the socket or the fence loses a device.
-fn wait(mut socket: &UnixStream, timer: &TimerFd, mut fence: Option<MirrorFence>) -> io::Result<()> {
+fn wait(
+    mut socket: &UnixStream,
+    timer: &TimerFd,
+    mut fence: Option<MirrorFence>,
+) -> io::Result<()> {
     let timeout = if fence.is_some() { FENCE_INTERVAL_MS.into() } else { PollTimeout::NONE };
     loop {
-        if let Some(fence) = &mut fence && !fence.enforce(uptime())? {
+        if let Some(fence) = &mut fence
+            && !fence.enforce(uptime())?
+        {
             return Ok(());
         }
         let mut fds = [timer.as_fd(), socket.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));

@@ -256,7 +256,10 @@ pub(super) fn check_exec(node: &Node, target: &Target, exec: &ExecHeader) -> Res
         return Err(OpError::Invalid("no command to execute".to_owned()));
     }
     if node.runtime.is_paused(target.id()) {
-        return Err(OpError::Paused);
+        return Err(match node.runtime.is_fenced(target.id()) {
+            true => shoal_runtime::RuntimeError::Fenced.into(),
+            false => OpError::Paused,
+        });
     }
     Ok(())
 }

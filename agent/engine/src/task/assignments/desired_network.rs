@@ -39,7 +39,13 @@ impl Assigned {
             Some((node, peer.overlay_address.parse().ok()?))
         });
         let (peers, addresses) = (peers.collect(), addresses.collect());
-        net::Overlay { local_addr: address, peers, routes, addresses, mirrors: self.mirror_ports(own) }
+        net::Overlay {
+            local_addr: address,
+            peers,
+            routes,
+            addresses,
+            mirrors: self.mirror_ports(own),
+        }
     }
 
     /// Returns the ports of the mirrors of the node `own`. They are closed without encryption.

@@ -122,7 +122,8 @@ impl Worker {
 
     async fn pause(&mut self, paused: bool) -> anyhow::Result<bool> {
         // A pause by a backup or a commit is theirs to end.
-        let is_frozen = self.node.runtime.is_paused(&self.task.id);
+        let is_frozen = self.node.runtime.is_paused(&self.task.id)
+            && !self.node.runtime.is_fenced(&self.task.id);
         if paused && is_frozen || !paused && self.status.manual_state() != ManualState::Paused {
             return Ok(false);
         }

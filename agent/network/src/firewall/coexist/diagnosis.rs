@@ -186,7 +186,8 @@ impl Diagnosis<'_> {
             matches!(tool, Tool::Nft(_)) && rules.drops(&chain.name, &packet)
         };
         let blocked = self.traffic.mirror_ports.iter().filter(is_blocked).take(MAX_PORTS);
-        let missing = Vec::from_iter(blocked.map(|port| format!("iifname \"{overlay}\" tcp dport {port}")));
+        let missing =
+            Vec::from_iter(blocked.map(|port| format!("iifname \"{overlay}\" tcp dport {port}")));
         let problem = format!("{} blocks the replication of mirrored volumes", tool.name());
         (!missing.is_empty()).then(|| HostCheck::Firewall.error(problem, nft(chain, missing)))
     }

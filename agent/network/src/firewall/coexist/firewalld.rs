@@ -112,9 +112,12 @@ impl Zones {
             "rule priority=\"{}\" family=\"ipv4\" destination address=\"{NODE_SUBNET}\" ",
             MIRROR_PRIORITY + u16::from(names.number())
         );
-        let mirror_rule = |port| format!("{mirror_prefix}port port=\"{port}\" protocol=\"tcp\" accept");
+        let mirror_rule =
+            |port| format!("{mirror_prefix}port port=\"{port}\" protocol=\"tcp\" accept");
         let is_own = |rule: &&String| {
-            overlay_rules.contains(rule) || rule.starts_with(&mirror_prefix) || (rule.starts_with(&prefix) && rule.ends_with(" accept"))
+            overlay_rules.contains(rule)
+                || rule.starts_with(&mirror_prefix)
+                || (rule.starts_with(&prefix) && rule.ends_with(" accept"))
         };
         let is_opened = |one: &&Listener| matches!(one.purpose, Purpose::Http | Purpose::Published);
         for zone in &self.0 {

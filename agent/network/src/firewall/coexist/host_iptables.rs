@@ -42,7 +42,11 @@ pub(super) fn accept_chains(names: &InstanceNames, mirror_ports: &[u16]) -> Vec<
         },
         // Containers send DNS queries to port 53 of their gateway, which is redirected to the
         // node's DNS server.
-        AcceptChain { hook: "INPUT", chain: chains.named("INPUT"), rules: dns_rules.chain(mirror_rules).collect() },
+        AcceptChain {
+            hook: "INPUT",
+            chain: chains.named("INPUT"),
+            rules: dns_rules.chain(mirror_rules).collect(),
+        },
     ]
 }
 

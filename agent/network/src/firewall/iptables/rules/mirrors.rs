@@ -18,7 +18,8 @@ impl RuleBuilder<'_> {
             self.add(Table::Mangle, hook, jump);
         }
         for (port, peer) in view.mirrors() {
-            let [to, from] = ["dport", "sport"].map(|side| format!("-p tcp -m tcp --{side} {port}"));
+            let [to, from] =
+                ["dport", "sport"].map(|side| format!("-p tcp -m tcp --{side} {port}"));
             if let Some(peer) = peer {
                 let admitted = format!("-s {peer} -d {NODE_SUBNET} -i {overlay} {to}");
                 self.add(Table::Mangle, "MIRROR-IN", format!("{admitted} -j RETURN"));

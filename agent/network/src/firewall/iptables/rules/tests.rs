@@ -157,7 +157,7 @@ fn rejects_ports_without_endpoints_per_protocol() {
 fn others(home: IpAddr) -> OverlayPeers {
     let node = |last: u8| Ipv4Addr::new(192, 0, 2, last);
     OverlayPeers {
- mirrors: Default::default(),
+        mirrors: Default::default(),
         overlay_address: home.is_ipv4().then_some(Ipv4Addr::new(169, 254, 192, 1)),
         old_peers: [node(12)].into(),
         private_addr: None,

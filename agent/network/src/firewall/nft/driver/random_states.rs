@@ -50,7 +50,8 @@ impl RandomStates {
             }],
         }];
         let local_addr = Ipv4Addr::new(192, 0, 2, 1);
-        self.desired.overlay = Some(Overlay { mirrors: Default::default(),
+        self.desired.overlay = Some(Overlay {
+            mirrors: Default::default(),
             local_addr,
             peers: [(peer, Peer { port: 2377, is_unresponsive: false })].into(),
             routes: [(address(3 + self.below(2)), peer)].into_iter().collect(),

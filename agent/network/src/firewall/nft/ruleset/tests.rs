@@ -135,7 +135,8 @@ fn overlay_with(nodes: &[u8], containers: &[Ipv4Addr]) -> (Overlay, Marks) {
     let routes = containers.iter().map(|address| (*address, node(&nodes[0])));
     // Only this node and the first peer have an overlay address.
     let addresses = [11, 12].map(|last| (node(&last), Ipv4Addr::new(169, 254, 192, last))).into();
-    let overlay = Overlay { mirrors: Default::default(),
+    let overlay = Overlay {
+        mirrors: Default::default(),
         local_addr: node(&11),
         peers: peers.collect(),
         routes: routes.collect(),
