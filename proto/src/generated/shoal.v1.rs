@@ -2012,6 +2012,9 @@ pub struct RecoveredVolume {
     /// Identity of the copy at the time of the backup. Empty if nothing had been written.
     #[prost(string, tag = "4")]
     pub former_copy_id: ::prost::alloc::string::String,
+    /// The mirror of that copy, without its secret.
+    #[prost(message, optional, tag = "143")]
+    pub former_mirror: ::core::option::Option<VolumeMirror>,
     /// The progress.
     #[prost(enumeration = "RecoveredVolumeState", tag = "5")]
     pub state: i32,
