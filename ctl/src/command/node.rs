@@ -67,6 +67,9 @@ pub(crate) enum Command {
         /// Node names or IDs
         #[arg(required = true)]
         nodes: Vec<String>,
+        /// Do not prompt if mirrored volumes lose their protection
+        #[arg(short, long)]
+        force: bool,
     },
     /// Remove nodes from the cluster and reschedule their tasks
     #[command(visible_alias = "remove")]
@@ -151,8 +154,8 @@ pub(crate) struct Update {
     /// Stop meeting the constraints of a lost node, which "ctl cluster resume" gave to this node
     #[arg(long, value_name = "NODE")]
     stand_in_rm: Vec<String>,
-    /// Drain without a prompt even if services cannot move
-    #[arg(short, long, requires = "availability")]
+    /// Do not prompt if services cannot move, or mirrored volumes lose their protection
+    #[arg(short, long)]
     force: bool,
 }
 
@@ -212,13 +215,13 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
                     Role::Manager => NodeRole::Manager.into(),
                 }),
             };
-            client.control.update_node(request).await?;
+            impact::update(client, request, update.force).await?;
             output::line(update.node)?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Reclaim(args) => reclaim::run(client, args).await,
-        Command::Promote { nodes } => set_role(client, nodes, NodeRole::Manager).await,
-        Command::Demote { nodes } => set_role(client, nodes, NodeRole::Worker).await,
+        Command::Promote { nodes } => set_role(client, nodes, NodeRole::Manager, false).await,
+        Command::Demote { nodes, force } => set_role(client, nodes, NodeRole::Worker, force).await,
         Command::Rm { nodes, force } => {
             let mut outcome = Batch::new();
             for node in nodes {
@@ -270,11 +273,12 @@ async fn set_role(
     client: &mut Client,
     nodes: Vec<String>,
     role: NodeRole,
+    force: bool,
 ) -> anyhow::Result<ExitCode> {
     for node in nodes {
         let role = Some(role.into());
         let request = UpdateNodeRequest { node: node.clone(), role, ..Default::default() };
-        client.control.update_node(request).await?;
+        impact::update(client, request, force).await?;
         output::line(node)?;
     }
     Ok(ExitCode::SUCCESS)

@@ -21,7 +21,7 @@ use wait::Evacuation;
 pub(crate) struct Drain {
     /// Node name or ID
     node: String,
-    /// First move the node's named volumes to other nodes
+    /// First move the node's named volumes to other nodes; protected mirrored volumes always move
     #[arg(long)]
     move_volumes: bool,
     /// Do not prompt if services cannot move, which stops them, or anonymous volumes stay behind

@@ -3,6 +3,7 @@
 use shoal_proto::StatusExt;
 use shoal_proto::v1::{
     ErrorReason, GetNodeImpactRequest, ListServicesRequest, NodeImpact, RemoveNodeRequest,
+    UpdateNodeRequest,
 };
 use tonic::Status;
 
@@ -30,9 +31,20 @@ pub(super) async fn confirm_drain(
     node: &str,
     force: bool,
 ) -> anyhow::Result<bool> {
-    let impact = load(client, node).await?;
+    let mut impact = load(client, node).await?;
+    impact.volumes.retain(|record| !impact.switching_volumes.contains(&record.name));
+    list("Mirrored volumes that switch to their standby", impact.switching_volumes.clone());
     print(&impact, &format!("Data that stays on node {node}"));
-    if impact.pinned_services.is_empty() && impact.anonymous_volume_tasks.is_empty() {
+    list("Mirrored volumes that are not ready for the drain", impact.drain_risks.clone());
+    let standbys = impact.standby_volumes.iter().map(|record| &record.name);
+    list(
+        &format!("Mirrored volumes whose services cannot fail over to {node} while it is drained"),
+        standbys.chain(&impact.switching_volumes).cloned(),
+    );
+    if impact.pinned_services.is_empty()
+        && impact.anonymous_volume_tasks.is_empty()
+        && impact.drain_risks.is_empty()
+    {
         return Ok(force);
     }
     if !force && impact.volumes.iter().any(|record| !records::is_path(record) && !record.per_node) {
@@ -42,10 +54,29 @@ pub(super) async fn confirm_drain(
     Ok(true)
 }
 
+/// Updates a node. Requires consent if a demotion ends the protection of mirrored volumes.
+pub(super) async fn update(
+    client: &mut Client,
+    request: UpdateNodeRequest,
+    force: bool,
+) -> anyhow::Result<()> {
+    match client.control.update_node(request.clone()).await {
+        Err(status) if status.reason() == ErrorReason::DataAtRisk => {
+            output::note(format!("warning: {}", status.message()));
+            accept(&format!("update node {}", request.node), force)?;
+            client.control.update_node(UpdateNodeRequest { accept_impact: true, ..request }).await?
+        }
+        updated => updated?,
+    };
+    Ok(())
+}
+
 /// Removes a node after printing the consequences. Requires consent if data becomes unreachable.
 pub(super) async fn remove(client: &mut Client, node: &str, force: bool) -> anyhow::Result<()> {
     let impact = load(client, node).await?;
     print(&impact, &format!("Data that becomes unreachable without node {node}"));
+    let standbys = impact.standby_volumes.iter().map(records::describe);
+    list("Mirrored volumes that are unprotected until they have a new standby", standbys);
     if !impact.pinned_services.is_empty() {
         output::note(
             "Tasks wait for their data until you run \"ctl node reclaim\", or \"ctl volume \

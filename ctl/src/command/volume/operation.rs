@@ -34,7 +34,7 @@ pub(crate) async fn follow(
     let bar = if output::on_terminal() { ProgressBar::no_length() } else { ProgressBar::hidden() };
     match operation.kind() {
         // The progress of restic and of local copies is not reported.
-        Kind::Backup | Kind::OfflineBackup | Kind::Restore | Kind::Copy => {
+        Kind::Backup | Kind::OfflineBackup | Kind::Restore | Kind::Copy | Kind::Switch => {
             bar.set_style(ProgressStyle::default_spinner())
         }
         _ => set_total(&bar, total_bytes),
@@ -49,11 +49,19 @@ pub(crate) async fn follow(
         return ended;
     }
     let (mut client, kind) = (client.clone(), operation.kind());
-    tokio::select! {
-        canceled = client.control.cancel_volume_operation(request(&operation)) => drop(canceled?),
+    let canceled = tokio::select! {
+        canceled = client.control.cancel_volume_operation(request(&operation)) => canceled?.into_inner(),
         _ = ctrl_c() => bail!("interrupted; the {kind} may continue"),
+    };
+    if has_succeeded(&canceled) {
+        return Ok(canceled);
     }
     bail!("the {kind} was canceled; no data was changed")
+}
+
+/// Returns whether a cancellation has only ended the wait for a standby.
+fn has_succeeded(canceled: &VolumeOperationStatus) -> bool {
+    canceled.operation.as_ref().is_some_and(|one| one.phase() == VolumePhase::Succeeded)
 }
 
 fn request(operation: &VolumeOperation) -> VolumeOperationRequest {
@@ -92,7 +100,18 @@ async fn wait(
 
 fn describe(status: &VolumeOperationStatus, operation: &VolumeOperation) -> String {
     let (volumes, target) = (status.volumes.join(", "), &status.target_node_name);
+    let percent = status.mirror_status.as_ref().and_then(|mirror| mirror.resync_percent);
+    let progress = percent.map(|percent| format!(" ({percent}%)")).unwrap_or_default();
     match (operation.phase(), operation.kind()) {
+        (VolumePhase::Online, Kind::Switch) if status.mirror_status.is_some() => {
+            format!("Waiting for {target} to catch up with {volumes}{progress}")
+        }
+        (VolumePhase::Online, Kind::Switch) => format!("The standby on {target} is up to date"),
+        (VolumePhase::Committed, _) if status.mirror_status.is_some() && !status.target_down => {
+            format!(
+                "Committed; mirroring {volumes}{progress}; Ctrl-C starts the services unprotected"
+            )
+        }
         (VolumePhase::Stopping, kind) if status.services.is_empty() || kind == Kind::Copy => {
             format!("Checking that no container uses {volumes}")
         }
@@ -104,6 +123,7 @@ fn describe(status: &VolumeOperationStatus, operation: &VolumeOperation) -> Stri
             format!("Committed; retrying after an error: {}", operation.error)
         }
         (VolumePhase::Committed, _) => format!("Committed; switching to the new copy on {target}"),
+        (_, Kind::Switch) => format!("Switching {volumes} to {target}"),
         (VolumePhase::Offline, _) if operation.backup.is_none() => {
             "Copying the remaining changes".to_owned()
         }
@@ -114,6 +134,7 @@ fn describe(status: &VolumeOperationStatus, operation: &VolumeOperation) -> Stri
             "Checking the repository and copying the files".to_owned()
         }
         (_, Kind::Copy) => format!("Copying the data for {volumes} on {target}"),
+        (_, Kind::Convert) => format!("Converting {volumes} on {target}"),
         (_, Kind::Import) => format!("Importing {volumes} on {target}"),
         (_, Kind::Restore) => format!("Restoring {volumes} on {target}"),
         (_, Kind::Backup | Kind::OfflineBackup) => format!("Backing up {volumes} on {target}"),
@@ -141,7 +162,7 @@ async fn count_bytes(
     let operation = status.operation.clone().unwrap_or_default();
     let mut target = client.for_node(&operation.target_node_id);
     let measure = async {
-        if operation.kind() == Kind::Move {
+        if matches!(operation.kind(), Kind::Move | Kind::Convert) {
             set_total(bar, size(client, &operation.source_node_id, &status.volumes).await.ok());
         }
     };
@@ -203,6 +224,10 @@ pub(super) async fn cancel(client: &mut Client, name: &str) -> anyhow::Result<Ex
     let operation =
         operation.with_context(|| format!("no operation is in progress on volume {name}"))?;
     let canceled = client.control.cancel_volume_operation(request(&operation)).await?.into_inner();
-    output::line(format!("Canceled the {} of {}", operation.kind(), canceled.volumes.join(", ")))?;
+    let (kind, volumes) = (operation.kind(), canceled.volumes.join(", "));
+    output::line(match has_succeeded(&canceled) {
+        true => format!("Finished the {kind} of {volumes} without waiting for the standby"),
+        false => format!("Canceled the {kind} of {volumes}"),
+    })?;
     Ok(ExitCode::SUCCESS)
 }

@@ -6,7 +6,8 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::Args;
-use shoal_proto::v1::{AdoptVolumeRequest, ClusterVolume, ClusterVolumeRequest};
+use shoal_proto::StatusExt;
+use shoal_proto::v1::{AdoptVolumeRequest, ClusterVolume, ClusterVolumeRequest, ErrorReason};
 
 use super::records;
 use crate::client::Client;
@@ -18,7 +19,8 @@ use crate::ui::output;
 /// Options for `ctl volume adopt`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "No data is copied or deleted. Running tasks restart on the adopted copy.\n\n\
+    after_help = "No data is copied or deleted. Running tasks restart on the adopted copy. For a mirrored \
+    volume, the command first says what happens to the other copy.\n\n\
     Examples:\n  ctl volume adopt shop_data --node node-2\n  ctl volume adopt /srv/db --node node-2"
 )]
 pub(crate) struct Adopt {
@@ -27,6 +29,9 @@ pub(crate) struct Adopt {
     /// Node whose copy to use
     #[arg(long)]
     node: String,
+    /// Do not prompt if the copy of a mirrored volume may lack writes
+    #[arg(short, long)]
+    force: bool,
 }
 
 /// Options for `ctl volume reset`.
@@ -44,8 +49,21 @@ pub(crate) struct Reset {
 
 pub(super) async fn adopt(client: &mut Client, args: Adopt) -> anyhow::Result<ExitCode> {
     let node = resolve_self(client, args.node).await?;
-    let request = AdoptVolumeRequest { volume: record_name(&args.volume)?, node };
-    let record = client.control.adopt_volume(request).await?.into_inner();
+    let volume = record_name(&args.volume)?;
+    let request = |accept_loss| AdoptVolumeRequest {
+        volume: volume.clone(),
+        node: node.clone(),
+        accept_loss,
+    };
+    let record = match client.control.adopt_volume(request(false)).await {
+        Err(status) if status.reason() == ErrorReason::DataAtRisk => {
+            output::note(format!("warning: {}", status.message()));
+            accept(&format!("adopt this copy of {volume}"), args.force)?;
+            client.control.adopt_volume(request(true)).await?
+        }
+        adopted => adopted?,
+    }
+    .into_inner();
     report(&record, &format!("the copy on {}", record.node_name))
 }
 

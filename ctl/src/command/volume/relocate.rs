@@ -24,7 +24,8 @@ const BACKUP_POLL_INTERVAL: Duration = Duration::from_secs(1);
 #[command(
     after_help = "The volume is copied while its services run. They stop only while the last \
     changes are copied. Other volumes of those services move too. Ctrl-C cancels the move unless it \
-    has been committed.\n\nExample:\n  ctl volume move app_data --to node2"
+    has been committed.\n\nA mirrored volume switches to its standby without copying. Any other node first \
+    replaces the standby, and the volume is unprotected until that node has caught up.\n\nExample:\n  ctl volume move app_data --to node2"
 )]
 pub(crate) struct Move {
     /// Volume name
@@ -35,7 +36,8 @@ pub(crate) struct Move {
     /// Exit immediately instead of waiting for the move to finish
     #[arg(short, long)]
     detach: bool,
-    /// Move even if anonymous volumes of the services stay behind
+    /// Move even if anonymous volumes of the services stay behind, or a mirrored volume is
+    /// unprotected during the move
     #[arg(short, long)]
     force: bool,
 }
@@ -53,12 +55,12 @@ pub(super) async fn run(client: &mut Client, args: Move) -> anyhow::Result<ExitC
 
 async fn finish(client: &mut Client, started: VolumeOperationStatus) -> anyhow::Result<ExitCode> {
     let ended = follow(client, started, None).await?;
-    output::line(format!(
-        "Moved {} to {}; the stale data remains on {} until it is pruned",
-        ended.volumes.join(", "),
-        ended.target_node_name,
-        ended.source_node_name
-    ))?;
+    let (source, target) = (&ended.source_node_name, &ended.target_node_name);
+    let old_copy = match ended.operation.as_ref().is_some_and(|one| one.kind() == Kind::Switch) {
+        true => format!("{source} is now the standby"),
+        false => format!("the stale data remains on {source} until it is pruned"),
+    };
+    output::line(format!("Moved {} to {target}; {old_copy}", ended.volumes.join(", ")))?;
     wait_for_users(client, &ended).await
 }
 

@@ -26,13 +26,17 @@ pub(super) struct Evacuation {
     slots: BTreeMap<String, BTreeSet<u64>>,
     /// Services that only need to stop, because the user has accepted that they cannot move.
     pinned: Vec<String>,
+    /// Mirrored volumes that must switch to their standbys, even if no task uses them.
+    mirrors: Vec<String>,
 }
 
 impl Evacuation {
     /// Records the slots on a node that is about to be drained.
     pub(super) async fn plan(client: &mut Client, name: &str) -> Result<Self, Status> {
-        let pinned = impact::load(client, name).await?.pinned_services;
-        let mut plan = Self { node: get_node(client, name).await?, pinned, ..Self::default() };
+        let impact = impact::load(client, name).await?;
+        let (pinned, mirrors) = (impact.pinned_services, impact.switching_volumes);
+        let mut plan =
+            Self { node: get_node(client, name).await?, pinned, mirrors, ..Self::default() };
         // A repeated drain also waits for the tasks that the first drain has stopped.
         plan.add_slots(client, plan.is_drained()).await?;
         Ok(plan)
@@ -106,6 +110,12 @@ impl Evacuation {
                 let (name, reason) = (&in_slot.first()?.service_name, self.obstacle(&in_slot)?);
                 Some(output::sanitize(format!("{name}.{slot}: {reason}")))
             }));
+        }
+        if !self.mirrors.is_empty() {
+            let volumes = impact::load(client, &self.node.id).await?.volumes.into_iter();
+            let left = volumes.filter(|volume| self.mirrors.contains(&volume.name));
+            remaining
+                .extend(left.map(|volume| format!("volume {}: has not switched yet", volume.name)));
         }
         remaining.sort();
         Ok(remaining)
