@@ -164,6 +164,7 @@ pub(crate) const EXTENSIONS: &[(&str, &str)] = &[
     ("x-shoal-ingress", "the service itself"),
     ("x-shoal-live", "a bind mount"),
     ("x-shoal-max-concurrent", "deploy"),
+    ("x-shoal-mirror", "a volume at the top level"),
     ("x-shoal-on-unhealthy", "the service itself"),
     ("x-shoal-priority", "deploy"),
     ("x-shoal-progress-deadline", "deploy.update_config"),

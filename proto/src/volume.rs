@@ -4,6 +4,7 @@ pub mod copy_id;
 pub mod drill;
 pub mod mirror;
 pub mod node_copy;
+pub mod protection;
 pub mod recovery_key;
 pub mod snapshot;
 

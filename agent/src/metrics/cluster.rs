@@ -5,7 +5,7 @@ use std::fmt;
 
 use shoal_core::orchestrator::counts;
 use shoal_core::store::{Service, Store};
-use shoal_proto::v1::NodeState;
+use shoal_proto::v1::{NodeState, VolumeProtection};
 
 use super::page::Page;
 use super::task_events::TaskEvents;
@@ -21,6 +21,7 @@ pub(super) fn write(page: &mut Page<'_>, store: &Store, events: &TaskEvents) -> 
     let help = "Time from when a task may be scheduled until it has a node.";
     page.metric("shoal_scheduler_latency_seconds", help, &events.scheduling)?;
     backups(page, store)?;
+    mirrors(page, store)?;
     floating_addresses(page, store)?;
     let certificates = store.certificates().filter(|one| !one.unused).filter_map(|one| {
         Some(([("host", &one.status.host)], one.status.not_after?.seconds as f64))
@@ -67,6 +68,21 @@ fn floating_addresses(page: &mut Page<'_>, store: &Store) -> fmt::Result {
     )?;
     let moves = all.iter().map(|one| ([("address", &one.address)], one.moves as f64));
     page.series("shoal_ingress_address_moves_total", "Moves of a floating address.", moves)
+}
+
+fn mirrors(page: &mut Page<'_>, store: &Store) -> fmt::Result {
+    let all = shoal_core::view::mirrors(store);
+    let (mut protected, mut states, mut resyncs) = (Vec::new(), Vec::new(), Vec::new());
+    for (name, status) in &all {
+        let (volume, state) = (("volume", name.as_str()), status.protection());
+        protected.push(([volume], f64::from(state == VolumeProtection::Protected)));
+        states.push(([volume, ("state", state.label())], 1.0));
+        resyncs.extend(status.resync_percent.map(|done| ([volume], f64::from(done) / 100.0)));
+    }
+    let help = "1 if a mirrored volume survives the loss of any one node.";
+    page.series("shoal_volume_mirror_protected", help, protected)?;
+    page.series("shoal_volume_mirror_state", "1 for the current state of a mirror.", states)?;
+    page.series("shoal_volume_mirror_resync_ratio", "Progress of a running resync.", resyncs)
 }
 
 fn backups(page: &mut Page<'_>, store: &Store) -> fmt::Result {

@@ -35,6 +35,8 @@ pub struct DeployOptions {
     pub prune: bool,
     /// Whether to use this host's project paths even if services have written to them elsewhere.
     pub relocate_paths: bool,
+    /// Whether volumes that no longer have `x-shoal-mirror` may lose their mirrors.
+    pub remove_mirrors: bool,
     /// Decisions about mounted files, by path relative to the project directory.
     pub files: shoal_proto::v1::FileChoices,
     /// The choice for volumes that several replicas write to and for which none has been made.
@@ -217,6 +219,7 @@ async fn prepare(
         prune: options.prune,
         registry_auths,
         relocate_paths: options.relocate_paths,
+        remove_mirrors: options.remove_mirrors,
         volume_replicas: options.volume_replicas.into(),
         expected_revision: options.expected_revision,
         source: Some(stored),

@@ -117,6 +117,7 @@ fn deploy_options(options: Option<ProjectOptions>, state: &DeployState) -> Deplo
         secrets: options.secrets(),
         prune: options.prune,
         relocate_paths: false,
+        remove_mirrors: options.remove_mirrors,
         files: options.files.clone().unwrap_or_default(),
         volume_replicas: VolumeReplicas::Unspecified,
         send_credentials: false,

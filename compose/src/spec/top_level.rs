@@ -38,6 +38,7 @@ pub(super) const VOLUME: &[Attribute] = &[
     attr("name", Kind::Text),
     print_if_set("x-shoal-backup", BACKUP),
     attr("x-shoal-disposable", Kind::Bool),
+    attr("x-shoal-mirror", Kind::Text),
     attr("x-shoal-replicas", Kind::Choice(&["shared", "separate"])),
     attr("x-shoal-shared", Kind::Bool),
 ];

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use shoal_proto::spec::volume::{self, VolumeOptionError};
 use shoal_proto::v1::{StackVolume, VolumeOptions};
+use shoal_proto::volume::protection::{InvalidSize, mirror_size};
+use shoal_proto::ByteSize;
 
 use crate::data_policy::DataPolicy;
 use crate::diagnostic::Log;
@@ -33,6 +35,7 @@ pub(super) fn read<'a>(
             external,
             options: (!external).then_some(VolumeOptions { options, labels, labels_only: false }),
             backup: None,
+            mirror_bytes: section.parsed("x-shoal-mirror", log, mirror_bytes).unwrap_or(0),
         };
         // Converted after the services, on which it depends.
         section.ignore(&["x-shoal-backup"]);
@@ -41,6 +44,14 @@ pub(super) fn read<'a>(
         (volume, policy)
     });
     read.collect()
+}
+
+/// Converts `x-shoal-mirror:`. An empty value, as from an unset variable, means no mirror.
+fn mirror_bytes(text: &str) -> Result<u64, InvalidSize> {
+    match text {
+        "" => Ok(0),
+        text => mirror_size(text.parse::<ByteSize>().map_err(|_| InvalidSize)?.0),
+    }
 }
 
 /// Converts `driver_opts:`.
@@ -61,4 +72,17 @@ fn options<M: FromIterator<(String, String)>>(section: &mut Section<'_>, log: &m
         log.error(place, format!("{path}: {error}"));
     }
     options.into_iter().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mirror_size_is_rounded_up_and_must_be_in_range() {
+        assert_eq!(["20g", "0.1g", ""].map(mirror_bytes), [20 << 30, 103 << 20, 0].map(Ok));
+        for text in ["20", "0", "-1", "true", "31m", "16t"] {
+            assert_eq!(mirror_bytes(text), Err(InvalidSize), "{text}");
+        }
+    }
 }

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use clap::Args;
 use shoal_proto::v1::alerts_client::AlertsClient;
 use shoal_proto::v1::{
-    ClusterVersions, GetClusterStatusRequest, GetClusterStatusResponse, HealthCount,
+    ClusterVersions, GetClusterStatusRequest, GetClusterStatusResponse, HealthCount, VolumeProtection,
 };
 
 use crate::client::Client;
@@ -76,6 +76,14 @@ fn print(status: &GetClusterStatusResponse) -> anyhow::Result<()> {
         count => format!(", {count} stopped"),
     };
     output::line(format!("Services:  {} healthy{stopped}{outdated}", ratio(status.services)))?;
+    if !status.mirrors.is_empty() {
+        let (protected, others): (Vec<_>, Vec<_>) = status.mirrors.iter().partition(|(_, mirror)| mirror.protection() == VolumeProtection::Protected);
+        let (protected, total) = (protected.len(), status.mirrors.len());
+        output::line(format!("Mirrors:   {protected}/{total} protected{outdated}"))?;
+        for (name, mirror) in others {
+            output::line(format!("           {name} is {mirror}"))?;
+        }
+    }
     if let Some(versions) = &status.versions {
         output::line(format!("Version:   {}", describe_versions(versions)))?;
     }

@@ -37,9 +37,10 @@ Grants (\"*\" matches any text in names and addresses, but not in bind=):
   host             Use privileged, host namespaces, devices and any host path; equivalent to root
 
 Quotas, which are set like grants and apply to all of the token's stacks together:
-  quota-size=SIZE  Data in the cluster state (default: 50MiB)
-  quota-objects=N  Stacks, services, networks, volumes, secrets and so on (default: 10000)
-  quota-tasks=N    Replicas (default: 5000)";
+  quota-size=SIZE    Data in the cluster state (default: 50MiB)
+  quota-objects=N    Stacks, services, networks, volumes, secrets and so on (default: 10000)
+  quota-tasks=N      Replicas (default: 5000)
+  quota-mirror=SIZE  Mirrored volumes (default: 0)";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {

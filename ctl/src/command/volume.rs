@@ -210,8 +210,17 @@ async fn ls(client: &mut Client, args: &Ls) -> anyhow::Result<ExitCode> {
     let mut volumes = client.volumes.list_volumes(request).await?.into_inner().volumes;
     volumes.retain(matcher(&args.filter)?);
     volumes.sort_by_cached_key(|volume| natural_key(&volume.name));
-    let rows: Vec<Row> = volumes.iter().map(row).collect();
-    args.ids.print(TABLE, &rows, &volumes)?;
+    let mirrored = match !args.ids.quiet && volumes.iter().any(|one| !one.copy_id.is_empty()) {
+        true => records::mirrored(client.clone()).await,
+        false => Vec::new(),
+    };
+    let mirror = |volume: &Volume| {
+        let record = mirrored.iter().find(|record| record.name == volume.name && !volume.stale);
+        record.and_then(records::protection)
+    };
+    let rows: Vec<Row> = volumes.iter().map(|volume| row(volume, mirror(volume))).collect();
+    let has_mirror = volumes.iter().any(|volume| mirror(volume).is_some());
+    args.ids.print(if has_mirror { MIRROR_TABLE } else { TABLE }, &rows, &volumes)?;
     volumes.iter().for_each(|volume| backup::warn(&volume.name, volume.backup.as_ref()));
     if args.node.is_none() && args.filter.is_empty() && !args.ids.quiet {
         let known = tokio::time::timeout(HINT_TIMEOUT, locate::known_names(client)).await;
@@ -231,11 +240,15 @@ const TABLE: Table<'_> = Table {
         ("Links", "LINKS"),
         ("Size", "SIZE"),
         ("Labels", "LABELS"),
+        ("Mirror", "MIRROR"),
     ],
     shown: &["Driver", "Name"],
 };
 
-fn row(volume: &Volume) -> Row {
+/// The table for a listing that has a mirrored volume.
+const MIRROR_TABLE: Table<'_> = Table { shown: &["Driver", "Name", "Mirror"], ..TABLE };
+
+fn row(volume: &Volume, mirror: Option<String>) -> Row {
     let fields = object! {
         "Driver": &volume.driver,
         "Name": &volume.name,
@@ -244,6 +257,7 @@ fn row(volume: &Volume) -> Row {
         "Links": volume.used_by.len().to_string(),
         // As in Docker, only `system df` computes sizes.
         "Size": "N/A",
+        "Mirror": mirror.unwrap_or_default(),
         "Labels": labels(&volume.labels),
         "Label": label(&volume.labels),
     };

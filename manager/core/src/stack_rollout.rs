@@ -54,6 +54,7 @@ pub fn begin(
         revision: stack.revision,
         changed: requested.previous_revision != 0
             || !summary.created.is_empty()
+            || !summary.converted_volumes.is_empty()
             || !summary.updated.is_empty(),
         services: awaited_services(&next, stack, summary),
         started_at: Some(context.stamp()),
@@ -71,6 +72,7 @@ pub fn begin(
                 StackRollout { revision: rollout.revision, services: rollout.services, ..last };
         }
     }
+    rollout.converted_volumes.clone_from(&summary.converted_volumes);
     stack.rollout = Some(rollout);
     Ok(())
 }
@@ -136,7 +138,7 @@ fn targets(rollout: &StackRollout) -> impl Iterator<Item = RolloutTarget> {
 
 fn tracker(rollout: &StackRollout) -> Tracker {
     let monitor = rollout.options.and_then(|options| options.monitor);
-    Tracker::new(targets(rollout).collect(), monitor.as_ref().map_or(DEFAULT_MONITOR, std_duration))
+    Tracker::new(targets(rollout).collect(), monitor.as_ref().map_or(DEFAULT_MONITOR, std_duration)).with_conversions(rollout.converted_volumes.clone())
 }
 
 /// Records the result of a rollout, whose final state is already set.

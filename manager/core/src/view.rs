@@ -2,7 +2,7 @@
 //!
 //! A field that is computed from other objects needs a rule in [`crate::watch::Journal`].
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_proto::v1::{
     self, ManagerState, NodeRole, PayloadKind, PayloadSummary, ServiceCounts, ServiceSummary,
@@ -14,8 +14,8 @@ use crate::lookup::{self, LookupError};
 use crate::orchestrator::counts;
 use crate::orchestrator::manual_stop;
 use crate::stack_history::drift;
-use crate::store::{Node, Object, Payload, Service, Stack, Store, Task};
-use crate::{scheduler, secrets_configs};
+use crate::store::{Node, Object, Payload, Service, Stack, Store, Task, Volume};
+use crate::{mirror, scheduler, secrets_configs};
 
 /// Raft state that is not in the store.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -121,6 +121,19 @@ pub fn stack_summary(store: &Store, stack: &Stack) -> StackSummary {
         drift: drift::of(store, stack),
         unhealthy_services,
     }
+}
+
+/// Converts a volume record, adding the status of its mirror.
+#[must_use]
+pub fn volume(store: &Store, volume: &Volume) -> v1::ClusterVolume {
+    v1::ClusterVolume { mirror_status: mirror::status(store, volume), ..volume.without_secret() }
+}
+
+/// Returns the status of each volume that has or asks for a mirror, by name.
+#[must_use]
+pub fn mirrors(store: &Store) -> BTreeMap<String, v1::MirrorStatus> {
+    let volumes = store.volumes();
+    volumes.filter_map(|one| Some((one.name.clone(), mirror::status(store, one)?))).collect()
 }
 
 /// Converts the latest version of a payload, adding its users and leaving out its data.

@@ -78,7 +78,7 @@ impl Subject {
             }
             Some(Object::Payload(payload)) => Wire::Config(view::payload_summary(store, &payload)),
             Some(Object::Service(service)) => Wire::Service(view::service_summary(store, &service)),
-            Some(Object::Volume(volume)) => Wire::Volume((&*volume).into()),
+            Some(Object::Volume(volume)) => Wire::Volume(view::volume(store, &volume)),
             Some(Object::Task(task)) => Wire::Task(view::task(store, &task, omit_task_spec)),
             Some(Object::Alert(alert)) => Wire::Alert((&*alert).into()),
             _ => return self.removal(),

@@ -209,6 +209,7 @@ fn status(store: &Store, unreachable: &BTreeSet<u64>) -> GetClusterStatusRespons
     GetClusterStatusResponse {
         leader: String::new(),
         floating_addresses: shoal_core::floating_address::statuses(store),
+        mirrors: shoal_core::view::mirrors(store),
         edge_nodes: shoal_core::edge::summary(store),
         recovery: store.recovery().cloned(),
         silences: silence::active(store, SystemTime::now()).cloned().collect(),

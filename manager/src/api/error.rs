@@ -89,6 +89,7 @@ pub(super) fn deploy_status(error: DeployError) -> Status {
         | DeployError::Route { .. }
         | DeployError::IngressPort { .. }
         | DeployError::AgentPort { .. }
+        | DeployError::Mirror { .. }
         | DeployError::HiddenFiles { .. }
         | DeployError::SharedVolume { .. }
         | DeployError::SharedMount { .. }
@@ -98,6 +99,7 @@ pub(super) fn deploy_status(error: DeployError) -> Status {
         | DeployError::ReplicasDecided { .. }
         | DeployError::DataOnOtherNode { .. }
         | DeployError::NetworkInUse { .. } => Status::failed_precondition(message),
+        DeployError::MirrorRemoval { names } => Status::failed_precondition(message).with_object(ErrorReason::MirrorRemoval, "volume", &names.join(", ")),
         DeployError::RotatedSecrets { names } => secret_conflict(message, &names),
         DeployError::RevertedSecrets { names, revision } => {
             secret_conflict(message, &names).with_detail("revision", &revision.to_string())

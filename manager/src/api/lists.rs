@@ -89,7 +89,7 @@ pub(super) fn volumes(
         (format!("{name}{SEPARATOR}{node}{SEPARATOR}{id}"), volume)
     }));
     let (volumes, next_page_token) =
-        page.fill(volumes, |volume| v1::ClusterVolume::from(&**volume));
+        page.fill(volumes, |volume| shoal_core::view::volume(store, volume));
     Ok(v1::ListClusterVolumesResponse { volumes, next_page_token })
 }
 

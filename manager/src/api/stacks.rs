@@ -109,6 +109,15 @@ impl StackChange {
         }
     }
 
+    /// Refuses to remove mirrors without confirmation. A plan only lists them.
+    fn check_confirmed(&self, summary: &DeploySummary) -> Result<(), Status> {
+        let names = summary.removed_mirrors.clone();
+        match names.is_empty() || matches!(self, Self::Deploy(request) if request.remove_mirrors) {
+            true => Ok(()),
+            false => Err(deploy_status(DeployError::MirrorRemoval { names })),
+        }
+    }
+
     /// Returns the parts of the rollout that the request determines.
     fn rollout(&self) -> StackRollout {
         match self {
@@ -168,6 +177,7 @@ fn decide_deploy(
         .map_err(|error| Status::failed_precondition(error.to_string()))?;
     let warnings = deploy::check_writers(store, options, context, changes).map_err(to_status)?;
     summary.warnings.splice(..0, warnings);
+    deploy::apply_mirrors(store, &mut summary, context, changes).map_err(to_status)?;
     summary.notes.extend(overrides.into_iter().chain(notes));
     check_revision(store, &spec.name, request.expected_revision).or_else(|mismatch| {
         // A client repeats its request if the leader failed before it responded.
@@ -302,6 +312,7 @@ impl Api {
         };
         let committed = self.change(|store, context, changes| {
             let mut summary = change.decide(store, context, changes)?;
+            change.check_confirmed(&summary)?;
             summary.warnings.extend(platforms.record(store, changes));
             let undo = stack_history::record(store, change.stack(), cause, context, changes);
             let undone = drift::record_deploy(

@@ -67,6 +67,8 @@ pub(super) fn plan(
         let name = writer.or_else(|| source.writing_service(stack, path))?;
         Some(TreeError::WrittenByService { name })
     };
+    // A direct mount would keep services from failing over once more nodes have joined.
+    let has_mirror = stack.spec.volumes.iter().any(|volume| volume.mirror_bytes > 0);
     let deliveries = mounts.iter().map(|(reason, one)| {
         let delivery = if let Some(deployed) =
             one.inherited(source).or_else(|| one.unedited(source, stack, cluster))
@@ -74,7 +76,7 @@ pub(super) fn plan(
             Delivery::Inherited(Box::new(deployed.clone()))
         } else if one.is_on_each_node() {
             Delivery::EachNode
-        } else if cluster.is_single_node && cluster.home.is_some() {
+        } else if cluster.is_single_node && cluster.home.is_some() && !has_mirror {
             Delivery::Direct(None)
         } else {
             let reason = reason.clone().or_else(|| writer_of(&one.path.path));

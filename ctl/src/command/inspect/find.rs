@@ -13,7 +13,7 @@ use tonic::{Code, Status};
 use super::{FormatArgs, Inspected};
 use crate::client::Client;
 use crate::command::node;
-use crate::command::volume::locate;
+use crate::command::volume::{locate, records};
 use crate::ui::output;
 
 /// The type of object to inspect.
@@ -127,6 +127,11 @@ pub(super) async fn by_kind(
             let (_, volume) = locate::find(client, &name).await?;
             if !volume.node_name.is_empty() {
                 output::note(format!("Volume {name} is on node {}.", volume.node_name));
+            }
+            if !volume.copy_id.is_empty() {
+                let mirrored = records::mirrored(client.clone()).await;
+                let own = mirrored.iter().filter(|record| record.name == volume.name);
+                own.filter_map(records::describe_mirror).for_each(output::note);
             }
             Inspected::new(inspect_json::volume(&volume), &volume)
         }

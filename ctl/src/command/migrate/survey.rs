@@ -240,6 +240,7 @@ pub(super) fn deploy_options(info: &GetInfoResponse) -> DeployOptions {
         secrets: SecretChoice::default(),
         prune: false,
         relocate_paths: false,
+        remove_mirrors: false,
         files: FileChoices::default(),
         // Under Compose, the replicas of a service share its named volumes.
         volume_replicas: VolumeReplicas::Shared,

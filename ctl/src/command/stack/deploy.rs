@@ -9,8 +9,9 @@ use anyhow::bail;
 use clap::{Args, ValueEnum};
 use shoal_compose::Stack;
 use shoal_deploy::build::BuildPolicy;
-use shoal_deploy::{DeployOptions, DeployState, deploy, pin_images, read_files};
-use shoal_proto::v1::{DeployStackResponse, RemoveServiceRequest, RollbackStackRequest};
+use shoal_proto::StatusExt;
+use shoal_deploy::{DeployError, DeployOptions, DeployState, deploy, pin_images, read_files};
+use shoal_proto::v1::{DeployStackResponse, ErrorReason, RemoveServiceRequest, RollbackStackRequest};
 
 use super::build::{Tagging, before_deploy};
 use super::files::{Files, LoadedStack};
@@ -81,6 +82,10 @@ pub(crate) struct Deploy {
     /// left behind
     #[arg(long)]
     relocate_paths: bool,
+
+    /// Remove the mirrors of volumes that no longer have x-shoal-mirror, without asking
+    #[arg(long)]
+    remove_mirrors: bool,
 
     /// Leave the cluster's copy of this mounted file or directory as it is, even if the project's
     /// version has changed; PATH is relative to the project directory
@@ -165,6 +170,7 @@ impl Deploy {
             resolve: self.resolve_image.into(),
             prune: self.orphan_policy(stack)? == OrphanPolicy::Remove,
             relocate_paths: self.relocate_paths,
+            remove_mirrors: self.remove_mirrors,
             files: shoal_proto::v1::FileChoices {
                 keep: self.keep_file.clone(),
                 overwrite: self.overwrite_file.clone(),
@@ -246,10 +252,19 @@ pub(super) async fn run(
         ControlFlow::Continue(prepared) => prepared,
         ControlFlow::Break(code) => return Ok(code),
     };
-    let LoadedStack { source, mut stack } = loaded;
-    let deployed = deploy(client, &source, &mut stack, &state, options, &output::note)
-        .await
-        .map_err(report)?;
+    let LoadedStack { source, stack } = loaded;
+    let submit = async |client: &mut Client, state: &DeployState, options: DeployOptions| {
+        deploy(client, &source, &mut stack.clone(), state, options, &output::note).await
+    };
+    let deployed = match submit(client, &state, options.clone()).await {
+        Err(DeployError::Rpc(refusal)) if refusal.reason() == ErrorReason::MirrorRemoval => {
+            confirm_mirror_removal(refusal)?;
+            let state = DeployState::fetch(client.clone(), stack.spec.name.clone()).await?;
+            submit(client, &state, DeployOptions { remove_mirrors: true, ..options }).await
+        }
+        deployed => deployed,
+    };
+    let deployed = deployed.map_err(report)?;
     print_changes(&deployed)?;
     if args.orphan_policy(&stack)? == OrphanPolicy::Prompt {
         prompt_remove_orphans(client, &deployed.orphaned_services).await?;
@@ -274,6 +289,20 @@ pub(super) async fn run(
         }
         waited => waited,
     }
+}
+
+/// Prompts to remove the mirrors that `refusal` names. Returns `refusal` if stdin is not a terminal.
+fn confirm_mirror_removal(refusal: tonic::Status) -> anyhow::Result<()> {
+    if !std::io::stdin().is_terminal() {
+        return Err(refusal.into());
+    }
+    let names = refusal.error_info().unwrap_or_default().name;
+    output::note(format!(
+        "Volume {names} no longer has x-shoal-mirror. Its services will restart, and will then \
+         depend on a single node."
+    ));
+    anyhow::ensure!(confirm("the mirror, but keeps the data")?, "canceled");
+    Ok(())
 }
 
 /// Rolls back a failed deploy for managers of release 0.1, unless another deploy has followed it.

@@ -25,12 +25,17 @@ const TABLE: Table<'_> = Table {
         ("Size", "SIZE"),
         ("Users", "USED BY"),
         ("LastBackup", "LAST BACKUP"),
+        ("Mirror", "MIRROR"),
         ("Driver", "DRIVER"),
         ("Mountpoint", "MOUNTPOINT"),
         ("Labels", "LABELS"),
     ],
     shown: &["Name", "Node", "Status", "Size", "Users", "LastBackup"],
 };
+
+/// The table for a listing that has a mirrored volume.
+const MIRROR_TABLE: Table<'_> =
+    Table { shown: &["Name", "Node", "Status", "Mirror", "Size", "Users", "LastBackup"], ..TABLE };
 
 /// The volumes of one node.
 struct NodeVolumes {
@@ -57,7 +62,8 @@ pub(super) async fn run(client: &mut Client, args: &Ls) -> anyhow::Result<ExitCo
     entries.sort_by_cached_key(|entry| (natural_key(&entry.volume.name), natural_key(&entry.node)));
     let rows: Vec<Row> = entries.iter().map(row).collect();
     let listed = || entries.iter().filter_map(|entry| entry.record);
-    args.ids.print(TABLE, &rows, listed())?;
+    let has_mirror = listed().any(|record| record.mirror_status.is_some());
+    args.ids.print(if has_mirror { MIRROR_TABLE } else { TABLE }, &rows, listed())?;
     listed().for_each(|record| backup::warn(&record.name, record.backup.as_ref()));
     Ok(ExitCode::SUCCESS)
 }
@@ -122,8 +128,15 @@ fn join(records: &[ClusterVolume], mut nodes: BTreeMap<String, NodeVolumes>) -> 
         };
         let volume = found.unwrap_or_else(|| named(record.name.clone()));
         let volume = Volume { services: records::services(record), ..volume };
-        let node = record.node_name.clone();
+        let (node, labels) = (record.node_name.clone(), volume.labels.clone());
         entries.push(Entry { volume, node, status, record: Some(record) });
+        if let Some(standby) = records::standby(record) {
+            if let Some(node) = nodes.get_mut(&standby.node_id) {
+                node.volumes.retain(|one| one.name != record.name);
+            }
+            let volume = Volume { labels, services: records::services(record), ..named(record.name.clone()) };
+            entries.push(Entry { volume, node: standby.node_name.clone(), status: "standby", record: None });
+        }
         // A node that is down has not marked its copy yet.
         for copy in &record.stale_copies {
             let volumes = nodes.get_mut(&copy.node_id).into_iter().flat_map(|one| &mut one.volumes);
@@ -162,6 +175,7 @@ fn row(entry: &Entry<'_>) -> Row {
         "Name": &volume.name,
         "Node": &entry.node,
         "Status": entry.status,
+        "Mirror": entry.record.and_then(records::protection).unwrap_or_default(),
         "Size": if is_measured { ByteSize(volume.size).to_string() } else { "N/A".to_owned() },
         "Users": users(volume),
         "LastBackup": last_backup.map(backup::summary).unwrap_or_default(),

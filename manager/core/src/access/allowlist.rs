@@ -94,7 +94,7 @@ pub(super) const ALLOWED: &[(&str, &str)] = &[
         "name labels task mode ports endpoint_mode depends_on update rollback schedule sticky routes",
     ),
     ("StackSpec", "name volumes source inactive project_secrets clone_origin"),
-    ("StackVolume", "key name external options backup"),
+    ("StackVolume", "key name external options backup mirror_bytes"),
     (
         "TaskSpec",
         "container reservations restart placement networks force_update generic_reservations \

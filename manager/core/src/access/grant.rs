@@ -44,17 +44,19 @@ pub enum GrantKind {
     QuotaObjects,
     /// The quota for the number of a deployer's tasks.
     QuotaTasks,
+    /// The quota for the total size of a deployer's mirrored volumes.
+    QuotaMirror,
 }
 
 impl GrantKind {
     /// Returns whether the kind is part of [`shoal_proto::Feature::Ownership`].
     pub(super) fn needs_ownership(self) -> bool {
-        use GrantKind::{Auth, Domain, Port, QuotaObjects, QuotaSize, QuotaTasks};
-        matches!(self, Port | Domain | Auth | QuotaSize | QuotaObjects | QuotaTasks)
+        use GrantKind::{Auth, Domain, Port, QuotaMirror, QuotaObjects, QuotaSize, QuotaTasks};
+        matches!(self, Port | Domain | Auth | QuotaSize | QuotaObjects | QuotaTasks | QuotaMirror)
     }
 }
 
-const KINDS: [(GrantKind, &str); 17] = [
+const KINDS: [(GrantKind, &str); 18] = [
     (GrantKind::Host, "host"),
     (GrantKind::Bind, "bind"),
     (GrantKind::Capability, "capability"),
@@ -72,6 +74,7 @@ const KINDS: [(GrantKind, &str); 17] = [
     (GrantKind::QuotaSize, "quota-size"),
     (GrantKind::QuotaObjects, "quota-objects"),
     (GrantKind::QuotaTasks, "quota-tasks"),
+    (GrantKind::QuotaMirror, "quota-mirror"),
 ];
 
 /// A grant, written as `host` or `KIND=PATTERN`.
@@ -115,14 +118,14 @@ impl Grant {
     /// Returns the limit that a quota grant sets.
     pub(super) fn quota(&self) -> Option<u64> {
         match self.kind {
-            GrantKind::QuotaSize => self.pattern.parse::<ByteSize>().ok().map(|size| size.0),
+            GrantKind::QuotaSize | GrantKind::QuotaMirror => self.pattern.parse::<ByteSize>().ok().map(|size| size.0),
             _ => self.pattern.parse().ok(),
         }
     }
 
     /// Describes the valid values if the grant has another value.
     fn expected_value(&self) -> Option<&'static str> {
-        use GrantKind::{Auth, Domain, Port, QuotaObjects, QuotaSize, QuotaTasks};
+        use GrantKind::{Auth, Domain, Port, QuotaMirror, QuotaObjects, QuotaSize, QuotaTasks};
         let is_label = |label: &str| {
             !label.is_empty()
                 && label.chars().all(|c| c.is_ascii_alphanumeric() || "-*".contains(c))
@@ -141,6 +144,7 @@ impl Grant {
                 "SERVICE.STACK:PORT, such as auth=authelia.sso:9091",
             ),
             QuotaSize => (self.quota().is_some(), "a size, such as quota-size=200MiB"),
+            QuotaMirror => (self.quota().is_some(), "a size, such as quota-mirror=50GiB"),
             QuotaObjects | QuotaTasks => (self.quota().is_some(), "a number"),
             _ => return None,
         };

@@ -3,6 +3,8 @@
 //! The quota applies to everything that the token manages, by any author, so that creating more
 //! stacks does not multiply it. Usage is computed from the store and is not recorded.
 
+mod mirror;
+
 use prost::Message as _;
 use shoal_proto::ByteSize;
 use shoal_proto::spec::image_name::STACK_SEPARATORS;
@@ -14,7 +16,7 @@ use super::token::is_legacy_cluster;
 use super::{Denied, Grant, GrantKind, Policy, RequestError};
 use crate::ingress::backends::ca_references;
 use crate::stack_history;
-use crate::store::{Changes, Key, Payload, Service, ServiceMode, Stack, Store};
+use crate::store::{Changes, Key, Payload, Service, ServiceMode, Stack, Store, Volume};
 use crate::volume::mounts;
 
 /// The grants that set the limits, each with its default. [`Usage`] has the same order.
@@ -103,6 +105,7 @@ impl Policy<'_> {
             return Ok(());
         }
         let store = stack_history::applied(self.store, changes)?;
+        self.check_mirror_quota(&store)?;
         let (after, mut before) = (Policy::new(&store, self.access).usage(), None);
         for (index, (kind, default)) in LIMITS.into_iter().enumerate() {
             let (total, limit) = (after.total[index], self.limit(kind, default));
@@ -175,10 +178,7 @@ impl Policy<'_> {
         }
         let grants: Vec<Grant> = self.grants().collect();
         for volume in store.volumes() {
-            if self.namespace(&volume.name, &['_']).is_some()
-                || volume.users.iter().any(|user| self.namespace(&user.service, &['_']).is_some())
-                || grants.iter().any(|grant| grant.covers(GrantKind::Volume, &volume.name))
-            {
+            if self.counts_volume(volume, &grants)            {
                 let job = volume.operation.as_ref().and_then(|one| one.backup.as_ref());
                 let job = job.map_or(0, |job| job.encoded_len());
                 usage.add(true, stored(volume.name.len() + job, 1));
@@ -186,6 +186,13 @@ impl Policy<'_> {
         }
         usage
     }
+
+    /// Returns whether a volume counts toward the quotas of a user with `grants`.
+    fn counts_volume(&self, volume: &Volume, grants: &[Grant]) -> bool {
+self.namespace(&volume.name, &['_']).is_some()
+                || volume.users.iter().any(|user| self.namespace(&user.service, &['_']).is_some())
+                || grants.iter().any(|grant| grant.covers(GrantKind::Volume, &volume.name))
+}
 
     /// Returns whether a manifest or tag is in a repository whose name the user may assign.
     fn may_push(&self, payload: &Payload) -> bool {

@@ -2,7 +2,7 @@
 
 use shoal_proto::v1::PayloadKind;
 
-use super::{RouteProblem, SpecError};
+use super::{MirrorProblem, RouteProblem, SpecError};
 use crate::allocator::PortInUse;
 use crate::ingress::forward_auth::ExposedRoute;
 use crate::lookup::LookupError;
@@ -143,6 +143,23 @@ pub enum DeployError {
         name: String,
         /// The problem with the policy.
         error: PolicyError,
+    },
+    /// A volume's `x-shoal-mirror` cannot be applied.
+    #[error("volume {name}: {problem}")]
+    Mirror {
+        /// The volume's name.
+        name: String,
+        /// The reason.
+        problem: MirrorProblem,
+    },
+    /// Volumes would lose their mirrors, and the user has not confirmed that.
+    #[error(
+        "volume {} would lose its mirror and no longer fail over; restore x-shoal-mirror in the \
+         compose file, or deploy with --remove-mirrors", names.join(", ")
+    )]
+    MirrorRemoval {
+        /// The volumes' names.
+        names: Vec<String>,
     },
     /// A port is already published by another service.
     #[error("service {service}: {clash}; publish another port or remove that service")]

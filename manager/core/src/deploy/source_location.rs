@@ -39,6 +39,7 @@ impl DeployError {
             | Self::VolumeCollision { name, .. }
             | Self::ReplicasUndecided { volume: name, .. } => volume(name),
             Self::Backup { name, .. } => Some(format!("{}/x-shoal-backup", volume(name)?)),
+            Self::Mirror { name, .. } => Some(format!("{}/x-shoal-mirror", volume(name)?)),
             Self::HiddenFiles { name, .. } => Some(format!("{}/driver_opts", volume(name)?)),
             Self::Reserved { service: name, route: None, .. } => {
                 Some(format!("{}/ports", service(name)?))

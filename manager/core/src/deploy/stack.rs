@@ -39,6 +39,10 @@ pub struct DeploySummary {
     pub notes: Vec<String>,
     /// Renamed services, as (old name, new name).
     pub renamed: Vec<(String, String)>,
+    /// Volumes that are being copied onto a mirror, or back into a plain directory.
+    pub converted_volumes: Vec<String>,
+    /// Volumes that lose their mirrors, which the user must confirm.
+    pub removed_mirrors: Vec<String>,
 }
 
 /// Records the changes that create a stack or update it to match `spec`.
@@ -65,6 +69,7 @@ pub fn deploy_stack(
     }
     backup::check_stack(store, &spec, context.now)
         .map_err(|(name, error)| DeployError::Backup { name, error })?;
+    super::mirror::check_declarations(store, &mut spec)?;
     let spec = label::with_stack(spec);
     let old = store.stack_by_name(&spec.name);
     if old.is_some_and(|old| old.removing) {

@@ -71,6 +71,7 @@ pub fn check_writers(
             }
         }
     }
+    check.warnings.extend(super::mirror::check_users(store, changes)?);
     check.records.into_values().for_each(|record| changes.put(context, record));
     if !check.shared.is_empty() {
         check.warnings.push(format!(

@@ -67,6 +67,7 @@ pub fn plan(
         warnings: [undone.unwrap_or_default(), summary.warnings].concat(),
         notes: summary.notes,
         orphaned_services: summary.orphaned,
+        removed_mirrors: summary.removed_mirrors,
     };
     let mut services: Vec<Arc<Service>> =
         summary.stack.into_iter().flat_map(|id| next.stack_services(id)).cloned().collect();

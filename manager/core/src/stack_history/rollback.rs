@@ -1,4 +1,4 @@
-//! Deploys an earlier revision of a stack, without undoing its backup policies.
+//! Deploys an earlier revision of a stack, without undoing its backup policies or mirrors.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -11,7 +11,7 @@ use shoal_proto::v1::{
 
 use super::{diff, revert, snapshot};
 use crate::clock_random::Context;
-use crate::deploy::{DeployError, DeploySummary, WriterOptions, check_writers, deploy_stack};
+use crate::deploy::{DeployError, DeploySummary, WriterOptions, check_writers, deploy_stack, keep_mirrors};
 use crate::ingress::forward_auth;
 use crate::orchestrator;
 use crate::store::{Changes, Service, StackRevision, Store};
@@ -153,7 +153,8 @@ pub(crate) fn restored_spec(
         true => without_later_deploys(store, revision, current.clone()),
         false => revision.snapshot.clone(),
     };
-    let notes = keep_backup_policies(&mut spec, &current, options.after_failure);
+    let mut notes = keep_backup_policies(&mut spec, &current, options.after_failure);
+    notes.extend(keep_mirrors(store, &mut spec, &current));
     let mut spec = snapshot::with_data(store, &spec);
     // With an earlier password, the kept policies could not open their repositories.
     let policies = current.volumes.iter().flat_map(|volume| &volume.backup);

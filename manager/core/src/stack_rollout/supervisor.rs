@@ -273,6 +273,7 @@ fn undo(
             state: StackRolloutState::RollingBack.into(),
             reasons: rollout.reasons.iter().cloned().chain(unrestored).collect(),
             services: awaited_services(&next, stack, &summary),
+            converted_volumes: Vec::new(),
             started_at: Some(context.stamp()),
             ..rollout.clone()
         });

@@ -241,6 +241,17 @@ impl Changes {
         })
     }
 
+    /// Withdraws the pending write of a volume record, so that it can be changed and written again.
+    pub(crate) fn take_volume(&mut self, id: shoal_proto::VolumeId) -> Option<super::Volume> {
+        let index = self.list.iter().position(|one| one.changed() == Some(Key::Volume(id)))?;
+        let Change::Put { object: Object::Volume(volume), .. } = &self.list[index] else {
+            return None;
+        };
+        let volume = (**volume).clone();
+        self.list.remove(index);
+        Some(volume)
+    }
+
     /// Returns the objects to be written, for further modification.
     pub(crate) fn objects_mut(&mut self) -> impl Iterator<Item = &mut Object> {
         self.list.iter_mut().filter_map(|change| match change {

@@ -250,6 +250,16 @@ impl Volume {
             .filter(|operation| operation.holds_volume() || self.state != VolumeState::Ready)
     }
 
+    /// Converts the record for a client, which must not see the shared secret of its mirror.
+    #[must_use]
+    pub fn without_secret(&self) -> v1::ClusterVolume {
+        let mut shown = v1::ClusterVolume::from(self);
+        for standby in shown.mirror.iter_mut().flat_map(|mirror| &mut mirror.standby) {
+            standby.secret.clear();
+        }
+        shown
+    }
+
     /// Returns the time until which an otherwise unused record must not be deleted.
     pub(crate) fn result_kept_until(&self, now: SystemTime) -> Option<SystemTime> {
         let has_failed = self.operation.as_ref()?.phase() == VolumePhase::Failed;

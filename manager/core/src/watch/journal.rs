@@ -71,6 +71,11 @@ impl Journal {
                 keys.extend(service.stack.map(Key::Stack));
             }
         }
+        // The status of a mirror depends on the nodes' reports and capabilities.
+        if has_nodes {
+            let mirrored = store.volumes().filter(|one| one.mirror_bytes > 0 || one.mirror.is_some());
+            keys.extend(mirrored.map(|volume| Key::Volume(volume.id)));
+        }
         // Leadership and voting rights change without a commit.
         let managers = store.nodes().filter(|node| node.raft_id.is_some());
         keys.extend(managers.map(|node| Key::Node(node.id)));

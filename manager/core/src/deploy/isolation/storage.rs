@@ -85,7 +85,7 @@ impl Isolation<'_> {
         if has_options_on_node && (old.external || self.names.own(&old.name) != old.name)
             || is_shared && old.external
         {
-            return StackVolume { external: true, options: None, ..new };
+            return StackVolume { external: true, options: None, mirror_bytes: 0, ..new };
         }
         // The key is the same in every deploy, while the name may contain the stack's name.
         if old.key == old.name && !old.name.contains("{{") {

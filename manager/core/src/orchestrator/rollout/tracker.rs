@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::ServiceId;
-use shoal_proto::v1::{RolloutState, RolloutStatus, ServiceProgress};
+use shoal_proto::v1::{RolloutState, RolloutStatus, ServiceProgress, VolumeOperationKind};
 
 use super::{RolloutOutcome, RolloutTarget};
 use crate::orchestrator::new_ports::{PORT_CONFLICT_TIMEOUT, PORT_REPORT_DELAY};
@@ -19,6 +19,8 @@ const MAX_MONITOR: Duration = Duration::from_secs(86_400);
 pub struct Tracker {
     targets: Vec<RolloutTarget>,
     ids: BTreeSet<ServiceId>,
+    /// Names of the volumes whose conversions must succeed too.
+    conversions: Vec<String>,
     monitor: Duration,
     /// When the nodes have had time to report conflicts on new ports.
     reported_at: Option<Duration>,
@@ -34,7 +36,13 @@ impl Tracker {
     pub fn new(targets: Vec<RolloutTarget>, monitor: Duration) -> Self {
         let ids = targets.iter().map(|target| target.service).collect();
         let monitor = monitor.min(MAX_MONITOR);
-        Self { targets, ids, monitor, reported_at: None, fails_at: None, stable_at: None }
+        Self { targets, ids, conversions: Vec::new(), monitor, reported_at: None, fails_at: None, stable_at: None }
+    }
+
+    /// Also waits until the named volumes have been copied onto their mirrors, or back.
+    #[must_use]
+    pub fn with_conversions(self, conversions: Vec<String>) -> Self {
+        Self { conversions, ..self }
     }
 
     /// Returns whether a change to `object` can change the status.
@@ -43,6 +51,7 @@ impl Tracker {
         match object {
             Object::Service(service) => self.ids.contains(&service.id),
             Object::Task(task) => self.ids.contains(&task.service),
+            Object::Volume(volume) => self.conversions.contains(&volume.name),
             // A node going down causes rescheduling, and tasks wait for a recreated network.
             Object::Node(_) | Object::Network(_) => true,
             _ => false,
@@ -57,6 +66,7 @@ impl Tracker {
             if targets.iter().any(is_new) { uptime + PORT_REPORT_DELAY } else { uptime }
         });
         let (mut status, waits_for_ports) = evaluate(store, targets, now);
+        self.conversions.iter().for_each(|name| add_conversion(store, name, &mut status));
         self.fails_at =
             waits_for_ports.then(|| self.fails_at.unwrap_or(uptime + PORT_CONFLICT_TIMEOUT));
         if self.fails_at.is_some_and(|at| at <= uptime) {
@@ -83,6 +93,26 @@ impl Tracker {
     #[must_use]
     pub fn ends_at(&self) -> Option<Duration> {
         self.stable_at.or(self.fails_at)
+    }
+}
+
+/// Keeps `status` in progress while the volume `name` is converted, and fails it if that has failed.
+fn add_conversion(store: &Store, name: &str, status: &mut RolloutStatus) {
+    let Some(volume) = store.volume_by_name(name) else { return };
+    let operation = volume.operation.as_ref().filter(|one| one.kind() == VolumeOperationKind::Convert);
+    let has_failed = status.state() == RolloutState::Failed;
+    if operation.is_some_and(|operation| operation.is_running()) {
+        if !has_failed {
+            status.set_state(RolloutState::InProgress);
+            status.reasons.push(format!("{volume} is being converted"));
+        }
+    } else if volume.mirror.is_some() != (volume.mirror_bytes > 0) {
+        if !has_failed {
+            status.set_state(RolloutState::Failed);
+            status.reasons.clear();
+        }
+        let error = operation.map(|one| format!(": {}", one.error)).unwrap_or_default();
+        status.reasons.push(format!("{volume} was not converted, and keeps its data{error}"));
     }
 }
 

@@ -95,6 +95,7 @@ const KEYS: &[(&str, &str)] = &[
     ("key.name", ""),
     ("ca.name", ""),
     ("basic_auth.name", ""),
+    ("mirror_bytes", "x-shoal-mirror"),
     ("backup", "x-shoal-backup"),
     ("backup.repository", ""),
     ("location", "repository"),

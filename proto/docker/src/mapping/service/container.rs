@@ -96,6 +96,10 @@ fn with_data_policy(mut mount: v1::Mount) -> Result<v1::Mount> {
             "x-shoal-replicas" => mount.replicas = choice(name, value, &replicas)?.into(),
             "x-shoal-disposable" => mount.disposable = choice(name, value, &flag)?,
             "x-shoal-shared" => mount.shared_storage = choice(name, value, &flag)?,
+            "x-shoal-mirror" => {
+                let advice = "set it on the volume itself, and deploy with \"ctl stack deploy\"";
+                return Err(RequestError::unsupported("the label x-shoal-mirror", advice));
+            }
             _ => {}
         }
     }

@@ -1,0 +1,1 @@
+//! Deploys of stacks with `x-shoal-mirror`.

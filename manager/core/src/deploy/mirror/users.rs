@@ -1,0 +1,125 @@
+//! Checks that the services of a mirrored volume can follow it to another node.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use shoal_proto::v1::{Mount, MountType};
+
+use super::MirrorProblem;
+use crate::deploy::DeployError;
+use crate::store::{Change, Changes, Object, Service, Stack, Store};
+use crate::volume::{describe, mounts};
+
+/// Checks the services and the stack that `changes` writes. Returns warnings about data that a
+/// failover leaves behind.
+pub(in crate::deploy) fn check_users(
+    store: &Store,
+    changes: &Changes,
+) -> Result<BTreeSet<String>, DeployError> {
+    let (mut changed, mut deployed) = (BTreeMap::new(), None);
+    for change in changes.as_slice() {
+        match change {
+            Change::Put { object: Object::Service(one), .. } => changed.extend([(one.id, &**one)]),
+            Change::Put { object: Object::Stack(one), .. } if !one.is_implicit() => {
+                deployed = Some(&**one);
+            }
+            _ => {}
+        }
+    }
+    let (mirrored, mut warnings) = (mirrored_sources(store, deployed), BTreeSet::new());
+    if mirrored.is_empty() {
+        return Ok(warnings);
+    }
+    let unchanged = store.services().map(|one| &**one).filter(|one| !changed.contains_key(&one.id));
+    let services: Vec<&Service> =
+        unchanged.chain(changed.values().copied()).filter(|one| !one.removing).collect();
+    let is_mirrored =
+        |mount: &Mount| mount.r#type() == MountType::Volume && mirrored.contains(&*mount.source);
+    for user in &services {
+        for own in mounts::of_service(user).filter(|mount| is_mirrored(mount)) {
+            let name = &own.source;
+            let group = Vec::from_iter(services.iter().filter(|other| share_node(user, other)));
+            let is_declared = deployed.iter().flat_map(|one| &one.spec.volumes).any(|one| one.name == *name);
+            if !is_declared && group.iter().all(|one| !changed.contains_key(&one.id)) {
+                continue;
+            }
+            check_mount(user, own).map_err(|why| why.of(name))?;
+            for member in group {
+                let service = &member.spec.name;
+                for other in mounts::of_service(member).filter(|mount| !is_mirrored(mount)) {
+                    if let Some(advice) = pinning_advice(store, other) {
+                        let (service, data) = (service.clone(), describe(&other.source));
+                        return Err(MirrorProblem::Tied { service, data, advice }.of(name));
+                    }
+                    if other.r#type() == MountType::Volume && other.source.is_empty() {
+                        warnings.insert(format!(
+                            "service {service}: the anonymous volume at {} is not mirrored, and \
+                             starts empty after a failover",
+                            other.target
+                        ));
+                    }
+                }
+            }
+        }
+    }
+    Ok(warnings)
+}
+
+/// Returns the mount sources that ask for a mirror once the stack `deployed` is committed.
+fn mirrored_sources<'a>(store: &'a Store, deployed: Option<&'a Stack>) -> BTreeSet<&'a str> {
+    let recorded = store.volumes().filter(|volume| volume.mirror_bytes > 0);
+    let mut sources: BTreeSet<&str> = recorded.map(|volume| volume.source.as_str()).collect();
+    for volume in deployed.iter().flat_map(|one| &one.spec.volumes).filter(|one| !one.external) {
+        sources.remove(volume.name.as_str());
+    }
+    let others = store.stacks().map(|one| &**one);
+    let others = others.filter(|one| deployed.is_none_or(|new| new.id != one.id));
+    let declared = others.chain(deployed).flat_map(|stack| &stack.spec.volumes);
+    sources.extend(declared.filter(|one| one.mirror_bytes > 0).map(|one| one.name.as_str()));
+    sources
+}
+
+/// Returns whether `other` is `user`, or must run on the same node.
+fn share_node(user: &Service, other: &Service) -> bool {
+    fn anchors(service: &Service) -> impl Iterator<Item = &str> {
+        let providers = service.spec.task.iter().flat_map(|task| task.colocated_services());
+        providers.chain([service.spec.name.as_str()])
+    }
+    user.id == other.id
+        || !other.is_global() && anchors(user).any(|name| anchors(other).any(|one| one == name))
+}
+
+/// Checks the mount of a mirrored volume.
+fn check_mount(user: &Service, mount: &Mount) -> Result<(), MirrorProblem> {
+    if user.is_global() {
+        Err(MirrorProblem::Global(user.spec.name.clone()))
+    } else if mount.disposable {
+        Err(MirrorProblem::Conflict("x-shoal-disposable"))
+    } else if mount.shared_storage {
+        Err(MirrorProblem::Conflict("x-shoal-shared"))
+    } else if mount.volume.as_ref().is_some_and(|own| !own.options.is_empty()) {
+        Err(MirrorProblem::Conflict("driver_opts"))
+    } else {
+        Ok(())
+    }
+}
+
+/// Returns the remedy if an unmirrored mount keeps its service on one node.
+fn pinning_advice(store: &Store, mount: &Mount) -> Option<&'static str> {
+    let mut copies = store.copies(&mount.source).peekable();
+    let is_portable = copies.peek().is_some() && copies.all(|(_, copy)| copy.portable);
+    match mount.r#type() {
+        MountType::Volume if mount.is_node_local() && !is_portable => Some(
+            "give that volume x-shoal-mirror too, or \"x-shoal-disposable: true\" if its data may \
+             be lost",
+        ),
+        MountType::Bind if mount.is_node_local() && !mount.read_only => Some(
+            "mount it read-only, replace it with a mirrored volume, or mark it with \
+             x-shoal-disposable or x-shoal-shared",
+        ),
+        MountType::Bind if !mount.node_id.is_empty() => Some(
+            "put the files in the image, in a config or in a mirrored volume, or set \
+             \"x-shoal-shared: true\" if every node has the path",
+        ),
+        _ => None,
+    }
+}
