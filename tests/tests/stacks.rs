@@ -5,4 +5,5 @@ pub(crate) mod compose_attributes;
 mod cutover;
 pub(crate) mod deploy_progress;
 pub(crate) mod examples;
+mod mirror;
 pub(crate) mod project_files;

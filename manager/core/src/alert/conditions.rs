@@ -5,6 +5,7 @@
 mod backup;
 mod edge;
 mod host;
+mod mirror;
 mod service;
 mod stack;
 mod volume;
@@ -16,7 +17,7 @@ use std::time::{Duration, SystemTime};
 use shoal_proto::api::time::{abs_diff, system_time, timestamp};
 use shoal_proto::v1::AlertCondition::{
     self, AddressDown, BackupDamaged, CertificateFailed, CrashLoop, DiskFull, DiskNearlyFull,
-    EdgeDown, HostError, HostWarning, IngressFailed, LogShippingFailed, ManagerUnreachable,
+    EdgeDown, HostError, HostWarning, IngressFailed, LogShippingFailed, ManagerUnreachable, MirrorDegraded, MirrorWaiting,
     NetworkPathBroken, NodeDown, QuorumLost, RouteFailing, ServiceDown, ServiceUnhealthy,
     ServiceUnschedulable, VolumeOperationSlow,
 };
@@ -43,7 +44,7 @@ fn severity(condition: AlertCondition) -> AlertSeverity {
     match condition {
         QuorumLost | NodeDown | CrashLoop | ServiceUnhealthy | ServiceUnschedulable
         | IngressFailed | NetworkPathBroken | RouteFailing | ServiceDown | DiskFull
-        | BackupDamaged | EdgeDown | AddressDown | HostError | VolumeOperationSlow => {
+        | BackupDamaged | EdgeDown | AddressDown | HostError | MirrorWaiting | VolumeOperationSlow => {
             AlertSeverity::Critical
         }
         _ => AlertSeverity::Warning,
@@ -56,6 +57,7 @@ fn grace_period(store: &Store, condition: AlertCondition) -> Duration {
         ServiceUnschedulable | IngressFailed | HostError | HostWarning | EdgeDown | AddressDown => {
             10
         }
+        MirrorDegraded | MirrorWaiting => 10,
         ManagerUnreachable | LogShippingFailed => 30,
         // Nodes report one burst of errors as recent for slightly more than a minute.
         RouteFailing => 75,

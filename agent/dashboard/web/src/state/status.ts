@@ -8,6 +8,7 @@ import {
   type ClusterVolume,
   Health,
   ManualState,
+  type MirrorStatus,
   type Node,
   NodeAvailability,
   NodeCondition,
@@ -22,6 +23,7 @@ import {
   type VolumeOperation,
   VolumeOperationKind,
   VolumePhase,
+  VolumeProtection,
   VolumeState,
 } from "@/generated";
 import { plural, sentenceCase } from "@/model/format";
@@ -228,6 +230,19 @@ export function runningOperation({ operation }: ClusterVolume): VolumeOperation 
   return operation && operation.phase < VolumePhase.SUCCEEDED ? operation : undefined;
 }
 
+const PROTECTION_TONES: Partial<Record<VolumeProtection, Status["tone"]>> = {
+  [VolumeProtection.PROTECTED]: "good",
+  [VolumeProtection.UNPROTECTED]: "warning",
+  [VolumeProtection.DEGRADED]: "warning",
+  [VolumeProtection.WAITING]: "bad",
+};
+
+export function protectionStatus({ protection, resyncPercent }: MirrorStatus): Status {
+  const progress = resyncPercent === undefined ? "" : ` (${resyncPercent}%)`;
+  const label = sentenceCase(VolumeProtection[protection]) + progress;
+  return status(PROTECTION_TONES[protection] ?? "busy", label);
+}
+
 export function volumeStatus(volume: ClusterVolume): Status {
   const operation = runningOperation(volume);
   if (operation)
@@ -237,5 +252,7 @@ export function volumeStatus(volume: ClusterVolume): Status {
     return status("neutral", sentenceCase(VolumeState[volume.state]));
   if (cluster.nodes.get(volume.nodeId)?.status?.state !== NodeState.READY)
     return status("bad", "Unreachable");
+  if (volume.mirrorStatus?.protection === VolumeProtection.WAITING)
+    return status("bad", "Unavailable");
   return volume.backup?.error ? status("warning", "Backup failed") : status("good", "Ready");
 }

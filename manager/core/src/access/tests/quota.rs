@@ -146,3 +146,16 @@ fn ca_file_counts_once_per_route() {
         assert_eq!(try_deploy(cluster, &spec, &["domain=*", "quota-size=80k"]), verdict);
     }
 }
+
+#[test]
+fn mirrors_need_a_quota_that_counts_the_volume_of_each_slot() {
+    let (cluster, mut spec) = (&mut cluster_at(PROTOCOL_VERSION), with_volume("a", "a_data"));
+    spec.volumes[0].mirror_bytes = 1 << 30;
+    set_replicas(declared(&mut spec, "web"), 1);
+    assert_needs(cluster, &spec, "quota-mirror=1024MiB");
+    deploy_as_admin(cluster, spec.clone());
+    container(&mut spec, "web").mounts[0].set_replicas(v1::VolumeReplicas::Separate);
+    assert_eq!(try_deploy(cluster, &spec, &[]), "ok");
+    set_replicas(declared(&mut spec, "web"), 3);
+    assert_needs(cluster, &spec, "quota-mirror=3072MiB");
+}

@@ -20,6 +20,7 @@ impl Scan<'_> {
             self.operation(volume, operation);
         }
         self.volume_backups(volume);
+        self.mirror(volume);
     }
 
     pub(super) fn volume_subject(&self, volume: &Volume) -> AlertSubject {

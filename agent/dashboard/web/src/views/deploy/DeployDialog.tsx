@@ -1,6 +1,8 @@
+import { useState } from "preact/hooks";
 import { api } from "@/api/client";
 import { DiffAction, type StackPlan } from "@/generated";
 import { FormDialog } from "@/ui/Dialog";
+import { Checkbox } from "@/ui/fields";
 import { Notice } from "@/ui/states";
 import type { Draft } from "./draft";
 import { PlanView } from "./PlanView";
@@ -15,11 +17,13 @@ export function DeployDialog({
   plan: StackPlan;
   onDeployed: () => void;
 }) {
+  const [removeMirrors, setRemoveMirrors] = useState(false);
+  const unmirrored = plan.removedMirrors.join(", ");
   const deploy = async () => {
     const { deployed } = await api.projects.deployProject({
       stack: plan.stack,
       project: draft.project,
-      options: { ...draft.options, expectedRevision: plan.revision },
+      options: { ...draft.options, expectedRevision: plan.revision, removeMirrors },
     });
     await showRollout(deployed);
     onDeployed();
@@ -35,9 +39,17 @@ export function DeployDialog({
       submitLabel="Deploy"
       wide
       destructive={plan.changes.some(({ action }) => action === DiffAction.REMOVE)}
+      disabled={unmirrored !== "" && !removeMirrors}
       onSubmit={deploy}
     >
       {plan.revision !== draft.baseRevision && <Notice tone="warning">{conflict}</Notice>}
+      {unmirrored && (
+        <Checkbox
+          label={`Remove the mirror of ${unmirrored}, which will no longer fail over`}
+          checked={removeMirrors}
+          onChange={() => setRemoveMirrors(!removeMirrors)}
+        />
+      )}
       <PlanView plan={plan} />
     </FormDialog>
   );

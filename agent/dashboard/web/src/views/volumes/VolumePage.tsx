@@ -6,12 +6,12 @@ import {
   VolumeOperationKind,
   VolumePhase,
 } from "@/generated";
-import { sentenceCase } from "@/model/format";
+import { formatBytes, sentenceCase } from "@/model/format";
 import { isHostPath, nameOf, volumeUsers } from "@/model/objects";
 import { cluster } from "@/state/cluster";
-import { runningOperation, volumeStatus } from "@/state/status";
+import { protectionStatus, runningOperation, volumeStatus } from "@/state/status";
 import { canManage, isAdmin } from "@/state/user";
-import { Tags } from "@/ui/Badge";
+import { Badge, Tags } from "@/ui/Badge";
 import { Card, Properties, Property } from "@/ui/Card";
 import { DialogButton } from "@/ui/Dialog";
 import { NotFound, Page } from "@/ui/Page";
@@ -90,10 +90,16 @@ export function VolumePage({ id }: { id: string }) {
       <AlertNotices id={id} />
       {volume.operation && <OperationNotice operation={volume.operation} />}
       <Notices tone="warning" messages={[volume.backup?.warning]} />
+      {volume.mirrorStatus?.message && (
+        <Notice tone={protectionStatus(volume.mirrorStatus).tone}>
+          {protectionStatus(volume.mirrorStatus).label}: {volume.mirrorStatus.message}
+        </Notice>
+      )}
       <Properties>
         <Property name={volume.storage?.shared ? "Backed up by" : "Node"}>
           <NodeLink id={volume.nodeId} />
         </Property>
+        <MirrorProperties volume={volume} />
         <Property name="Used by">
           <ServiceLinks names={volumeUsers(volume)} />
         </Property>
@@ -133,6 +139,22 @@ export function VolumePage({ id }: { id: string }) {
         </Card>
       )}
     </Page>
+  );
+}
+
+function MirrorProperties({ volume }: { volume: ClusterVolume }) {
+  const { mirror, mirrorBytes, mirrorStatus } = volume;
+  if (!mirrorStatus) return null;
+  return (
+    <>
+      <Property name="Mirror">
+        <Badge {...protectionStatus(mirrorStatus)} />
+      </Property>
+      <Property name="Standby">
+        {mirror?.standby && <NodeLink id={mirror.standby.nodeId} />}
+      </Property>
+      <Property name="Mirror size">{formatBytes(mirror?.sizeBytes ?? mirrorBytes)}</Property>
+    </>
   );
 }
 

@@ -4,7 +4,7 @@ import type { ClusterVolume } from "@/generated";
 import { volumeUsers } from "@/model/objects";
 import { paths } from "@/model/paths";
 import { cluster } from "@/state/cluster";
-import { volumeStatus } from "@/state/status";
+import { protectionStatus, volumeStatus } from "@/state/status";
 import { Badge } from "@/ui/Badge";
 import { Card } from "@/ui/Card";
 import { Page } from "@/ui/Page";
@@ -25,7 +25,13 @@ const COLUMNS: Column<ClusterVolume>[] = [
   { title: "Last backup", cell: ({ backup }) => <Time value={backup?.succeededAt} /> },
 ];
 
+const MIRROR_COLUMN: Column<ClusterVolume> = {
+  title: "Mirror",
+  cell: ({ mirrorStatus }) => mirrorStatus && <Badge {...protectionStatus(mirrorStatus)} />,
+};
+
 export function VolumesPage() {
+  const hasMirror = cluster.volumes.list.some(({ mirrorStatus }) => mirrorStatus);
   const empty = (
     <Empty icon={DatabaseIcon} title="No volumes yet">
       A volume appears here when a service mounts it.
@@ -39,7 +45,7 @@ export function VolumesPage() {
       <Card>
         <Table
           rows={cluster.volumes.list}
-          columns={COLUMNS}
+          columns={hasMirror ? COLUMNS.toSpliced(2, 0, MIRROR_COLUMN) : COLUMNS}
           rowKey={({ id }) => id}
           searchText={({ name, nodeName }) => `${name} ${nodeName}`}
           empty={empty}

@@ -9,6 +9,7 @@ import { Notice } from "@/ui/states";
 
 export function MoveVolumeDialog({ volume }: { volume: ClusterVolume }) {
   const targets = otherActiveNodes(volume.nodeId);
+  const standby = volume.mirror?.standby?.nodeName;
   const users = volumeUsers(volume).join(", ");
   const move: SubmitHandler = async (field) => {
     const { volumes, targetNodeName } = await api.control.moveVolume({
@@ -25,14 +26,17 @@ export function MoveVolumeDialog({ volume }: { volume: ClusterVolume }) {
       onSubmit={move}
     >
       <p>
-        The data is copied to another node. The old copy stays on {volume.nodeName} and is marked as
-        stale.
+        {standby
+          ? `A move to the standby, ${standby}, copies nothing. Any other node first replaces the standby, and the volume is unprotected until that node has caught up.`
+          : `The data is copied to another node. The old copy stays on ${volume.nodeName} and is marked as stale.`}
       </p>
       {targets.length === 0 ? (
         <Notice tone="bad">No other node is active.</Notice>
       ) : (
         <SelectField label="Target node" name="node">
-          <option value="">The eligible node with the fewest tasks</option>
+          <option value="">
+            {standby ? "The standby" : "The eligible node with the fewest tasks"}
+          </option>
           {targets.map((node) => (
             <option key={node.id} value={node.id}>
               {nameOf(node)}
