@@ -4,7 +4,7 @@
 #
 #     ctl volume ls --all-nodes          # wait for "protected"
 #     ctl exec mirrored_db psql -h /tmp -c 'create table kept as select now()'
-#     ctl volume move mirrored_data      # switch to the standby, or cut the primary's power
+#     ctl volume move mirrored_data --to STANDBY    # or cut the primary's power
 #     ctl exec mirrored_db psql -h /tmp -c 'table kept'
 name: mirrored
 

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use shoal_proto::ByteSize;
 use shoal_proto::spec::volume::{self, VolumeOptionError};
 use shoal_proto::v1::{StackVolume, VolumeOptions};
 use shoal_proto::volume::protection::{InvalidSize, mirror_size};
-use shoal_proto::ByteSize;
 
 use crate::data_policy::DataPolicy;
 use crate::diagnostic::Log;

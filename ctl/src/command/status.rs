@@ -5,7 +5,8 @@ use std::process::ExitCode;
 use clap::Args;
 use shoal_proto::v1::alerts_client::AlertsClient;
 use shoal_proto::v1::{
-    ClusterVersions, GetClusterStatusRequest, GetClusterStatusResponse, HealthCount, VolumeProtection,
+    ClusterVersions, GetClusterStatusRequest, GetClusterStatusResponse, HealthCount,
+    VolumeProtection,
 };
 
 use crate::client::Client;
@@ -77,7 +78,10 @@ fn print(status: &GetClusterStatusResponse) -> anyhow::Result<()> {
     };
     output::line(format!("Services:  {} healthy{stopped}{outdated}", ratio(status.services)))?;
     if !status.mirrors.is_empty() {
-        let (protected, others): (Vec<_>, Vec<_>) = status.mirrors.iter().partition(|(_, mirror)| mirror.protection() == VolumeProtection::Protected);
+        let (protected, others): (Vec<_>, Vec<_>) = status
+            .mirrors
+            .iter()
+            .partition(|(_, mirror)| mirror.protection() == VolumeProtection::Protected);
         let (protected, total) = (protected.len(), status.mirrors.len());
         output::line(format!("Mirrors:   {protected}/{total} protected{outdated}"))?;
         for (name, mirror) in others {

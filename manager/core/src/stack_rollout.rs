@@ -138,7 +138,8 @@ fn targets(rollout: &StackRollout) -> impl Iterator<Item = RolloutTarget> {
 
 fn tracker(rollout: &StackRollout) -> Tracker {
     let monitor = rollout.options.and_then(|options| options.monitor);
-    Tracker::new(targets(rollout).collect(), monitor.as_ref().map_or(DEFAULT_MONITOR, std_duration)).with_conversions(rollout.converted_volumes.clone())
+    Tracker::new(targets(rollout).collect(), monitor.as_ref().map_or(DEFAULT_MONITOR, std_duration))
+        .with_conversions(rollout.converted_volumes.clone())
 }
 
 /// Records the result of a rollout, whose final state is already set.

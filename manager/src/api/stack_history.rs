@@ -189,8 +189,9 @@ fn deploy_state(store: &Store, name: &str, local_node: NodeId) -> GetDeployState
             || volume.is_path() && volume.node == Some(local_node)
     });
     // The response is not redacted, and another stack's operation can include its dump command.
-    let volumes =
-        records.map(|volume| ClusterVolume { operation: None, ..volume.without_secret() }).collect();
+    let volumes = records
+        .map(|volume| ClusterVolume { operation: None, ..volume.without_secret() })
+        .collect();
     let cluster_protocol = shoal_core::upgrade::cluster_protocol(store);
     let delivers_files = shoal_core::upgrade::delivers_files(store);
     let Some(stack) = store.stack_by_name(name) else {

@@ -9,9 +9,11 @@ use anyhow::bail;
 use clap::{Args, ValueEnum};
 use shoal_compose::Stack;
 use shoal_deploy::build::BuildPolicy;
-use shoal_proto::StatusExt;
 use shoal_deploy::{DeployError, DeployOptions, DeployState, deploy, pin_images, read_files};
-use shoal_proto::v1::{DeployStackResponse, ErrorReason, RemoveServiceRequest, RollbackStackRequest};
+use shoal_proto::StatusExt;
+use shoal_proto::v1::{
+    DeployStackResponse, ErrorReason, RemoveServiceRequest, RollbackStackRequest,
+};
 
 use super::build::{Tagging, before_deploy};
 use super::files::{Files, LoadedStack};

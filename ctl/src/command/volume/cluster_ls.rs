@@ -134,8 +134,17 @@ fn join(records: &[ClusterVolume], mut nodes: BTreeMap<String, NodeVolumes>) -> 
             if let Some(node) = nodes.get_mut(&standby.node_id) {
                 node.volumes.retain(|one| one.name != record.name);
             }
-            let volume = Volume { labels, services: records::services(record), ..named(record.name.clone()) };
-            entries.push(Entry { volume, node: standby.node_name.clone(), status: "standby", record: None });
+            let volume = Volume {
+                labels,
+                services: records::services(record),
+                ..named(record.name.clone())
+            };
+            entries.push(Entry {
+                volume,
+                node: standby.node_name.clone(),
+                status: "standby",
+                record: None,
+            });
         }
         // A node that is down has not marked its copy yet.
         for copy in &record.stale_copies {

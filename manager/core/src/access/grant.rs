@@ -118,7 +118,9 @@ impl Grant {
     /// Returns the limit that a quota grant sets.
     pub(super) fn quota(&self) -> Option<u64> {
         match self.kind {
-            GrantKind::QuotaSize | GrantKind::QuotaMirror => self.pattern.parse::<ByteSize>().ok().map(|size| size.0),
+            GrantKind::QuotaSize | GrantKind::QuotaMirror => {
+                self.pattern.parse::<ByteSize>().ok().map(|size| size.0)
+            }
             _ => self.pattern.parse().ok(),
         }
     }

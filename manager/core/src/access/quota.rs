@@ -178,7 +178,7 @@ impl Policy<'_> {
         }
         let grants: Vec<Grant> = self.grants().collect();
         for volume in store.volumes() {
-            if self.counts_volume(volume, &grants)            {
+            if self.counts_volume(volume, &grants) {
                 let job = volume.operation.as_ref().and_then(|one| one.backup.as_ref());
                 let job = job.map_or(0, |job| job.encoded_len());
                 usage.add(true, stored(volume.name.len() + job, 1));
@@ -189,10 +189,10 @@ impl Policy<'_> {
 
     /// Returns whether a volume counts toward the quotas of a user with `grants`.
     fn counts_volume(&self, volume: &Volume, grants: &[Grant]) -> bool {
-self.namespace(&volume.name, &['_']).is_some()
-                || volume.users.iter().any(|user| self.namespace(&user.service, &['_']).is_some())
-                || grants.iter().any(|grant| grant.covers(GrantKind::Volume, &volume.name))
-}
+        self.namespace(&volume.name, &['_']).is_some()
+            || volume.users.iter().any(|user| self.namespace(&user.service, &['_']).is_some())
+            || grants.iter().any(|grant| grant.covers(GrantKind::Volume, &volume.name))
+    }
 
     /// Returns whether a manifest or tag is in a repository whose name the user may assign.
     fn may_push(&self, payload: &Payload) -> bool {

@@ -17,9 +17,9 @@ use std::time::{Duration, SystemTime};
 use shoal_proto::api::time::{abs_diff, system_time, timestamp};
 use shoal_proto::v1::AlertCondition::{
     self, AddressDown, BackupDamaged, CertificateFailed, CrashLoop, DiskFull, DiskNearlyFull,
-    EdgeDown, HostError, HostWarning, IngressFailed, LogShippingFailed, ManagerUnreachable, MirrorDegraded, MirrorWaiting,
-    NetworkPathBroken, NodeDown, QuorumLost, RouteFailing, ServiceDown, ServiceUnhealthy,
-    ServiceUnschedulable, VolumeOperationSlow,
+    EdgeDown, HostError, HostWarning, IngressFailed, LogShippingFailed, ManagerUnreachable,
+    MirrorDegraded, MirrorWaiting, NetworkPathBroken, NodeDown, QuorumLost, RouteFailing,
+    ServiceDown, ServiceUnhealthy, ServiceUnschedulable, VolumeOperationSlow,
 };
 use shoal_proto::v1::{AlertSeverity, AlertSubject, NodeAvailability, NodeCondition, NodeState};
 use shoal_proto::{AlertId, Feature, Timestamp};
@@ -44,9 +44,8 @@ fn severity(condition: AlertCondition) -> AlertSeverity {
     match condition {
         QuorumLost | NodeDown | CrashLoop | ServiceUnhealthy | ServiceUnschedulable
         | IngressFailed | NetworkPathBroken | RouteFailing | ServiceDown | DiskFull
-        | BackupDamaged | EdgeDown | AddressDown | HostError | MirrorWaiting | VolumeOperationSlow => {
-            AlertSeverity::Critical
-        }
+        | BackupDamaged | EdgeDown | AddressDown | HostError | MirrorWaiting
+        | VolumeOperationSlow => AlertSeverity::Critical,
         _ => AlertSeverity::Warning,
     }
 }

@@ -200,7 +200,11 @@ fn new_volume_warning(store: &Store, name: &str) -> Option<String> {
 
 /// Gives the volumes of an earlier revision, `spec`, the mirrors that they have at present. Returns
 /// a note for each difference.
-pub(crate) fn keep_mirrors(store: &Store, spec: &mut StackSpec, current: &StackSpec) -> Vec<String> {
+pub(crate) fn keep_mirrors(
+    store: &Store,
+    spec: &mut StackSpec,
+    current: &StackSpec,
+) -> Vec<String> {
     let mut notes = Vec::new();
     for volume in spec.volumes.iter_mut().filter(|volume| !volume.external) {
         let name = &volume.name;

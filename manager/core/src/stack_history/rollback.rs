@@ -11,7 +11,9 @@ use shoal_proto::v1::{
 
 use super::{diff, revert, snapshot};
 use crate::clock_random::Context;
-use crate::deploy::{DeployError, DeploySummary, WriterOptions, check_writers, deploy_stack, keep_mirrors};
+use crate::deploy::{
+    DeployError, DeploySummary, WriterOptions, check_writers, deploy_stack, keep_mirrors,
+};
 use crate::ingress::forward_auth;
 use crate::orchestrator;
 use crate::store::{Changes, Service, StackRevision, Store};

@@ -49,8 +49,9 @@ impl Policy<'_> {
                     ServiceMode::ReplicatedJob { completions, .. } => completions,
                     ServiceMode::Global | ServiceMode::GlobalJob => 1,
                 };
-                let separate = mounts::of_service(service)
-                    .filter(|one| mounts::replicas(store, service, one) == VolumeReplicas::Separate);
+                let separate = mounts::of_service(service).filter(|one| {
+                    mounts::replicas(store, service, one) == VolumeReplicas::Separate
+                });
                 declared.extend(separate.map(|one| {
                     (&one.source, store.declared_mirror_bytes(&one.source).saturating_mul(slots))
                 }));

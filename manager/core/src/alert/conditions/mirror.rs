@@ -25,7 +25,9 @@ impl Scan<'_> {
                 self.keep(MirrorDegraded, volume.id);
             }
             FailingOver => self.keep(MirrorWaiting, volume.id),
-            state @ (Degraded | Syncing | Unprotected) if state == Degraded || device.degraded_at.is_some() => {
+            state @ (Degraded | Syncing | Unprotected)
+                if state == Degraded || device.degraded_at.is_some() =>
+            {
                 let is_resyncing = status.resync_percent.is_some();
                 let (reason, step) = match is_resyncing {
                     true => ("its standby is catching up", "Follow the resync with `ctl status`."),

@@ -103,7 +103,10 @@ fn refuses_volumes_that_cannot_be_mirrored() {
     assert_eq!(deploy(&mut cluster_at(9), &app(1)), Err(Unsupported.of(NAME)));
     assert_eq!(problem(|spec| spec.volumes[0].mirror_bytes = u64::MAX), Some(Size(InvalidSize)));
     assert_eq!(problem(|spec| spec.volumes[0].external = true), Some(External));
-    assert_eq!(problem(|spec| mounts(spec)[0].disposable = true), Some(Conflict("x-shoal-disposable")));
+    assert_eq!(
+        problem(|spec| mounts(spec)[0].disposable = true),
+        Some(Conflict("x-shoal-disposable"))
+    );
     let global = Some(service_mode::Mode::Global(GlobalMode::default()));
     let refused = problem(|spec| declared(spec, "db").mode.get_or_insert_default().mode = global);
     assert_eq!(refused, Some(Global("app_db".to_owned())));
@@ -121,7 +124,11 @@ fn refuses_only_other_data_that_cannot_follow() {
         (Mount { shared_storage: true, ..path }, false),
         (mount(MountType::Volume, ""), false),
     ] {
-        assert_eq!(problem(|spec| mounts(spec).push(other.clone())).is_some(), is_tied, "{other:?}");
+        assert_eq!(
+            problem(|spec| mounts(spec).push(other.clone())).is_some(),
+            is_tied,
+            "{other:?}"
+        );
     }
 }
 
@@ -131,7 +138,8 @@ fn service_update_cannot_tie_a_mirror_to_a_node() {
     mounts(&mut spec).push(mount(MountType::Bind, "/srv"));
     let (result, _) = cluster.propose(|store, context, changes| {
         let old = (**store.service_by_name("app_db").unwrap()).clone();
-        changes.update(context, Service { spec: Arc::new(declared(&mut spec, "db").clone()), ..old });
+        changes
+            .update(context, Service { spec: Arc::new(declared(&mut spec, "db").clone()), ..old });
         check_writers(store, WriterOptions::default(), context, changes)
     });
     assert!(matches!(result, Err(DeployError::Mirror { problem: MirrorProblem::Tied { .. }, .. })));
@@ -150,25 +158,32 @@ fn unchanged_file_converts_the_volume_once_its_node_is_capable() {
     assert_eq!(deploy(&mut cluster, &app(1)).unwrap().converted_volumes, [NAME]);
     assert!(deploy(&mut cluster, &app(0)).is_err());
 
-    let mut tracker = Tracker::new(Vec::new(), Duration::ZERO).with_conversions(second.converted_volumes);
+    let mut tracker =
+        Tracker::new(Vec::new(), Duration::ZERO).with_conversions(second.converted_volumes);
     let mut state = |one: &Cluster| tracker.poll(&one.store, one.now, Duration::ZERO).state();
     assert_eq!(state(&cluster), RolloutState::InProgress);
     let id = record(&cluster).operation.unwrap().id;
-    cluster.commit(|store, context, changes| volume_operation::cancel(store, &id, context, changes).unwrap());
+    cluster.commit(|store, context, changes| {
+        volume_operation::cancel(store, &id, context, changes).unwrap()
+    });
     assert_eq!(state(&cluster), RolloutState::Failed);
 }
 
 #[test]
 fn mirror_grows_but_does_not_shrink_even_in_a_rollback() {
     let (mut cluster, mut larger) = (running(2), app(3));
-    assert_eq!(deploy(&mut cluster, &app(1)), Err(MirrorProblem::Shrink { bytes: 2 << 30 }.of(NAME)));
+    assert_eq!(
+        deploy(&mut cluster, &app(1)),
+        Err(MirrorProblem::Shrink { bytes: 2 << 30 }.of(NAME))
+    );
     // This choice changes the same record.
     mounts(&mut larger)[0].set_replicas(VolumeReplicas::Shared);
     deploy(&mut cluster, &larger).unwrap();
     assert_eq!(record(&cluster).replicas, VolumeReplicas::Shared);
     cluster.commit(|store, context, changes| {
         let first = store.stack_revisions(store.stack_by_name("app").unwrap().id).next().unwrap();
-        stack_history::roll_back(store, first, RollbackOptions::default(), context, changes).unwrap()
+        stack_history::roll_back(store, first, RollbackOptions::default(), context, changes)
+            .unwrap()
     });
     assert_eq!(record(&cluster).mirror_bytes, 3 << 30);
     assert_eq!(cluster.store.declared_mirror_bytes(NAME), 3 << 30);

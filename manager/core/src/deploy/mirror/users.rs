@@ -38,7 +38,8 @@ pub(in crate::deploy) fn check_users(
         for own in mounts::of_service(user).filter(|mount| is_mirrored(mount)) {
             let name = &own.source;
             let group = Vec::from_iter(services.iter().filter(|other| share_node(user, other)));
-            let is_declared = deployed.iter().flat_map(|one| &one.spec.volumes).any(|one| one.name == *name);
+            let is_declared =
+                deployed.iter().flat_map(|one| &one.spec.volumes).any(|one| one.name == *name);
             if !is_declared && group.iter().all(|one| !changed.contains_key(&one.id)) {
                 continue;
             }

@@ -36,7 +36,15 @@ impl Tracker {
     pub fn new(targets: Vec<RolloutTarget>, monitor: Duration) -> Self {
         let ids = targets.iter().map(|target| target.service).collect();
         let monitor = monitor.min(MAX_MONITOR);
-        Self { targets, ids, conversions: Vec::new(), monitor, reported_at: None, fails_at: None, stable_at: None }
+        Self {
+            targets,
+            ids,
+            conversions: Vec::new(),
+            monitor,
+            reported_at: None,
+            fails_at: None,
+            stable_at: None,
+        }
     }
 
     /// Also waits until the named volumes have been copied onto their mirrors, or back.
@@ -99,7 +107,8 @@ impl Tracker {
 /// Keeps `status` in progress while the volume `name` is converted, and fails it if that has failed.
 fn add_conversion(store: &Store, name: &str, status: &mut RolloutStatus) {
     let Some(volume) = store.volume_by_name(name) else { return };
-    let operation = volume.operation.as_ref().filter(|one| one.kind() == VolumeOperationKind::Convert);
+    let operation =
+        volume.operation.as_ref().filter(|one| one.kind() == VolumeOperationKind::Convert);
     let has_failed = status.state() == RolloutState::Failed;
     if operation.is_some_and(|operation| operation.is_running()) {
         if !has_failed {
