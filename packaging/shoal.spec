@@ -16,6 +16,7 @@ AutoReqProv: no
 Requires: glibc >= %{shoal_glibc}
 Requires: (nftables or iptables)
 Recommends: restic
+Suggests: drbd-utils
 
 %description
 Replaces Docker Engine, Swarm and Compose: "agent" is the daemon of each node,

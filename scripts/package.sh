@@ -52,7 +52,7 @@ Priority: optional
 Installed-Size: $(du -sk --exclude=DEBIAN "$root" | cut -f1)
 Depends: libc6 (>= $(required_glibc "$root")), nftables (>= 1.0.2) | iptables
 Recommends: restic
-Suggests: wireguard-go
+Suggests: wireguard-go, drbd-utils
 Description: runs containers on one host or many
  Replaces Docker Engine, Swarm and Compose: "agent" is the daemon of each node, with its own container
  runtime, images and network; "ctl" deploys compose files and manages the cluster.

@@ -16,7 +16,7 @@ use shoal_proto::v1::{Finding, HostCheck};
 use crate::node::{Node, disk};
 use crate::standalone::StandaloneContainers;
 pub use connection::{start_failure, without_node as connection_without_node};
-pub use features::{is_in_user_namespace, missing_privilege};
+pub use features::{is_in_user_namespace, mirror_capability, missing_privilege};
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 /// How long `timedatectl` may take.

@@ -4,6 +4,7 @@
 //! leader. It does all I/O through a [`Driver`], and the process may be killed between any two calls.
 
 mod assignment;
+pub mod drbd;
 mod driver;
 mod protocol;
 mod saved_state;

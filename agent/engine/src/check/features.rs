@@ -2,14 +2,26 @@
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::sync::LazyLock;
 
+use shoal_mirror::drbd::missing_capability;
 use shoal_proto::v1::HostCheck::{Cgroups, Kernel, Programs, Security};
-use shoal_proto::v1::{Finding, HostFeature, WireguardKind};
+use shoal_proto::v1::{Finding, HostFeature, MirrorCapability, WireguardKind};
+use tokio::sync::watch;
 
 use crate::helper::find_program;
 
 /// The inode number of the initial user namespace (`PROC_USER_INIT_INO` in the kernel).
 const HOST_USER_NAMESPACE: u64 = 0xEFFF_FFFD;
+
+static MIRROR_CAPABILITY: LazyLock<watch::Sender<Option<MirrorCapability>>> =
+    LazyLock::new(|| watch::Sender::new(Some(to_capability(missing_capability().as_ref()))));
+
+/// Follows whether the host can hold a copy of a mirror. Each check of the host updates the value.
+/// It is never `None`, which the managers would take for an agent that is too old.
+pub fn mirror_capability() -> watch::Receiver<Option<MirrorCapability>> {
+    MIRROR_CAPABILITY.subscribe()
+}
 
 /// Returns whether this process is outside the host's user namespace.
 pub fn is_in_user_namespace() -> bool {
@@ -35,7 +47,8 @@ pub fn missing_privilege() -> Option<Finding> {
 pub(super) async fn run() -> Vec<Finding> {
     let kinds = ["veth", "bridge", "vxlan", "macvlan", "ipvlan"];
     let drivers = shoal_network::missing_drivers(&kinds).await;
-    let others = shoal_spawn::blocking(|| [kernel(), cgroups(), programs()].concat()).await;
+    let others =
+        shoal_spawn::blocking(|| [kernel(), cgroups(), programs(), mirrors()].concat()).await;
     drivers.into_iter().map(driver).chain(others.unwrap_or_default()).collect()
 }
 
@@ -108,6 +121,17 @@ fn controller(name: &str) -> Finding {
         ),
     };
     Cgroups.note(format!("the {name} controller is missing, so {effect}"), fix).lacking(feature)
+}
+
+fn mirrors() -> Vec<Finding> {
+    let missing = missing_capability();
+    let new = to_capability(missing.as_ref());
+    MIRROR_CAPABILITY.send_if_modified(|known| known.replace(new) != *known);
+    missing.into_iter().collect()
+}
+
+fn to_capability(missing: Option<&Finding>) -> MirrorCapability {
+    MirrorCapability { missing: missing.map(Finding::summary).unwrap_or_default() }
 }
 
 fn programs() -> Vec<Finding> {

@@ -1,0 +1,130 @@
+//! Reads the state of devices from `/proc/drbd`, which never waits for a lock or a disk.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{self, ErrorKind};
+
+use shoal_proto::v1::{MirrorConnection, MirrorDisk, MirrorReport};
+
+use super::error::{Error, at};
+
+/// Exists while the module is loaded.
+pub(super) const FILE: &str = "/proc/drbd";
+/// The unit in which the kernel counts the size of any block device.
+pub(super) const SECTOR_BYTES: u64 = 512;
+
+/// Returns the state of every DRBD device on the host, by minor number.
+pub(super) fn all() -> Result<BTreeMap<u32, MirrorReport>, Error> {
+    match fs::read_to_string(FILE) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(BTreeMap::new()),
+        text => Ok(parse(&text.map_err(at(FILE))?)),
+    }
+}
+
+/// Fails if the device is suspended.
+pub(super) fn ensure_running(minor: u32) -> Result<(), Error> {
+    let is_suspended = all()?.get(&minor).is_some_and(|device| device.suspended);
+    if is_suspended { Err(Error::Suspended) } else { Ok(()) }
+}
+
+pub(super) fn size_bytes(minor: u32) -> Result<u64, Error> {
+    let path = format!("/sys/block/drbd{minor}/size");
+    let text = fs::read_to_string(&path).map_err(at(&path))?;
+    let sectors: u64 = text.trim().parse().map_err(io::Error::other).map_err(at(&path))?;
+    Ok(sectors * SECTOR_BYTES)
+}
+
+/// Returns the state of a secondary that has neither a disk nor a connection.
+pub(super) fn unconfigured() -> MirrorReport {
+    MirrorReport {
+        connection: MirrorConnection::Standalone.into(),
+        disk: MirrorDisk::Diskless.into(),
+        ..MirrorReport::default()
+    }
+}
+
+fn parse(text: &str) -> BTreeMap<u32, MirrorReport> {
+    let mut devices: Vec<(u32, MirrorReport)> = Vec::new();
+    for line in text.lines() {
+        if let Some((minor, state)) = line.split_once(": cs:") {
+            let device = parse_state(state).unwrap_or_else(unconfigured);
+            devices.extend(minor.trim().parse().ok().map(|minor| (minor, device)));
+        } else if let Some((_, progress)) = line.split_once("sync'ed:")
+            && let Some((_, device)) = devices.last_mut()
+        {
+            let percent = progress.split('.').next().unwrap_or_default();
+            device.resync_percent = percent.trim().parse().ok();
+        }
+    }
+    devices.into_iter().collect()
+}
+
+fn parse_state(state: &str) -> Option<MirrorReport> {
+    let mut fields = state.split_whitespace();
+    let connection = parse_connection(fields.next()?);
+    let primary = fields.next()?.starts_with("ro:Primary/");
+    let (disk, peer_disk) = fields.next()?.strip_prefix("ds:")?.split_once('/')?;
+    let peer_disk = match connection {
+        MirrorConnection::Connected => parse_disk(peer_disk),
+        // DRBD remembers some states of a peer that it has lost.
+        _ => MirrorDisk::Unspecified,
+    };
+    Some(MirrorReport {
+        primary,
+        suspended: fields.next_back()?.starts_with('s'),
+        connection: connection.into(),
+        disk: parse_disk(disk).into(),
+        peer_disk: peer_disk.into(),
+        ..MirrorReport::default()
+    })
+}
+
+fn parse_connection(name: &str) -> MirrorConnection {
+    match name {
+        "StandAlone" => MirrorConnection::Standalone,
+        "Connected" | "StartingSyncS" | "StartingSyncT" | "WFBitMapS" | "WFBitMapT"
+        | "WFSyncUUID" | "SyncSource" | "SyncTarget" | "PausedSyncS" | "PausedSyncT"
+        | "VerifyS" | "VerifyT" => MirrorConnection::Connected,
+        _ => MirrorConnection::Connecting,
+    }
+}
+
+fn parse_disk(name: &str) -> MirrorDisk {
+    match name {
+        "UpToDate" => MirrorDisk::UpToDate,
+        "Consistent" => MirrorDisk::Consistent,
+        "Outdated" => MirrorDisk::Outdated,
+        "Inconsistent" => MirrorDisk::Inconsistent,
+        "Diskless" | "Failed" | "Attaching" | "Negotiating" => MirrorDisk::Diskless,
+        _ => MirrorDisk::Unspecified,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_the_state_of_each_device() {
+        let devices = parse(
+            "version: 8.4.11 (api:1/proto:86-101)
+srcversion: 38031647EEF756E2E7AF5CF
+ 0: cs:Unconfigured
+
+90: cs:SyncTarget ro:Secondary/Primary ds:Inconsistent/UpToDate C r----s
+    ns:0 nr:108624 dw:108624 dr:0 al:16 bm:0 lo:0 pe:0 ua:0 ap:0 ep:1 wo:f oos:104830780
+\t[>....................] sync'ed:  7.1% (102372/102400)M
+\tfinish: 1:04:14 speed: 26,820 (26,820) want: 40,200 K/sec
+91: cs:StandAlone ro:Primary/Unknown ds:Failed/DUnknown   s-----
+92: cs:WFReportParams ro:Primary/Unknown ds:UpToDate/Inconsistent C r-----
+",
+        );
+        assert_eq!((devices.len(), &devices[&0]), (4, &unconfigured()));
+        let target = &devices[&90];
+        assert!(target.has_current_peer() && !target.primary && !target.suspended);
+        assert_eq!((target.disk(), target.resync_percent), (MirrorDisk::Inconsistent, Some(7)));
+        assert_eq!(devices[&91], MirrorReport { primary: true, suspended: true, ..unconfigured() });
+        assert_eq!(devices[&92].connection(), MirrorConnection::Connecting);
+        assert_eq!(devices[&92].peer_disk(), MirrorDisk::Unspecified);
+    }
+}
