@@ -17,6 +17,8 @@ pub struct Assignment<'a> {
     pub primary_id: &'a str,
     /// Whether no container can have written to the device, so that it may be created and formatted.
     pub may_create: bool,
+    /// The size that the volume asks for, which may exceed the size of the device.
+    pub wanted_bytes: u64,
     /// Overlay addresses of this node and of its peer. `None` while there is no encrypted path.
     pub addresses: Option<(IpAddr, IpAddr)>,
 }
@@ -30,6 +32,7 @@ impl<'a> Assignment<'a> {
             node_id,
             primary_id: &volume.node_id,
             may_create: matches!(volume.state(), VolumeState::New | VolumeState::Reset),
+            wanted_bytes: volume.mirror_bytes,
             addresses: None,
         })
     }

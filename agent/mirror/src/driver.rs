@@ -84,6 +84,9 @@ pub trait Driver {
     /// Mounts the filesystem.
     fn mount(&mut self) -> Result<(), Self::Error>;
 
+    /// Returns whether the host has the disk space to grow the copy by `extra_bytes`.
+    fn has_space(&mut self, extra_bytes: u64) -> bool;
+
     /// Grows a disconnected copy: the storage and, on a primary, the device and its filesystem.
     fn grow(&mut self, size_bytes: u64) -> Result<(), Self::Error>;
 

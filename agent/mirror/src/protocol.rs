@@ -52,8 +52,11 @@ fn run<D: Driver>(assignment: &Assignment<'_>, driver: &mut D) -> Result<MirrorR
     if outcome.is_err() {
         replica.refresh()?;
     }
-    let Replica { saved, device, .. } = replica;
+    let Replica { saved, device, driver, .. } = replica;
+    let extra_bytes = assignment.wanted_bytes.saturating_sub(assignment.mirror.size_bytes);
+    let can_grow = extra_bytes > 0 && driver.has_space(extra_bytes);
     Ok(MirrorReport {
+        growable_bytes: if can_grow { assignment.wanted_bytes } else { 0 },
         epoch: saved.epoch,
         error: outcome.as_ref().err().map(ToString::to_string).unwrap_or_default(),
         requests_exclusion: saved.requests_exclusion && is_usable(&device),

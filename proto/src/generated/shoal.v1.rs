@@ -1575,6 +1575,9 @@ pub struct MirrorReport {
     /// The newest roles that the node has acted on. Set only in response to a restored record.
     #[prost(message, optional, tag = "134")]
     pub roles: ::core::option::Option<MirrorRoles>,
+    /// The larger size that the volume asks for, if the node has the disk space for it.
+    #[prost(uint64, tag = "151")]
+    pub growable_bytes: u64,
 }
 impl ::prost::Name for MirrorReport {
     const NAME: &'static str = "MirrorReport";
