@@ -78,13 +78,11 @@ fn print(status: &GetClusterStatusResponse) -> anyhow::Result<()> {
     };
     output::line(format!("Services:  {} healthy{stopped}{outdated}", ratio(status.services)))?;
     if !status.mirrors.is_empty() {
-        let (protected, others): (Vec<_>, Vec<_>) = status
-            .mirrors
-            .iter()
-            .partition(|(_, mirror)| mirror.protection() == VolumeProtection::Protected);
-        let (protected, total) = (protected.len(), status.mirrors.len());
+        let states = status.mirrors.values().map(|mirror| mirror.protection());
+        let protected = states.filter(|state| *state == VolumeProtection::Protected).count();
+        let total = status.mirrors.len();
         output::line(format!("Mirrors:   {protected}/{total} protected{outdated}"))?;
-        for (name, mirror) in others {
+        for (name, mirror) in status.mirrors.iter().filter(|(_, one)| !one.message.is_empty()) {
             output::line(format!("           {name} is {mirror}"))?;
         }
     }

@@ -201,13 +201,30 @@ fn lost_data(store: &Store, volume: &Volume) -> String {
     format!("If the data is lost, {}.", advice::choices(store, volume, '`'))
 }
 
+/// Returns the next step for a mirrored volume that has no usable copy.
+pub(super) fn waiting_mirror(store: &Store, volume: &Volume) -> String {
+    match volume.standby() {
+        Some(_) => format!(
+            "Bring both of its nodes back. If one is permanently lost, choose the other with `ctl \
+             volume adopt {} --node NODE`, which loses the writes that it has missed.",
+            volume.name
+        ),
+        None => format!("Bring its node back, or repair its disk. {}", lost_data(store, volume)),
+    }
+}
+
 /// Names what a volume operation depends on.
 fn dependencies(volume: &Volume, operation: &VolumeOperation) -> &'static str {
     match operation.job(&volume.name).and_then(|job| job.policy.as_ref()) {
         Some(policy) if policy.dump.is_some() => "the dump command and the repository",
         Some(_) => "the repository",
-        None if operation.kind() == VolumeOperationKind::Move => "both nodes and their connection",
-        None => "the client that sends the data",
+        None => match operation.kind() {
+            VolumeOperationKind::Move | VolumeOperationKind::Switch => {
+                "both nodes and their connection"
+            }
+            VolumeOperationKind::Convert => "the disk of the volume's node",
+            _ => "the client that sends the data",
+        },
     }
 }
 

@@ -75,8 +75,9 @@ pub(super) fn held_services<'a>(
     volume: &'a Volume,
 ) -> impl Iterator<Item = &'a Arc<Service>> {
     // The users of a volume on a drained node wait during all phases of its move.
-    let is_moving =
-        volume.running_operation().is_some_and(|one| one.kind() == VolumeOperationKind::Move);
+    let is_moving = volume.running_operation().is_some_and(|one| {
+        matches!(one.kind(), VolumeOperationKind::Move | VolumeOperationKind::Switch)
+    });
     let users = volume.services().filter(move |_| is_moving || volume.held_by().is_some());
     users.filter_map(move |name| store.service_by_name(name)).filter(move |service| {
         store.service_tasks(service.id).any(|task| task.is_live() && task.node.is_none())

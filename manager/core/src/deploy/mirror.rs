@@ -7,7 +7,7 @@
 mod tests;
 mod users;
 
-use shoal_proto::v1::{StackSpec, StackVolume, VolumeOperationKind, VolumeProtection};
+use shoal_proto::v1::{StackSpec, StackVolume, VolumeOperationKind};
 use shoal_proto::volume::protection::{InvalidSize, mirror_size};
 use shoal_proto::{ByteSize, Feature};
 
@@ -173,7 +173,6 @@ fn announce_conversion(volume: &Volume, summary: &mut DeploySummary) {
 
 /// Reports the growth or the missing protection of a volume that is not converted.
 fn announce_state(store: &Store, old: &Volume, new: &Volume, summary: &mut DeploySummary) {
-    use VolumeProtection::{Degraded, Unprotected, Waiting};
     if new.mirror_bytes == 0 {
         summary.removed_mirrors.extend(new.mirror.as_ref().map(|_| new.name.clone()));
         return;
@@ -181,8 +180,7 @@ fn announce_state(store: &Store, old: &Volume, new: &Volume, summary: &mut Deplo
     if new.mirror.is_some() && (1..new.mirror_bytes).contains(&old.mirror_bytes) {
         summary.notes.push(format!("growing {new} to {}", ByteSize(new.mirror_bytes)));
     }
-    let status = mirror::status(store, new)
-        .filter(|status| matches!(status.protection(), Unprotected | Degraded | Waiting));
+    let status = mirror::status(store, new).filter(|status| !status.message.is_empty());
     summary.warnings.extend(status.map(|status| format!("{new} is {status}")));
 }
 

@@ -1,9 +1,10 @@
-//! The alert conditions of a mirrored volume. A volume that has never been protected raises none.
+//! The alert conditions of a mirrored volume. Protection that never began raises none.
 
 use shoal_proto::v1::AlertCondition::{MirrorDegraded, MirrorWaiting};
 use shoal_proto::v1::VolumeProtection;
 
 use super::Scan;
+use crate::alert::next_step;
 use crate::mirror;
 use crate::node_shutdown::RETURN_TIMEOUT;
 use crate::store::Volume;
@@ -13,15 +14,17 @@ impl Scan<'_> {
         use VolumeProtection::{Degraded, FailingOver, Syncing, Unprotected, Waiting};
         let Some(device) = &volume.mirror else { return };
         let Some(status) = mirror::status(self.store, volume) else { return };
-        let (subject, name) = (self.volume_subject(volume), &volume.name);
+        let subject = self.volume_subject(volume);
         match status.protection() {
             Waiting => {
                 let text = format!("cannot be used: {}", status.message);
-                let step = format!(
-                    "Bring both of its nodes back. If a node is permanently lost, choose the other \
-                     copy with `ctl volume adopt {name} --node NODE`, which can lose writes."
-                );
-                self.report(MirrorWaiting, subject, &text, &step);
+                let step = next_step::waiting_mirror(self.store, volume);
+                let primary = volume.node.and_then(|id| self.store.node(id));
+                let is_planned = primary.is_some_and(|node| node.is_shutting_down());
+                let problem = self.report(MirrorWaiting, subject, &text, &step);
+                if is_planned {
+                    problem.grace_period = RETURN_TIMEOUT;
+                }
                 self.keep(MirrorDegraded, volume.id);
             }
             FailingOver => self.keep(MirrorWaiting, volume.id),
