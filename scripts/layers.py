@@ -27,7 +27,7 @@ LAYERS = {
     "agent/src": "host config < cluster < distribution < session metrics < api < server check < daemon",
     "agent/engine/src": "host client_disconnect directory_size log_driver span"
     " < volume log_shipper task_logs < node"
-    " < container < task < standalone < helper < build backup check volume_steps < ops < grpc",
+    " < container mirrors < task < standalone < helper < build backup check volume_steps < ops < grpc",
     "agent/image/src": "concurrency < oci < progress layer registry error < store < peers < signature"
     " < archive < local_images < transfer < build",
     "agent/network/src": "model < error journal < kernel < endpoint < floating overlay tunnel < firewall"

@@ -11,9 +11,9 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use shoal_engine::usage::UsageMonitor;
 use shoal_engine::{
-    BuildsApi, ClientTls, CommandRunner, ContainersApi, DockerSockets, ImagesApi, Node, NodeConfig,
-    PayloadLookup, Payloads, StandaloneContainers, StatsApi, Tasks, VolumeSteps, VolumesApi,
-    collect_garbage,
+    BuildsApi, ClientTls, CommandRunner, ContainersApi, DockerSockets, ImagesApi, Mirrors, Node,
+    NodeConfig, PayloadLookup, Payloads, StandaloneContainers, StatsApi, Tasks, VolumeSteps,
+    VolumesApi, collect_garbage,
 };
 use shoal_manager::NodeInfo;
 use shoal_manager::ca::Credentials;
@@ -132,6 +132,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
     );
     let api = UserApi::new(router, managers.clone(), role.clone(), node.name.clone());
 
+    let mirrors = Mirrors::spawn(node.clone());
     let mut tasks = Tasks::new(node.clone());
     if node.statuses.has_lost_assignments() {
         tracing::error!("cannot read this node's task assignments; skipping garbage collection");
@@ -191,6 +192,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
         node: &node,
         tasks: &tasks,
         standalone: &standalone,
+        mirrors: &mirrors,
         managers: &managers,
         role: &role,
     };
@@ -233,12 +235,13 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
     if *is_host_shutdown().await {
         // A client may have started a container in the meantime.
         host_shutdown.stop_containers().await;
+        mirrors.shut_down().await;
     } else {
         let tasks = tasks.lock().await;
         if result.is_ok() && !tasks.is_idle() {
             node.statuses.record_clean_stop();
         }
-        close(&config, &node, &tasks, &standalone).await;
+        close(&config, &node, &tasks, &standalone, &mirrors).await;
     }
     node.log_shipper.shutdown().await;
     result.map(|()| if restart.is_cancelled() { Exit::Restart } else { Exit::Stop })
@@ -364,9 +367,15 @@ async fn run_member(
     bail!("the manager on this node has stopped; see the log for the cause")
 }
 
-/// Cleans up at shutdown. Host state is kept if containers remain or the node forwards traffic to
-/// other nodes, and is removed otherwise.
-async fn close(config: &Config, node: &Node, tasks: &Tasks, standalone: &StandaloneContainers) {
+/// Cleans up at shutdown. Host state is kept if containers or mirrors remain or the node forwards
+/// traffic to other nodes, and is removed otherwise.
+async fn close(
+    config: &Config,
+    node: &Node,
+    tasks: &Tasks,
+    standalone: &StandaloneContainers,
+    mirrors: &Mirrors,
+) {
     for socket in ["shoal.sock", REGISTRY_SOCKET] {
         if let Err(error) = std::fs::remove_file(config.run_dir.join(socket)) {
             tracing::warn!(socket, %error, "cannot remove the socket");
@@ -378,6 +387,10 @@ async fn close(config: &Config, node: &Node, tasks: &Tasks, standalone: &Standal
         return;
     }
     if node.network.has_mirrors().await {
+        tracing::info!("stopping; mirrored volumes keep replicating");
+        return;
+    }
+    if !mirrors.is_idle() {
         tracing::info!("stopping; mirrored volumes keep replicating");
         return;
     }
@@ -410,6 +423,8 @@ pub(crate) async fn end_containers(config: &Config) -> anyhow::Result<()> {
     shoal_engine::FloatingAddresses::release_all(&runtime, &config.run_dir).await;
     let containers = runtime.list()?;
     futures_util::future::join_all(containers.iter().map(|id| runtime.stop_gracefully(id))).await;
+    // A process that writes to a suspended mirror exits only when the device is stopped.
+    let mirrors = Mirrors::stop_all(&runtime, &config.data_dir);
     // Continue with the other containers if one fails.
     let result: Vec<_> = containers.iter().map(|container| runtime.delete(container)).collect();
     let volumes = shoal_engine::unmount_volumes(&config.data_dir);
@@ -422,6 +437,7 @@ pub(crate) async fn end_containers(config: &Config) -> anyhow::Result<()> {
     runtime.close();
     result.into_iter().collect::<Result<(), _>>()?;
     network?;
+    mirrors.context("cannot stop a mirrored volume")?;
     volumes.context("cannot unmount a volume")?;
     payloads
 }

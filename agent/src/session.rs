@@ -222,6 +222,8 @@ async fn run_session(
     let mut encryption = node.network.encryption();
     let mut addresses = node.network.host_addresses();
     let mut floating = node.addresses.reports();
+    let mut mirror_reports = node.volumes.mirror_reports();
+    let mut capability = shoal_engine::check::mirror_capability();
     let mut log_services = node.task_logs.services();
     let mut description = node.describe();
     description.volumes = volumes.borrow_and_update().clone();
@@ -284,7 +286,8 @@ async fn run_session(
                 let host_addresses = addresses.borrow().iter().map(ToString::to_string).collect();
                 let log_service_ids = log_services.borrow().iter().cloned().collect();
                 let floating_addresses = floating.borrow().clone();
-                let inventory = Inventory { floating_addresses, log_service_ids, encryption, warnings, volumes, unschedulable_reason, port_conflicts, host_addresses };
+                let (mirrors, mirror_capability) = (mirror_reports.borrow().clone(), capability.borrow().clone());
+                let inventory = Inventory { mirrors, mirror_capability, floating_addresses, log_service_ids, encryption, warnings, volumes, unschedulable_reason, port_conflicts, host_addresses };
                 outbound.send(wrap(agent_message::Message::Inventory(inventory))).await?;
             }
             // The next iteration sends the inventory.
@@ -292,6 +295,8 @@ async fn run_session(
             Ok(()) = log_services.changed() => conflicts.mark_changed(),
             Ok(()) = addresses.changed() => conflicts.mark_changed(),
             Ok(()) = floating.changed() => conflicts.mark_changed(),
+            Ok(()) = mirror_reports.changed() => conflicts.mark_changed(),
+            Ok(()) = capability.changed() => conflicts.mark_changed(),
             Ok(()) = warnings.changed() => conflicts.mark_changed(),
             Ok(()) = announcement.changed() => conflicts.mark_changed(),
             report = images.next() => {

@@ -136,6 +136,7 @@ impl Tasks {
         let own = self.node.id.to_string();
         let was_private = self.assigned.is_private(&own);
         let blocked_metadata = self.assigned.blocks_cloud_metadata();
+        let mirror_epochs = self.assigned.mirror_epochs();
         let is_replaced = assignments.iter().any(|one| one.full);
         assignments.into_iter().for_each(|one| self.assigned.update(one));
         self.assigned.merge_terminal_statuses(|task| self.node.statuses.status(task));
@@ -147,9 +148,7 @@ impl Tasks {
             || (self.assigned.is_private(&own) && !was_private);
         if is_stricter && self.assigned.epoch == epoch {
             self.save();
-            if let Err(error) = self.node.statuses.sync_assignments() {
-                tracing::warn!(%error, "cannot sync the task assignments to disk");
-            }
+            self.sync();
         }
 
         let allocated = |task: &str| self.node.ports.get(task);
@@ -209,6 +208,10 @@ impl Tasks {
         // Save before starting workers, so that they do not allocate a port that a service has just
         // published.
         self.save();
+        // A device ignores older records, so it would not start after a reboot without managers.
+        if self.assigned.mirror_epochs() != mirror_epochs {
+            self.sync();
+        }
         volume_claims::apply_records(&self.node, BTreeMap::clone(&self.assigned.volumes)).await;
         // Steps rely on the records to keep containers off their volumes, so they come second.
         let steps = self.assigned.volume_steps().filter(|_| self.shutdown.is_none());
@@ -241,6 +244,12 @@ impl Tasks {
                 fix = "check the disk of the data directory",
                 "cannot save the task assignments"
             );
+        }
+    }
+
+    fn sync(&self) {
+        if let Err(error) = self.node.statuses.sync_assignments() {
+            tracing::warn!(%error, "cannot sync the task assignments to disk");
         }
     }
 

@@ -11,6 +11,7 @@ mod host_copy;
 mod identity;
 pub(crate) mod local_copies;
 mod location;
+pub(crate) mod mirrored;
 mod mount_args;
 mod options;
 mod project_files;
@@ -65,6 +66,7 @@ pub struct Volumes {
     /// Current users of plain directory volumes, whose data would be hidden if mount options were
     /// added.
     dir_holders: VolumeRefs,
+    pub(crate) devices: mirrored::Devices,
 }
 
 /// A volume's metadata.
@@ -134,6 +136,17 @@ pub enum VolumeError {
     Held { name: String, kind: shoal_proto::v1::VolumeOperationKind },
     #[error("volume {0} has driver options, so its data is not stored by Shoal")]
     HasOptions(String),
+    #[error("volume {name} is mirrored, and can be used or removed only on its primary, {node}")]
+    Standby { name: String, node: String },
+    #[error("the mirror of volume {name} is not mounted: {reason}")]
+    Unmounted { name: String, reason: String },
+    #[error(
+        "volume {0} is a copy of a mirror that is not running; read it with \"ctl volume export\", \
+         or make it the current copy with \"ctl volume adopt\""
+    )]
+    Retired(String),
+    #[error("volume {0} is paused because it has lost its standby; see \"ctl volume inspect {0}\"")]
+    Suspended(String),
 }
 
 impl Volumes {
@@ -148,6 +161,7 @@ impl Volumes {
             changing: Mutex::default(),
             swapping: Mutex::default(),
             trash_counter: AtomicU64::default(),
+            devices: mirrored::Devices::default(),
         };
         volumes.finish_removals()?;
         volumes.rescan()?;
@@ -190,6 +204,10 @@ impl Volumes {
         let (source, is_renewed) = self.ensure_exists(name, mount, holder)?;
         self.check_location(name)?;
         let files = self.path(name);
+        if self.device(name).is_some() {
+            // Ignore errors, so that a container can still start on a full volume to free space.
+            let _ = self.replicate_labels(name);
+        }
         let failed = |error| VolumeError::Mount { name: name.to_owned(), error };
         if is_renewed {
             self.mounts.detach_for_remount(&files, name).map_err(failed)?;
@@ -221,6 +239,7 @@ impl Volumes {
         }
         let _changing = self.changing();
         self.check_not_held(name)?;
+        self.check_not_standby(name)?;
         let exists = self.dir(name).exists();
         if mount.external && !exists {
             return Err(VolumeError::External(name.to_owned()));
@@ -276,7 +295,9 @@ impl Volumes {
     }
 
     fn create_dir(&self, name: &str) -> Result<(), VolumeError> {
-        fs::create_dir_all(self.path(name)).map_err(self.failed(name))?;
+        if self.device(name).is_none() {
+            fs::create_dir_all(self.path(name)).map_err(self.failed(name))?;
+        }
         self.report(name);
         Ok(())
     }
@@ -298,6 +319,7 @@ impl Volumes {
         }
         options::parse(name, options)?;
         let _changing = self.changing();
+        self.check_not_standby(name)?;
         if !self.dir(name).exists() {
             self.create_dir(name)?;
             if !labels.is_empty() {
@@ -346,7 +368,9 @@ impl Volumes {
         let dir = self.dir.join(&name);
         let metadata = fs::metadata(&dir).ok();
         let identity = self.identity(&name);
-        let users = self.record_of(&identity.copy_id).into_iter().flat_map(|record| record.users);
+        // A replaced standby has the identity of the current copy.
+        let record = self.record_of(&identity.copy_id).filter(|_| !identity.stale);
+        let users = record.into_iter().flat_map(|record| record.users);
         Volume {
             services: users.filter(|user| !user.former).map(|user| user.service).collect(),
             copy_id: identity.copy_id,
@@ -375,6 +399,7 @@ impl Volumes {
         let trash = self.unused_trash_dir();
         let (identity, recorded) = {
             let _changing = self.changing();
+            self.check_not_standby(name)?;
             self.find(name)?;
             self.check_not_held(name)?;
             let users = users()?;
@@ -382,6 +407,9 @@ impl Volumes {
                 return Err(VolumeError::InUse { name: name.to_owned(), users });
             }
             let (path, identity) = (self.dir.join(name), self.identity(name));
+            if let Some(id) = self.device(name) {
+                self.disown(&id).map_err(self.failed(name))?;
+            }
             // Unmount first, so that data on the mounted filesystem is not deleted.
             let freed = detach(&path.join(DATA_DIR)).and_then(|()| fs::rename(&path, &trash));
             if let Err(source) = freed {
@@ -390,6 +418,7 @@ impl Volumes {
             let recorded = self.add_tombstone(&identity);
             (identity, recorded)
         };
+        self.devices.changed.notify_one();
         remove_tree(&trash).map_err(|source| VolumeError::Files { path: trash, source })?;
         // On a full disk, the tombstone fits only now.
         recorded.or_else(|_| self.add_tombstone(&identity)).map_err(self.failed(name))
@@ -420,7 +449,7 @@ impl Volumes {
 
     /// Returns the path of a volume's data, whether or not it exists.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.dir.join(name).join(DATA_DIR)
+        self.content_dir(name).join(DATA_DIR)
     }
 }
 

@@ -7,6 +7,7 @@
 mod archive;
 mod capture;
 mod chunks;
+mod convert;
 mod copy;
 mod data;
 mod error;

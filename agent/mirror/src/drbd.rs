@@ -8,6 +8,7 @@ mod error;
 mod filesystem;
 mod host;
 mod loop_device;
+mod offline;
 mod resource;
 mod sector_file;
 mod status;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use shoal_core::floating_address;
 use shoal_core::node_shutdown::{is_handed_over, suspends_quorum};
-use shoal_engine::{Node, StandaloneContainers, Tasks};
+use shoal_engine::{Mirrors, Node, StandaloneContainers, Tasks};
 use shoal_runtime::uptime;
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
@@ -25,6 +25,8 @@ const MAX_SHUTDOWN_TIME: Duration = Duration::from_secs(30 * 60);
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a manager that the quorum needs waits for its tasks to start on other nodes.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long the managers get to hand the mirrored volumes over to their other nodes.
+const SWITCH_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The parts of the agent that take part in a host shutdown.
@@ -32,6 +34,7 @@ pub(crate) struct HostShutdown<'a> {
     pub(crate) node: &'a Node,
     pub(crate) tasks: &'a Mutex<Tasks>,
     pub(crate) standalone: &'a StandaloneContainers,
+    pub(crate) mirrors: &'a Mirrors,
     pub(crate) managers: &'a Managers,
     pub(crate) role: &'a RoleHandle,
 }
@@ -45,6 +48,9 @@ impl HostShutdown<'_> {
             self.managers.announce_host_shutdown().await;
             self.stop_containers().await;
         });
+        if timeout(SWITCH_TIMEOUT, self.wait_until(|| !self.mirrors.is_paired())).await.is_err() {
+            tracing::warn!("timed out waiting for the mirrored volumes to be handed over");
+        }
         self.flush_session().await;
         // Without this manager, nothing would start the replacements or publish their endpoints.
         if let Some(manager) = self.role.running()

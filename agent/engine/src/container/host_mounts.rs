@@ -33,6 +33,7 @@ pub(crate) async fn wait(
     waits_for_repair: bool,
     mut report: impl FnMut(&str),
 ) -> anyhow::Result<()> {
+    super::mirrored_volumes::wait(node, spec, waits_for_repair, &mut report).await?;
     if own_service().is_none() || spec.mounts.is_empty() {
         return Ok(());
     }

@@ -160,7 +160,8 @@ pub(crate) async fn prepare_volumes(
                 true => PopulateMode::IfEmpty,
                 false => PopulateMode::IfInterrupted,
             };
-            let (state_dir, target) = (node.volumes.dir(&name), PathBuf::from(&mount.target));
+            let (state_dir, target) =
+                (node.volumes.content_dir(&name), PathBuf::from(&mount.target));
             let is_private = source.is_private();
             anyhow::Ok(Some(VolumeFiles { files, state_dir, target, populate, is_private }))
         });

@@ -68,6 +68,14 @@ impl Assigned {
         Some(self.volume_steps.as_ref()?.iter().filter_map(with_id).collect())
     }
 
+    /// Returns the ID and the epoch of each mirror, and the state of its volume.
+    pub(crate) fn mirror_epochs(&self) -> Vec<(String, u64, i32)> {
+        let epoch = |volume: &ClusterVolume| {
+            volume.mirror.as_ref().map(|mirror| (mirror.id.clone(), mirror.epoch, volume.state))
+        };
+        self.volumes.values().filter_map(epoch).collect()
+    }
+
     /// Returns the peers' advertised addresses, as `HOST:PORT`.
     pub(crate) fn peer_addresses(&self) -> impl Iterator<Item = &str> {
         self.peers.values().map(|peer| peer.address.as_str())

@@ -4,7 +4,6 @@ mod prune;
 mod sync;
 
 use std::collections::BTreeSet;
-use std::path::Path;
 
 use shoal_proto::api::time::timestamp;
 use shoal_proto::spec::volume::without_secrets;
@@ -14,7 +13,6 @@ use tokio::sync::Semaphore;
 
 use super::OpError;
 use crate::backup;
-use crate::directory_size;
 use crate::node::Node;
 use crate::standalone::StandaloneContainers;
 use crate::volume::{Volume, VolumeError};
@@ -82,9 +80,7 @@ impl VolumeOps {
             let mut volumes: Vec<v1::Volume> =
                 all.map(|volume| to_proto(node, volume, &users)).collect();
             for volume in volumes.iter_mut().filter(|volume| sizes && volume.options.is_empty()) {
-                volume.size = directory_size::dir_size(Path::new(&volume.mountpoint), || {
-                    !caller.is_disconnected()
-                });
+                volume.size = node.volumes.size(&volume.name, || !caller.is_disconnected());
             }
             Ok(v1::ListVolumesResponse { volumes, ..Default::default() })
         })
@@ -169,6 +165,7 @@ impl VolumeOps {
         request: v1::VolumeRequest,
     ) -> Result<v1::RemoveVolumeResponse, OpError> {
         let name = request.name.clone();
+        let device = self.standalone.node().volumes.device(&name);
         self.blocking(move |standalone| {
             let of = || Ok(users_of(&name, &users(standalone)?));
             standalone.node().volumes.remove(&name, of)?;
@@ -177,6 +174,9 @@ impl VolumeOps {
         })
         .await?;
         self.standalone.node().volumes.await_removal_recorded(&request.name).await;
+        if let Some(id) = device {
+            self.standalone.node().volumes.await_device_deleted(&id).await;
+        }
         Ok(v1::RemoveVolumeResponse {})
     }
 }
@@ -193,7 +193,7 @@ fn to_proto(node: &Node, mut volume: Volume, users: &[VolumeUser]) -> v1::Volume
     let backup = records
         .borrow()
         .values()
-        .find(|one| one.copy_id == volume.copy_id)
+        .find(|one| one.copy_id == volume.copy_id && !volume.is_stale)
         .and_then(|one| one.backup.clone());
     v1::Volume {
         backup,

@@ -15,7 +15,7 @@ use shoal_files::fsync::sync_entry;
 use shoal_image::Digest;
 use shoal_proto::spec::label::STACK_LABEL;
 use shoal_proto::spec::volume::Kind;
-use shoal_proto::v1::VolumeCopy;
+use shoal_proto::v1::{ClusterVolume, VolumeCopy};
 use shoal_proto::volume::file_name;
 use tokio::sync::watch;
 
@@ -123,10 +123,13 @@ impl Volumes {
             self.has_volume(name).then(|| self.identity(name))?;
         let kind = self.source(name).map(|source| source.kind);
         let stack = self.labels(name).remove(STACK_LABEL).unwrap_or_default();
+        let device = self.device(name);
         Some(VolumeCopy {
             copy_id,
             stale,
             displaced,
+            inconsistent: stale && device.as_ref().is_some_and(|id| !self.is_consistent(id)),
+            mirror: device.map(|id| self.describe_device(id, stale)),
             removed: false,
             portable: self.is_portable(name),
             stack: stack.chars().take(MAX_STACK_LABEL_CHARS).collect(),
@@ -163,8 +166,10 @@ impl Volumes {
 
     /// Records that an operator has deleted a copy, so that the managers do not consider it lost.
     pub(super) fn add_tombstone(&self, identity: &Identity) -> io::Result<()> {
+        let is_replaced_standby =
+            |record: &ClusterVolume| identity.stale && record.mirror.is_some();
         let written = match self.record_of(&identity.copy_id) {
-            Some(record) if record.name == identity.name => {
+            Some(record) if record.name == identity.name && !is_replaced_standby(&record) => {
                 identity.write(&self.detached_file(&record.name))
             }
             _ => Ok(()),
@@ -192,14 +197,14 @@ impl Volumes {
         }
         self.set_identity(&Identity { stale: true, ..self.identity(name) })?;
         let aside = self.stale_name(name);
-        let renamed =
-            detach(&self.path(name)).and_then(|()| fs::rename(self.dir(name), self.dir(&aside)));
+        let renamed = detach(&self.dir(name).join(super::DATA_DIR))
+            .and_then(|()| fs::rename(self.dir(name), self.dir(&aside)));
         renamed.map_err(self.failed(name))?;
         self.report(&aside);
         Ok(())
     }
 
-    fn stale_name(&self, name: &str) -> String {
+    pub(super) fn stale_name(&self, name: &str) -> String {
         let mut names = (1..u32::MAX).map(|number| format!("{}.stale-{number}", file_name(name)));
         names.find(|aside| !self.dir(aside).exists()).unwrap_or_default()
     }
@@ -236,7 +241,7 @@ impl Volumes {
         }
         let changing = self.changing();
         if self.identity(name).copy_id != copy_id {
-            fs::metadata(staged.join(super::DATA_DIR))
+            fs::symlink_metadata(staged.join(super::DATA_DIR))
                 .and_then(|_| Identity::new(name, copy_id).write(&staged.join(IDENTITY)))
                 .map_err(|source| VolumeError::Files { path: staged.to_owned(), source })?;
             self.set_aside(name)?;
@@ -244,6 +249,11 @@ impl Volumes {
         }
         drop(changing);
         self.remember_location(name);
+        if self.device(name).is_some() {
+            self.devices.changed.notify_one();
+            // If the device is not mounted yet, its supervisor loads the labels.
+            let _ = self.replicate_labels(name);
+        }
         self.sync(name)?;
         self.report(name);
         Ok(())

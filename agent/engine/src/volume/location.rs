@@ -44,6 +44,9 @@ impl Volumes {
     /// Checks that a cluster volume's data is where it was at the last check, and remembers its
     /// location for the next. May block on a file server.
     pub(super) fn check_location(&self, name: &str) -> Result<(), VolumeError> {
+        if let Some(id) = self.device(name) {
+            return self.check_device(name, &id);
+        }
         let old = self.identity(name);
         if old.copy_id.is_empty() || old.stale {
             return Ok(());

@@ -62,7 +62,7 @@ impl Volumes {
 
     /// Returns the host path of a volume's data.
     pub(crate) fn mountpoint(&self, name: &str) -> PathBuf {
-        self.bind_source(name).unwrap_or_else(|| self.path(name))
+        self.bind_source(name).unwrap_or_else(|| self.dir(name).join(DATA_DIR))
     }
 
     /// Returns the host directory behind a bind volume, or `None` for other volumes.
@@ -130,7 +130,7 @@ impl Volumes {
         let has_files = || fs::read_dir(self.path(name)).is_ok_and(|mut all| all.next().is_some());
         if recorded.options.is_empty() {
             let (name, mount) = (name.to_owned(), new.to_string());
-            if has_files() {
+            if self.device(&name).is_some() || has_files() {
                 return Err(VolumeError::HasFiles { name, mount });
             }
             // Exempt volumes that had options before: a rollback restores them while newer tasks

@@ -255,7 +255,10 @@ impl Volumes {
         if !self.find(name)?.options.is_empty() {
             return Err(VolumeError::HasOptions(name.clone()));
         }
-        Merge::open(&self.dir(name), request).map_err(self.failed(name))
+        if let Some(id) = self.device(name) {
+            self.check_device(name, &id)?;
+        }
+        Merge::open(&self.content_dir(name), request).map_err(self.failed(name))
     }
 
     /// Returns what [`Self::deliver_files`] would do to each file.
@@ -263,6 +266,9 @@ impl Volumes {
         &self,
         request: &CompareVolumeFilesRequest,
     ) -> Result<BTreeMap<String, FileAction>, VolumeError> {
+        if self.is_suspended(&request.name) {
+            return Err(VolumeError::Suspended(request.name.clone()));
+        }
         self.merge(request)?.compare().map_err(self.failed(&request.name))
     }
 
@@ -278,7 +284,7 @@ impl Volumes {
     /// Returns the encoded record of a volume's project files, which is empty if it has none.
     pub(crate) fn delivered_files(&self, name: &str) -> Vec<u8> {
         // Joining a host path would read a file that containers control.
-        fs::read(self.dir(&shoal_proto::volume::file_name(name)).join(RECORD_FILE))
+        fs::read(self.content_dir(&shoal_proto::volume::file_name(name)).join(RECORD_FILE))
             .unwrap_or_default()
     }
 
@@ -291,7 +297,10 @@ impl Volumes {
     ) -> io::Result<()> {
         match record {
             [] => Ok(()),
-            _ => fs::write(self.staging_dir(operation, name).join(RECORD_FILE), record),
+            _ => fs::write(
+                self.content_of(self.staging_dir(operation, name)).join(RECORD_FILE),
+                record,
+            ),
         }
     }
 }

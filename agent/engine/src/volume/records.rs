@@ -87,6 +87,10 @@ impl Volumes {
 
     fn apply_record(&self, own: &str, record: &ClusterVolume) -> Result<(), VolumeError> {
         let name = &record.name;
+        // `settle_devices` gives the identity to a device.
+        if record.node_id == own && record.mirror.iter().any(|one| self.has_owner(&one.id)) {
+            return Ok(());
+        }
         // Host paths are adopted when a task starts, because accessing them may block.
         if record.node_id == own && record.state() == VolumeState::Adopting && self.has_volume(name)
         {
@@ -142,12 +146,23 @@ impl Volumes {
             return Err(VolumeError::Name(name.clone()));
         }
         let _changing = self.changing();
-        match node_copy::decide(record, self.volume_copy(name).as_ref()) {
-            Action::Verify => return self.verify(name, copy_id),
-            Action::Adopt => {}
-            Action::Create => self.set_aside(name)?,
+        match (node_copy::decide(record, self.volume_copy(name).as_ref()), &record.mirror) {
+            (Action::Verify, _) => return self.verify(name, copy_id),
+            // A plain volume stays plain. The managers then drop the record's mirror.
+            (Action::Adopt, _) => {}
+            (Action::Create, Some(mirror)) => {
+                // The identity makes the record ready, after which no device is formatted.
+                self.check_device(name, &mirror.id)?;
+                if self.device(name).as_ref() != Some(&mirror.id) {
+                    self.set_aside(name)?;
+                }
+                super::mirrored::link(&self.dir(name), &mirror.id).map_err(self.failed(name))?;
+            }
+            (Action::Create, None) => {
+                self.set_aside(name)?;
+                fs::create_dir_all(self.path(name)).map_err(self.failed(name))?;
+            }
         }
-        fs::create_dir_all(self.path(name)).map_err(self.failed(name))?;
         self.set_identity(&Identity::new(name, copy_id))
     }
 

@@ -13,7 +13,7 @@ use shoal_proto::volume::file_name;
 use super::{DATA_DIR, LABELS, VolumeError, Volumes, entries, is_anonymous, is_valid_name};
 
 /// Name prefix of an operation's directory, which has one subdirectory per volume.
-const STAGING_PREFIX: &str = ".staging-";
+pub(super) const STAGING_PREFIX: &str = ".staging-";
 /// File with the ID that the node had when it staged the copies.
 pub(super) const OWNER: &str = ".node";
 
@@ -29,7 +29,7 @@ impl Volumes {
 
     /// Returns the path of a staged copy's data.
     pub(crate) fn staged_data(&self, operation: &str, name: &str) -> PathBuf {
-        self.staging_dir(operation, name).join(DATA_DIR)
+        self.content_of(self.staging_dir(operation, name)).join(DATA_DIR)
     }
 
     /// Returns the file that holds the snapshot's ID once a restore has staged all of its data.
@@ -38,12 +38,13 @@ impl Volumes {
     }
 
     /// Creates an empty staged copy with the labels of the local volume that it will replace, if
-    /// any. Returns the path of its data.
+    /// any. Returns the path of its data, which is on the mounted `device` if that is set.
     pub(crate) fn create_staging(
         &self,
         node: NodeId,
         operation: &str,
         name: &str,
+        device: Option<&str>,
     ) -> io::Result<PathBuf> {
         if !is_valid_name(name) || is_anonymous(name) {
             return Err(io::Error::other(VolumeError::Name(name.to_owned())));
@@ -51,6 +52,10 @@ impl Volumes {
         let existing = self.volume(name.to_owned());
         if !existing.options.is_empty() {
             return Err(io::Error::other(VolumeError::HasOptions(existing.name)));
+        }
+        if let Some(id) = device {
+            self.check_device(name, id).map_err(io::Error::other)?;
+            super::mirrored::link(&self.staging_dir(operation, name), id)?;
         }
         let data = self.staged_data(operation, name);
         self.discard_external(&self.staging_dir(operation, name))?;
@@ -60,7 +65,10 @@ impl Volumes {
         fs::create_dir_all(&data)?;
         fs::write(self.operation_dir(operation).join(OWNER), node.to_string())?;
         self.set_staged_labels(operation, name, &existing.labels)?;
-        self.set_staged_delivered_files(operation, name, &self.delivered_files(name))?;
+        // A restore must not wait for the suspended mirror that it replaces.
+        if !self.is_suspended(name) {
+            self.set_staged_delivered_files(operation, name, &self.delivered_files(name))?;
+        }
         Ok(data)
     }
 
@@ -71,7 +79,8 @@ impl Volumes {
         name: &str,
         labels: &BTreeMap<String, String>,
     ) -> io::Result<()> {
-        fs::write(self.staging_dir(operation, name).join(LABELS), serde_json::to_vec(labels)?)
+        let dir = self.content_of(self.staging_dir(operation, name));
+        fs::write(dir.join(LABELS), serde_json::to_vec(labels)?)
     }
 
     /// Deletes the staged copies of the operations that have ended. Copies from before the host
@@ -88,6 +97,7 @@ impl Volumes {
             if owner.is_none_or(|owner: NodeId| owner == node) && has_ended(operation) {
                 self.release_external(operation)?;
                 remove_tree(&dir)?;
+                self.devices.changed.notify_one();
             }
         }
         Ok(())

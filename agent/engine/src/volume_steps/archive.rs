@@ -33,6 +33,7 @@ impl VolumeSteps {
     /// Fails if the volume does not exist, is another copy or has driver options.
     pub(crate) async fn export(&self, request: ExportVolumeRequest) -> Result<Chunks, StepError> {
         let node = self.node().clone();
+        let guard = node.volumes.read_device(&request.name).await?;
         let path = shoal_spawn::blocking(move || {
             let path = data_dir(&node, &request.name)?;
             if !request.copy_id.is_empty() {
@@ -41,7 +42,7 @@ impl VolumeSteps {
             Ok::<_, StepError>(path)
         })
         .await??;
-        Ok(chunks::produce(move |output| {
+        let archive = chunks::produce(move |output| {
             let (root, top) = (SafeDir::from_path(&path)?, Path::new(""));
             let mut packer = Packer::with_policy(output, XattrPolicy::VolumeData);
             packer.add(top, &root.stat()?, Source::Dir(root.open_dir_nofollow(top)?))?;
@@ -61,7 +62,11 @@ impl VolumeSteps {
                 tracing::warn!(%volume, count, "export omits xattrs that have `=` in their names");
             }
             packer.finish().map(drop)
-        }))
+        });
+        Ok(match guard {
+            Some(guard) => chunks::until_revoked(archive, guard),
+            None => archive,
+        })
     }
 
     /// Passes an archive to an import and waits until it has been read. The result is recorded in

@@ -60,11 +60,13 @@ pub(super) struct Pair<'a> {
     pub(super) needed_bytes: u64,
     /// This volume's part of the estimate.
     pub(super) elapsed: Duration,
+    /// Whether the copy is on a block device whose disk space is already allocated.
+    pub(super) is_on_device: bool,
 }
 
 impl<'a> Pair<'a> {
     pub(super) fn new(source: PathBuf, mirror: &'a mut LocalMirror) -> Self {
-        Self { source, mirror, needed_bytes: 0, elapsed: Duration::ZERO }
+        Self { source, mirror, needed_bytes: 0, elapsed: Duration::ZERO, is_on_device: false }
     }
 }
 
@@ -75,7 +77,7 @@ pub(super) struct Limits {
 }
 
 impl Limits {
-    fn check_canceled(&self) -> io::Result<()> {
+    pub(super) fn check_canceled(&self) -> io::Result<()> {
         if self.canceled.is_cancelled() { Err(io::Error::other("canceled")) } else { Ok(()) }
     }
 }
@@ -115,7 +117,8 @@ pub(super) fn approach(
             (pair.needed_bytes, pair.elapsed) = (survey.needed_bytes, started.elapsed());
             changed += survey.changed_bytes;
         }
-        make_room(job, pairs.iter().map(|pair| pair.needed_bytes).sum())?;
+        let on_host = pairs.iter().filter(|pair| !pair.is_on_device);
+        make_room(job, on_host.map(|pair| pair.needed_bytes).sum())?;
         if changed <= MAX_DEFERRED_BYTES {
             return Ok(pairs.iter().map(|pair| pair.elapsed).sum());
         }

@@ -10,6 +10,8 @@ use shoal_proto::v1::VolumeChunk;
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::volume::mirrored::ReadGuard;
+
 const CHUNK_BYTES: usize = 256 << 10;
 const MAX_QUEUED_CHUNKS: usize = 8;
 
@@ -26,6 +28,31 @@ pub(super) fn produce(
         if let Err(error) = write(&mut writer).and_then(|()| writer.send(true)) {
             // The receiver may be gone.
             let _ = writer.sender.blocking_send(Err(error));
+        }
+    });
+    tokio_stream::wrappers::ReceiverStream::new(receiver).boxed()
+}
+
+/// Fails `chunks` when their mirror must be unmounted, even if the client has stopped reading.
+pub(super) fn until_revoked(mut chunks: Chunks, mut guard: ReadGuard) -> Chunks {
+    let (sender, receiver) = mpsc::channel(1);
+    shoal_spawn::task(async move {
+        let forward = async {
+            while let Some(chunk) = chunks.next().await {
+                if sender.send(chunk).await.is_err() {
+                    return;
+                }
+            }
+        };
+        let is_revoked = tokio::select! {
+            () = forward => false,
+            () = guard.revoked() => true,
+        };
+        drop((chunks, guard));
+        if is_revoked {
+            let error = io::Error::other("the mirrored volume was unmounted on this node");
+            // The receiver may be gone.
+            let _ = sender.send(Err(error)).await;
         }
     });
     tokio_stream::wrappers::ReceiverStream::new(receiver).boxed()

@@ -29,8 +29,10 @@ pub(super) async fn fill(job: &Job) -> Result<(), StepError> {
         let mirrors = dirs.iter().map(|dir| LocalMirror::new(SafeDir::from_path(dir)?));
         let mut mirrors = mirrors.collect::<io::Result<Vec<_>>>()?;
         let mut pairs = Vec::new();
-        for (original, mirror) in originals.values().zip(&mut mirrors) {
-            pairs.push(Pair::new(job.current_dir(&original.name)?, mirror));
+        for ((name, original), mirror) in originals.iter().zip(&mut mirrors) {
+            let is_on_device = job.operation.mirrors.contains_key(name);
+            pairs
+                .push(Pair { is_on_device, ..Pair::new(job.current_dir(&original.name)?, mirror) });
         }
         copy(job, &mut pairs, limits)?;
         for ((name, original), root) in originals.iter().zip(&roots) {

@@ -22,7 +22,7 @@ impl Job {
         let (volumes, id) = (&self.node().volumes, &self.operation.id);
         match volumes.locate_current(id, name, copy_id)? {
             None => Ok(volumes.path(name)),
-            Some(_) if self.operation.kind() == Kind::Move => {
+            Some(_) if matches!(self.operation.kind(), Kind::Move | Kind::Convert) => {
                 Err(VolumeError::HasOptions(name.to_owned()).into())
             }
             Some(path) => Ok(volumes.view(id, name, &self.resolve(&path)?.resolved)?),
@@ -32,6 +32,10 @@ impl Job {
     /// Creates the data directory of a volume's new copy, discarding that of an earlier attempt. The
     /// directory may be a mount point.
     pub(crate) async fn empty_staging_dir(&self, name: &str) -> Result<PathBuf, StepError> {
+        let device = self.operation.mirrors.get(name).map(|mirror| mirror.id.clone());
+        if let Some(id) = &device {
+            self.node().volumes.await_device(name, id).await?;
+        }
         let name = name.to_owned();
         self.blocking(move |job| {
             let (node, id) = (job.node(), &job.operation.id);
@@ -41,7 +45,7 @@ impl Job {
                 let target = job.resolve_target(&path)?;
                 return Ok(node.volumes.create_external_staging(node.id, id, &name, &target)?);
             }
-            Ok(node.volumes.create_staging(node.id, id, &name)?)
+            Ok(node.volumes.create_staging(node.id, id, &name, device.as_deref())?)
         })
         .await
     }

@@ -28,6 +28,8 @@ pub(crate) enum StepError {
     NoArchive,
     #[error("not enough disk space for the new copy; free some space or choose another node")]
     DiskFull,
+    #[error("the data does not fit into the mirror; increase the size in x-shoal-mirror")]
+    MirrorFull,
     #[error(transparent)]
     Io(io::Error),
     #[error("background task failed: {0}")]

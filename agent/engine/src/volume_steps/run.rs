@@ -5,7 +5,7 @@ use std::time::Duration;
 use shoal_proto::v1::{ReportVolumeStepRequest, VolumeOperationKind, VolumePhase};
 use tokio::time::{sleep, timeout};
 
-use super::{Job, StepError, archive, copy, restore, save, target};
+use super::{Job, StepError, archive, convert, copy, restore, save, target};
 use crate::node::Node;
 
 /// Interval between checks of whether the users of a volume have stopped.
@@ -20,7 +20,12 @@ pub(super) async fn run(job: Job) {
         let result = match job.operation.phase() {
             VolumePhase::Stopping => wait_for_users(&job).await.map(|()| String::new()),
             VolumePhase::Committed => job.blocking(install).await.map(|()| String::new()),
-            _ => work(&job).await,
+            _ => work(&job).await.map_err(|error| match error {
+                StepError::DiskFull if job.operation.mirrors.len() == job.step.volumes.len() => {
+                    StepError::MirrorFull
+                }
+                other => other,
+            }),
         };
         let must_retry = result.is_err() && job.operation.phase() == VolumePhase::Committed;
         report(&job, result).await;
@@ -41,7 +46,10 @@ async fn work(job: &Job) -> Result<String, StepError> {
         }
         VolumeOperationKind::Copy => copy::fill(job).await.map(|()| String::new()),
         VolumeOperationKind::Restore => restore::stage(job).await,
-        VolumeOperationKind::Unspecified => Err(StepError::NotAssigned),
+        VolumeOperationKind::Convert => convert::copy(job).await.map(|()| String::new()),
+        VolumeOperationKind::Switch | VolumeOperationKind::Unspecified => {
+            Err(StepError::NotAssigned)
+        }
     }
 }
 

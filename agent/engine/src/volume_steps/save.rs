@@ -214,7 +214,11 @@ async fn upload(job: &Job, contents: &Contents) -> Result<String, StepError> {
 async fn save(job: &Job, name: &str, contents: &Contents) -> Result<BackupResult, StepError> {
     let backup = open(job, name)?;
     let captured = contents.delivered_files.get(name).cloned();
-    let delivered_files = captured.unwrap_or_else(|| job.node().volumes.delivered_files(name));
+    let volume = name.to_owned();
+    let read = move |job: &Job| {
+        Ok(captured.unwrap_or_else(|| job.node().volumes.delivered_files(&volume)))
+    };
+    let delivered_files = job.blocking(read).await?;
     if let Some(copy) = contents.copies.get(name) {
         let saved = backup.save(Source { delivered_files, ..Source::new(&copy.dir) }).await?;
         let pause = (!contents.pause.is_zero()).then(|| proto_duration(contents.pause));

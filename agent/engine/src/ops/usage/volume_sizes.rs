@@ -2,7 +2,6 @@
 
 use std::time::{Duration, Instant};
 
-use crate::directory_size::dir_size;
 use crate::node::Node;
 
 const MIN_INTERVAL: Duration = Duration::from_secs(60);
@@ -35,7 +34,7 @@ fn measure(node: &Node) -> Option<Vec<VolumeSize>> {
     let volumes = node.volumes.all().ok()?.into_iter();
     let local = volumes.filter(|volume| !volume.is_anonymous && volume.options.is_empty());
     let sizes = local.map(|volume| VolumeSize {
-        bytes: dir_size(&node.volumes.mountpoint(&volume.name), || true),
+        bytes: node.volumes.size(&volume.name, || true),
         name: volume.name,
         services: volume.services,
     });

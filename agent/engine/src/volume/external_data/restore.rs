@@ -222,6 +222,9 @@ impl Volumes {
 
     /// Unmounts the data of `staged`, and deletes the restored files that were not installed.
     pub(in crate::volume) fn discard_external(&self, staged: &Path) -> io::Result<()> {
+        if crate::volume::mirrored::device_of(staged).is_some() {
+            return Ok(());
+        }
         view::unmount(&staged.join(DATA_DIR))?;
         let Some(journal) = Journal::read(staged)? else { return Ok(()) };
         if let Err(error) = self.attach(&journal.operation, &journal.name) {

@@ -1,0 +1,172 @@
+//! Brings one device to its goal, and publishes its state to the volume store and the managers.
+
+use std::collections::BTreeSet;
+use std::fs::DirEntry;
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use shoal_mirror::drbd::Drbd;
+use shoal_mirror::{Assignment, Driver, reconcile};
+use shoal_proto::v1::{ClusterVolume, MirrorReport};
+use shoal_runtime::Runtime;
+
+use super::holders;
+use crate::node::Node;
+use crate::volume::mirrored::{DeviceState, Goal};
+
+/// Interval between observations of a running device. They start no process.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Delay after an error. It is short because a primary may be suspended meanwhile.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) struct Supervisor {
+    node: Node,
+    id: String,
+    driver: Drbd,
+    /// Name of the volume while the device has a role. Afterwards it may name other data.
+    volume: Arc<Mutex<String>>,
+}
+
+impl Supervisor {
+    pub(super) fn new(node: Node, id: &str) -> Self {
+        let volume = Arc::new(Mutex::new(String::new()));
+        let (owner, device, name) = (node.clone(), id.to_owned(), Arc::clone(&volume));
+        let driver = Drbd::new(&node.volumes.device_dir(id), id, move || {
+            let volumes = &owner.volumes;
+            volumes.devices.revoke(&device);
+            let known = volumes.device_holders(&name.lock(), &device);
+            holders::kill(&owner.runtime, &volumes.device_dir(&device), &known)
+        });
+        Self { node, id: id.to_owned(), driver, volume }
+    }
+
+    /// Works toward `goal`. Returns the delay until the next call, or `None` if none is needed.
+    pub(super) fn pursue(&mut self, goal: &Goal) -> Option<Duration> {
+        let has_role = matches!(goal, Goal::Run(_));
+        let name = if let Goal::Run(record) = goal { record.name.as_str() } else { "" };
+        name.clone_into(&mut self.volume.lock());
+        let result = match goal {
+            Goal::Run(record) => self.follow(record),
+            Goal::Read => self.read(),
+            Goal::Stop => stop(&mut self.driver).map(|()| DeviceState::default()),
+            Goal::Delete => self.delete().map(|()| DeviceState::default()),
+        };
+        let state = result.unwrap_or_else(|error| DeviceState {
+            has_role,
+            error: error.to_string(),
+            ..DeviceState::default()
+        });
+        let delay = match goal {
+            _ if !state.error.is_empty() => Some(RETRY_INTERVAL),
+            Goal::Run(_) | Goal::Read => Some(POLL_INTERVAL),
+            Goal::Stop | Goal::Delete => None,
+        };
+        let volumes = &self.node.volumes;
+        if !has_role
+            && volumes.devices.reports.send_if_modified(|all| all.remove(&self.id).is_some())
+        {
+            tracing::info!(mirror = self.id, "mirror no longer runs on this node");
+            // DRBD writes the copy's consistency to disk when the device stops.
+            drop(volumes.inventory());
+        }
+        self.publish(name, state);
+        delay
+    }
+
+    fn follow(&mut self, record: &ClusterVolume) -> io::Result<DeviceState> {
+        self.driver.unmount_offline().map_err(io::Error::other)?;
+        let own = self.node.id.to_string();
+        let mut assignment = Assignment::new(record, &own).ok_or(ErrorKind::InvalidInput)?;
+        assignment.addresses = self.addresses(&assignment);
+        let report = reconcile(&assignment, &mut self.driver);
+        // The managers do not know a staged device as a mirror yet.
+        if !record.id.is_empty() {
+            self.report(&record.name, &report);
+        }
+        Ok(DeviceState {
+            is_mounted: report.mounted && record.node_id == own && !assignment.mirror.demoting,
+            is_suspended: report.suspended,
+            has_role: true,
+            error: report.error,
+        })
+    }
+
+    fn read(&mut self) -> io::Result<DeviceState> {
+        self.driver.mount_offline().map_err(io::Error::other)?;
+        Ok(DeviceState { is_mounted: true, ..DeviceState::default() })
+    }
+
+    fn delete(&mut self) -> io::Result<()> {
+        stop(&mut self.driver)?;
+        // The driver caches its files, and the device may be assigned again.
+        *self = Self::new(self.node.clone(), &self.id);
+        match shoal_files::remove_tree(&self.node.volumes.device_dir(&self.id)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
+
+    /// Returns the overlay addresses of the pair, once the firewall protects their connection.
+    fn addresses(&self, assignment: &Assignment<'_>) -> Option<(IpAddr, IpAddr)> {
+        let address = |id: &str| -> Option<Ipv4Addr> {
+            self.node.peers.borrow().get(id)?.overlay_address.parse().ok()
+        };
+        let (local, peer) = (address(assignment.node_id)?, address(assignment.peer_id()?)?);
+        let port = u16::try_from(assignment.mirror.standby.as_ref()?.port).ok()?;
+        self.node.network.guards_mirror(port, peer).then_some((local.into(), peer.into()))
+    }
+
+    fn report(&self, volume: &str, report: &MirrorReport) {
+        let reports = &self.node.volumes.devices.reports;
+        if reports.borrow().get(&self.id) == Some(report) {
+            return;
+        }
+        reports.send_modify(|all| drop(all.insert(self.id.clone(), report.clone())));
+        tracing::info!(
+            volume,
+            epoch = report.epoch,
+            primary = report.primary,
+            suspended = report.suspended,
+            connection = ?report.connection(),
+            disk = ?report.disk(),
+            peer_disk = ?report.peer_disk(),
+            resync_percent = report.resync_percent,
+            "mirror changed"
+        );
+    }
+
+    fn publish(&self, volume: &str, state: DeviceState) {
+        let devices = &self.node.volumes.devices;
+        let old = devices.state(&self.id);
+        if state.error != old.error && !state.error.is_empty() {
+            tracing::warn!(
+                volume,
+                mirror = self.id,
+                error = state.error,
+                "cannot update the mirror"
+            );
+        }
+        if state.is_mounted && !old.is_mounted && !volume.is_empty() {
+            let (node, volume) = (self.node.clone(), volume.to_owned());
+            // If this fails, the next container that mounts the volume tries again.
+            shoal_spawn::blocking(move || node.volumes.replicate_labels(&volume));
+        }
+        devices
+            .states
+            .send_if_modified(|all| all.insert(self.id.clone(), state.clone()) != Some(state));
+    }
+}
+
+fn stop(driver: &mut Drbd) -> io::Result<()> {
+    driver.unmount_offline().and_then(|()| driver.tear_down()).map_err(io::Error::other)
+}
+
+/// Stops the device whose directory is `entry` while no agent runs.
+pub(super) fn stop_unsupervised(runtime: &Runtime, entry: &DirEntry) -> io::Result<()> {
+    let (runtime, dir) = (runtime.clone(), entry.path());
+    let kill = move || holders::kill(&runtime, &dir, &BTreeSet::new());
+    stop(&mut Drbd::new(&entry.path(), &entry.file_name().to_string_lossy(), kill))
+}

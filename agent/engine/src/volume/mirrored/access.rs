@@ -1,0 +1,158 @@
+//! Tells the users of mirrored volumes when the devices are mounted, and when they must let go.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use shoal_proto::v1::MirrorReport;
+use tokio::sync::{Notify, watch};
+use tokio::time::timeout;
+
+use super::live_mirror;
+use crate::volume::{VolumeError, Volumes};
+
+/// How long a request waits for a device to be mounted or deleted.
+const DEVICE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A device as its supervisor has last seen it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct DeviceState {
+    /// Whether the filesystem is mounted and may be used. Cleared before it is unmounted.
+    pub(crate) is_mounted: bool,
+    /// Whether any access to the filesystem may block.
+    pub(crate) is_suspended: bool,
+    /// Whether the device has a role. Otherwise it is mounted only for reading.
+    pub(crate) has_role: bool,
+    /// Why the device has not reached its goal.
+    pub(crate) error: String,
+}
+
+/// The state that the volume store shares with the supervisors. Maps are by device ID.
+#[derive(Default)]
+pub(crate) struct Devices {
+    pub(crate) states: watch::Sender<BTreeMap<String, DeviceState>>,
+    pub(crate) reports: watch::Sender<BTreeMap<String, MirrorReport>>,
+    /// Signals that the goals may have changed for another reason than new assignments.
+    pub(crate) changed: Notify,
+    readers: Mutex<BTreeMap<String, Weak<()>>>,
+}
+
+/// Keeps the device of a stale volume mounted.
+pub(crate) struct ReadGuard {
+    id: String,
+    states: watch::Receiver<BTreeMap<String, DeviceState>>,
+    _reference: Arc<()>,
+}
+
+impl ReadGuard {
+    /// Waits until the reader must close its files.
+    pub(crate) async fn revoked(&mut self) {
+        let id = &self.id;
+        // The sender lives as long as the node.
+        let _ = self.states.wait_for(|all| all.get(id).is_none_or(|own| !own.is_mounted)).await;
+    }
+}
+
+impl Devices {
+    /// Refuses new users of a device, and tells its readers to stop.
+    pub(crate) fn revoke(&self, id: &str) {
+        self.states.send_if_modified(|all| {
+            all.get_mut(id).is_some_and(|own| std::mem::take(&mut own.is_mounted))
+        });
+    }
+
+    pub(super) fn is_read(&self, id: &str) -> bool {
+        let mut readers = self.readers.lock();
+        readers.retain(|_, reference| reference.strong_count() > 0);
+        readers.contains_key(id)
+    }
+
+    fn add_reader(&self, id: &str) -> Arc<()> {
+        let mut readers = self.readers.lock();
+        let reference = readers.get(id).and_then(Weak::upgrade).unwrap_or_default();
+        readers.insert(id.to_owned(), Arc::downgrade(&reference));
+        self.changed.notify_one();
+        reference
+    }
+
+    pub(crate) fn state(&self, id: &str) -> DeviceState {
+        self.states.borrow().get(id).cloned().unwrap_or_default()
+    }
+}
+
+fn unmounted(name: &str, state: &DeviceState) -> VolumeError {
+    let reason = match state.error.as_str() {
+        "" => format!("see \"ctl volume inspect {name}\""),
+        error => error.to_owned(),
+    };
+    VolumeError::Unmounted { name: name.to_owned(), reason }
+}
+
+impl Volumes {
+    /// Subscribes to this node's reports about its mirrors.
+    pub fn mirror_reports(&self) -> watch::Receiver<BTreeMap<String, MirrorReport>> {
+        self.devices.reports.subscribe()
+    }
+
+    /// Returns the containers that have acquired the volume `name`, unless it is on another device
+    /// than `id`. A former primary's volume may already be gone.
+    pub(crate) fn device_holders(&self, name: &str, id: &str) -> BTreeSet<String> {
+        match self.device(name).as_deref() == Some(id) || !self.dir(name).exists() {
+            true => self.dir_holders.get(name),
+            false => BTreeSet::new(),
+        }
+    }
+
+    /// Returns the reason to wait if the node `own` is a volume's primary, but has not mounted it.
+    pub(crate) fn pending_device(&self, own: &str, name: &str) -> Option<VolumeError> {
+        let records = self.records.borrow();
+        let record = records.values().find(|one| one.name == name && one.node_id == own)?;
+        let state = self.devices.state(&live_mirror(record)?.id);
+        (!state.is_mounted || !state.has_role).then(|| unmounted(name, &state))
+    }
+
+    /// Checks that the volume `name` may use the device `id`. Does not block.
+    pub(in crate::volume) fn check_device(&self, name: &str, id: &str) -> Result<(), VolumeError> {
+        match self.devices.state(id) {
+            DeviceState { has_role: false, .. } => Err(VolumeError::Retired(name.to_owned())),
+            state if !state.is_mounted => Err(unmounted(name, &state)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns whether a volume is on a device that holds back all I/O.
+    pub(in crate::volume) fn is_suspended(&self, name: &str) -> bool {
+        self.device(name).is_some_and(|id| self.devices.state(&id).is_suspended)
+    }
+
+    /// Waits until the device `id` is mounted for the volume `name`, or has failed.
+    pub(crate) async fn await_device(&self, name: &str, id: &str) -> Result<(), VolumeError> {
+        let mut states = self.devices.states.subscribe();
+        let is_settled = |state: &DeviceState| state.is_mounted || !state.error.is_empty();
+        // The sender is in `self`.
+        let _ = states.wait_for(|all| all.get(id).is_some_and(is_settled)).await;
+        let state = self.devices.state(id);
+        if state.is_mounted { Ok(()) } else { Err(unmounted(name, &state)) }
+    }
+
+    /// Makes the data of a mirrored volume readable, even if the volume is stale. Returns `None` for
+    /// other volumes.
+    pub(crate) async fn read_device(&self, name: &str) -> Result<Option<ReadGuard>, VolumeError> {
+        let Some(id) = self.device(name) else { return Ok(None) };
+        if !self.devices.state(&id).has_role && !self.is_consistent(&id) {
+            let reason = "this copy is incomplete, because its resync did not finish".to_owned();
+            return Err(VolumeError::Unmounted { name: name.to_owned(), reason });
+        }
+        let reference = self.devices.add_reader(&id);
+        let mounted = timeout(DEVICE_TIMEOUT, self.await_device(name, &id)).await;
+        mounted.map_err(|_| unmounted(name, &DeviceState::default()))??;
+        Ok(Some(ReadGuard { id, states: self.devices.states.subscribe(), _reference: reference }))
+    }
+
+    /// Waits for a limited time until the device of a removed volume has freed its disk space.
+    pub(crate) async fn await_device_deleted(&self, id: &str) {
+        let mut states = self.devices.states.subscribe();
+        let _ = timeout(DEVICE_TIMEOUT, states.wait_for(|all| !all.contains_key(id))).await;
+    }
+}
