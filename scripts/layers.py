@@ -20,7 +20,7 @@ LAYERS = {
     " < name lookup settings upgrade revision placement colocation cron_schedule encryption ingress"
     " cutover floating_address"
     " edge host_features host_firewall network_change network_path node_shutdown payload_version raft_membership"
-    " < volume allocator scheduler orchestrator volume_operation alert control_loops"
+    " < volume allocator scheduler orchestrator mirror volume_operation alert control_loops"
     " < image secrets_configs network node standalone_container deploy stack_history"
     " restore_point stack_clone view watch"
     " < access dispatch recovery stack_restore stack_rollout",

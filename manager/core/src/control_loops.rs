@@ -11,6 +11,7 @@ use shoal_proto::{ServiceId, StackId, VolumeId};
 
 use crate::allocator::Allocator;
 use crate::clock_random::{Context, earliest};
+use crate::mirror::Mirrors;
 use crate::node_shutdown;
 use crate::orchestrator::{self, LeaderState};
 use crate::payload_version;
@@ -50,6 +51,7 @@ pub struct Control {
     leader_state: LeaderState,
     scheduler: Scheduler,
     backups: BackupScheduler,
+    mirrors: Mirrors,
     /// Whether a payload version may have become unused.
     has_old_payloads: bool,
     /// Whether the last run skipped the services, because a recovery held their tasks.
@@ -89,6 +91,7 @@ impl Control {
             leader_state: LeaderState::default(),
             scheduler: Scheduler::default(),
             backups: BackupScheduler::default(),
+            mirrors: Mirrors::default(),
             has_old_payloads: true,
         };
         control.resync(store);
@@ -136,6 +139,7 @@ impl Control {
         self.has_storage_changes = true;
         self.scheduler = Scheduler::new(store);
         self.backups = BackupScheduler::default();
+        self.mirrors.invalidate();
         self.has_old_payloads = true;
     }
 
@@ -152,6 +156,7 @@ impl Control {
             }
             self.allocator.observe(event);
             self.backups.observe(event);
+            self.mirrors.observe(event);
             volume::reconcile::enqueue(store, event, &mut self.volumes);
             match event {
                 Event::Put { new: Object::Service(service), .. } => self.dependents.put(service),
@@ -268,6 +273,10 @@ impl Control {
         let is_due = |at: &SystemTime| is_set_back || *at <= context.now;
         let due = self.waiting.iter().filter(|(_, at)| is_due(at)).map(|(id, _)| *id);
         self.services.extend(due);
+        // First, so that a full batch never delays a failover.
+        let mut changes = Changes::default();
+        let mirror_delay = self.mirrors.run_if_due(&view.store, uptime, context, &mut changes);
+        view.stage(changes);
         self.reconcile_volumes(&mut view, context);
         let mut deferred = BTreeSet::new();
         while !view.is_full()
@@ -336,6 +345,7 @@ impl Control {
         }
         let changes = merge(store, view.decided);
         let mut wake_at = earliest(retry_at, self.waiting.values().min().copied());
+        wake_at = earliest(wake_at, mirror_delay.map(|delay| context.now + delay));
         wake_at = earliest(wake_at, earliest(move_at, backup_at));
         wake_at = earliest(wake_at, self.expiring_volumes.values().min().copied());
         if !self.services.is_empty() || !self.stacks.is_empty() || !self.volumes.is_empty() {

@@ -25,6 +25,7 @@ pub mod host_firewall;
 pub mod image;
 pub mod ingress;
 pub mod lookup;
+pub mod mirror;
 mod name;
 pub mod network;
 mod network_change;

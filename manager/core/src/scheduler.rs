@@ -33,7 +33,7 @@ use crate::volume::{claim, placement};
 pub use capacity::{NodeCapacity, node_capacity};
 use node_usage::Loads;
 use preemption::Preemption;
-pub(crate) use relocation::relocation_refusal;
+pub(crate) use relocation::{relocation_refusal, standing_refusal};
 use task_group::TaskGroup;
 
 /// The scheduler and its cache of node loads.

@@ -10,6 +10,8 @@ mod admin;
 pub(crate) mod advice;
 mod backup_only;
 pub(crate) mod claim;
+pub(crate) mod device;
+pub(crate) mod group;
 mod impact;
 pub(crate) mod mounts;
 pub(crate) mod placement;

@@ -58,7 +58,7 @@ impl Assignments {
         let used = used.filter_map(|used| used.payload_id.parse().ok());
         let payloads = used.chain(logins).filter_map(|id| store.payload(id));
         let payloads = payloads.map(|payload| (payload.id, Arc::clone(payload))).collect();
-        let volumes = store.node_volumes(node).map(|one| (one.id, Arc::clone(one))).collect();
+        let volumes = store.node_volumes(node).map(|one| (one.id, volume_for(one, node))).collect();
         let mut volume_steps = crate::volume_operation::steps::for_node(store, node);
         limit_loader_images(store, &mut volume_steps);
         let limits = tasks.values().map(|task| (task.id, task_image_limits(store, task)));
@@ -248,6 +248,16 @@ fn removal(key: Key) -> Option<Change> {
         Key::Payload(id) => Change::RemovePayload(id.to_string()),
         _ => return None,
     })
+}
+
+/// Returns the record as `node` may see it: only the two nodes of a mirror get its secret.
+fn volume_for(volume: &Arc<Volume>, node: NodeId) -> Arc<Volume> {
+    let mut volume = Arc::clone(volume);
+    if volume.standby().is_some() && !volume.has_role_on(node) {
+        let mirror = Arc::make_mut(&mut volume).mirror.iter_mut();
+        mirror.flat_map(|mirror| &mut mirror.standby).for_each(|standby| standby.secret.clear());
+    }
+    volume
 }
 
 #[cfg(test)]

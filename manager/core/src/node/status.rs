@@ -139,6 +139,14 @@ pub fn with_inventory(
     new.status.host_addresses.retain(|address| !floating_address::contains(store, address));
     new.status.floating_addresses =
         floating_address::sanitize(store, &inventory.floating_addresses);
+    if Feature::Mirrors.is_in(crate::upgrade::cluster_protocol(store)) {
+        new.status.mirrors = crate::mirror::sanitize(store, node.id, &inventory.mirrors);
+        // An agent that has just started may not have checked its host yet.
+        if let Some(capability) = &inventory.mirror_capability {
+            new.status.mirror_capability.get_or_insert_default().missing =
+                truncate(&capability.missing, MAX_TEXT_LEN);
+        }
+    }
     new.status.logged_services = super::logs::accept(store, node, &inventory.log_service_ids);
     if let Some(report) = &inventory.encryption {
         new.status.encryption = crate::encryption::sanitize(store, node, report);

@@ -10,7 +10,7 @@ use shoal_proto::v1::{HostFeature, NodeAvailability, NodeCondition, NodeState};
 use super::node_usage::{Amounts, HostPort, NodeLoad};
 use super::task_group::{HandedOver, TaskGroup};
 use crate::placement::Violation;
-use crate::store::Task;
+use crate::store::{Node, Task};
 use crate::volume::describe;
 
 /// The reason why a node was filtered out.
@@ -170,9 +170,7 @@ pub(super) fn ignoring_data(kind: &TaskGroup, task: &Task, load: &NodeLoad) -> O
 
 /// Applies the filters that depend only on the node.
 fn node(kind: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
-    ready(load)
-        .or_else(|| available(load))
-        .or_else(|| load.node.condition().map(Rejection::Unschedulable))
+    schedulable(&load.node)
         .or_else(|| rules(kind, load))
         .or_else(|| encryption(kind, load))
         .or_else(|| host_features(kind, load))
@@ -207,13 +205,11 @@ fn version(task: &Task, load: &NodeLoad) -> Option<Rejection> {
         .then_some(Rejection::Outdated("accept SELinux labels"))
 }
 
-fn ready(load: &NodeLoad) -> Option<Rejection> {
-    (load.node.status.state() != NodeState::Ready).then_some(Rejection::Down)
-}
-
-fn available(load: &NodeLoad) -> Option<Rejection> {
-    match load.node.spec.availability() {
-        NodeAvailability::Active => None,
+/// Rejects a node that accepts no new task of any service.
+pub(super) fn schedulable(node: &Node) -> Option<Rejection> {
+    match node.spec.availability() {
+        _ if node.status.state() != NodeState::Ready => Some(Rejection::Down),
+        NodeAvailability::Active => node.condition().map(Rejection::Unschedulable),
         NodeAvailability::Pause => Some(Rejection::NotActive("paused")),
         NodeAvailability::Drain => Some(Rejection::NotActive("drained")),
     }

@@ -39,3 +39,16 @@ pub(crate) fn relocation_refusal(
         loads.add(&Task { node: Some(node.id), ..(**tasks.swap_remove(next)).clone() });
     }
 }
+
+/// Returns why `node` could not run `services` even without other tasks, as a predicate.
+pub(crate) fn standing_refusal<'a>(
+    mut services: impl Iterator<Item = &'a Arc<Service>>,
+    node: &Node,
+) -> Option<String> {
+    let violation = || {
+        services
+            .find_map(|one| PlacementRules::for_service(one).violation(node))
+            .map(Rejection::from)
+    };
+    filter::schedulable(node).or_else(violation).map(|rejection| rejection.predicate(1))
+}

@@ -16,6 +16,7 @@ use super::node_usage::{Amounts, Loads, NodeLoad};
 use super::spread::{self, Groups, Tree};
 use crate::placement::{PlacementRules, Subject, flapping_until, is_movable};
 use crate::store::{Node, Slot, Store, Task};
+use crate::volume::device::incapability;
 use crate::volume::placement::Requirement;
 
 /// Sort key for candidate nodes; lower is better. In order: whether the node is flapping; whether
@@ -177,6 +178,7 @@ impl TaskGroup {
         }
         // A held task may inherit resources from its slot, so it cannot use the shared ranking.
         let is_like_others = self.volumes.iter().all(Requirement::allows_any_node)
+            && !self.wants_mirror()
             && !has_companions
             && self.colocated.is_empty();
         if task.desired < TaskState::Running || !is_like_others {
@@ -312,6 +314,10 @@ impl TaskGroup {
         }
     }
 
+    fn wants_mirror(&self) -> bool {
+        self.volumes.iter().any(|volume| volume.wants_mirror)
+    }
+
     /// Finds the best node by checking every node that has the task's data.
     fn scan(
         &mut self,
@@ -321,7 +327,7 @@ impl TaskGroup {
         now: SystemTime,
     ) -> Result<usize, Unschedulable> {
         let mut refusals: BTreeMap<Rejection, usize> = BTreeMap::new();
-        let mut best: Option<((Vec<usize>, Rank), usize)> = None;
+        let mut best: Option<(_, usize)> = None;
         let candidates: Vec<usize> = match self.volumes.iter().find_map(|one| one.only.as_ref()) {
             Some(nodes) => nodes.iter().filter_map(|node| loads.index_of(*node)).collect(),
             None => (0..loads.iter().count()).collect(),
@@ -333,7 +339,8 @@ impl TaskGroup {
                 *refusals.entry(refusal).or_default() += 1;
                 continue;
             }
-            let rank = (self.groups.counts(load), self.rank(load, now));
+            let is_incapable = self.wants_mirror() && incapability(&load.node).is_some();
+            let rank = (is_incapable, self.groups.counts(load), self.rank(load, now));
             if best.as_ref().is_none_or(|(best, _)| rank < *best) {
                 best = Some((rank, index));
             }

@@ -133,7 +133,18 @@ impl Volume {
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
         let stale = self.stale_copies.iter().filter_map(|stale| stale.node_id.parse().ok());
         let target = self.running_operation().and_then(|one| one.target_node_id.parse().ok());
-        self.node.into_iter().chain(stale).chain(target)
+        self.node.into_iter().chain(self.standby()).chain(stale).chain(target)
+    }
+
+    /// Returns the node of the mirror's second copy, which may have been removed.
+    #[must_use]
+    pub fn standby(&self) -> Option<NodeId> {
+        self.mirror.as_ref()?.standby.as_ref()?.node_id.parse().ok()
+    }
+
+    /// Returns whether `node` has the current copy or is its standby.
+    pub(crate) fn has_role_on(&self, node: NodeId) -> bool {
+        [self.node, self.standby()].contains(&Some(node))
     }
 
     /// Returns an identity for a copy on `node`. It is newer than the current copy and than the

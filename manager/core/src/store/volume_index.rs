@@ -22,6 +22,8 @@ pub(super) struct VolumeIndex {
     outdated: OrdSet<NodeId>,
     /// Volumes with a running operation.
     busy: OrdSet<VolumeId>,
+    /// Volumes whose current copy is on a replicated block device.
+    mirrored: OrdSet<VolumeId>,
     /// Each `x-shoal-backup` by mount source, as a stack and a position among its volumes.
     policies: OrdMap<PathBuf, OrdSet<(StackId, usize)>>,
     /// Each `x-shoal-mirror` by volume name, as a size and the stack that declares it.
@@ -44,6 +46,10 @@ impl VolumeIndex {
                 match add && volume.running_operation().is_some() {
                     true => self.busy.insert(volume.id),
                     false => self.busy.remove(&volume.id),
+                };
+                match add && volume.mirror.is_some() {
+                    true => self.mirrored.insert(volume.id),
+                    false => self.mirrored.remove(&volume.id),
                 };
                 for user in &volume.users {
                     set(&mut self.by_service, &user.service, volume.id, add);
@@ -175,6 +181,11 @@ impl Store {
     /// Returns the records on which an operation is running.
     pub fn busy_volumes(&self) -> impl Iterator<Item = &Arc<Volume>> {
         self.resolve_volumes(Some(&self.volume_index.busy))
+    }
+
+    /// Returns the records that have a mirror.
+    pub fn mirrored_volumes(&self) -> impl Iterator<Item = &Arc<Volume>> {
+        self.resolve_volumes(Some(&self.volume_index.mirrored))
     }
 
     fn resolve_volumes<'a>(

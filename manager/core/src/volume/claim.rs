@@ -5,6 +5,7 @@ use std::sync::Arc;
 use shoal_proto::v1::{VolumeClaim, VolumeState, VolumeStorage};
 
 use super::copy_id;
+use super::device::new_device;
 use super::placement::Requirement;
 use crate::clock_random::Context;
 use crate::store::{Changes, Node, Object, Store, Task, Volume};
@@ -53,14 +54,19 @@ pub(crate) fn claim(
         volume.replicas = unwritten.replicas;
         changes.delete(&Object::Volume(Arc::clone(unwritten)));
     }
+    volume.per_node &= task.pinned_node.is_some();
+    volume.mirror_bytes = volume.mirror_bytes.max(store.declared_mirror_bytes(&requirement.source));
     if volume.node != Some(node.id) {
         let adopts = volume.state == VolumeState::New
             && !volume.is_path()
             && is_adoptable(store, name, node);
         let state = if adopts { VolumeState::Adopting } else { volume.state };
         volume.relocate(node, volume.next_copy_id(node, context), state);
+        volume.mirror = match volume.is_unwritten() {
+            true => new_device(store, &volume, node, context),
+            false => None,
+        };
     }
-    volume.per_node &= task.pinned_node.is_some();
     if volume.services().all(|service| *service == *task.service_name) {
         volume.source.clone_from(&requirement.source);
         volume.slot = requirement.slot;

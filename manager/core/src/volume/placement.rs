@@ -11,7 +11,7 @@ use shoal_proto::v1::{Mount, MountType, NodeState, TaskSpec, VolumeReplicas, Vol
 use shoal_proto::{NodeId, VolumeId};
 
 use super::unavailable::Unavailable;
-use super::{advice, copy_id, describe, mounts, node_names};
+use super::{advice, copy_id, describe, device, mounts, node_names};
 use crate::placement::PlacementRules;
 use crate::store::{Node, Service, Slot, Store, Task, Volume};
 
@@ -27,6 +27,8 @@ pub(crate) struct Requirement {
     /// Whether the data has a record, or gets one when the task is assigned.
     pub(super) is_tracked: bool,
     pub(crate) record: Option<VolumeId>,
+    /// Whether the volume should be created on a node that can mirror it.
+    pub(crate) wants_mirror: bool,
     /// The owning slot, if replicas have separate data.
     pub(super) slot: Option<Slot>,
     pub(super) source: String,
@@ -156,6 +158,7 @@ impl Request<'_> {
         Some(Requirement {
             name: mounts::source(self.service, mount, self.slot)?,
             is_tracked,
+            wants_mirror: self.store.declared_mirror_bytes(&mount.source) > 0,
             slot: is_separate.then_some(self.slot),
             source: mount.source.clone(),
             target: mount.target.clone(),
@@ -222,6 +225,9 @@ fn require_record(
     let (name, node) = (volume.name.clone(), volume.node_name.clone());
     if let Some(operation) = volume.held_by() {
         return Err(Unavailable::Held { name, kind: operation.kind() });
+    }
+    if let Some(reason) = device::wait_reason(store, volume) {
+        return Err(Unavailable::Mirror { name, reason });
     }
     if let Some(newer) = newer_copy(store, volume) {
         return Err(Unavailable::Superseded { name, node: newer.shell_safe_name() });

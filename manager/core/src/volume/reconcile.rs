@@ -63,6 +63,7 @@ pub(crate) fn run(store: &Store, id: VolumeId, context: &mut Context<'_>, change
         user.former = !is_mounted(store, old, user);
     }
     observe_current_copy(store, &mut volume);
+    super::device::follow_size(store, &mut volume, context);
     date_stale_copies(store, &mut volume);
     observe_stale_copies(store, &mut volume);
     let is_unused = volume.running_operation().is_none()
@@ -166,8 +167,11 @@ fn observe_stale_copies(store: &Store, volume: &mut Volume) {
             && (1..copy_id::generation(&volume.copy_id))
                 .contains(&copy_id::generation(&copy.copy_id))
             && is_unclaimed(store, volume, node.id);
-        let is_stale = is_rejected || copy_id::supersedes(&volume.copy_id, &copy.copy_id);
-        if volume.node != Some(node.id) && is_stale {
+        // A former standby has the identity that was current when it was replaced.
+        let was_standby = copy.stale && copy.mirror.is_some() && copy.copy_id == volume.copy_id;
+        let is_stale =
+            is_rejected || was_standby || copy_id::supersedes(&volume.copy_id, &copy.copy_id);
+        if !volume.has_role_on(node.id) && is_stale {
             volume.add_stale(node, &copy.copy_id);
         }
     }

@@ -50,6 +50,8 @@ pub(crate) enum Unavailable {
          clone again, or start empty with \"ctl volume reset {name}\""
     )]
     Unfilled { name: String, stack: String },
+    #[error("volume {name}: {reason}")]
+    Mirror { name: String, reason: String },
     #[error("waiting for the {kind} of volume {name}")]
     Held { name: String, kind: shoal_proto::v1::VolumeOperationKind },
 }

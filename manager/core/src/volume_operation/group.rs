@@ -1,6 +1,6 @@
-//! Determines which volumes must move together, and whether their users can follow them.
+//! Determines whether the users of volumes can follow them to another node.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use shoal_proto::Feature;
@@ -8,61 +8,10 @@ use shoal_proto::v1::{NodeState, VolumeOperation, VolumeOperationKind as Kind, V
 
 use super::OperationError;
 use crate::scheduler;
-use crate::store::{Node, Service, Store, Task, Volume};
+use crate::store::{Node, Service, Store, Volume};
 use crate::upgrade::cluster_protocol;
-
-/// Returns the services that use any of the volumes.
-pub(super) fn services<'a>(
-    store: &'a Store,
-    volumes: &'a [Arc<Volume>],
-) -> impl Iterator<Item = &'a Arc<Service>> {
-    let names: BTreeSet<&str> = volumes.iter().flat_map(|volume| volume.services()).collect();
-    let services = names.into_iter().filter_map(|name| store.service_by_name(name));
-    services.filter(|service| !service.removing)
-}
-
-/// Returns the tasks of `service` whose slots use any of the volumes, including terminated tasks.
-pub(super) fn tasks<'a>(
-    store: &'a Store,
-    service: &'a Service,
-    volumes: &'a [Arc<Volume>],
-) -> impl Iterator<Item = &'a Arc<Task>> {
-    store.service_tasks(service.id).filter(|task| {
-        volumes.iter().any(|volume| {
-            volume.slot.is_none_or(|slot| slot == task.slot)
-                && volume.services().any(|name| name == service.spec.name)
-        })
-    })
-}
-
-/// Returns `volumes` followed by the volumes and host paths that must be on the same node.
-pub(super) fn closure(store: &Store, volumes: &[Arc<Volume>]) -> Vec<Arc<Volume>> {
-    let mut group = volumes.to_vec();
-    let Some(node) = volumes.iter().find_map(|volume| volume.node) else { return group };
-    let mut others: Vec<&Arc<Volume>> = store.node_volumes(node).collect();
-    others.retain(|other| other.node == Some(node) && group.iter().all(|one| one.id != other.id));
-    others.retain(|other| !other.storage.backup_only);
-    let mut next = 0;
-    while let Some(member) = group.get(next).cloned() {
-        group.extend(others.extract_if(.., |other| are_tied(store, &member, other)).cloned());
-        next += 1;
-    }
-    group
-}
-
-/// Returns whether one task, or two co-located tasks, use both volumes.
-pub(super) fn are_tied(store: &Store, a: &Volume, b: &Volume) -> bool {
-    let services = |volume: &Volume| -> BTreeSet<&str> {
-        let users = volume.services().filter_map(|name| store.service_by_name(name));
-        let users = users.filter(|service| !service.is_global());
-        users.flat_map(|service| providers(service).chain([service.spec.name.as_str()])).collect()
-    };
-    a.slot.zip(b.slot).is_none_or(|(a, b)| a == b) && !services(a).is_disjoint(&services(b))
-}
-
-fn providers(service: &Service) -> impl Iterator<Item = &str> {
-    service.spec.task.iter().flat_map(|spec| spec.colocated_services())
-}
+use crate::volume::group::providers;
+pub(super) use crate::volume::group::{are_tied, closure, services, tasks};
 
 /// Checks that an operation supports the volume's storage. Data outside the agent's directory can
 /// only be backed up and restored.

@@ -1,7 +1,6 @@
 //! The control loop that advances operations. It keeps no state outside the store, so a new leader
 //! continues where its predecessor stopped.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use shoal_proto::v1::VolumePhase::{self, Committed, Failed, Offline, Online, Stopping, Succeeded};
@@ -200,18 +199,7 @@ fn stop_users(
     context: &Context<'_>,
     changes: &mut Changes,
 ) -> bool {
-    let mut users = BTreeMap::new();
-    for volume in volumes {
-        users.extend(store.volume_tasks(volume.id).map(|task| (task.id, (task, volume))));
-        // With `volumes_from`, a task mounts the volumes of another service.
-        let neighbors = volume.node.into_iter().flat_map(|node| store.node_tasks(node));
-        for task in neighbors.filter(|task| task.holds_resources()) {
-            let mut providers = task.spec.volumes_from.iter();
-            if providers.any(|from| volume.services().any(|service| service == from.service)) {
-                users.insert(task.id, (task, volume));
-            }
-        }
-    }
+    let users = crate::volume::group::users(store, volumes);
     for (task, volume) in users.values().filter(|(task, _)| task.is_live()) {
         let reason = || format!("stopped for the {} of {volume}", operation.kind());
         stop(task, TaskState::Shutdown, reason, context, changes);

@@ -1,7 +1,7 @@
-//! Events about volumes: a new current copy, the end of an operation, and anonymous volumes left
-//! behind.
+//! Events about volumes: a new current copy, a mirror's transitions, the end of an operation, and
+//! anonymous volumes left behind.
 
-use shoal_proto::v1::VolumeState;
+use shoal_proto::v1::{MirrorState, VolumeState};
 
 use super::EntryBuilder;
 use crate::store::{Event, Node, Object, Store, Task, Volume};
@@ -12,7 +12,7 @@ pub(super) fn describe(store: &Store, events: &[Event]) -> Vec<EntryBuilder> {
     for event in events {
         match event {
             Event::Put { old: Some(Object::Volume(old)), new: Object::Volume(new) } => {
-                entries.extend(replaced_copy(old, new));
+                entries.extend(replaced_copy(old, new).or_else(|| mirror_transition(old, new)));
                 entries.extend(ended_backup(old, new).or_else(|| ended_operation(old, new)));
             }
             Event::Put { old, new: Object::Task(new) } => {
@@ -44,6 +44,29 @@ fn replaced_copy(old: &Volume, new: &Volume) -> Option<EntryBuilder> {
     };
     let entry = EntryBuilder::new("volume", action, new.id, &new.name);
     Some(entry.change("node", &old.node_name, &new.node_name))
+}
+
+fn mirror_transition(old: &Volume, new: &Volume) -> Option<EntryBuilder> {
+    let (before, mirror) = old.mirror.as_ref().zip(new.mirror.as_ref())?;
+    let action = match mirror.state() {
+        _ if before.id != mirror.id || before.restored => return None,
+        MirrorState::Standalone
+            if before.state() == MirrorState::FailingOver && old.node != new.node =>
+        {
+            "mirror_failover"
+        }
+        MirrorState::Protected if old.node != new.node => "mirror_switch",
+        _ if before.size_bytes != mirror.size_bytes => "mirror_grow",
+        _ if before.state == mirror.state => return None,
+        MirrorState::Standalone => "mirror_degraded",
+        MirrorState::Syncing => "mirror_syncing",
+        MirrorState::Protected => "mirror_protected",
+        MirrorState::FailingOver => "mirror_primary_lost",
+        MirrorState::Switching | MirrorState::Unspecified => return None,
+    };
+    let standby = mirror.standby.as_ref().map_or("", |standby| &standby.node_name);
+    let entry = EntryBuilder::new("volume", action, new.id, &new.name).with("node", &new.node_name);
+    Some(entry.with("standby", standby).with("reason", &mirror.reason))
 }
 
 /// Also covers a scheduled backup that could not start, which has no operation.

@@ -1,0 +1,73 @@
+//! The leader's half of the protocol for mirrored volumes (decision 0123).
+//!
+//! A volume's record alone decides which copy may acknowledge writes without the other. Every
+//! transition increments the record's epoch and rests only on reports from the previous epoch, so
+//! that an exclusion and a promotion cannot both commit. `shoal-mirror` is the nodes' half.
+
+mod control;
+mod pair;
+mod placement;
+mod replication;
+mod restored;
+mod status;
+mod takeover;
+mod timers;
+mod transition;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use shoal_proto::NodeId;
+use shoal_proto::v1::{MirrorReport, MirrorRoles, MirrorState};
+
+pub use control::Mirrors;
+pub use placement::{obstacle, standby_refusal};
+pub use status::status;
+pub use transition::{begin_switch, set_standby};
+
+use crate::store::{Store, Volume};
+use crate::text::{MAX_NAME_LEN, MAX_TEXT_LEN, truncate};
+pub use crate::volume::device::{incapability, new_device};
+use pair::Pair;
+
+/// Highest epoch that a node may claim to have seen. It leaves room for all later transitions.
+const MAX_EPOCH: u64 = u64::MAX / 2;
+
+/// Returns whether the standby has every acknowledged write and its node could take over.
+#[must_use]
+pub fn is_protected(store: &Store, volume: &Volume) -> bool {
+    Pair::new(store, volume).is_some_and(|pair| pair.is_protected())
+}
+
+/// Returns whether the copies of a volume can exchange their roles now.
+#[must_use]
+pub fn can_switch(store: &Store, volume: &Volume) -> bool {
+    Pair::new(store, volume).is_some_and(|pair| {
+        pair.mirror.state() == MirrorState::Protected && !pair.mirror.excluding && pair.can_switch()
+    })
+}
+
+/// Keeps the reports about the mirrors of which `node` holds a copy, and limits their size.
+pub(crate) fn sanitize(
+    store: &Store,
+    node: NodeId,
+    reports: &BTreeMap<String, MirrorReport>,
+) -> BTreeMap<String, MirrorReport> {
+    let mut own = BTreeSet::new();
+    for volume in store.node_volumes(node) {
+        let staged = volume.running_operation().and_then(|one| one.mirrors.get(&volume.name));
+        own.extend(volume.mirror.iter().chain(staged).map(|mirror| &mirror.id));
+    }
+    let bounded = |report: &MirrorReport| MirrorReport {
+        attachment_id: truncate(&report.attachment_id, MAX_NAME_LEN),
+        error: truncate(&report.error, MAX_TEXT_LEN),
+        resync_percent: report.resync_percent.map(|percent| percent.min(100)),
+        roles: report.roles.as_ref().map(|roles| MirrorRoles {
+            epoch: roles.epoch.min(MAX_EPOCH),
+            primary_id: truncate(&roles.primary_id, MAX_NAME_LEN),
+            standby_id: truncate(&roles.standby_id, MAX_NAME_LEN),
+            ..*roles
+        }),
+        ..*report
+    };
+    own.into_iter().filter_map(|id| Some((id.clone(), bounded(reports.get(id)?)))).collect()
+}

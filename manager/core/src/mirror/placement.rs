@@ -1,0 +1,243 @@
+//! Chooses and replaces standbys, and allocates their ports.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use shoal_proto::v1::{MirrorReport, MirrorStandby, MirrorState, PortSpec};
+use shoal_proto::volume::mirror::PORTS;
+use shoal_proto::{Feature, NodeId};
+
+use super::control::Group;
+use super::pair::Pair;
+use super::timers::{Timer, Timers};
+use super::transition::enter;
+use crate::clock_random::Context;
+use crate::store::{Node, Store, Volume};
+use crate::upgrade::cluster_protocol;
+use crate::volume::device::incapability;
+use crate::volume::{group, ready_node};
+use crate::{encryption, scheduler};
+
+/// Number of managers whose quorum survives the loss of any one node.
+const MIN_MANAGERS: usize = 3;
+/// How long a standby may be unusable before another node replaces it.
+const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+/// How long a ready standby may fail to create or attach its copy, as for a lack of disk space.
+const STORAGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Number of failed resyncs after which a standby counts as unusable even while it is connected.
+const MAX_FAILURES: u32 = 3;
+/// Number of the best candidates whose free CPU and memory are checked.
+const MAX_CAPACITY_CHECKS: usize = 8;
+/// Node labels that name a failure domain.
+const ZONE_LABELS: [&str; 2] = ["zone", "topology.kubernetes.io/zone"];
+
+/// Returns why the cluster cannot protect any volume, and how to change that.
+#[must_use]
+pub fn obstacle(store: &Store) -> Option<String> {
+    let managers = store.nodes().filter(|node| node.raft_id.is_some()).take(MIN_MANAGERS).count();
+    let mut capable = store.nodes().filter(|node| incapability(node).is_none());
+    Some(if managers < MIN_MANAGERS {
+        format!(
+            "a failover needs {MIN_MANAGERS} managers, and the cluster has {managers}; add nodes \
+             and run \"ctl node promote NODE\""
+        )
+    } else if !Feature::Mirrors.is_in(cluster_protocol(store)) {
+        "a manager is too old for mirrors; upgrade all managers".to_owned()
+    } else if !encryption::is_on(store) {
+        "replication needs network encryption; run \"ctl cluster update --encryption on\""
+            .to_owned()
+    } else if capable.nth(1).is_none() {
+        "fewer than 2 nodes have DRBD; run \"ctl node check\" to see what a node lacks".to_owned()
+    } else {
+        return None;
+    })
+}
+
+/// Returns why `node` cannot be the standby of `volumes`, as a predicate such as "is drained".
+#[must_use]
+pub fn standby_refusal(store: &Store, volumes: &[Arc<Volume>], node: &Node) -> Option<String> {
+    if let Some(missing) = incapability(node) {
+        return Some(format!("cannot hold a mirror: {missing}"));
+    }
+    if node.overlay_address.is_none() || !encryption::is_available_on(node) {
+        return Some("has no encrypted overlay network".to_owned());
+    }
+    for volume in volumes {
+        if volume.node == Some(node.id) {
+            return Some("is the primary".to_owned());
+        }
+        if !volume.is_path() && store.volume_on(&volume.name, node.id).is_some() {
+            return Some(format!("has another {volume}"));
+        }
+    }
+    let users = group::services(store, volumes).filter(|service| !service.is_global());
+    scheduler::standing_refusal(users, node)
+}
+
+/// Returns the node that should be the standby of all volumes of the group.
+pub(super) fn choose<'a>(
+    group: &Group<'a>,
+    timers: &mut Timers,
+    now: SystemTime,
+) -> Option<&'a Node> {
+    let requested = |pair: &Pair<'_>| ready_node(group.store, &pair.mirror.next_standby_id);
+    if let Some(node) = group.pairs.iter().find_map(requested) {
+        return Some(node);
+    }
+    // If groups have merged, keep the standby that saves the longest resync.
+    let paired = group.pairs.iter().filter(|pair| pair.standby.node.is_some());
+    let leading = paired.max_by_key(|pair| (pair.is_protected(), pair.mirror.size_bytes));
+    let present = leading.and_then(|pair| pair.standby.node);
+    let is_overdue = group.any(|pair| {
+        let away_since = pair.mirror.standby.as_ref().and_then(|standby| standby.away_since);
+        let lacks_storage =
+            pair.standby.error().is_some() && pair.mirror.state() == MirrorState::Standalone;
+        pair.volume.standby() == present.map(|node| node.id)
+            && (away_since.is_some_and(|since| timers.is_older(&since, REPLACEMENT_TIMEOUT, now))
+                || (lacks_storage
+                    && timers.exceeds(pair.mirror, Timer::StandbyError, STORAGE_TIMEOUT)))
+    });
+    if (present.is_some() && !is_overdue) || !group.all(is_serving) {
+        return present;
+    }
+    best_candidate(group, present).or(present)
+}
+
+/// Returns whether the primary works. If not, the standby may have the best copy that is left.
+fn is_serving(pair: &Pair<'_>) -> bool {
+    pair.primary.seems(|report| report.mounted && report.is_up_to_date())
+}
+
+fn best_candidate<'a>(group: &Group<'a>, present: Option<&Node>) -> Option<&'a Node> {
+    let Group { store, volumes, .. } = *group;
+    let primary = group.pairs.first()?.primary.node.filter(|_| obstacle(store).is_none())?;
+    let others = store.nodes().filter(|node| present.is_none_or(|present| present.id != node.id));
+    let suitable = others.filter(|node| standby_refusal(store, volumes, node).is_none());
+    let mut candidates: Vec<&Node> = suitable.map(|node| &**node).collect();
+    // Nodes do not report their free space, so each gets its turn until the copy fits.
+    if let Some(full) = present.filter(|_| group.any(|pair| pair.standby.error().is_some())) {
+        return candidates.into_iter().min_by_key(|node| (node.id < full.id, node.id));
+    }
+    candidates.sort_by_cached_key(|node| {
+        let is_nearly_full = node.status.warnings.as_ref().is_some_and(|one| !one.disk.is_empty());
+        let has_old_copy = volumes.iter().any(|volume| node.copy(&volume.name).is_some());
+        let mirrored = store.node_volumes(node.id).map(|volume| u128::from(volume.mirror_bytes));
+        (is_nearly_full, zone(node) == zone(primary), has_old_copy, mirrored.sum::<u128>(), node.id)
+    });
+    let tasks = group::users(store, volumes).into_values().map(|(task, _)| task);
+    let tasks: Vec<_> = tasks.filter(|task| task.is_live()).collect();
+    let mut best = candidates.iter().take(MAX_CAPACITY_CHECKS);
+    best.find(|node| scheduler::relocation_refusal(store, &[], tasks.clone(), node).is_none())
+        .or(candidates.first())
+        .copied()
+}
+
+fn zone(node: &Node) -> Option<&String> {
+    let label = |name: &&str| node.spec.labels.get(*name).or(node.description.labels.get(*name));
+    ZONE_LABELS.iter().find_map(label)
+}
+
+/// Updates the standby in `new`, the next record of `pair`. Only an excluded standby is replaced.
+pub(super) fn apply(
+    group: &Group<'_>,
+    pair: &Pair<'_>,
+    wanted: Option<&Node>,
+    new: &mut Volume,
+    ports: &mut Ports,
+    context: &mut Context<'_>,
+) {
+    let store = group.store;
+    let Some(mirror) = &mut new.mirror else { return };
+    if wanted.map(|node| node.id) == pair.volume.standby() {
+        mirror.next_standby_id.clear();
+        let Some((standby, node)) = mirror.standby.as_mut().zip(wanted) else { return };
+        standby.node_name.clone_from(&node.spec.name);
+        let is_usable = pair.standby.seems(MirrorReport::is_connected)
+            && standby.failures < MAX_FAILURES
+            && standby_refusal(store, group.volumes, node).is_none();
+        let since = standby.away_since.unwrap_or_else(|| context.stamp());
+        standby.away_since = (!is_usable && is_serving(pair)).then_some(since);
+        // A process on one of the hosts may have the port.
+        if standby.failures > pair.failures() {
+            standby.port =
+                ports.allocate(store, pair.volume, node, context).unwrap_or(standby.port);
+        }
+    } else if mirror.state() != MirrorState::Standalone {
+        // The other volumes of the group may finish their exclusion first.
+        mirror.next_standby_id = wanted.map(|node| node.id.to_string()).unwrap_or_default();
+    } else if is_serving(pair) {
+        let standby = wanted.and_then(|node| ports.new_standby(store, pair.volume, node, context));
+        if standby.is_none() && wanted.is_some() {
+            return;
+        }
+        let reason = match wanted {
+            Some(node) => format!("{} became the standby", node.spec.name),
+            None => format!("the standby {} was removed", pair.standby_name()),
+        };
+        enter(mirror, MirrorState::Standalone, reason);
+        let first = mirror.standby.as_ref().map_or(mirror.standby_count == 0, |old| old.first);
+        mirror.standby = standby.map(|standby| MirrorStandby { first, ..standby });
+        mirror.standby_count = mirror.standby_count.wrapping_add(1);
+        if let Some(former) = pair.standby.node {
+            new.add_stale(former, &pair.volume.copy_id);
+        }
+        let id = wanted.map(|node| node.id.to_string());
+        new.stale_copies.retain(|stale| Some(&stale.node_id) != id.as_ref());
+    }
+}
+
+/// The ports that one pass has allocated, which the store does not show yet.
+#[derive(Default)]
+pub(super) struct Ports(BTreeSet<(NodeId, u32)>);
+
+impl Ports {
+    /// Returns a standby with a new port and secret, or `None` if no port is free.
+    pub(super) fn new_standby(
+        &mut self,
+        store: &Store,
+        volume: &Volume,
+        node: &Node,
+        context: &mut Context<'_>,
+    ) -> Option<MirrorStandby> {
+        Some(MirrorStandby {
+            node_id: node.id.to_string(),
+            node_name: node.spec.name.clone(),
+            port: self.allocate(store, volume, node, context)?,
+            secret: format!("{:032x}", context.bits()),
+            ..MirrorStandby::default()
+        })
+    }
+
+    fn allocate(
+        &mut self,
+        store: &Store,
+        volume: &Volume,
+        standby: &Node,
+        context: &mut Context<'_>,
+    ) -> Option<u32> {
+        let nodes = [volume.node?, standby.id];
+        let free = free_ports(store, nodes);
+        let free: Vec<u32> = free
+            .filter(|port| nodes.iter().all(|node| !self.0.contains(&(*node, *port))))
+            .collect();
+        let index = usize::try_from(context.bits().checked_rem(free.len() as u128)?).ok()?;
+        self.0.extend(nodes.map(|node| (node, free[index])));
+        Some(free[index])
+    }
+}
+
+/// Returns the ports that no service publishes and no mirror of either node uses.
+pub(super) fn free_ports(store: &Store, nodes: [NodeId; 2]) -> impl Iterator<Item = u32> {
+    let neighbors = nodes.into_iter().flat_map(|node| store.node_volumes(node));
+    let used: BTreeSet<u32> =
+        neighbors.filter_map(|one| Some(one.mirror.as_ref()?.standby.as_ref()?.port)).collect();
+    let published = store.services().flat_map(|service| &service.spec.ports);
+    let published: Vec<&PortSpec> = published
+        .filter(|port| (1..=u32::from(*PORTS.end())).contains(&port.published_port))
+        .collect();
+    PORTS.map(u32::from).filter(move |port| {
+        let own = PortSpec { published_port: *port, ..PortSpec::default() };
+        !used.contains(port) && !published.iter().any(|other| own.overlaps(other))
+    })
+}

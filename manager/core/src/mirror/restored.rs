@@ -1,0 +1,94 @@
+//! Recovers the roles of a mirror whose record comes from a cluster backup.
+//!
+//! Each node saves the roles before it acts on them, and a third node gets data only from a primary
+//! that has done so. Following the newest roles until both of their nodes know of none newer
+//! therefore finds the last record that had any effect.
+
+use shoal_proto::v1::{MirrorRoles, MirrorState, VolumeState};
+
+use super::pair::Pair;
+use super::placement::Ports;
+use super::transition::{edited, enter};
+use crate::clock_random::Context;
+use crate::store::{Store, Volume};
+use crate::volume::copy_id;
+
+/// Skips the epochs that the lost managers committed, but that no node acted on.
+const EPOCH_GAP: u64 = 1000;
+
+/// Returns the next record, or `None` while a node has not reported.
+pub(super) fn recover(
+    store: &Store,
+    volume: &Volume,
+    ports: &mut Ports,
+    context: &mut Context<'_>,
+) -> Option<Volume> {
+    let pair = Pair::new(store, volume)?;
+    let sides = [pair.primary, pair.standby].into_iter().filter(|side| side.is_ready());
+    let known: Vec<&MirrorRoles> = sides.filter_map(|side| side.last?.roles.as_ref()).collect();
+    let newest = known.iter().max_by_key(|roles| roles.epoch)?;
+    if newest.epoch > pair.mirror.epoch {
+        return follow(store, &pair, newest, ports, context);
+    }
+    if known.len() < 1 + usize::from(pair.mirror.standby.is_some()) {
+        return None;
+    }
+    let mut new = edited(&pair, |mirror| {
+        // The standby must prove again that it is up to date.
+        let is_alone = mirror.state() == MirrorState::Standalone;
+        let state = if is_alone { MirrorState::Standalone } else { MirrorState::Syncing };
+        mirror.epoch += EPOCH_GAP;
+        enter(mirror, state, "the cluster was restored");
+        (mirror.restored, mirror.forced) = (false, false);
+        mirror.primary_attachment_id.clear();
+        mirror.next_standby_id.clear();
+        mirror.size_bytes =
+            mirror.size_bytes.max(pair.primary.last.map_or(0, |one| one.size_bytes));
+    });
+    let mirror = new.mirror.as_ref()?;
+    if new.mirror_bytes > 0 {
+        new.mirror_bytes = new.mirror_bytes.max(mirror.size_bytes);
+    }
+    // Failovers since the backup have given the copy a newer identity.
+    let copy = pair.primary.node?.copy(&volume.name);
+    let copy = copy.filter(|copy| copy.mirror.as_ref().is_some_and(|own| own.id == mirror.id));
+    if let Some(copy) = copy.filter(|copy| copy_id::supersedes(&copy.copy_id, &volume.copy_id)) {
+        new.backup.history = volume.history().to_owned();
+        new.copy_id.clone_from(&copy.copy_id);
+    }
+    Some(new)
+}
+
+/// Returns the record with newer roles, which their nodes have yet to confirm.
+fn follow(
+    store: &Store,
+    pair: &Pair<'_>,
+    roles: &MirrorRoles,
+    ports: &mut Ports,
+    context: &mut Context<'_>,
+) -> Option<Volume> {
+    let primary = store.host(&roles.primary_id)?;
+    let mut new = pair.volume.clone();
+    if new.node != Some(primary.id) {
+        // A new identity ends the claims of the tasks on the former primary.
+        new.backup.history = new.history().to_owned();
+        new.copy_id = new.next_copy_id(primary, context);
+        (new.node, new.node_name) = (Some(primary.id), primary.spec.name.clone());
+    }
+    // Only a volume that is ready gets a second epoch.
+    if new.is_unwritten() {
+        new.state = VolumeState::Ready;
+    }
+    let mut standby = None;
+    if !roles.standby_id.is_empty() {
+        let node = store.host(&roles.standby_id).filter(|node| node.id != primary.id)?;
+        standby = Some(ports.new_standby(store, &new, node, context)?);
+    }
+    let mirror = new.mirror.as_mut()?;
+    mirror.set_state(if roles.standalone { MirrorState::Standalone } else { MirrorState::Syncing });
+    (mirror.epoch, mirror.standby_count, mirror.standby) =
+        (roles.epoch, roles.standby_count, standby);
+    let members = [new.node, new.standby()];
+    new.stale_copies.retain(|stale| !members.contains(&stale.node_id.parse().ok()));
+    Some(new)
+}

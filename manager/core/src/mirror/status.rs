@@ -1,0 +1,160 @@
+//! Summarizes a volume's protection for operators.
+
+use std::sync::Arc;
+
+use shoal_proto::ByteSize;
+use shoal_proto::v1::VolumeProtection as Protection;
+use shoal_proto::v1::{MirrorReport, MirrorState, MirrorStatus, VolumeState};
+
+use super::control::Group;
+use super::pair::Pair;
+use super::placement::{free_ports, obstacle, standby_refusal};
+use crate::store::{Store, Volume};
+use crate::volume::device::{incapability, wait_reason};
+
+/// Maximum number of unsuitable nodes that a message explains.
+const MAX_REFUSALS: usize = 3;
+
+/// Describes the protection of a volume that has or asks for a mirror. The record need not be in
+/// the store.
+#[must_use]
+pub fn status(store: &Store, volume: &Volume) -> Option<MirrorStatus> {
+    if volume.mirror.is_none() && volume.mirror_bytes == 0 {
+        return None;
+    }
+    let Some(pair) = Pair::new(store, volume).filter(|_| volume.state == VolumeState::Ready) else {
+        let (protection, message) = (Protection::Unprotected.into(), without_device(store, volume));
+        return Some(MirrorStatus { protection, message, resync_percent: None });
+    };
+    let (protection, message) = outage(store, &pair).unwrap_or_else(|| protection(store, &pair));
+    let is_growing = volume.mirror_bytes > pair.mirror.size_bytes && pair.primary.is_ready();
+    let growth = pair.growth_blocker().filter(|_| is_growing).map(|node| {
+        format!("growing to {} needs more free disk space on {node}", ByteSize(volume.mirror_bytes))
+    });
+    let parts: Vec<String> =
+        [message].into_iter().chain(growth).filter(|one| !one.is_empty()).collect();
+    let progress = pair.primary.last.and_then(|report| report.resync_percent);
+    Some(MirrorStatus {
+        protection: protection.into(),
+        message: parts.join("; "),
+        resync_percent: progress.filter(|_| protection == Protection::Syncing),
+    })
+}
+
+fn without_device(store: &Store, volume: &Volume) -> String {
+    let name = &volume.node_name;
+    if let Some(error) = Pair::new(store, volume).and_then(|pair| pair.primary.error()) {
+        return format!("{name} cannot provide the device: {error}");
+    }
+    let missing = volume.node.and_then(|id| incapability(store.node(id)?));
+    obstacle(store).unwrap_or_else(|| match (missing, volume.state) {
+        (_, VolumeState::Removed) => "the volume was deleted".to_owned(),
+        (Some(missing), _) => format!("{name} cannot hold a mirror: {missing}"),
+        (None, VolumeState::Ready) => {
+            "the data is in a plain directory; deploy the stack again to \
+            convert it, which stops its services briefly"
+                .to_owned()
+        }
+        (None, _) => "protection begins once the volume is in use".to_owned(),
+    })
+}
+
+/// Describes a mirror that does not serve its users.
+fn outage(store: &Store, pair: &Pair<'_>) -> Option<(Protection, String)> {
+    let (state, reason) = (pair.mirror.state(), wait_reason(store, pair.volume)?);
+    // Without its agent, a connected primary still serves.
+    let is_running = !pair.primary.is_ready() && pair.standby.seems(MirrorReport::is_connected);
+    let is_starting = pair.primary.is_ready()
+        && pair.primary.last.is_none_or(|report| {
+            report.error.is_empty()
+                && (state == MirrorState::Standalone || report.primary || report.is_connected())
+        });
+    let protection = match state {
+        _ if pair.mirror.restored => Protection::Waiting,
+        MirrorState::FailingOver => Protection::FailingOver,
+        MirrorState::Switching => Protection::Switching,
+        _ if is_running || is_starting => return None,
+        _ => Protection::Waiting,
+    };
+    Some((protection, reason))
+}
+
+fn protection(store: &Store, pair: &Pair<'_>) -> (Protection, String) {
+    let members = Group::members(store, &Arc::new(pair.volume.clone()));
+    let (mirror, name) = (pair.mirror, pair.standby_name());
+    let was_protected = mirror.degraded_at.is_some() || mirror.state() == MirrorState::Protected;
+    let lacking = if was_protected { Protection::Degraded } else { Protection::Unprotected };
+    let Some(standby) = pair.standby.node else {
+        return (
+            lacking,
+            obstacle(store).unwrap_or_else(|| without_standby(store, pair, &members)),
+        );
+    };
+    if !pair.standby.is_ready() {
+        return (
+            lacking,
+            format!(
+                "the standby {name} is down; bring it back, or it is replaced after 30 minutes if another node is suitable"
+            ),
+        );
+    }
+    for (side, name) in [(pair.standby, name), (pair.primary, pair.volume.node_name.as_str())] {
+        if let Some(error) = side.error().filter(|_| !pair.is_protected()) {
+            return (lacking, format!("the copy on {name} has failed: {error}"));
+        }
+    }
+    let is_connected = pair.standby.seems(MirrorReport::is_connected);
+    match mirror.state() {
+        _ if pair.is_protected() => {}
+        _ if pair.failures() > 0 && !is_connected => {
+            return (
+                lacking,
+                format!(
+                    "the resync to {name} failed and is retried; check its disk, and the network between the nodes with \"ctl node check\""
+                ),
+            );
+        }
+        MirrorState::Standalone if was_protected => return (lacking, mirror.reason.clone()),
+        MirrorState::Standalone | MirrorState::Syncing => {
+            return (Protection::Syncing, format!("the standby {name} is catching up"));
+        }
+        _ => return (lacking, format!("the standby {name} lost its connection or its disk")),
+    }
+    if pair.primary.seems(|report| !report.is_attached()) {
+        return (lacking, format!("the disk of {} has failed", pair.volume.node_name));
+    }
+    if let Some(reason) = obstacle(store) {
+        return (Protection::Unprotected, reason);
+    }
+    for member in &members {
+        let protection = match Pair::new(store, member) {
+            Some(other) if other.is_protected() && member.standby() == Some(standby.id) => continue,
+            Some(other) if other.mirror.state() == MirrorState::Syncing => Protection::Syncing,
+            Some(other) if other.mirror.degraded_at.is_some() => Protection::Degraded,
+            _ => Protection::Unprotected,
+        };
+        return (protection, format!("it is used together with {member}, which is not protected"));
+    }
+    let warning = standby_refusal(store, &members, standby).map(|refusal| {
+        format!(
+            "the services could not start after a failover, because the standby {name} {refusal}"
+        )
+    });
+    (Protection::Protected, warning.unwrap_or_default())
+}
+
+fn without_standby(store: &Store, pair: &Pair<'_>, members: &[Arc<Volume>]) -> String {
+    let mut refusals = Vec::new();
+    for node in store.nodes().filter(|node| Some(node.id) != pair.volume.node) {
+        let has_port = || free_ports(store, [pair.volume.node?, node.id]).next();
+        let refusal = match standby_refusal(store, members, node) {
+            Some(refusal) => refusal,
+            None if has_port().is_none() => "has no free replication port".to_owned(),
+            None => return "a standby is being chosen".to_owned(),
+        };
+        if refusals.len() < MAX_REFUSALS {
+            refusals.push(format!("{} {refusal}", node.spec.name));
+        }
+    }
+    format!("no node can be the standby: {}", refusals.join("; "))
+}

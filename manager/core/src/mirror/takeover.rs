@@ -1,0 +1,189 @@
+//! Failovers and switches. They change all volumes of a group in one change set, or none.
+
+use std::time::Duration;
+
+use shoal_proto::v1::MirrorState::{FailingOver, Protected, Standalone, Switching};
+use shoal_proto::v1::{MirrorConnection, MirrorReport, MirrorState, NodeAvailability};
+use shoal_proto::volume::mirror::FAILOVER_DELAY;
+
+use super::control::Group;
+use super::pair::Pair;
+use super::placement::standby_refusal;
+use super::timers::{Timer, Timers};
+use super::transition::{edited, enter, exchange_roles};
+use crate::clock_random::Context;
+use crate::node_shutdown;
+use crate::store::{Node, Volume};
+use crate::volume::group;
+
+/// How long a disconnected primary whose node is ready has to request the standby's exclusion.
+const EXCLUSION_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the primary has to flush and unmount its filesystem in a switch.
+const DEMOTION_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Returns the group's new records if a failover or switch begins, advances or ends.
+pub(super) fn advance(
+    group: &Group<'_>,
+    timers: &mut Timers,
+    context: &mut Context<'_>,
+) -> Option<Vec<Volume>> {
+    if group.any(|pair| pair.primary.confirms(|report| report.requests_exclusion)) {
+        return None;
+    }
+    let first = group.pairs.first()?;
+    let (state, demoting) = (first.mirror.state(), first.mirror.demoting);
+    let can_follow = group.pairs.len() == group.volumes.len()
+        && group.all(|pair| {
+            (pair.mirror.state(), pair.mirror.demoting) == (state, demoting)
+                && pair.volume.standby() == first.volume.standby()
+                && pair.standby.seems(|report| pair.is_promotable(report))
+        });
+    let Some(standby) = first.standby.node.filter(|_| can_follow) else {
+        return abandon(group, "the standby cannot take over");
+    };
+    if state == FailingOver {
+        return promote(group, standby, timers, context);
+    }
+    if group.any(|pair| has_lost_primary(group, pair, timers)) {
+        let reason = format!("the primary {} was lost", first.volume.node_name);
+        return Some(enter_all(group, FailingOver, &reason));
+    }
+    match (state, demoting) {
+        (Switching, _) if standby.is_shutting_down() => abandon(group, "the standby shuts down"),
+        (Switching, true) => finish_switch(group, standby, timers, context),
+        (Switching, false) => demote(group),
+        _ => Some(enter_all(group, Switching, &switch_reason(group, standby)?)),
+    }
+}
+
+fn enter_all(group: &Group<'_>, state: MirrorState, reason: &str) -> Vec<Volume> {
+    group.pairs.iter().map(|pair| edited(pair, |mirror| enter(mirror, state, reason))).collect()
+}
+
+/// Lets the copies connect again with their old roles.
+fn abandon(group: &Group<'_>, reason: &str) -> Option<Vec<Volume>> {
+    let is_running = |pair: &Pair<'_>| matches!(pair.mirror.state(), FailingOver | Switching);
+    let abandoned = group.pairs.iter().map(|pair| match is_running(pair) {
+        true => edited(pair, |mirror| enter(mirror, Protected, reason)),
+        false => pair.volume.clone(),
+    });
+    group.any(is_running).then(|| abandoned.collect())
+}
+
+/// Decides whether to begin a failover. A wrong decision costs availability, but never data.
+fn has_lost_primary(group: &Group<'_>, pair: &Pair<'_>, timers: &mut Timers) -> bool {
+    if pair.standby.confirms(|report| !report.is_connected()) {
+        let has_restarted =
+            pair.primary.confirms(|report| !report.primary && !report.is_connected());
+        return !pair.primary.is_ready()
+            || has_restarted
+            || timers.exceeds(pair.mirror, Timer::Disconnected, EXCLUSION_TIMEOUT);
+    }
+    // Only the agent is gone. That stops no user, but no user can start either.
+    let is_serving = pair.mirror.state() == Protected
+        && pair.primary.node.is_some()
+        && pair.primary.last.is_some_and(|report| report.mounted);
+    !pair.primary.is_ready() && (!is_serving || awaits_first_user(group))
+}
+
+/// Returns whether a task waits for the volumes, and none can be running on them.
+fn awaits_first_user(group: &Group<'_>) -> bool {
+    let Group { store, volumes, .. } = *group;
+    let mut tasks =
+        group::services(store, volumes).flat_map(|one| group::tasks(store, one, volumes));
+    group::users(store, volumes).is_empty() && tasks.any(|task| task.is_live())
+}
+
+fn promote(
+    group: &Group<'_>,
+    standby: &Node,
+    timers: &mut Timers,
+    context: &mut Context<'_>,
+) -> Option<Vec<Volume>> {
+    let expired = group.pairs.iter().filter(|pair| {
+        let is_isolated = |report: &MirrorReport| {
+            report.connection() == MirrorConnection::Standalone && pair.is_promotable(report)
+        };
+        pair.standby.confirms(is_isolated)
+            && timers.exceeds(pair.mirror, Timer::Isolated, FAILOVER_DELAY)
+    });
+    if expired.count() < group.pairs.len() {
+        return None;
+    }
+    let promoted = group.pairs.iter().map(|pair| {
+        let mut volume = edited(pair, |mirror| {
+            enter(mirror, Standalone, format!("failed over from {}", pair.volume.node_name));
+            mirror.degraded_at = Some(context.stamp());
+            mirror.planned = pair.primary.is_shutting_down();
+        });
+        exchange_roles(&mut volume, standby, context);
+        volume
+    });
+    Some(promoted.collect())
+}
+
+/// Returns why the volumes should leave their primary, if they can.
+fn switch_reason(group: &Group<'_>, standby: &Node) -> Option<String> {
+    let primary = group.pairs.first()?.primary.node?;
+    let name = &primary.spec.name;
+    let reason = if group.any(|pair| pair.primary.confirms(|report| !report.is_attached())) {
+        format!("the disk of {name} has failed")
+    } else if group.any(|pair| !pair.mirror.next_standby_id.is_empty()) {
+        return None;
+    } else if primary.is_shutting_down() && !node_shutdown::suspends_quorum(group.store) {
+        format!("{name} shuts down")
+    } else if primary.spec.availability() == NodeAvailability::Drain {
+        format!("{name} is drained")
+    } else {
+        return None;
+    };
+    let is_suitable = standby_refusal(group.store, group.volumes, standby).is_none();
+    (is_suitable && group.all(Pair::can_switch)).then_some(reason)
+}
+
+/// Asks the primary to give up its role, once the volumes' users have stopped.
+fn demote(group: &Group<'_>) -> Option<Vec<Volume>> {
+    if !group::users(group.store, group.volumes).is_empty() {
+        return None;
+    }
+    let demoting = group.pairs.iter().map(|pair| {
+        let report = pair.primary.current?;
+        Some(edited(pair, |mirror| {
+            enter(mirror, Switching, &pair.mirror.reason);
+            mirror.demoting = true;
+            // The demoted copy can then return to service if the standby is lost.
+            if report.primary && report.is_up_to_date() {
+                mirror.primary_attachment_id.clone_from(&report.attachment_id);
+            }
+        }))
+    });
+    demoting.collect()
+}
+
+fn finish_switch(
+    group: &Group<'_>,
+    standby: &Node,
+    timers: &mut Timers,
+    context: &mut Context<'_>,
+) -> Option<Vec<Volume>> {
+    let is_demoted = |pair: &Pair<'_>| {
+        pair.primary.confirms(|report| !report.primary && report.has_current_peer())
+            && pair.standby.confirms(|report| pair.is_promotable(report))
+    };
+    if !group.all(is_demoted) {
+        let is_late =
+            timers.exceeds(group.pairs.first()?.mirror, Timer::Demoting, DEMOTION_TIMEOUT);
+        return abandon(group, "the primary did not release the volume").filter(|_| is_late);
+    }
+    let switched = group.pairs.iter().map(|pair| {
+        let mut volume = edited(pair, |mirror| enter(mirror, Protected, &pair.mirror.reason));
+        exchange_roles(&mut volume, standby, context);
+        let former = volume.mirror.as_mut().and_then(|mirror| mirror.standby.as_mut());
+        let intact = pair.primary.current.filter(|report| report.is_up_to_date());
+        if let Some((former, report)) = former.zip(intact) {
+            former.attachment_id.clone_from(&report.attachment_id);
+        }
+        volume
+    });
+    Some(switched.collect())
+}
