@@ -12,6 +12,7 @@ mod orphaned;
 mod project_files;
 mod routed_ports;
 pub(crate) mod secrets_configs;
+mod standby;
 mod startup;
 mod stop;
 mod storage_reuse;
@@ -89,6 +90,7 @@ pub struct Tasks {
     assigned: Assigned,
     network: NetworkState,
     workers: BTreeMap<String, Worker>,
+    standby: standby::Standby,
     shutdown: Option<host_shutdown::Progress>,
 }
 
@@ -113,6 +115,7 @@ impl Tasks {
             assigned: Assigned::default(),
             network,
             workers: BTreeMap::new(),
+            standby: standby::Standby::default(),
             shutdown: None,
         }
     }
@@ -234,6 +237,7 @@ impl Tasks {
                 }
             }
         }
+        self.standby.assign(&self.node, &self.assigned.standby_tasks);
         self.release_layers().await;
     }
 

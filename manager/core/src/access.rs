@@ -34,7 +34,7 @@ use shoal_proto::api::grant::{LEGACY_GRANTS, missing_grant_message};
 use shoal_proto::v1::{Access, UserRole};
 
 pub use grant::{Grant, GrantError, GrantKind};
-pub(crate) use image_reader::{limit_loader_images, task_image_limits};
+pub(crate) use image_reader::{limit_loader_images, service_image_limits, task_image_limits};
 pub use redact::Redaction;
 pub use request::{RequestError, Visibility};
 

@@ -9,5 +9,6 @@ pub mod liveness;
 pub mod rate_limit;
 pub mod resume;
 pub mod session;
+mod standby;
 pub mod status_reports;
 pub mod status_validation;

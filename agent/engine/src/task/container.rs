@@ -101,7 +101,7 @@ fn platform(spec: &TaskSpec, own: &Platform) -> Option<Platform> {
 }
 
 /// Returns the credentials with which the task reads the image `name`.
-fn credentials(node: &Node, task: &Task, name: &str) -> RegistryCredentials {
+pub(super) fn credentials(node: &Node, task: &Task, name: &str) -> RegistryCredentials {
     container::image_mounts::limited(node.task_registry_auth(task), &task.image_limits, name)
 }
 

@@ -148,6 +148,13 @@ pub(crate) fn task_image_limits(store: &Store, task: &Task) -> Vec<ImageLimit> {
     limits
 }
 
+/// Returns the limits for a node that pulls the images of `service` in advance.
+pub(crate) fn service_image_limits(store: &Store, service: &Service) -> Vec<ImageLimit> {
+    let mut limits = service.image_limits.clone();
+    complete_readers(store, &mut limits);
+    limits
+}
+
 /// Gives the containers that load dumps the same limits as a starting task.
 pub(crate) fn limit_loader_images(store: &Store, steps: &mut v1::VolumeSteps) {
     for encoded in steps.steps.iter_mut().flat_map(|step| step.loaders.values_mut()) {

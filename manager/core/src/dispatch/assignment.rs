@@ -12,6 +12,7 @@ use shoal_proto::{NodeId, PayloadId, ServiceId, TaskId, VolumeId};
 use crate::access::{limit_loader_images, task_image_limits};
 use crate::dispatch::catalog::{Catalog, Entries, Entry, Topic};
 use crate::dispatch::resume::{Comparison, Digest};
+use crate::dispatch::standby;
 use crate::orchestrator::host_shutdown::dependency_names;
 use crate::store::{Key, Payload, Store, Task, Volume};
 
@@ -38,6 +39,7 @@ struct LocalAssignments {
     /// Records of the volumes of which the node has a copy.
     volumes: BTreeMap<VolumeId, Arc<Volume>>,
     volume_steps: v1::VolumeSteps,
+    standby_tasks: v1::StandbyTasks,
 }
 
 impl Assignments {
@@ -54,6 +56,10 @@ impl Assignments {
         // keep receiving rotated credentials by never reporting its task as stopped.
         let wanted = live.clone().filter(|task| task.desired <= TaskState::Running);
         let logins = wanted.filter_map(|task| store.service(task.service)?.registry_auth);
+        let standby = standby::services(store, node);
+        let logins = logins.chain(standby.values().filter_map(|service| service.registry_auth));
+        let templates = standby.values().map(|service| standby::template(store, service));
+        let standby_tasks = v1::StandbyTasks { tasks: templates.collect() };
         let used = live.flat_map(|task| &task.spec.container).flat_map(|one| &one.payloads);
         let used = used.filter_map(|used| used.payload_id.parse().ok());
         let payloads = used.chain(logins).filter_map(|id| store.payload(id));
@@ -70,6 +76,7 @@ impl Assignments {
             payloads,
             volumes,
             volume_steps,
+ standby_tasks,
         });
         let topics = catalog.subscriptions(node).map(|topic| (topic, catalog.entries(topic)));
         Self { local, topics: topics.collect() }
@@ -206,6 +213,9 @@ impl LocalAssignments {
         }
         if self.volume_steps != old.volume_steps {
             changes.push(Change::VolumeSteps(self.volume_steps.clone()));
+        }
+        if self.standby_tasks != old.standby_tasks {
+            changes.push(Change::StandbyTasks(self.standby_tasks.clone()));
         }
         for (id, volume) in &self.volumes {
             if old.volumes.get(id).is_none_or(|old| old.meta.version != volume.meta.version) {

@@ -19,6 +19,7 @@ use shoal_proto::v1::assignment_change::Change;
 use shoal_proto::v1::{AssignmentChange, NodeState, PayloadKind, Peer, TaskState};
 use shoal_proto::{ContainerId, NetworkId, NodeId, PayloadId, ServiceId, TaskId};
 
+use crate::dispatch::standby;
 use crate::edge;
 use crate::ingress::backends::{self, SharedNamespace};
 use crate::ingress::forward_auth;
@@ -312,6 +313,11 @@ impl<'a> Update<'a> {
             tasks.filter_map(|task| task.node).for_each(|node| self.mark_node_changed(node));
         }
         for object in event.objects() {
+            if let Object::Service(service) = object {
+                for node in standby::nodes(self.store, service) {
+                    self.mark_node_changed(node);
+                }
+            }
             if let Object::Volume(volume) = object {
                 volume.nodes().for_each(|node| self.mark_node_changed(node));
             }
