@@ -242,6 +242,16 @@ impl Store {
             && node.is_some_and(|node| node.status.state() == NodeState::Down)
     }
 
+    /// Returns whether a mirror of the task has been promoted on the other node. The task has then
+    /// stopped serving, whatever its node last reported. An operator's choice proves no such thing.
+    #[must_use]
+    pub fn has_failed_over(&self, task: &Task) -> bool {
+        task.volumes().filter_map(|id| self.volume(id)).any(|volume| {
+            volume.mirror.as_ref().is_some_and(|mirror| !mirror.forced)
+                && volume.standby().is_some_and(|node| task.node == Some(node))
+        })
+    }
+
     /// Returns the predecessor whose storage `task` cannot reuse because it runs on `target`.
     pub(crate) fn previous_task_elsewhere(
         &self,

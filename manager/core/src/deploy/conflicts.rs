@@ -1,7 +1,7 @@
 //! Checks a service's exclusive resources up front, to give clearer errors than the store's
 //! conflicts.
 
-use shoal_proto::v1::ServiceSpec;
+use shoal_proto::v1::{PortSpec, ServiceSpec};
 
 use super::DeployError;
 use crate::allocator;
@@ -23,15 +23,31 @@ pub(super) fn check_agent_ports(store: &Store, spec: &ServiceSpec) -> Result<(),
     let before = store.service_by_name(&spec.name).map_or(&[][..], |old| &old.spec.ports);
     let mut added =
         spec.ports.iter().filter(|port| port.published_port != 0 && !before.contains(port));
-    match added.find_map(|port| allocator::find_agent_port(store, port)) {
+    let conflict = |port: &PortSpec| {
+        let own = allocator::find_agent_port(store, port);
+        own.map(|(node, own)| (node.spec.name.clone(), own.clone())).or_else(|| find_mirror_port(store, port))
+    };
+    match added.find_map(conflict) {
         Some((node, own)) => Err(DeployError::AgentPort {
             service: spec.name.clone(),
             port: format!("{}/{}", own.published_port, own.protocol()),
-            purpose: own.name.clone(),
-            node: node.spec.name.clone(),
+            purpose: own.name, node,
         }),
         None => Ok(()),
     }
+}
+
+/// Returns the name of a mirror's primary and its port, if `port` overlaps that port.
+fn find_mirror_port(store: &Store, port: &PortSpec) -> Option<(String, PortSpec)> {
+    store.mirrored_volumes().find_map(|volume| {
+        let own = PortSpec {
+            published_port: volume.mirror.as_ref()?.standby.as_ref()?.port,
+            host_ip: store.node(volume.node?)?.overlay_address?.to_string(),
+            name: "mirrored volume".to_owned(),
+            ..PortSpec::default()
+        };
+        own.overlaps(port).then(|| (volume.node_name.clone(), own))
+    })
 }
 
 /// Checks that the container name is available. `releases_name` reports whether its current owner

@@ -43,7 +43,7 @@ pub(super) fn template(store: &Store, service: &Service) -> v1::Task {
     let spec = service.spec.task();
     let is_needed = |mount: &&Mount| match mount.r#type() {
         MountType::Image => true,
-        MountType::Bind => mount.read_only || mount.shared_storage,
+        MountType::Bind => (mount.read_only || mount.shared_storage) && mount.docker_socket_role().is_none(),
         MountType::Volume | MountType::Tmpfs => false,
     };
     let container = ContainerSpec {

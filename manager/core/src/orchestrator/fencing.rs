@@ -47,7 +47,7 @@ impl Fences {
             return Lost::No;
         }
         // Ignore the reported state: the task may have started since its last report.
-        if !task.spec.fenced {
+        if !task.spec.fenced || store.has_failed_over(task) {
             return Lost::Gone;
         }
         let since = task.node.and_then(|node| self.down_since.get(&node)).copied();

@@ -279,6 +279,10 @@ impl TaskGroup {
         if !is_bound || task.pinned_node.is_some() || self.rules.violation(node).is_some() {
             return None;
         }
+        // The task must follow its mirror, so waiting would not bring the volumes back.
+        if store.has_failed_over(last) {
+            return None;
+        }
         // A start is not a failover: the user expects the data from before the stop.
         let is_start = last.state().is_terminal() && store.service(task.service)?.has_retired(last);
         let remedy = "drain the node to start without them";
