@@ -10,7 +10,7 @@ use shoal_proto::{Feature, Timestamp, VolumeId};
 use super::placement::{is_unclaimed, newer_copy};
 use super::{copy_id, describe, mounts};
 use crate::clock_random::Context;
-use crate::store::{Changes, Event, Object, Slot, Store, Task, Volume};
+use crate::store::{Changes, Event, Object, ServiceMode, Slot, Store, Task, Volume};
 use crate::upgrade::cluster_protocol;
 
 /// Returns every record that exists or that a task claims.
@@ -54,6 +54,7 @@ pub(crate) fn enqueue(store: &Store, event: &Event, queue: &mut BTreeSet<VolumeI
 pub(crate) fn run(store: &Store, id: VolumeId, context: &mut Context<'_>, changes: &mut Changes) {
     stop_outdated_tasks(store, id, context, changes);
     let Some(old) = store.volume(id) else { return };
+    stop_stranded_providers(store, old, context, changes);
     // The storage loop maintains these records, except for those that a failed restore has left.
     if old.storage.backup_only && (!old.is_unwritten() || old.running_operation().is_some()) {
         return;
@@ -94,6 +95,26 @@ fn stop_outdated_tasks(store: &Store, id: VolumeId, context: &Context<'_>, chang
         let mut claims = task.volume_claims.iter().filter(|claim| claim.volume_id == volume_id);
         if let Some(claim) = claims.find(|claim| Some(&claim.copy_id) != current) {
             let stop_reason = format!("{} was replaced by another copy", describe(&claim.name));
+            let desired = TaskState::Shutdown;
+            changes.update(context, Task { desired, stop_reason, ..(**task).clone() });
+        }
+    }
+}
+
+/// Stops the tasks on a mirror's former primary whose namespaces or volumes its users share. The
+/// users cannot start until those tasks have followed the mirror.
+fn stop_stranded_providers(store: &Store, volume: &Volume, context: &Context<'_>, changes: &mut Changes) {
+    let Some(standby) = volume.standby() else { return };
+    let (mut pending, mut providers) = (Vec::from_iter(volume.services()), BTreeSet::new());
+    while let Some(name) = pending.pop() {
+        let named = store.service_by_name(name).map(|one| one.spec.task().colocated_services());
+        pending.extend(named.into_iter().flatten().filter(|name| providers.insert(*name)));
+    }
+    let providers = providers.into_iter().filter_map(|name| store.service_by_name(name));
+    let single = providers.filter(|service| service.mode() == ServiceMode::Replicated(1));
+    for task in single.flat_map(|service| store.service_tasks(service.id)) {
+        if task.node == Some(standby) && task.is_live() && task.volume_claims.is_empty() {
+            let stop_reason = format!("{volume} has moved to {}", volume.node_name);
             let desired = TaskState::Shutdown;
             changes.update(context, Task { desired, stop_reason, ..(**task).clone() });
         }
