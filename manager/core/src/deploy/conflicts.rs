@@ -25,13 +25,15 @@ pub(super) fn check_agent_ports(store: &Store, spec: &ServiceSpec) -> Result<(),
         spec.ports.iter().filter(|port| port.published_port != 0 && !before.contains(port));
     let conflict = |port: &PortSpec| {
         let own = allocator::find_agent_port(store, port);
-        own.map(|(node, own)| (node.spec.name.clone(), own.clone())).or_else(|| find_mirror_port(store, port))
+        own.map(|(node, own)| (node.spec.name.clone(), own.clone()))
+            .or_else(|| find_mirror_port(store, port))
     };
     match added.find_map(conflict) {
         Some((node, own)) => Err(DeployError::AgentPort {
             service: spec.name.clone(),
             port: format!("{}/{}", own.published_port, own.protocol()),
-            purpose: own.name, node,
+            purpose: own.name,
+            node,
         }),
         None => Ok(()),
     }

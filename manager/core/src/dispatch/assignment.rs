@@ -76,7 +76,7 @@ impl Assignments {
             payloads,
             volumes,
             volume_steps,
- standby_tasks,
+            standby_tasks,
         });
         let topics = catalog.subscriptions(node).map(|topic| (topic, catalog.entries(topic)));
         Self { local, topics: topics.collect() }

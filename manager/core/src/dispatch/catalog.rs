@@ -164,7 +164,9 @@ impl Catalog {
                     touched.extend(forward_auth::linked_services(store, service).map(Key::Service));
                 }
                 // A promotion withdraws the endpoints on the old primary.
-                if let Object::Volume(volume) = object && volume.mirror.is_some() {
+                if let Object::Volume(volume) = object
+                    && volume.mirror.is_some()
+                {
                     touched.extend(store.volume_tasks(volume.id).map(|task| Key::Task(task.id)));
                 }
             }
@@ -419,7 +421,9 @@ impl<'a> Update<'a> {
         let service = task.map(|task| task.service).or(before.and_then(|before| before.service));
         let Some(service) = service else { return };
         let is_reachable = task.is_some_and(|task| is_endpoint(task) && !self.store.is_lost(task));
-        let is_lost = task.is_some_and(|task| may_be_serving(task) && self.store.is_lost(task) && !self.store.has_failed_over(task));
+        let is_lost = task.is_some_and(|task| {
+            may_be_serving(task) && self.store.is_lost(task) && !self.store.has_failed_over(task)
+        });
         let serving = self.catalog.serving.entry(service).or_default();
         let had = !serving.reachable.is_empty();
         insert_if(is_reachable, &mut serving.reachable, id);

@@ -23,7 +23,8 @@ pub(super) fn services(store: &Store, node: NodeId) -> BTreeMap<ServiceId, &Serv
 
 /// Returns the nodes that may have a template of `service`.
 pub(super) fn nodes(store: &Store, service: &Service) -> Vec<NodeId> {
-    let volumes = with_sidecars(store, service).flat_map(|one| store.service_volumes(&one.spec.name));
+    let volumes =
+        with_sidecars(store, service).flat_map(|one| store.service_volumes(&one.spec.name));
     volumes.map(Arc::as_ref).filter_map(Volume::standby).collect()
 }
 
@@ -34,7 +35,8 @@ fn with_sidecars<'a>(store: &'a Store, service: &'a Service) -> impl Iterator<It
     };
     let stack = service.stack.and_then(|id| store.stack(id));
     let stack = stack.filter(|stack| stack.spec.volumes.iter().any(|one| one.mirror_bytes > 0));
-    let others = stack.into_iter().flat_map(move |stack| store.stack_services(stack.id)).map(Arc::as_ref);
+    let others =
+        stack.into_iter().flat_map(move |stack| store.stack_services(stack.id)).map(Arc::as_ref);
     others.filter(move |other| joins(service, other) || joins(other, service)).chain([service])
 }
 
@@ -43,7 +45,9 @@ pub(super) fn template(store: &Store, service: &Service) -> v1::Task {
     let spec = service.spec.task();
     let is_needed = |mount: &&Mount| match mount.r#type() {
         MountType::Image => true,
-        MountType::Bind => (mount.read_only || mount.shared_storage) && mount.docker_socket_role().is_none(),
+        MountType::Bind => {
+            (mount.read_only || mount.shared_storage) && mount.docker_socket_role().is_none()
+        }
         MountType::Volume | MountType::Tmpfs => false,
     };
     let container = ContainerSpec {

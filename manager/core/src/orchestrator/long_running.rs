@@ -324,7 +324,9 @@ impl SlotPass<'_> {
 
     /// Returns whether the task has terminated, has failed over, or is lost and not protected by fencing.
     fn is_over(&self, task: &Task) -> bool {
-        task.state().is_terminal() || self.lost(task) == Lost::Gone || self.pass.store.has_failed_over(task)
+        task.state().is_terminal()
+            || self.lost(task) == Lost::Gone
+            || self.pass.store.has_failed_over(task)
     }
 
     /// Returns whether `own`, or else a new task, may run at the same time as `other`.

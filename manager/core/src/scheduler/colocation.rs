@@ -71,13 +71,19 @@ impl ColocatedService {
 
 /// Returns the primary of a mirror whose user follows the only replica of `task`'s service. On any
 /// other node, the task would keep that user from starting, even after a failover.
-pub(super) fn mirror_node(store: &Store, sharers: &[ColocatedService], task: &Task) -> Option<NodeId> {
+pub(super) fn mirror_node(
+    store: &Store,
+    sharers: &[ColocatedService],
+    task: &Task,
+) -> Option<NodeId> {
     let followers = sharers.iter().filter(|sharer| sharer.follows);
-    let node = followers.filter_map(|sharer| store.service(sharer.service)).find_map(|service| {
-        let name = service.spec.name.as_str();
-        let mut mirrors = store.service_volumes(name).filter(|volume| volume.standby().is_some());
-        mirrors.find(|volume| volume.services().any(|user| user == name))?.node
-    })?;
+    let node =
+        followers.filter_map(|sharer| store.service(sharer.service)).find_map(|service| {
+            let name = service.spec.name.as_str();
+            let mut mirrors =
+                store.service_volumes(name).filter(|volume| volume.standby().is_some());
+            mirrors.find(|volume| volume.services().any(|user| user == name))?.node
+        })?;
     (store.service(task.service)?.mode() == ServiceMode::Replicated(1)).then_some(node)
 }
 

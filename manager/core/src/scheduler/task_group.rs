@@ -168,7 +168,9 @@ impl TaskGroup {
             self.providers = companions(store, task);
         }
         self.colocated.iter_mut().for_each(|one| one.locate_task(store, placed, task.slot));
-        if let Some(node) = task.pinned_node.or_else(|| colocation::mirror_node(store, &self.colocated, task)) {
+        if let Some(node) =
+            task.pinned_node.or_else(|| colocation::mirror_node(store, &self.colocated, task))
+        {
             return self.check_pinned_node(store, task, loads.index_of(node), loads);
         }
         if let Some(index) = self.storage_node(store, task, loads, now) {

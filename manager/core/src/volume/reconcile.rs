@@ -103,7 +103,12 @@ fn stop_outdated_tasks(store: &Store, id: VolumeId, context: &Context<'_>, chang
 
 /// Stops the tasks on a mirror's former primary whose namespaces or volumes its users share. The
 /// users cannot start until those tasks have followed the mirror.
-fn stop_stranded_providers(store: &Store, volume: &Volume, context: &Context<'_>, changes: &mut Changes) {
+fn stop_stranded_providers(
+    store: &Store,
+    volume: &Volume,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
     let Some(standby) = volume.standby() else { return };
     let (mut pending, mut providers) = (Vec::from_iter(volume.services()), BTreeSet::new());
     while let Some(name) = pending.pop() {
