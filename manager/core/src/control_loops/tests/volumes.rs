@@ -1,5 +1,6 @@
 //! Tests that services stay with their volumes and host paths.
 
+mod mirror_users;
 mod storage;
 
 use shoal_proto::NodeId;
