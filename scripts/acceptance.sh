@@ -44,6 +44,7 @@ cross_build_for static_client "$(uname -m)-unknown-linux-musl"
 cross_build_for other_platforms {x86_64,aarch64}-unknown-linux-gnu
 scripts/platform-vm.sh arm64
 scripts/platform-vm.sh debian11
+[ "$(uname -m)" != x86_64 ] || scripts/mirror-vm.sh
 scripts/test.sh --ignored "${@/#/acceptance::}"
 [ -z "$1" ] || exit 0
 

@@ -32,6 +32,7 @@ cluster/hostile HTTP ingress
 cluster/address HTTP ingress
 cluster/retry HTTP ingress
 cluster/move Volume moves
+cluster/mirror Mirrored volumes
 cluster/migrate Migration from Docker
 cluster/backup Volume backups
 host/syslog Logs and metrics
@@ -62,6 +63,7 @@ is_selected() { grep -qE "^($1) " <<<"$parts"; }
 
 need_to_build
 need_programs
+! is_selected cluster/mirror || scripts/mirror-vm.sh || say "cluster/mirror lacks its programs"
 ! is_selected cluster/dashboard || need_browser
 # Docker decompresses layers with pigz if it finds the program.
 need busybox busybox-static nft nftables ip iproute2 curl curl docker-registry docker-registry nsenter util-linux \

@@ -1,4 +1,26 @@
-# Builds the disk of a virtual machine. Source this file after common.sh.
+# Builds the disk of a virtual machine. Source this file after common.sh. The caller sets `root` to
+# the image, and `programs` and `servers` to directories with unpacked packages.
+
+# put PROGRAM DESTINATION: copies a binary and its shared libraries into the image.
+put() {
+    local library place
+    cp -L "$1" "$root$2"
+    { LD_LIBRARY_PATH=$(library_path "$programs"):$(library_path "$servers"):$(library_path "$servers")/samba ldd "$1" 2>/dev/null || true; } |
+        sed -n 's|^[^/]*\(/[^ ]*\).*|\1|p' | while read -r library; do
+        place=${library#"$programs"} && place=$root${place#"$servers"}
+        [ -e "$place" ] || install -D "$library" "$place"
+    done
+}
+
+# put_programs NAME...: copies unpacked or installed programs into the image.
+put_programs() {
+    local program found
+    for program; do
+        for found in {"$programs","$servers",}{/usr,}/{s,}bin/"$program" ""; do [ ! -e "$found" ] || break; done
+        [ -n "$found" ] || fail "$program not found"
+        put "$found" /usr/bin/
+    done
+}
 
 # pack_disk ROOT KERNEL_VERSION BUSYBOX DIR: writes ROOT to DIR/disk, and an initramfs that starts
 # its /init to DIR/initrd.gz.

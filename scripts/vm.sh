@@ -37,27 +37,6 @@ tests() {
         sed -n "s/.*\"executable\":\"\([^\"]*\/$1-[^\"]*\)\".*/\1/p" | tail -1
 }
 
-# put PROGRAM DESTINATION: copies a binary and its shared libraries into the image.
-put() {
-    local library place
-    cp -L "$1" "$root$2"
-    { LD_LIBRARY_PATH=$(library_path "$programs"):$(library_path "$servers"):$(library_path "$servers")/samba ldd "$1" 2>/dev/null || true; } |
-        sed -n 's|^[^/]*\(/[^ ]*\).*|\1|p' | while read -r library; do
-        place=${library#"$programs"} && place=$root${place#"$servers"}
-        [ -e "$place" ] || install -D "$library" "$place"
-    done
-}
-
-# put_programs NAME...: copies unpacked or installed programs into the image.
-put_programs() {
-    local program found
-    for program; do
-        for found in {"$programs","$servers",}{/usr,}/{s,}bin/"$program" ""; do [ ! -e "$found" ] || break; done
-        [ -n "$found" ] || fail "$program not found"
-        put "$found" /usr/bin/
-    done
-}
-
 # Builds a busybox system that contains the tests and their dependencies.
 pack_tests() {
     local containers network directory

@@ -27,6 +27,7 @@ pub mod linearizability;
 pub mod linearizability_client;
 mod managers;
 pub mod migration_lab;
+pub mod mirror_lab;
 mod private_files;
 mod receivers;
 mod registry;

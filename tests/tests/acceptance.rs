@@ -24,6 +24,7 @@ mod ingress_updates;
 mod laptop;
 mod load_balancer;
 mod migration;
+mod mirror;
 mod move_faults;
 mod other_platforms;
 mod outage_alerts;

@@ -11,6 +11,7 @@
 //! - `address`: the failover of a floating address, compared with keepalived.
 //! - `dashboard`: the first load, a million log lines, and 500 nodes with 10,000 tasks.
 //! - `move`: moving a 1 GB volume, compared with rsync.
+//! - `mirror`: the failover of a mirrored volume, and pgbench compared with plain DRBD. Emulated.
 //! - `migrate`: the downtime of moving a project with a 1 GB volume from Docker.
 //! - `agents`: 50 real agents with 1,000 containers.
 //!
@@ -26,6 +27,7 @@ mod floating_address;
 mod ingress;
 mod ingress_failover;
 mod migration;
+mod mirror;
 mod rollout;
 mod swarm;
 mod volume_backup;
@@ -72,6 +74,9 @@ fn main() {
     }
     if is_selected("move") {
         volume_move::measure(runs);
+    }
+    if is_selected("mirror") {
+        mirror::measure(runs);
     }
     if is_selected("migrate") {
         migration::measure(runs);

@@ -1,0 +1,30 @@
+//! Mirrored volumes on the kernel's DRBD. The scenarios are in the Python modules of `mirror/`.
+
+use shoal_prereq::lacks;
+use shoal_tests::{mirror_lab, serial_guard, skip};
+
+fn run(group: &str) {
+    let _turn = serial_guard();
+    if skip() || lacks("an x86-64 host", cfg!(target_arch = "x86_64")) {
+        return;
+    }
+    assert!(mirror_lab::command(group).status().unwrap().success());
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn power_cuts_and_partitions_lose_no_write() {
+    run("guarantee");
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn faults_never_promote_an_outdated_copy() {
+    run("faults");
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn operations_keep_data_and_protection() {
+    run("operations");
+}

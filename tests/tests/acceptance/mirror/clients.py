@@ -1,0 +1,154 @@
+"""Database clients, and a writer that records which rows were acknowledged."""
+
+import contextlib
+import itertools
+import socket
+import struct
+import threading
+import time
+
+from lab import FLOATING_ADDRESS
+from nodes import Failure, until
+
+# In every row. The server concatenates the halves, so the whole never appears in a client's request.
+MARKER = ("plaintext-of-a-", "mirrored-block")
+# Seconds without an acknowledgment after which a writer opens another connection.
+RETRY_INTERVAL = 2
+
+
+class Connection(contextlib.AbstractContextManager):
+    def __init__(self, address, port):
+        self.socket = socket.create_connection((address, port), 1)
+        self.replies = self.socket.makefile("rb")
+        self.socket.settimeout(5)
+        self.greet()
+        self.socket.settimeout(120)
+
+    def __exit__(self, *_):
+        self.replies.close()
+        self.socket.close()
+
+
+class Postgres(Connection):
+    SERVICE = {"user": "postgres", "command": "/start", "stop_signal": "SIGINT"}
+    PORT, PATH, SIZE = 5432, "/var/lib/postgresql", "160m"
+    # Seconds that the emulated server may need for its start and crash recovery.
+    RECOVERY = 10
+
+    def greet(self):
+        self.exchange(b"", b"\0\3\0\0user\0postgres\0\0")
+
+    def query(self, sql):
+        """Returns the values of a result that has one column."""
+        return self.exchange(b"Q", sql.encode() + b"\0")
+
+    def exchange(self, kind, body):
+        self.socket.sendall(kind + struct.pack("!I", len(body) + 4) + body)
+        rows = []
+        while len(header := self.replies.read(5)) == 5:
+            kind, length = struct.unpack("!cI", header)
+            body = self.replies.read(length - 4)
+            if kind == b"D":
+                rows.append(body[6:].decode())
+            elif kind == b"E":
+                raise Failure(body)
+            elif kind == b"Z":
+                return rows
+        raise Failure("PostgreSQL closed the connection")
+
+
+class Sqlite(Connection):
+    # Each connection gets a shell, which exits at the first error.
+    SERVICE = {"command": "nc -ll -p 5000 -e sqlite3 -batch -bail /data/db", "stop_signal": "SIGKILL"}
+    PORT, PATH, SIZE = 5000, "/data", "64m"
+    RECOVERY = 0
+
+    def greet(self):
+        self.query("pragma busy_timeout = 5000; pragma journal_mode = wal; pragma synchronous = full")
+
+    def query(self, sql):
+        self.socket.sendall(f"{sql}; select 'done';\n".encode())
+        rows = []
+        for line in self.replies:
+            if line == b"done\n":
+                return rows
+            rows.append(line.decode().strip())
+        raise Failure(f"SQLite closed the connection: {rows[-1:]}")
+
+
+class Writer:
+    """Inserts rows through the floating address. A stalled connection stays open beside its
+    successor, so that a late acknowledgment from a replaced primary counts too."""
+
+    def __init__(self, kind, port):
+        self.kind, self.port = kind, port
+        self.name = kind.__name__.lower()
+        # The times at which each row was sent and acknowledged, by its ID.
+        self.acknowledged = {}
+        self.error = self.current = None
+        self.progress = 0
+        self.stopped = threading.Event()
+
+    def query(self, sql):
+        def attempt():
+            with self.kind(FLOATING_ADDRESS, self.port) as connection:
+                return connection.query(sql)
+
+        return until(f"{self.name} responds", attempt, lambda _: True)
+
+    def start(self):
+        self.query("create table if not exists ledger (id bigint primary key, body text)")
+        self.ids = itertools.count(time.time_ns() // 1000)
+        threading.Thread(target=self.supervise, daemon=True).start()
+
+    def supervise(self):
+        while not self.stopped.wait(0.5):
+            if time.monotonic() - self.progress > RETRY_INTERVAL:
+                threading.Thread(target=self.write, args=[self.connect()], daemon=True).start()
+
+    def connect(self):
+        try:
+            self.current = self.kind(FLOATING_ADDRESS, self.port)
+            self.progress = time.monotonic()
+            return self.current
+        except (Failure, OSError) as error:
+            self.error = error
+
+    def write(self, connection):
+        if not connection:
+            return
+        try:
+            with connection:
+                while self.current is connection and not self.stopped.wait(0.1):
+                    row, sent = next(self.ids), time.monotonic()
+                    connection.query(f"insert into ledger values ({row}, '{MARKER[0]}' || '{MARKER[1]}')")
+                    self.progress = time.monotonic()
+                    self.acknowledged[row] = sent, self.progress
+        except (Failure, OSError) as error:
+            self.error = error
+
+    def since(self, start):
+        """Returns the times of the acknowledgments of the rows that were sent after `start`."""
+        return sorted(done for sent, done in self.acknowledged.copy().values() if sent > start)
+
+    def wait(self):
+        now = time.monotonic()
+        until(f"{self.name} acknowledges writes", lambda: (len(self.since(now)), self.error),
+              lambda seen: seen[0] >= 5, timeout=120, interval=0.1)
+
+    def longest_pause(self, start):
+        times = [start, *self.since(start), time.monotonic()]
+        return max(after - before for before, after in zip(times, times[1:]))
+
+    def verify(self):
+        expected = set(self.acknowledged.copy())
+        lost = expected - set(map(int, self.query("select id from ledger")))
+        assert not lost, f"{self.name} lost {len(lost)} of {len(expected)} acknowledged rows"
+        if self.kind is Sqlite:
+            assert self.query("pragma integrity_check") == ["ok"]
+
+    def forget(self, start):
+        """Accepts the loss of the rows that were acknowledged after `start`."""
+        for row, (_, done) in self.acknowledged.copy().items():
+            if done > start:
+                del self.acknowledged[row]

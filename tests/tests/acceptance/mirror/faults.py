@@ -1,0 +1,211 @@
+"""Scenarios in which the primary must keep running, or no copy may take over."""
+
+import os
+import time
+
+from lab import each, say
+from nodes import Guest, until
+from stack import MAX_OUTAGE, VOLUMES, scratch_stack
+
+# Longer than a failover, and than the lease of a fenced task.
+OBSERVATION_SECONDS = 20
+# Kills the agent after the first use of each command that changes a device, and starts it again.
+KILLING_DRBDSETUP = """#!/bin/sh
+/usr/lib/drbd/drbdsetup "$@"
+status=$?
+case $1 in new-minor | attach | connect | disconnect | resume-io | primary | secondary | detach)
+    if mkdir /run/kills/$1 2>/dev/null; then
+        pid=$(cat /run/agent.pid)
+        setsid sh -c "kill -9 $pid; while [ -e /proc/$pid ]; do sleep 0.1; done; sh /run/start-agent" >/dev/null 2>&1
+    fi
+esac
+exit $status
+"""
+
+
+def link_cut(lab, stack):
+    primary, _ = stack.roles()
+    with stack.not_restarted():
+        with stack.available("link cut"):
+            lab.cut_link()
+            stack.wait_for("DEGRADED", on=primary)
+            lab.cut_link(False)
+
+
+def standby_loss(lab, stack):
+    primary, standby = stack.roles()
+    with stack.not_restarted():
+        with stack.available("standby's power cut"):
+            standby.cut_power()
+            stack.wait_for("DEGRADED", on=primary)
+        until("an alert is raised", lambda: lab.ctl("status", check=False),
+              lambda status: "degraded" in status and stack.volumes[0] in status)
+        standby.boot()
+
+
+def quorum_loss(lab, stack):
+    with stack.not_restarted(), stack.available("quorum loss", limit=5):
+        each(lab.hosts[1:], lambda host: host.isolate())
+        stack.keeps_writing(OBSERVATION_SECONDS)
+        each(lab.hosts[1:], lambda host: host.reconnect())
+
+
+def agent_loss(_, stack):
+    for guest in stack.roles():
+        with stack.not_restarted(), stack.available(f"agent of {guest} killed", limit=10):
+            guest.kill_agent()
+            stack.keeps_writing(OBSERVATION_SECONDS)
+            guest.start_agent()
+
+
+def standby_and_quorum_loss(lab, stack):
+    """Writes stay frozen until the exclusion can be committed."""
+    primary, standby = stack.roles()
+    with stack.not_restarted():
+        each([*lab.hosts[1:], standby], lambda node: node.isolate())
+        stack.stays_silent(OBSERVATION_SECONDS)
+        assert primary.sh("cat /proc/drbd").count(" s---") >= len(stack.volumes), "a device is not suspended"
+        each(lab.hosts[1:], lambda host: host.reconnect())
+        stack.wait_for_writes()
+        standby.reconnect()
+
+
+def expect_waiting(stack, primary):
+    stack.stays_silent(MAX_OUTAGE)
+    for record in stack.wait_for("WAITING", on=primary):
+        assert "ctl volume adopt" in record["mirrorStatus"]["message"], record
+    say(f"  {record['mirrorStatus']['message']}")
+
+
+def excluded_standby(lab, stack):
+    """DRBD considers an excluded standby up to date. Only an operator may choose it."""
+    primary, standby = stack.roles()
+    excluded = time.monotonic()
+    standby.isolate()
+    stack.wait_for("DEGRADED", on=primary)
+    stack.wait_for_writes()
+    primary.cut_power()
+    standby.reconnect()
+    expect_waiting(stack, primary)
+    for writer, volume in zip(stack.writers, stack.volumes):
+        writer.forget(excluded)
+        lab.ctl(f"volume adopt {volume} --node {standby} --force")
+    stack.wait_for_writes()
+    primary.boot()
+    stack.settle()
+    stack.compare_copies()
+
+
+def standby_disk_then_primary(lab, stack):
+    """Without agents, the record still says protected. Only the attachment ID prevents a failover."""
+    primary, standby = stack.roles()
+    each(lab.guests, Guest.kill_agent)
+    standby.remove_disk()
+    stack.keeps_writing(3)
+    assert all(record["mirror"]["state"] == "MIRROR_STATE_PROTECTED" for record in stack.records())
+    each(lab.guests, Guest.cut_power)
+    standby.boot()
+    expect_waiting(stack, primary)
+    primary.boot()
+
+
+def primary_disk(_, stack):
+    primary, standby = stack.roles()
+    with stack.available("primary's disk removed"):
+        primary.remove_disk()
+        stack.wait_for("DEGRADED", on=standby)
+    primary.cut_power()
+    primary.boot()
+
+
+def both_power_cuts(lab, _):
+    each(lab.guests, Guest.cut_power)
+    each(lab.guests, Guest.boot)
+
+
+def full_disk(lab, stack):
+    """Writes and failovers need no free space on the host, even after fstrim."""
+    primary, standby = stack.roles()
+    data = f"{VOLUMES}/{stack.name}_sqlite/_data"
+    primary.sh(f"fstrim {data}/", check=False)
+    try:
+        for guest in lab.guests:
+            filled = guest.sh(f"cd {VOLUMES}; fallocate -l 7G .fill; cat /dev/zero >.fill2", check=False)
+            assert "No space left" in filled, filled
+        with stack.not_restarted():
+            primary.sh(f"dd if=/dev/zero of={data}/large bs=1M count=20 conv=fsync && rm {data}/large")
+        with stack.available("partition with full disks"):
+            primary.isolate()
+            stack.wait_for("DEGRADED", on=standby)
+        primary.reconnect()
+        stack.settle()
+    finally:
+        each(lab.guests, lambda guest: guest.sh(f"rm -f {VOLUMES}/.fill*"))
+
+
+def killed_in_transitions(lab, stack):
+    def exclude_and_admit(_, standby):
+        standby.isolate()
+        stack.wait_for_writes()
+        standby.reconnect()
+
+    def promote_and_rejoin(primary, _):
+        primary.isolate()
+        stack.wait_for_writes()
+        primary.reconnect()
+
+    def switch(_, standby):
+        for volume in stack.volumes:
+            # A switch may be abandoned when a node goes down.
+            until("the volume moves", lambda: lab.ctl(f"volume move {volume} --to {standby}", check=False)
+                  and any(one["name"] == volume and one["nodeName"] == standby.name for one in stack.records()))
+
+    install = "cd /usr/bin; cp drbdsetup /usr/lib/drbd/; cat >new; chmod +x new; mv new drbdsetup"
+    each(lab.guests, lambda guest: guest.sh(install, input=KILLING_DRBDSETUP.encode()))
+    try:
+        for transition, expected in (exclude_and_admit, "resume-io"), (promote_and_rejoin, "detach"), (switch, "secondary"):
+            each(lab.guests, lambda guest: guest.sh("rm -rf /run/kills; mkdir /run/kills"))
+            roles = stack.roles()
+            transition(*roles)
+            stack.settle()
+            kills = each(roles, lambda guest: guest.sh("ls /run/kills").split())
+            say(f"  {transition.__name__}: killed the primary's agent after {kills[0]}, the other after {kills[1]}")
+            assert expected in kills[0]
+    finally:
+        each(lab.guests, lambda guest: guest.sh("mv /usr/lib/drbd/drbdsetup /usr/bin/; busybox sync /usr/bin/drbdsetup /usr/bin"))
+
+
+def memory_pressure(lab, stack):
+    """Writeback through DRBD and loop files makes progress while both nodes reclaim memory."""
+    seconds = int(os.environ.get("SHOAL_PRESSURE_SECONDS", 60))
+
+    def reclaimed(guest):
+        return int(guest.sh("awk '/^pgsteal_file/ { print $2 }' /proc/vmstat"))
+
+    with scratch_stack(lab, "pressure", size="256m") as scratch:
+        scratch.settle()
+        primary, standby = scratch.roles()
+        try:
+            each(lab.guests, lambda guest: guest.sh("""mount -t tmpfs -o size=100% ballast /dev/shm
+                fallocate -l $(awk '/^MemAvailable/ { print $2 - 80000 }' /proc/meminfo)K /dev/shm/ballast"""))
+            before, start, written = each(lab.guests, reclaimed), time.monotonic(), 0
+            # The standby's copy bypasses the page cache, so a file on the same disk fills it.
+            files = {primary: f"{scratch.volumes[0]}/_data/large", standby: ".large"}
+            with stack.not_restarted():
+                while time.monotonic() < start + seconds:
+                    each(files, lambda guest: guest.sh(
+                        f"dd if=/dev/zero of={VOLUMES}/{files[guest]} bs=1M count=180 conv=fsync,notrunc"))
+                    written += 180
+                    scratch.wait_for("PROTECTED", on=primary, timeout=0)
+                elapsed = time.monotonic() - start
+            pages = [reclaimed(guest) - earlier for guest, earlier in zip(lab.guests, before)]
+            say(f"  wrote {written} MiB in {elapsed:.0f} s; reclaimed pages: {pages}")
+            assert all(pages), "a guest had no memory pressure"
+        finally:
+            each(lab.guests, lambda guest: guest.sh(f"rm -f /dev/shm/ballast {VOLUMES}/.large; umount /dev/shm"))
+        scratch.settle()
+
+
+SCENARIOS = [link_cut, standby_loss, quorum_loss, agent_loss, standby_and_quorum_loss, excluded_standby,
+             standby_disk_then_primary, primary_disk, both_power_cuts, full_disk, killed_in_transitions,
+             memory_pressure]

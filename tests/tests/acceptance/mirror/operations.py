@@ -1,0 +1,119 @@
+"""Scenarios in which an operator's commands must keep the data and its protection."""
+
+import time
+
+from clients import Sqlite
+from guarantee import PARTITION, fail_over
+from nodes import until
+from stack import VOLUMES, Stack, scratch_stack
+
+
+def move_and_drain(lab, stack):
+    primary, standby = stack.roles()
+    with stack.available("move", limit=15):
+        stack.move(standby)
+    stack.wait_for("PROTECTED", on=standby)
+    try:
+        with stack.available("drain", limit=15):
+            lab.ctl(f"node drain --force {standby}")
+    finally:
+        lab.ctl(f"node update --availability active {standby}")
+    stack.wait_for("PROTECTED", on=primary)
+
+
+def host_shutdown(_, stack):
+    primary, standby = stack.roles()
+    with stack.available("shutdown"):
+        primary.kill_agent("PWR")
+        assert "drbd" not in primary.sh("cat /proc/mounts")
+        primary.cut_power()
+        stack.wait_for_writes()
+    primary.boot()
+    stack.wait_for("PROTECTED", on=standby)
+
+
+def agent_restarts(lab, stack):
+    """As during an upgrade."""
+    with stack.not_restarted(), stack.available("agent restarts", limit=10):
+        for guest in lab.guests:
+            guest.kill_agent("TERM")
+            guest.start_agent()
+            lab.wait_for_nodes()
+
+
+def refusals(lab, stack):
+    for command in "cluster update --encryption off", "node demote m3":
+        assert "irror" in (output := lab.ctl(command, check=False)), output
+    assert "--remove-mirrors" in (output := stack.deploy(mirrored=False, check=False)), output
+    stack.wait_for("PROTECTED", timeout=0)
+
+
+def conversion_and_growth(lab, _):
+    with scratch_stack(lab, "convert", mirrored=False) as stack:
+        def megabytes():
+            return int(stack.roles()[0].sh(f"df -Pm {VOLUMES}/{stack.volumes[0]}/_data/").split()[-5])
+
+        stack.deploy()
+        stack.settle()
+        with stack.not_restarted():
+            stack.deploy(size="128m")
+            until("the filesystem has grown", megabytes, lambda size: 90 < size <= 128)
+        assert "error" in (output := stack.deploy(size="64m", check=False)), output
+        lab.ctl("stack rollback --to 1 convert")
+        stack.settle()
+        stack.move(stack.roles()[1])
+        stack.settle()
+        assert 90 < megabytes() <= 128
+        stack.deploy("--remove-mirrors", mirrored=False)
+        assert "mirror" not in stack.records()[0]
+        stack.wait_for_writes()
+        stack.writers[0].verify()
+
+
+def backup_and_restore(lab, _):
+    repository = "--repository /root/backups --password-secret restic"
+    lab.ctl("secret create restic -", input="password", check=False)
+    with scratch_stack(lab, "restore") as stack:
+        (writer,), (volume,) = stack.writers, stack.volumes
+        stack.settle()
+        stack.roles()[0].sh("mkdir -p /root/backups")
+        started = time.monotonic()
+        lab.ctl(f"volume backup {repository} {volume}")
+        writer.query("create table later (id)")
+        lab.ctl(f"volume restore --force {repository} {volume}")
+        writer.forget(started)
+        stack.settle()
+        assert not writer.query("select name from sqlite_schema where name = 'later'")
+        fail_over(stack, *PARTITION)
+
+
+def clone(lab, _):
+    with scratch_stack(lab, "original") as stack:
+        stack.settle()
+        rows, copy = set(stack.writers[0].acknowledged.copy()), Stack(lab, "clone", [Sqlite])
+        lab.ctl("stack clone --start original clone")
+        try:
+            copy.wait_for("PROTECTED")
+            copy.move(copy.roles()[1])
+            listed = until("the clone runs", lambda: lab.ctl("exec clone_sqlite sqlite3 /data/db 'select id from ledger'"))
+            assert set(map(str, rows)) <= set(listed.split())
+        finally:
+            copy.remove()
+        stack.settle()
+
+
+def late_protection(lab, _):
+    """A volume that starts in a cluster with two managers becomes protected without a restart."""
+    lab.ctl("node demote --force m3")
+    try:
+        with scratch_stack(lab, "late") as stack:
+            assert "unprotected" in (output := stack.deploy()), output
+            assert "unprotected" in (output := lab.ctl("status", check=False)), output
+            with stack.not_restarted():
+                lab.ctl("node promote m3")
+    finally:
+        lab.ctl("node promote m3", check=False)
+
+
+SCENARIOS = [move_and_drain, host_shutdown, agent_restarts, refusals, conversion_and_growth, backup_and_restore,
+             clone, late_protection]
