@@ -72,6 +72,10 @@ impl Bootstrap {
             changes.update(context, new);
         }
         let BootstrapNode { node, name, address, raft_id, .. } = &self.node;
+        if self.force_new_cluster && store.node(*node).is_some() {
+            // The lost managers may have committed transitions that this log lacks.
+            shoal_core::volume::mark_mirrors_restored(store, context, changes);
+        }
         match store.node(*node) {
             None => {
                 // Any other nodes in the store come from a backup.

@@ -31,6 +31,12 @@ pub enum EncryptionError {
          or the network first"
     )]
     Required(String),
+    /// The named volume is replicated, and DRBD has no encryption of its own.
+    #[error(
+        "cannot turn encryption off: volume {0} is mirrored over the encrypted network; deploy it \
+         without x-shoal-mirror, or remove it"
+    )]
+    Mirrored(String),
 }
 
 fn stored(store: &Store) -> Option<&ClusterEncryption> {
@@ -59,9 +65,12 @@ pub fn new_setting(mode: EncryptionMode, key_generation: u64) -> ClusterEncrypti
 ///
 /// # Errors
 ///
-/// Refuses to turn encryption off while a network requires it.
+/// Refuses to turn encryption off while a network or a mirrored volume requires it.
 pub fn switch(store: &Store, on: bool) -> Result<ClusterEncryption, EncryptionError> {
     let old = setting(store);
+    if !on && let Some(volume) = store.mirrored_volumes().find(|one| one.standby().is_some()) {
+        return Err(EncryptionError::Mirrored(volume.name.clone()));
+    }
     match (on, old.mode()) {
         // New keys invalidate the reports from earlier attempts.
         (true, EncryptionMode::Off) => {

@@ -1,7 +1,9 @@
 //! Operator actions on nodes. Each is validated and then committed as one atomic change.
 
 mod description;
+mod impact;
 mod logs;
+mod mirrors;
 mod overlay_address;
 mod reclaim;
 mod status;
@@ -22,6 +24,7 @@ use crate::upgrade::{self, VersionError};
 use crate::volume::unrecorded;
 
 pub use description::{ObservedError, check_description, check_name};
+pub use impact::{DataAtRisk, check_demotion, check_drain, check_removal, node_impact};
 pub use logs::has_log_owner;
 pub use overlay_address::allocate_overlay_addresses;
 pub(crate) use reclaim::joined_as;

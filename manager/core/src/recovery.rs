@@ -57,6 +57,7 @@ pub fn begin(
         name: volume.name.clone(),
         former_node_id: volume.node.map(|node| node.to_string()).unwrap_or_default(),
         former_copy_id: if volume.is_unwritten() { String::new() } else { volume.copy_id.clone() },
+        former_mirror: volume.without_secret().mirror,
         snapshot_id: volume.backup.snapshot_id.clone(),
         ..RecoveredVolume::default()
     });
@@ -102,6 +103,7 @@ fn disconnect_former_nodes(store: &Store, recovery: &ClusterRecovery, changes: &
         status.set_state(NodeState::Down);
         status.message = "has not connected since the cluster was restored".to_owned();
         status.address.clear();
+        status.mirrors.clear();
         status.host_addresses.clear();
         status.unschedulable_reason = None;
         changes.observe(node.id, Observation::Status(Box::new(status)));

@@ -12,7 +12,7 @@ mod backup_only;
 pub(crate) mod claim;
 pub(crate) mod device;
 pub(crate) mod group;
-mod impact;
+mod mirror_copy;
 pub(crate) mod mounts;
 pub(crate) mod placement;
 pub(crate) mod reconcile;
@@ -28,8 +28,8 @@ use shoal_proto::v1::NodeState;
 pub use shoal_proto::volume::{copy_id, describe, node_copy};
 
 pub use admin::{Busy, VolumeError, adopt, remove, reset};
-pub use impact::{DataAtRisk, check_drain, check_removal, node_impact};
-pub use restore::{awaits_host, mark_restored};
+pub use mirror_copy::check_adoption;
+pub use restore::{awaits_host, mark_mirrors_restored, mark_restored};
 
 use crate::store::{Node, Store};
 

@@ -1,4 +1,4 @@
-//! Operations on cluster volumes: move, import, restore and backup.
+//! Operations on cluster volumes: move, import, restore, conversion and backup.
 //!
 //! An operation is a state machine in the records of its volumes. In each phase one node runs an
 //! idempotent step ([`steps`]) and reports the result, and only the control loop ([`machine`])
@@ -7,13 +7,16 @@
 
 pub mod backup;
 mod batch;
+mod convert;
 mod copy;
 mod error;
 mod group;
 mod machine;
+mod mirrored;
 mod request;
 pub mod restore;
 pub mod steps;
+mod switch;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,6 +28,7 @@ use shoal_proto::v1::{
 use shoal_proto::{NodeId, VolumeId};
 
 pub(crate) use batch::Batch;
+pub use convert::{needs_conversion, start_conversion};
 pub use copy::start_copy;
 pub use error::OperationError;
 pub(crate) use machine::reconcile;
@@ -68,7 +72,7 @@ pub fn start(
     store: &Store,
     volume: Volume,
     operation: &VolumeOperation,
-    context: &Context<'_>,
+    context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<(), OperationError> {
     start_group(store, &[Arc::new(volume)], operation, context, changes)
@@ -79,7 +83,7 @@ fn start_group(
     store: &Store,
     volumes: &[Arc<Volume>],
     operation: &VolumeOperation,
-    context: &Context<'_>,
+    context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<(), OperationError> {
     for volume in volumes {
@@ -92,13 +96,14 @@ fn start_group(
         group::check_storage(store, volume, operation)?;
     }
     let source = volumes.iter().find_map(|volume| volume.node);
-    let operation = VolumeOperation {
+    let mut operation = VolumeOperation {
         source_node_id: source.map(|node| node.to_string()).unwrap_or_default(),
         epoch: epoch(store),
         ..operation.clone()
     };
     let target = machine::check_nodes(store, volumes, &operation)?;
     group::check_target(store, volumes, target)?;
+    operation.mirrors = mirrored::new_devices(store, volumes, (operation.kind(), target), context)?;
     for volume in volumes {
         let volume = Volume { operation: Some(operation.clone()), ..(**volume).clone() };
         changes.put(context, volume);
@@ -154,6 +159,7 @@ fn bounded(result: &BackupResult) -> BackupResult {
 }
 
 /// Abandons an operation with its batch. The volumes keep their data, and their users start again.
+/// An operation that only waits for the standby of its new copies succeeds instead.
 ///
 /// # Errors
 ///
@@ -164,8 +170,15 @@ pub fn cancel(
     context: &Context<'_>,
     changes: &mut Changes,
 ) -> Result<(), OperationError> {
-    let (operation, _) = find(store, id)?;
+    let (operation, volumes) = find(store, id)?;
     match operation.phase() {
+        VolumePhase::Committed if operation.step_done && operation.awaits_protection => {
+            let released = VolumeOperation { awaits_protection: false, ..operation.clone() };
+            machine::complete(store, &volumes, &released, context, changes);
+        }
+        VolumePhase::Offline if operation.kind() == VolumeOperationKind::Switch => {
+            return Err(OperationError::Committed(operation.kind()));
+        }
         VolumePhase::Committed | VolumePhase::Succeeded => {
             return Err(OperationError::Committed(operation.kind()));
         }
@@ -194,6 +207,7 @@ pub fn status(store: &Store, id: &str) -> Result<VolumeOperationStatus, Operatio
         services: services.collect(),
         source_node_name: node_name(store, &operation.source_node_id),
         target_node_name: node_name(store, &operation.target_node_id),
+        mirror_status: mirrored::awaited_status(store, &volumes, operation),
         target_down: ready_node(store, &operation.target_node_id).is_none(),
     })
 }

@@ -8,7 +8,7 @@ use shoal_core::image::registry;
 use shoal_core::orchestrator::counts;
 use shoal_core::secrets_configs::PayloadUpdate;
 use shoal_core::volume_operation::backup::{start_backup, start_restore};
-use shoal_core::{lookup, network, view, volume, volume_operation};
+use shoal_core::{lookup, network, view, volume_operation};
 use shoal_proto::v1;
 use shoal_proto::v1::control_server::Control;
 use shoal_proto::v1::{
@@ -93,7 +93,7 @@ impl Control for Api {
     ) -> Result<Response<v1::NodeImpact>, Status> {
         let store = self.store_for(&request).await?;
         let node = lookup::node(&store, &request.into_inner().node).map_err(not_found)?;
-        Ok(Response::new(volume::node_impact(&store, node)))
+        Ok(Response::new(shoal_core::node::node_impact(&store, node)))
     }
 
     async fn reclaim_node(

@@ -1,10 +1,9 @@
 //! Control API handlers for listing, updating and removing nodes.
 
 use shoal_core::lookup;
-use shoal_core::node::{self, NodeError, NodeUpdate};
+use shoal_core::node::{self, DataAtRisk, NodeError, NodeUpdate};
 use shoal_core::store::{Node, Store};
 use shoal_core::view;
-use shoal_core::volume::{self, DataAtRisk};
 use shoal_proto::v1::{
     ErrorReason, NodeAvailability, NodeRole, NodeState, RemoveNodeRequest, RemoveNodeResponse,
     UpdateNodeRequest, UpdateNodeResponse,
@@ -84,7 +83,10 @@ impl Api {
                 }
                 node::update(store, node, &update, context, changes).map_err(to_status)?;
                 if update.availability == Some(NodeAvailability::Drain) && !request.accept_impact {
-                    volume::check_drain(store, node).map_err(|error| at_risk(node, &error))?;
+                    node::check_drain(store, node).map_err(|error| at_risk(node, &error))?;
+                }
+                if update.role == Some(NodeRole::Worker) && !request.accept_impact {
+                    node::check_demotion(store, node).map_err(|error| at_risk(node, &error))?;
                 }
                 Ok((node.id, store.clone()))
             })
@@ -105,7 +107,7 @@ impl Api {
                 let node = lookup::node(store, &name).map_err(not_found)?;
                 node::remove(store, node, force, context, changes).map_err(to_status)?;
                 if !force && !accept_impact {
-                    volume::check_removal(store, node).map_err(|error| at_risk(node, &error))?;
+                    node::check_removal(store, node).map_err(|error| at_risk(node, &error))?;
                 }
                 Ok(node.id)
             })

@@ -18,6 +18,7 @@ fn to_status(error: VolumeError) -> Status {
     match error {
         VolumeError::Lookup(error) => not_found(error),
         VolumeError::InUse { name, .. } => refused.with_object(ErrorReason::InUse, "volume", &name),
+        VolumeError::Loss(_) => refused.with_reason(ErrorReason::DataAtRisk),
         _ => refused,
     }
 }
@@ -31,26 +32,33 @@ impl Api {
             let node = lookup::node(store, &request.node).ok();
             request.volume.contains(['/', '@'])
                 || node.is_none_or(|node| node.copy(&request.volume).is_some())
+                || node
+                    .zip(store.volume_by_name(&request.volume))
+                    .is_some_and(|(node, volume)| volume.standby() == Some(node.id))
         })
         .await;
         let adopted = self.change(|store, context, changes| {
             let node = lookup::node(store, &request.node).map_err(not_found)?;
-            volume::adopt(store, &request.volume, node, context, changes).map_err(to_status)
+            let adopted = volume::adopt(store, &request.volume, node, context, changes);
+            if adopted.is_ok() && !request.accept_loss {
+                volume::check_adoption(store, &request.volume, node).map_err(to_status)?;
+            }
+            adopted.map_err(to_status)
         });
-        Ok((&adopted.await?.0).into())
+        Ok(adopted.await?.0.without_secret())
     }
 
     pub(super) async fn handle_reset_volume(&self, name: &str) -> Result<ClusterVolume, Status> {
         let reset = self.change(|store, context, changes| {
             volume::reset(store, name, context, changes).map_err(to_status)
         });
-        Ok((&reset.await?.0).into())
+        Ok(reset.await?.0.without_secret())
     }
 
     pub(super) async fn handle_remove_volume(&self, name: &str) -> Result<ClusterVolume, Status> {
         let removed = self
             .change(|store, _, changes| volume::remove(store, name, changes).map_err(to_status));
-        Ok((&removed.await?.0).into())
+        Ok(removed.await?.0.without_secret())
     }
 
     pub(super) async fn handle_reclaim_node(

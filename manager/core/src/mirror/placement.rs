@@ -20,7 +20,7 @@ use crate::volume::{group, ready_node};
 use crate::{encryption, scheduler};
 
 /// Number of managers whose quorum survives the loss of any one node.
-const MIN_MANAGERS: usize = 3;
+pub(crate) const MIN_MANAGERS: usize = 3;
 /// How long a standby may be unusable before another node replaces it.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// How long a ready standby may fail to create or attach its copy, as for a lack of disk space.

@@ -133,7 +133,19 @@ fn transfer_volumes(
     let mut response = ReclaimNodeResponse { name: node.spec.name.clone(), ..Default::default() };
     for old in store.node_volumes(former) {
         let mut volume = (**old).clone();
+        if old.standby() == Some(node.id) && old.node == Some(former) {
+            // The host has the other copy, which only a failover or an adoption makes current.
+            response.missing.push(volume.name);
+            continue;
+        }
         if old.node != Some(former) {
+            let is_standby = old.standby() == Some(former) && old.node != Some(node.id);
+            let standby = volume.mirror.as_mut().and_then(|mirror| mirror.standby.as_mut());
+            if let Some(standby) = standby.filter(|_| is_standby) {
+                (standby.node_id, standby.node_name) =
+                    (node.id.to_string(), node.spec.name.clone());
+                standby.attachment_id.clear();
+            }
             // Reconciliation lists the copy under the host's new ID.
             volume.stale_copies.retain(|stale| stale.node_id != former.to_string());
             changes.update(context, volume);

@@ -7,7 +7,7 @@ use shoal_proto::v1::{
     RecoveryMode as Mode, RecoveryStep, StartRecoveryRequest,
 };
 
-use super::volumes::{record, successor};
+use super::volumes::{has_standby, record, successor};
 use crate::node::joined_as;
 use crate::store::{Node, Store};
 
@@ -205,6 +205,10 @@ fn decide(
     let is_intact = copy.is_some_and(|copy| copy.copy_id == entry.former_copy_id && !copy.stale);
     Ok(match is_intact && is_resume && !plan.point_in_time {
         true => (State::Kept, "the host still has the data"),
+        false if is_resume && has_standby(plan, entry) => (
+            State::Kept,
+            "only its standby has survived; choose it with \"ctl volume adopt\", or run \"ctl volume restore\"",
+        ),
         false => (State::Pending, ""),
     })
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use shoal_proto::api::time::system_time;
 use shoal_proto::v1::{
     BackupJob, BackupPolicy, ClusterRecovery, ReadSnapshotsRequest, RecoveredVolume,
-    RecoveredVolumeState as State, RecoveryMode, VolumeSnapshot, VolumeState,
+    RecoveredVolumeState as State, RecoveryMode, VolumeMirror, VolumeSnapshot, VolumeState,
 };
 use shoal_proto::volume::drill;
 
@@ -36,10 +36,26 @@ pub(super) fn successor<'a>(
     former.find_map(|former| store.node(former.successor_id.parse().ok()?))
 }
 
+/// Returns whether the node with the volume's standby has survived. Its copy is usually newer than
+/// any snapshot.
+pub(super) fn has_standby(recovery: &ClusterRecovery, entry: &RecoveredVolume) -> bool {
+    let standby = entry.former_mirror.as_ref().and_then(|mirror| mirror.standby.as_ref());
+    standby
+        .and_then(|one| recovery.node(&one.node_id))
+        .is_some_and(|node| node.successor_id.is_empty())
+}
+
 /// Returns the record with the copy that was current at the time of the backup.
 fn original(recovery: &ClusterRecovery, entry: &RecoveredVolume, volume: &Volume) -> Volume {
     let mut original = volume.clone();
     if !entry.former_copy_id.is_empty() {
+        if volume.copy_id != entry.former_copy_id {
+            original.retire_mirror();
+            original.mirror =
+                entry.former_mirror.clone().map(|mirror| VolumeMirror { restored: true, ..mirror });
+        }
+        let standby = original.standby().map(|id| id.to_string());
+        original.stale_copies.retain(|stale| Some(&stale.node_id) != standby.as_ref());
         original.node = entry.former_node_id.parse().ok();
         original.copy_id.clone_from(&entry.former_copy_id);
         original.state = VolumeState::Ready;
@@ -182,6 +198,11 @@ pub(super) fn revert(
         let Ok(mut new) = old.idle(store) else { return false };
         let heir = recovery.node(&entry.former_node_id).map_or("", |node| &node.successor_id);
         let heir = ready_node(store, heir).filter(|node| !is_taken(store, old, node));
+        // If only the standby has survived, no node stands in for the primary.
+        let heir = heir.filter(|node| {
+            !has_standby(recovery, entry)
+                || node.copy(&old.name).is_some_and(|copy| copy.copy_id == entry.former_copy_id)
+        });
         let stays = |node: &&Arc<Node>| old.per_node || (old.is_path() && node.is_connected());
         match (entry.state(), heir) {
             (State::Empty, _) if old.is_unwritten() || old.storage.backup_only => continue,
@@ -203,6 +224,10 @@ pub(super) fn revert(
             }
         }
         if (new.node, &new.copy_id) != (old.node, &old.copy_id) {
+            let standby = new.mirror.as_mut().and_then(|mirror| mirror.standby.as_mut());
+            if let Some(standby) = standby.filter(|standby| standby.secret.is_empty()) {
+                standby.secret = format!("{:032x}", context.bits());
+            }
             changes.update(context, new);
             return false;
         }

@@ -191,6 +191,17 @@ impl Volume {
             let (node_id, copy_id) = (node.to_string(), self.copy_id.clone());
             self.stale_copies.push(StaleCopy { node_id, node_name, copy_id, superseded_at: None });
         }
+        self.retire_mirror();
+    }
+
+    /// Gives up the volume's device. The standby's copy becomes stale.
+    pub(crate) fn retire_mirror(&mut self) {
+        if let Some(standby) = self.mirror.take().and_then(|mirror| mirror.standby) {
+            let v1::MirrorStandby { node_id, node_name, .. } = standby;
+            let copy_id = self.copy_id.clone();
+            self.stale_copies.retain(|stale| stale.node_id != node_id);
+            self.stale_copies.push(StaleCopy { node_id, node_name, copy_id, superseded_at: None });
+        }
     }
 
     /// Lists the copy on `node` as stale.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use shoal_proto::v1::{NodeState, VolumeOperation, VolumeOperationKind, VolumePhase, VolumeState};
 
-use super::{copy_id, describe, ready_node};
+use super::{copy_id, describe, mirror_copy, ready_node};
 use crate::clock_random::Context;
 use crate::lookup::{self, LookupError};
 use crate::store::{Changes, Node, Object, Store, Volume};
@@ -39,6 +39,31 @@ pub enum VolumeError {
         /// The services that use the data.
         services: Vec<String>,
     },
+    /// The copy of a mirror cannot be adopted.
+    #[error(
+        "cannot use the copy of volume {name} on {node}, because {reason}; choose another copy, or restore a backup"
+    )]
+    Unusable {
+        /// The volume.
+        name: String,
+        /// The node.
+        node: String,
+        /// What is wrong with the copy.
+        reason: &'static str,
+    },
+    /// A standby cannot be adopted while its primary works.
+    #[error(
+        "the primary of volume {name} is working; to use the standby without losing writes, run \"ctl volume move {name} --to {node}\""
+    )]
+    PrimaryRuns {
+        /// The volume.
+        name: String,
+        /// The standby's node.
+        node: String,
+    },
+    /// Adopting a copy of a mirrored volume needs the operator's consent.
+    #[error("{0}")]
+    Loss(String),
     /// Services still mount the volume.
     #[error("{} is used by {}; remove those services first", describe(.name), .services.join(", "))]
     InUse {
@@ -124,6 +149,9 @@ pub fn adopt(
         (found, _) => found?,
     }
     .idle(store)?;
+    if mirror_copy::is_member(&volume, node) {
+        return mirror_copy::adopt(store, volume, node, context, changes);
+    }
     let name = volume.name.clone();
     let copy = node.copy(&name);
     if copy.is_none() && !volume.is_path() {
@@ -142,7 +170,9 @@ pub fn adopt(
         && copy
             .is_some_and(|copy| copy.copy_id == volume.copy_id && !copy.stale && !copy.displaced);
     if !is_current {
+        let mirror = mirror_copy::adopted(store, &volume, node, context)?;
         volume.relocate(node, volume.next_copy_id(node, context), VolumeState::Adopting);
+        volume.mirror = mirror;
     }
     reject_other_copies(store, &mut volume);
     changes.put(context, volume.clone());

@@ -1,7 +1,7 @@
 //! Lists the ways to replace lost data.
 
 use shoal_proto::Timestamp;
-use shoal_proto::v1::NodeState;
+use shoal_proto::v1::{MirrorDisk, NodeState};
 
 use super::ready_node;
 use crate::store::{Store, Volume};
@@ -39,13 +39,26 @@ pub(crate) fn choices(store: &Store, volume: &Volume, quote: char) -> String {
         };
         Some(format!("use {copy} with {}", command("adopt", &format!(" --node {node}"))))
     });
+    // Offer the copies of a mirror first, because they are usually newer than any backup.
+    let members = [volume.node, volume.standby()].into_iter().filter_map(|id| {
+        let node = store.node(id?).filter(|node| node.status.state() == NodeState::Ready)?;
+        let mirror = volume.mirror.as_ref()?;
+        let report = node.status.mirrors.get(&mirror.id)?;
+        let is_usable =
+            (report.is_attached() || mirror.restored) && report.disk() != MirrorDisk::Inconsistent;
+        let adopt = command("adopt", &format!(" --node {}", node.shell_safe_name()));
+        is_usable.then(|| {
+            format!("accept the loss of any writes that {} lacks with {adopt}", node.spec.name)
+        })
+    });
+    let members: Vec<String> = members.collect();
     let copies: Vec<String> = copies.take(MAX_COPIES).collect();
-    if copies.is_empty() {
+    if copies.is_empty() && members.is_empty() {
         all.push(format!("use another copy with {}", command("adopt", " --node NODE")));
     }
     all.extend(copies);
     all.push(format!("start empty with {}", command("reset", "")));
-    all.join(", or ")
+    [members, all].concat().join(", or ")
 }
 
 /// Formats a time with its age when the node was lost. Unlike the present age, that is the span of

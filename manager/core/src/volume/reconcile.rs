@@ -8,7 +8,7 @@ use shoal_proto::v1::{NodeState, TaskState, VolumeState, VolumeUser};
 use shoal_proto::{Feature, Timestamp, VolumeId};
 
 use super::placement::{is_unclaimed, newer_copy};
-use super::{copy_id, describe, mounts};
+use super::{copy_id, describe, mirror_copy, mounts};
 use crate::clock_random::Context;
 use crate::store::{Changes, Event, Object, ServiceMode, Slot, Store, Task, Volume};
 use crate::upgrade::cluster_protocol;
@@ -65,13 +65,14 @@ pub(crate) fn run(store: &Store, id: VolumeId, context: &mut Context<'_>, change
     }
     observe_current_copy(store, &mut volume);
     super::device::follow_size(store, &mut volume, context);
+    mirror_copy::observe(store, &mut volume);
     date_stale_copies(store, &mut volume);
     observe_stale_copies(store, &mut volume);
     let is_unused = volume.running_operation().is_none()
         && volume.result_kept_until(context.now).is_none()
         && volume.services().next().is_none()
         && store.volume_tasks(id).next().is_none();
-    if is_unused && volume.state == VolumeState::Removed {
+    if is_unused && volume.state == VolumeState::Removed && volume.mirror.is_none() {
         volume.detach(VolumeState::New, context);
     }
     // A replicated service's volume of the same name has been moved to this node.

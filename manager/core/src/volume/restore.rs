@@ -16,6 +16,7 @@ pub fn mark_restored(store: &Store, context: &Context<'_>, changes: &mut Changes
         let description = NodeDescription { volumes_outdated: true, ..node.description.clone() };
         changes.observe(node.id, Observation::Description(Box::new(description)));
     }
+    mark_mirrors_restored(store, context, changes);
     // The record of a socket stays unwritten, and its users must keep running.
     let would_create =
         |id| store.volume(id).is_some_and(|one| one.is_unwritten() && !one.is_path());
@@ -23,6 +24,15 @@ pub fn mark_restored(store: &Store, context: &Context<'_>, changes: &mut Changes
         let stop_reason = "the cluster was restored from before its volume existed".to_owned();
         let desired = TaskState::Shutdown;
         changes.update(context, Task { desired, stop_reason, ..(**task).clone() });
+    }
+}
+
+/// Makes each mirror recover its roles from its nodes, because the store may lack later failovers.
+pub fn mark_mirrors_restored(store: &Store, context: &Context<'_>, changes: &mut Changes) {
+    for volume in store.mirrored_volumes() {
+        let mut new = (**volume).clone();
+        new.mirror.iter_mut().for_each(|mirror| mirror.restored = true);
+        changes.update(context, new);
     }
 }
 

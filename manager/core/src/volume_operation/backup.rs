@@ -86,7 +86,8 @@ pub(super) fn reading_node<'a, 'v>(
     source: &BackupSource,
     volumes: impl Iterator<Item = &'v Volume>,
 ) -> Result<&'a Arc<Node>, LookupError> {
-    let mut holders = volumes.filter_map(|volume| store.node(volume.node?));
+    let mut holders =
+        volumes.flat_map(|one| [one.node, one.standby()]).filter_map(|id| store.node(id?));
     match (source.node.as_str(), holders.find(|node| node.status.state() == NodeState::Ready)) {
         ("", Some(node)) => Ok(node),
         ("", None) => lookup::node(store, &source.default_node),

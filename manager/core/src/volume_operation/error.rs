@@ -96,6 +96,19 @@ pub enum OperationError {
     AnonymousVolumes(String),
     #[error("service {service} cannot run on node {node}, which {reason}")]
     Unsuitable { service: String, node: String, reason: String },
+    #[error("mirrored volume {name} cannot go to node {node}, which {reason}")]
+    MirrorTarget { name: String, node: String, reason: String },
+    #[error("the mirror of volume {name} is not ready: {reason}")]
+    MirrorNotReady { name: String, reason: String },
+    #[error("the standby of mirrored volume {0} is taking over; try again when it has")]
+    Takeover(String),
+    #[error("node {node} has taken over mirrored volume {name}; try again")]
+    NewPrimary { name: String, node: String },
+    #[error(
+        "volume {name} would be unprotected until node {node} has replaced its standby and caught \
+         up; use --force to accept that, or move it to its standby with --to {standby}"
+    )]
+    ProtectionLapses { name: String, node: String, standby: String },
     #[error("no other node is available for volume {0}")]
     NoTarget(String),
 }

@@ -4,10 +4,15 @@
 use std::sync::Arc;
 
 use shoal_proto::v1::VolumePhase::{self, Committed, Failed, Offline, Online, Stopping, Succeeded};
-use shoal_proto::v1::{TaskState, VolumeOperation, VolumeOperationKind as Kind, VolumeState};
+use shoal_proto::v1::{
+    MirrorState, TaskState, VolumeOperation, VolumeOperationKind as Kind, VolumeState,
+};
 
-use super::{Batch, OperationError, by_operation, epoch, group, node_name, ready_node};
+use super::{
+    Batch, OperationError, by_operation, epoch, group, mirrored, node_name, ready_node, switch,
+};
 use crate::clock_random::Context;
+use crate::mirror;
 use crate::orchestrator::stop;
 use crate::store::{Changes, Node, Store, Volume};
 use crate::volume::placement::newer_copy;
@@ -15,10 +20,10 @@ use crate::volume::placement::newer_copy;
 /// Returns the phase that follows `phase` in an operation of this kind.
 pub(super) fn next_phase(kind: Kind, phase: VolumePhase) -> VolumePhase {
     let phases: &[VolumePhase] = match kind {
-        Kind::Move => &[Online, Stopping, Offline, Committed],
+        Kind::Move | Kind::Convert => &[Online, Stopping, Offline, Committed],
         Kind::Import | Kind::Restore | Kind::Copy => &[Online, Stopping, Committed],
         Kind::Backup => &[Online],
-        Kind::OfflineBackup => &[Online, Stopping, Offline],
+        Kind::OfflineBackup | Kind::Switch => &[Online, Stopping, Offline],
         Kind::Unspecified => &[],
     };
     phases.iter().copied().find(|next| *next > phase).unwrap_or(Succeeded)
@@ -33,7 +38,7 @@ pub(super) fn reads_volume(kind: Kind) -> bool {
 pub(crate) fn reconcile(store: &Store, context: &mut Context<'_>, changes: &mut Changes) {
     for (operation, volumes) in by_operation(store.busy_volumes()) {
         if operation.phase() == Committed {
-            complete(&volumes, operation, context, changes);
+            complete(store, &volumes, operation, context, changes);
         }
     }
     // A stack's restore advances its own batch, together with the stack.
@@ -57,6 +62,15 @@ pub(super) fn poll(
     context: &Context<'_>,
     changes: &mut Changes,
 ) -> Result<bool, OperationError> {
+    let is_backup = matches!(operation.kind(), Kind::Backup | Kind::OfflineBackup);
+    if switch::has_arrived(volumes, operation) {
+        return Ok(true);
+    }
+    if is_backup
+        && let Some(volume) = volumes.iter().find(|one| mirrored::is_changing_primary(store, one))
+    {
+        return Err(OperationError::Takeover(volume.name.clone()));
+    }
     if !operation.error.is_empty() {
         return Err(OperationError::Step(operation.error.clone()));
     }
@@ -65,19 +79,27 @@ pub(super) fn poll(
         return Err(OperationError::ClusterRestored);
     }
     // The node has canceled its step, and could not run a dump right after its return.
-    if matches!(operation.kind(), Kind::Backup | Kind::OfflineBackup)
+    if is_backup
         && !operation.step_done
         && store.is_shutting_down(operation.source_node_id.parse().ok())
     {
         return Err(OperationError::HostShutdown(node_name(store, &operation.source_node_id)));
     }
+    if switch::is_exchanging(volumes, operation)
+        && ready_node(store, &operation.target_node_id).is_some()
+    {
+        return Ok(false);
+    }
     let target = check_nodes(store, volumes, operation)?;
+    if operation.kind() == Kind::Switch && !switch::is_ready(store, volumes, operation, target)? {
+        return Ok(false);
+    }
     if operation.holds_volume() && !stop_users(store, volumes, operation, context, changes) {
         return Ok(false);
     }
     let has_no_step =
         operation.phase() == Stopping && ready_node(store, &operation.source_node_id).is_none();
-    if !operation.step_done && !has_no_step {
+    if operation.acting_node().is_some() && !has_no_step {
         return Ok(false);
     }
     // A stack's restore was checked against the services that its commit deploys.
@@ -96,10 +118,17 @@ pub(super) fn advance(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<(), OperationError> {
+    if switch::has_arrived(volumes, operation) {
+        let done = VolumeOperation { step_done: true, ..operation.clone() };
+        complete(store, volumes, &done, context, changes);
+        return Ok(());
+    }
     let target = check_nodes(store, volumes, operation)?;
     let phase = next_phase(operation.kind(), operation.phase());
     let next = VolumeOperation { phase: phase.into(), step_done: false, ..operation.clone() };
-    let next = super::backup::begin::reroute(next);
+    let mut next = super::backup::begin::reroute(next);
+    next.awaits_protection = phase == Committed
+        && volumes.iter().any(|one| mirrored::state(one) == MirrorState::Protected);
     for volume in volumes {
         let mut volume = (**volume).clone();
         if phase == Committed {
@@ -110,22 +139,31 @@ pub(super) fn advance(
                 operation.kind(),
                 context,
             );
+            mirrored::commit_device(&mut volume, operation);
+        } else if (phase, operation.kind()) == (Offline, Kind::Switch) {
+            mirror::begin_switch(&mut volume);
         }
         record(volume, next.clone(), context, changes);
     }
     Ok(())
 }
 
-/// Ends a committed operation once the new copies are in place.
-fn complete(
+/// Ends a committed operation once the new copies are in place, and protected if the old ones were.
+pub(super) fn complete(
+    store: &Store,
     volumes: &[Arc<Volume>],
     operation: &VolumeOperation,
     context: &Context<'_>,
     changes: &mut Changes,
 ) {
+    // Only a device that is in place gets a standby, which may take over before the step's report.
+    let target = operation.target_node_id.parse().ok();
+    let has_failed_over = target.is_some() && volumes.iter().all(|one| one.standby() == target);
+    let is_held = operation.awaits_protection
+        && volumes.iter().any(|volume| mirrored::expects_protection(store, volume));
     for volume in volumes {
         let mut next = operation.clone();
-        if operation.step_done {
+        if has_failed_over || (operation.step_done && !is_held) {
             next.set_phase(Succeeded);
         } else if let Some(node) = volume.node {
             // The target has a new ID if it was removed and has rejoined.
@@ -148,7 +186,10 @@ pub(super) fn abandon(
         VolumeOperation { phase: Failed.into(), error: error.to_string(), ..operation.clone() };
     for volume in volumes {
         let mut volume = (**volume).clone();
-        if matches!(error, OperationError::HostShutdown(_)) {
+        if let Some(mirror) = volume.mirror.as_mut().filter(|_| operation.kind() == Kind::Switch) {
+            mirror.next_standby_id.clear();
+        }
+        if matches!(error, OperationError::HostShutdown(_) | OperationError::Takeover(_)) {
             // The attempt does not count, so a scheduled backup is due again.
             let previous = volume.backup.attempted_at.unwrap_or_default();
             volume.backup.scheduled_at = volume.backup.scheduled_at.map(|_| previous);
@@ -186,6 +227,7 @@ pub(super) fn check_nodes<'a>(
             return Err(OperationError::NodeDown(volume.node_name.clone()));
         }
     }
+    mirrored::check_sources(store, volumes, operation)?;
     let target = &operation.target_node_id;
     ready_node(store, target).ok_or_else(|| OperationError::NodeDown(node_name(store, target)))
 }

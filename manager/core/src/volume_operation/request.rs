@@ -8,9 +8,10 @@ use shoal_proto::v1::{
     VolumeState,
 };
 
-use super::{OperationError, group, new, start, start_group};
+use super::{OperationError, group, new, start, start_group, switch};
 use crate::clock_random::Context;
 use crate::lookup::{self, LookupError};
+use crate::mirror;
 use crate::store::{Changes, Node, Store, Volume};
 
 /// Starts moving a volume, together with the other volumes of its users. Returns the operation ID.
@@ -47,15 +48,30 @@ pub fn start_move(
     };
     let mut first_error = None;
     for target in targets {
-        let operation = new(VolumeOperationKind::Move, target.id, context);
-        let started = check_names(&volumes, target)
-            .and_then(|()| start_group(store, &volumes, &operation, context, changes));
-        match started {
-            Ok(()) => return Ok(operation.id),
+        match move_to(store, &volumes, (target, request.force), context, changes) {
+            Ok(id) => return Ok(id),
             Err(error) => first_error = first_error.or(Some(error)),
         }
     }
     Err(first_error.unwrap_or_else(|| OperationError::NoTarget(volume.name.clone())))
+}
+
+/// Starts a switch if the volumes' mirrors allow it, and otherwise a move of their files.
+fn move_to(
+    store: &Store,
+    volumes: &[Arc<Volume>],
+    (target, force): (&Node, bool),
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> Result<String, OperationError> {
+    check_names(volumes, target)?;
+    let (kind, volumes) = match switch::prepare(store, volumes, target, force)? {
+        Some(prepared) => (VolumeOperationKind::Switch, prepared),
+        None => (VolumeOperationKind::Move, volumes.to_vec()),
+    };
+    let operation = new(kind, target.id, context);
+    start_group(store, &volumes, &operation, context, changes)?;
+    Ok(operation.id)
 }
 
 /// Finds the record of a volume or host path.
@@ -90,7 +106,8 @@ pub(super) fn volume_to_fill(
     if has_data && !replace { Err(OperationError::Exists(volume.name)) } else { Ok(volume) }
 }
 
-/// Returns the other nodes that accept tasks, the least busy first.
+/// Returns the other nodes that accept tasks, the least busy first. A mirrored volume prefers its
+/// standby, and then the nodes that can hold a mirror.
 pub(super) fn candidates<'a>(store: &'a Store, volume: &Volume) -> Vec<&'a Arc<Node>> {
     let mut nodes: Vec<&Arc<Node>> = store.nodes().collect();
     nodes.retain(|node| {
@@ -99,7 +116,12 @@ pub(super) fn candidates<'a>(store: &'a Store, volume: &Volume) -> Vec<&'a Arc<N
             && node.spec.availability() == NodeAvailability::Active
             && node.condition().is_none()
     });
-    nodes.sort_by_cached_key(|node| store.node_tasks(node.id).filter(|one| one.is_live()).count());
+    let is_mirrored = volume.mirror_bytes.max(store.declared_mirror_bytes(&volume.source)) > 0;
+    nodes.sort_by_cached_key(|node| {
+        let tasks = store.node_tasks(node.id).filter(|one| one.is_live()).count();
+        let is_incapable = is_mirrored && mirror::incapability(node).is_some();
+        (volume.standby() != Some(node.id), is_incapable, tasks)
+    });
     nodes
 }
 
@@ -111,7 +133,7 @@ fn check_names(volumes: &[Arc<Volume>], target: &Node) -> Result<(), OperationEr
             return Err(OperationError::AlreadyThere { name, node });
         }
         let is_stale = volume.stale_copies.iter().any(|copy| copy.node_id == target.id.to_string());
-        if has_copy(target, &name) && !is_stale {
+        if has_copy(target, &name) && !is_stale && volume.standby() != Some(target.id) {
             return Err(OperationError::NameTaken { name, node });
         }
     }

@@ -134,7 +134,7 @@ fn begin(
     store: &Store,
     (mut operation, target): (VolumeOperation, NodeId),
     fills: Vec<Fill>,
-    context: &Context<'_>,
+    context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<(), OperationError> {
     if !has_cluster_backups(store, Some(target)) {

@@ -134,10 +134,10 @@ fn only_an_operator_gives_a_removed_nodes_data_to_another_node() {
         let mut leader = Leader::new(2);
         leader.submit(&project(&[("db", 1, source)])).unwrap();
         let (store, old) = (&leader.cluster.store, host(&leader.cluster.store, 1).clone());
-        let consequences = volume::check_removal(store, &old).unwrap_err().to_string();
+        let consequences = crate::node::check_removal(store, &old).unwrap_err().to_string();
         assert!(consequences.contains(&format!("{source} of t_db becomes unreachable")));
-        assert!(volume::check_drain(store, &old).is_err());
-        assert_eq!(volume::check_removal(store, host(store, 2)), Ok(()));
+        assert!(crate::node::check_drain(store, &old).is_err());
+        assert_eq!(crate::node::check_removal(store, host(store, 2)), Ok(()));
         leader
             .request(|store, context, changes| {
                 crate::node::remove(store, &old, true, context, changes)

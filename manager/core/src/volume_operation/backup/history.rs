@@ -48,8 +48,8 @@ fn repository(job: &BackupJob) -> Option<&BackupRepository> {
     job.policy.as_ref()?.repository.as_ref()
 }
 
-/// Makes the copy current that an operation has created on `target`. Only a move continues the
-/// history of the previous copy.
+/// Makes the copy current that an operation has created on `target`. Only a move or a conversion
+/// continues the history of the previous copy.
 pub(crate) fn commit_copy(
     store: &Store,
     volume: &mut Volume,
@@ -58,7 +58,7 @@ pub(crate) fn commit_copy(
     context: &mut Context<'_>,
 ) {
     let history = match kind {
-        Kind::Move => (volume.history().to_owned(), volume.backup.restored),
+        Kind::Move | Kind::Convert => (volume.history().to_owned(), volume.backup.restored),
         _ => (String::new(), kind == Kind::Restore),
     };
     volume.relocate(target, volume.next_copy_id(target, context), VolumeState::Ready);

@@ -14,7 +14,8 @@ use super::{PolicyError, begin, policy, record_attempt, run};
 use crate::clock_random::{Context, earliest};
 use crate::orchestrator::manual_stop;
 use crate::store::{Changes, Event, Object, Store, Volume};
-use crate::volume_operation::OperationError;
+use crate::volume::copy_id;
+use crate::volume_operation::{OperationError, mirrored};
 
 /// Interval between checks of whether a postponed dump can run.
 const START_CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -54,8 +55,8 @@ impl BackupScheduler {
     }
 }
 
-/// Returns whether the volume's host has shut down, or the policy's dump command needs a service
-/// that is stopped or has just started.
+/// Returns whether the volume's host has shut down, its standby is taking over, or the policy's
+/// dump command needs a service that is stopped or has just started.
 pub(super) fn awaits_start(
     store: &Store,
     volume: &Volume,
@@ -63,13 +64,20 @@ pub(super) fn awaits_start(
     now: SystemTime,
 ) -> bool {
     let service = policy.dump.as_ref().and_then(|dump| store.service_by_name(&dump.service));
+    let copy_at =
+        SystemTime::UNIX_EPOCH + Duration::from_millis(copy_id::generation(&volume.copy_id));
+    let has_new_primary = volume.mirror.is_some()
+        && volume.history() != volume.copy_id
+        && abs_diff(now, copy_at) < START_PERIOD;
     store.is_shutting_down(volume.node)
+        || mirrored::is_changing_primary(store, volume)
         || service.is_some_and(|service| {
             let stopped =
                 store.service_tasks(service.id).filter(|task| task.status.is_stopped_by_host());
             let boots = stopped.filter_map(|task| store.node(task.node?)?.status.changed_at);
             let mut starts = boots.chain(service.run.changed_at);
             manual_stop::is_stopped(store, service)
+                || has_new_primary
                 || starts.any(|at| abs_diff(now, system_time(&at)) < START_PERIOD)
         })
 }

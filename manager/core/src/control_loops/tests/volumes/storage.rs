@@ -61,7 +61,7 @@ fn network_volume_pins_nothing_and_its_restore_stops_all_users() {
     assert_eq!(record.storage.options["device"], "files:/share");
     assert_eq!(leader.hosts_of(["t_db.1", "t_db.2"]).iter().sum::<u128>(), 3);
     let node = record.node.unwrap();
-    assert_eq!(volume::check_removal(store, host(store, node.bits())), Ok(()));
+    assert_eq!(crate::node::check_removal(store, host(store, node.bits())), Ok(()));
 
     let (mut operation, _) = leader.cluster.propose(|_, context, _| {
         crate::volume_operation::new(VolumeOperationKind::Restore, node, context)

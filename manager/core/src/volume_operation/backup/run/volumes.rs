@@ -16,6 +16,7 @@ use crate::orchestrator::manual_stop;
 use crate::store::{Changes, Stack, Store, Volume};
 use crate::text::{MAX_TEXT_LEN, truncate};
 use crate::volume_operation::backup::{begin, policy, schedule};
+use crate::volume_operation::mirrored;
 
 /// Number of backups on a node at which a run starts no further backup there.
 const MAX_BACKUPS_PER_NODE: usize = 2;
@@ -110,7 +111,9 @@ pub(super) fn collect(store: &Store, run: &mut BackupRun) {
     run.volumes.retain(|entry| !entry.is_pending() || has_data(entry));
     for entry in run.volumes.iter_mut().filter(|entry| entry.is_pending()) {
         let latest = record(store, entry).and_then(|volume| volume.operation.as_ref());
-        let is_interrupted = store.is_shutting_down(record(store, entry).and_then(|one| one.node));
+        let is_interrupted = record(store, entry).is_some_and(|one| {
+            store.is_shutting_down(one.node) || mirrored::is_changing_primary(store, one)
+        });
         match latest.filter(|operation| operation.id == entry.operation_id) {
             // If another operation has replaced the result, the backup is repeated.
             None => entry.operation_id.clear(),

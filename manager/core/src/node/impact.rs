@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use shoal_proto::v1::{NodeAvailability, NodeImpact, TaskState, VolumeState};
 
-use super::{describe, mounts, unrecorded};
+use super::mirrors;
 use crate::store::{Node, Store, Task, Volume};
+use crate::volume::{describe, mounts, unrecorded};
 
 /// Error returned when an operation on a node needs the operator's consent.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -41,7 +42,8 @@ fn pinned_services(store: &Store, node: &Node) -> BTreeMap<String, BTreeSet<Stri
     let mut pin = |service: &str, name: &str| {
         pinned.entry(service.to_owned()).or_default().insert(describe(name));
     };
-    for volume in volumes(store, node) {
+    let switching = mirrors::switching(store, node);
+    for volume in volumes(store, node).iter().filter(|one| !switching.contains(&one.name)) {
         for service in volume.services().filter_map(|name| store.service_by_name(name)) {
             // Include tasks that wait to be restarted, and jobs that will run again.
             let needs_volume = |task: &Arc<Task>| {
@@ -77,10 +79,14 @@ fn anonymous_volume_tasks(store: &Store, node: &Node) -> BTreeSet<String> {
 /// Lists the data and services that depend on `node`.
 #[must_use]
 pub fn node_impact(store: &Store, node: &Node) -> NodeImpact {
+    let switching = mirrors::switching(store, node);
     NodeImpact {
-        volumes: volumes(store, node).into_iter().map(|volume| (&*volume).into()).collect(),
+        volumes: volumes(store, node).iter().map(|volume| volume.without_secret()).collect(),
         pinned_services: pinned_services(store, node).into_keys().collect(),
         anonymous_volume_tasks: anonymous_volume_tasks(store, node).into_iter().collect(),
+        switching_volumes: switching.into_iter().collect(),
+        standby_volumes: mirrors::standbys(store, node).map(|one| one.without_secret()).collect(),
+        drain_risks: mirrors::drain_risks(store, node),
     }
 }
 
@@ -92,7 +98,7 @@ pub fn node_impact(store: &Store, node: &Node) -> NodeImpact {
 pub fn check_drain(store: &Store, node: &Node) -> Result<(), DataAtRisk> {
     match node.spec.availability() {
         NodeAvailability::Drain => Ok(()),
-        _ => check(store, node, "draining", Vec::new()),
+        _ => check(store, node, "draining", mirrors::drain_risks(store, node)),
     }
 }
 
@@ -108,7 +114,22 @@ pub fn check_removal(store: &Store, node: &Node) -> Result<(), DataAtRisk> {
             services => format!("{volume} of {services} becomes unreachable"),
         }
     });
-    check(store, node, "removing", unreachable.collect())
+    check(store, node, "removing", unreachable.chain(mirrors::removal_risks(store, node)).collect())
+}
+
+/// Checks that mirrored volumes can still fail over if `node` is no longer a manager.
+///
+/// # Errors
+///
+/// Returns the volumes that would lose their protection.
+pub fn check_demotion(store: &Store, node: &Node) -> Result<(), DataAtRisk> {
+    mirrors::demotion_risk(store, node).map_or(Ok(()), |risk| {
+        Err(DataAtRisk {
+            action: "demoting",
+            node: node.spec.name.clone(),
+            consequences: vec![risk],
+        })
+    })
 }
 
 fn check(

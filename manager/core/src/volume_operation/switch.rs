@@ -1,0 +1,96 @@
+//! Moves mirrored volumes by exchanging the roles of their copies.
+//!
+//! The target catches up as the standby (online), the users stop (stopping), and [`crate::mirror`]
+//! exchanges the roles (offline). The operation has succeeded as soon as the target is the primary.
+
+use std::sync::Arc;
+
+use shoal_proto::v1::{MirrorState, VolumeOperation, VolumeOperationKind, VolumePhase};
+
+use super::{OperationError, mirrored};
+use crate::mirror;
+use crate::store::{Node, Store, Volume};
+
+/// Returns the records with which a switch to `target` starts, or `None` if the files must be copied.
+pub(super) fn prepare(
+    store: &Store,
+    volumes: &[Arc<Volume>],
+    target: &Node,
+    force: bool,
+) -> Result<Option<Vec<Arc<Volume>>>, OperationError> {
+    let is_standby = volumes.iter().all(|volume| volume.standby() == Some(target.id));
+    if volumes.iter().any(|volume| volume.mirror.is_none()) {
+        return Ok(None);
+    }
+    if is_standby {
+        return match volumes.iter().find(|one| !mirrored::has_working_standby(store, one)) {
+            Some(volume) => Err(mirrored::not_ready(store, volume)),
+            None => Ok(Some(volumes.to_vec())),
+        };
+    }
+    let node = target.spec.name.clone();
+    let paired = volumes.iter().find(|volume| volume.standby().is_some());
+    match (paired, mirror::standby_refusal(store, volumes, target)) {
+        (Some(volume), Some(reason)) => {
+            return Err(OperationError::MirrorTarget { name: volume.name.clone(), node, reason });
+        }
+        (None, refusal) if refusal.is_some() || mirror::obstacle(store).is_some() => {
+            return Ok(None);
+        }
+        _ => {}
+    }
+    if let Some(volume) = volumes.iter().find(|one| !force && mirror::is_protected(store, one)) {
+        let standby = volume.standby().and_then(|id| store.node(id));
+        let standby = standby.map(|node| node.shell_safe_name()).unwrap_or_default();
+        return Err(OperationError::ProtectionLapses { name: volume.name.clone(), node, standby });
+    }
+    let prepared = volumes.iter().map(|volume| {
+        let mut volume = (**volume).clone();
+        mirror::set_standby(&mut volume, target);
+        Arc::new(volume)
+    });
+    Ok(Some(prepared.collect()))
+}
+
+/// Returns whether `operation` is a switch whose target has become the primary, even by a failover.
+pub(super) fn has_arrived(volumes: &[Arc<Volume>], operation: &VolumeOperation) -> bool {
+    operation.kind() == VolumeOperationKind::Switch
+        && volumes.iter().all(|volume| volume.node == operation.target_node_id.parse().ok())
+}
+
+/// Returns whether `operation` is a switch whose volumes are exchanging their roles.
+pub(super) fn is_exchanging(volumes: &[Arc<Volume>], operation: &VolumeOperation) -> bool {
+    operation.kind() == VolumeOperationKind::Switch
+        && volumes.iter().any(|volume| {
+            matches!(mirrored::state(volume), MirrorState::Switching | MirrorState::FailingOver)
+        })
+}
+
+/// Returns whether `target` can take over all volumes, or why the switch must be abandoned. The
+/// roles must not [be changing](is_exchanging).
+pub(super) fn is_ready(
+    store: &Store,
+    volumes: &[Arc<Volume>],
+    operation: &VolumeOperation,
+    target: &Node,
+) -> Result<bool, OperationError> {
+    let mut is_ready = true;
+    for volume in volumes {
+        let is_standby = volume.standby() == Some(target.id);
+        let can_switch = is_standby && mirror::can_switch(store, volume);
+        let may_continue = match operation.phase() {
+            VolumePhase::Online if is_standby => mirrored::has_working_standby(store, volume),
+            VolumePhase::Online => {
+                volume.mirror.iter().any(|one| one.next_standby_id == operation.target_node_id)
+            }
+            // The users must not stay stopped during a resync.
+            VolumePhase::Stopping => can_switch,
+            _ => false,
+        };
+        if !may_continue {
+            return Err(mirrored::not_ready(store, volume));
+        }
+        is_ready &= can_switch;
+    }
+    Ok(is_ready)
+}
