@@ -24,6 +24,7 @@ use crate::cli::secret_choice;
 use crate::cli::volume_replicas::VolumeReplicasFlag;
 use crate::client::Client;
 use crate::command::ingress::report_routes;
+use crate::command::volume::records;
 use crate::ui::confirm::confirm;
 use crate::ui::output;
 use crate::ui::rollout_progress::RolloutFailed;
@@ -281,6 +282,9 @@ pub(super) async fn run(
             undo(client, &args.wait, stack.spec.name, &deployed).await
         }
         Ok(code) if code == ExitCode::SUCCESS => {
+            if !args.wait.detach {
+                report_mirrors(client, &stack, &deployed.warnings).await;
+            }
             deployed.urls.iter().try_for_each(output::line)?;
             // An unchanged deploy saves the round trip.
             let is_unchanged = deployed.created.is_empty() && deployed.updated.is_empty();
@@ -290,6 +294,22 @@ pub(super) async fn run(
             Ok(code)
         }
         waited => waited,
+    }
+}
+
+/// Prints the protection of the stack's mirrored volumes, which is known only once they have a node.
+/// Skips the lines that were already `printed` as warnings.
+async fn report_mirrors(client: &Client, stack: &Stack, printed: &[String]) {
+    let declared = || stack.spec.volumes.iter().filter(|volume| volume.mirror_bytes > 0);
+    if declared().next().is_none() {
+        return;
+    }
+    for record in records::mirrored(client.clone()).await {
+        let line =
+            format!("volume {} is {}", record.name, record.mirror_status.unwrap_or_default());
+        if declared().any(|volume| volume.name == record.source) && !printed.contains(&line) {
+            output::note(line);
+        }
     }
 }
 

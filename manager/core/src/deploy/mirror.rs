@@ -118,9 +118,6 @@ pub fn apply_mirrors(
             summary.warnings.extend(obstacle.map(|why| format!("{new} is unprotected: {why}")));
             conversions.push(new);
             continue;
-        } else if old.is_unwritten() && old.node.is_some() && bytes != old.mirror_bytes {
-            // The node may have failed to create a device of the earlier size.
-            new.detach(old.state, context);
         } else if !old.is_unwritten() {
             announce_state(store, old, &new, summary);
         }
