@@ -1,5 +1,7 @@
 //! Runs recoveries through all control loops, with a new leader for every pass.
 
+mod mirrors;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -48,6 +50,11 @@ fn snapshot(id: &str, instance: &str, seconds: i64) -> VolumeSnapshot {
 impl World {
     /// Restores, on a spare host, a cluster whose database is constrained to its worker.
     fn restored() -> Self {
+        Self::restored_after(|_| {})
+    }
+
+    /// Like [`Self::restored`], but lets `edit` change the original before its backup.
+    fn restored_after(edit: impl FnOnce(&mut Self)) -> Self {
         let mut world = Self { cluster: Cluster::default(), error: "" };
         let mut state = ClusterState {
             id: "original".into(),
@@ -73,6 +80,7 @@ impl World {
         spec.container.get_or_insert_default().mounts.push(mount);
         world.cluster.put(db);
         world.run();
+        edit(&mut world);
         world.cluster.store = world.cluster.with(|store, context| {
             let (mut store, mode) = (store.clone(), RecoveryMode::Held.into());
             begin(&mut store, ClusterRecovery { mode, ..Default::default() }, |_| {}, context)
@@ -137,7 +145,8 @@ impl World {
         }
         if let Some(node) = data.node.and_then(|node| self.cluster.store.node(node)) {
             let mut node = (**node).clone();
-            let copy = VolumeCopy { copy_id: data.copy_id, ..VolumeCopy::default() };
+            let copy =
+                VolumeCopy { copy_id: data.copy_id, mirror: data.mirror, ..VolumeCopy::default() };
             node.description.volumes.insert(data.name, copy);
             self.cluster.put(node);
         }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use shoal_proto::v1::{
-    MirrorReport, MirrorState, MirrorStatus, VolumeMirror, VolumeOperation,
+    MirrorReport, MirrorState, MirrorStatus, NodeState, VolumeMirror, VolumeOperation,
     VolumeOperationKind as Kind, VolumePhase, VolumeProtection,
 };
 
@@ -108,7 +108,9 @@ pub(super) fn is_changing_primary(store: &Store, volume: &Volume) -> bool {
 
 /// Returns whether the volume has a standby that is up to date or can be expected to catch up.
 pub(super) fn has_working_standby(store: &Store, volume: &Volume) -> bool {
-    let node = volume.standby().and_then(|id| store.node(id)).filter(|node| node.is_connected());
+    let node = volume.standby().and_then(|id| store.node(id));
+    let node =
+        node.filter(|node| node.status.state() == NodeState::Ready && !node.is_shutting_down());
     let Some((node, mirror)) = node.zip(volume.mirror.as_ref()) else { return false };
     let report = node.status.mirrors.get(&mirror.id);
     let lacks_storage = mirror.state() == MirrorState::Standalone

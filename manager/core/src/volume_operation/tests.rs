@@ -1,5 +1,8 @@
 //! Runs operations through all control loops, with a new leader for every pass.
 
+mod mirror_world;
+mod mirrors;
+
 use std::time::Duration;
 
 use shoal_proto::v1::{

@@ -1,0 +1,199 @@
+//! Operations and operator actions on mirrored volumes.
+
+use shoal_proto::v1::{MirrorDisk, MirrorState, VolumeState};
+
+use super::mirror_world::THIRD;
+use super::*;
+use crate::node::{check_demotion, check_drain, check_removal, node_impact};
+use crate::volume::{self, VolumeError};
+
+fn device(world: &World) -> String {
+    world.data().mirror.unwrap().id
+}
+
+fn adopt(world: &mut World, number: u128) -> Result<Volume, VolumeError> {
+    let node = world.host(number).clone();
+    world.0.commit(|store, context, changes| volume::adopt(store, "data", &node, context, changes))
+}
+
+fn move_to_third(world: &mut World, force: bool) -> Result<String, OperationError> {
+    let request = MoveVolumeRequest { name: "data".into(), to: "node-3".into(), force };
+    world.0.commit(|store, context, changes| start_move(store, &request, context, changes))
+}
+
+#[test]
+fn conversion_keeps_the_node_and_the_backup_history() {
+    let mut world = World::mirrored(3);
+    assert!(world.is_protected(), "{:#?}", world.data());
+    assert!(crate::encryption::switch(&world.0.store, false).is_err());
+    let old = world.data();
+    world.convert(0);
+    world.assert_everything_is_on(SOURCE, "plain");
+    assert_eq!((world.data().mirror, world.data().history()), (None, old.history()));
+    assert!(crate::encryption::switch(&world.0.store, false).is_ok());
+}
+
+#[test]
+fn move_to_the_standby_never_loses_protection() {
+    let mut world = World::mirrored(3);
+    let old = device(&world);
+    world.start_move().unwrap();
+    assert!(!world.run_until(|world| mirrored::state(&world.data()) < MirrorState::Protected));
+    world.assert_everything_is_on(TARGET, "switched");
+    assert_eq!((device(&world), world.operation().phase()), (old, VolumePhase::Succeeded));
+}
+
+#[test]
+fn move_to_a_third_node_needs_consent() {
+    let mut world = World::mirrored(3);
+    assert!(matches!(
+        move_to_third(&mut world, false),
+        Err(OperationError::ProtectionLapses { .. })
+    ));
+    move_to_third(&mut world, true).unwrap();
+    world.settle();
+    world.assert_everything_is_on(THIRD, &world.operation().error);
+    assert!(world.is_protected());
+}
+
+#[test]
+fn mirror_that_cannot_have_a_standby_moves_to_a_new_device() {
+    let mut world = World::mirrored(1);
+    let old = device(&world);
+    world.start_move().unwrap();
+    world.settle();
+    world.assert_everything_is_on(TARGET, "copied");
+    assert_ne!(device(&world), old);
+}
+
+#[test]
+fn loss_of_a_node_at_any_step_of_a_switch_leaves_the_volumes_on_the_other() {
+    for (lost, survivor) in [(SOURCE, TARGET), (TARGET, SOURCE)] {
+        for rounds in 0..7 {
+            let mut world = World::mirrored(3);
+            world.start_move().unwrap();
+            let mut left = 0..rounds;
+            world.run_until(|_| left.next().is_none());
+            world.set_state(lost, NodeState::Down);
+            world.settle();
+            world.assert_everything_is_on(survivor, &format!("node {lost} after {rounds} rounds"));
+            assert_eq!(world.data().running_operation(), None);
+        }
+    }
+}
+
+#[test]
+fn restore_holds_the_users_until_the_new_device_is_protected() {
+    for ending in ["protected", "standby lost", "canceled"] {
+        let mut world = World::mirrored(3);
+        let old = device(&world);
+        world.start(VolumeOperationKind::Restore, SOURCE);
+        assert!(world.run_until(|world| mirrored::state(&world.data()) == MirrorState::Syncing));
+        assert!(device(&world) != old && world.data().held_by().is_some());
+        let id = world.operation().id;
+        match ending {
+            "standby lost" => world.set_state(TARGET, NodeState::Down),
+            "canceled" => world
+                .0
+                .commit(|store, context, changes| cancel(store, &id, context, changes))
+                .unwrap(),
+            _ => {}
+        }
+        assert!(world.run_until(|world| world.operation().phase() == VolumePhase::Succeeded));
+        assert_eq!(world.is_protected(), ending == "protected");
+        world.settle();
+        world.assert_everything_is_on(SOURCE, ending);
+    }
+}
+
+#[test]
+fn restore_needs_neither_copy() {
+    let mut world = World::mirrored(3);
+    world.set_state(SOURCE, NodeState::Down);
+    world.set_state(TARGET, NodeState::Down);
+    world.start(VolumeOperationKind::Restore, THIRD);
+    world.settle();
+    assert_eq!(world.operation().phase(), VolumePhase::Succeeded);
+    assert!(world.data().mirror.is_some() && world.data().stale_copies.len() == 2);
+}
+
+#[test]
+fn failover_ends_an_operation_without_recording_a_failed_backup() {
+    for kind in [VolumeOperationKind::OfflineBackup, VolumeOperationKind::Restore] {
+        let mut world = World::mirrored(3);
+        world.start(kind, SOURCE);
+        world.set_state(SOURCE, NodeState::Down);
+        world.settle();
+        world.assert_everything_is_on(TARGET, "failed over");
+        assert_eq!(
+            (world.operation().phase(), &*world.data().backup.error),
+            (VolumePhase::Failed, "")
+        );
+    }
+}
+
+#[test]
+fn outdated_standby_is_adopted_with_its_group_only_after_the_primary_is_lost() {
+    let mut world = World::mirrored(3);
+    let old = world.data();
+    assert!(matches!(adopt(&mut world, TARGET), Err(VolumeError::PrimaryRuns { .. })));
+    assert_eq!(adopt(&mut world, SOURCE).unwrap().mirror, old.mirror);
+    world.set_state(TARGET, NodeState::Down);
+    world.settle();
+    world.set_state(SOURCE, NodeState::Down);
+    assert!(matches!(adopt(&mut world, TARGET), Err(VolumeError::Unusable { .. })));
+    world.set_state(TARGET, NodeState::Ready);
+    world.edit_node(TARGET, |node| {
+        node.status.mirrors.values_mut().for_each(|one| one.set_disk(MirrorDisk::Inconsistent));
+    });
+    assert!(matches!(adopt(&mut world, TARGET), Err(VolumeError::Unusable { .. })));
+    world.settle();
+
+    let message = crate::mirror::status(&world.0.store, &world.data()).unwrap().message;
+    assert!(message.contains("ctl volume adopt data --node node-2"), "{message}");
+    let loss = volume::check_adoption(&world.0.store, "data", world.host(TARGET)).unwrap_err();
+    assert!(loss.to_string().contains("data, wal, archive on node-2 lacks the writes"), "{loss}");
+    adopt(&mut world, TARGET).unwrap();
+    world.settle();
+    world.assert_everything_is_on(TARGET, "adopted");
+    assert!(
+        world.is_protected() && world.data().lists_as_stale(world.host(SOURCE).id, &old.copy_id)
+    );
+}
+
+#[test]
+fn node_changes_need_consent_only_if_they_stop_services_or_end_protection() {
+    let mut world = World::mirrored(3);
+    let store = &world.0.store;
+    assert_eq!(check_drain(store, world.host(SOURCE)), Ok(()));
+    assert!(check_removal(store, world.host(TARGET)).is_err());
+    assert!(check_demotion(store, world.host(THIRD)).is_err());
+    let shown = node_impact(store, world.host(TARGET)).standby_volumes.remove(0);
+    assert_eq!(shown.mirror.unwrap().standby.unwrap().secret, "");
+
+    world.set_state(TARGET, NodeState::Down);
+    world.settle();
+    assert_eq!(check_removal(&world.0.store, world.host(TARGET)), Ok(()));
+    world.set_state(TARGET, NodeState::Ready);
+    assert!(world.run_until(|world| mirrored::state(&world.data()) == MirrorState::Syncing));
+    for number in [SOURCE, TARGET] {
+        let error = check_drain(&world.0.store, world.host(number)).unwrap_err();
+        assert!(error.to_string().contains("catching up"), "{error}");
+    }
+    world.edit_node(SOURCE, |node| node.spec.set_availability(NodeAvailability::Drain));
+    world.settle();
+    world.assert_everything_is_on(TARGET, "drained");
+}
+
+#[test]
+fn deleted_volume_keeps_its_mirror_until_the_standby_has_deleted_its_copy() {
+    let mut world = World::mirrored(3);
+    world.edit_node(SOURCE, |node| {
+        node.description.volumes.values_mut().for_each(|one| one.removed = true)
+    });
+    world.run(1);
+    assert!(world.data().state == VolumeState::Removed && world.data().standby().is_some());
+    world.edit_node(TARGET, |node| node.status.mirrors.clear());
+    world.run(1);
+    assert_eq!(world.data().mirror, None);
+}
