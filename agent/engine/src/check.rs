@@ -29,6 +29,8 @@ pub fn spawn_monitor(node: Node) {
     shoal_spawn::task(async {
         loop {
             refresh().await;
+            // Most hosts never need DRBD, so only a requested check shows this finding.
+            features::mirrors().await;
             tokio::time::sleep(REFRESH_INTERVAL).await;
         }
     });
@@ -46,8 +48,13 @@ async fn refresh() {
 /// data directory.
 pub fn host(dir: &Path) -> BoxFuture<'_, Vec<Finding>> {
     Box::pin(async move {
-        let ((), clock) = tokio::join!(refresh(), clock());
-        shoal_findings::current().into_iter().chain(clock).chain(disk::check_space(dir)).collect()
+        let ((), clock, mirrors) = tokio::join!(refresh(), clock(), features::mirrors());
+        let requested = [clock, mirrors].into_iter().flatten();
+        shoal_findings::current()
+            .into_iter()
+            .chain(requested)
+            .chain(disk::check_space(dir))
+            .collect()
     })
 }
 

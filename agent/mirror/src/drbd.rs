@@ -178,6 +178,10 @@ impl Driver for Drbd {
         Ok(())
     }
 
+    fn has_space(&mut self, extra_bytes: u64) -> bool {
+        self.storage.has_space(extra_bytes).unwrap_or(false)
+    }
+
     fn grow(&mut self, size_bytes: u64) -> Result<(), Error> {
         let is_primary = self.resource.status()?.is_some_and(|device| device.primary);
         self.storage.grow(size_bytes)?;

@@ -47,8 +47,7 @@ pub fn missing_privilege() -> Option<Finding> {
 pub(super) async fn run() -> Vec<Finding> {
     let kinds = ["veth", "bridge", "vxlan", "macvlan", "ipvlan"];
     let drivers = shoal_network::missing_drivers(&kinds).await;
-    let others =
-        shoal_spawn::blocking(|| [kernel(), cgroups(), programs(), mirrors()].concat()).await;
+    let others = shoal_spawn::blocking(|| [kernel(), cgroups(), programs()].concat()).await;
     drivers.into_iter().map(driver).chain(others.unwrap_or_default()).collect()
 }
 
@@ -123,11 +122,12 @@ fn controller(name: &str) -> Finding {
     Cgroups.note(format!("the {name} controller is missing, so {effect}"), fix).lacking(feature)
 }
 
-fn mirrors() -> Vec<Finding> {
-    let missing = missing_capability();
+/// Updates [`mirror_capability`], and returns what the host lacks.
+pub(super) async fn mirrors() -> Option<Finding> {
+    let missing = shoal_spawn::blocking(missing_capability).await.ok()?;
     let new = to_capability(missing.as_ref());
     MIRROR_CAPABILITY.send_if_modified(|known| known.replace(new) != *known);
-    missing.into_iter().collect()
+    missing
 }
 
 fn to_capability(missing: Option<&Finding>) -> MirrorCapability {

@@ -127,11 +127,15 @@ impl Storage {
         flags & CONSISTENT_FLAG != 0 && read_at(&self.data, EXT4_MAGIC_OFFSET) == Some(EXT4_MAGIC)
     }
 
-    /// Extends the files for a device of `size_bytes`, without using the disk's reserve.
+    /// Returns whether `extra_bytes` can be allocated without using the disk's reserve.
+    pub(super) fn has_space(&self, extra_bytes: u64) -> Result<bool, Error> {
+        Ok(extra_bytes <= shoal_files::free_space::spare_bytes(&self.dir).map_err(at(&self.dir))?)
+    }
+
+    /// Extends the files for a device of `size_bytes`.
     fn allocate(&self, size_bytes: u64) -> Result<(), Error> {
         let present = fs::metadata(&self.data).map_or(0, |file| file.len());
-        let spare = shoal_files::free_space::spare_bytes(&self.dir).map_err(at(&self.dir))?;
-        if size_bytes.saturating_sub(present) > spare {
+        if !self.has_space(size_bytes.saturating_sub(present))? {
             return Err(Error::NoSpace(size_bytes));
         }
         // The superblock and the activity log come before the bitmap.
