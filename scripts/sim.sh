@@ -8,7 +8,7 @@ need_to_build
 say "simulating ${SEEDS:-1000} seeds, starting at ${FIRST_SEED:-1}"
 # Optimizing only these crates makes the simulation ten times faster.
 optimised=()
-for crate in proto core manager tests; do
+for crate in proto core manager mirror tests; do
     optimised+=(--config "profile.dev.package.shoal-$crate.opt-level=1")
 done
 SHOAL_SEEDS="${SEEDS:-1000}" SHOAL_FIRST_SEED="${FIRST_SEED:-1}" SHOAL_SECONDS="${AT_MOST:-3600}" \

@@ -15,6 +15,7 @@ mod invariants;
 mod leader;
 mod malicious_nodes;
 mod manager;
+pub mod mirrors;
 mod network;
 mod raft_thread;
 pub mod scale;

@@ -7,6 +7,8 @@
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
+mod mirrors;
+
 use std::io::{Read, Seek};
 use std::panic::catch_unwind;
 use std::time::Instant;

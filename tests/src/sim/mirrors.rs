@@ -1,0 +1,187 @@
+//! Simulates mirrored volumes (decision 0123). The product's store, control loops and node protocol
+//! run against a model of DRBD, while a container writes continuously.
+//!
+//! Every step checks that a serving copy has every acknowledged write, and that a replaced primary
+//! neither acknowledges writes nor serves reads. A failure prints the history of the run.
+
+mod agent;
+pub mod availability;
+mod drbd;
+pub mod hazards;
+mod ledger;
+mod managers;
+mod operator;
+pub mod random;
+mod world;
+
+use std::time::Duration;
+
+use shoal_core::mirror;
+use shoal_core::store::{Store, Volume};
+use shoal_proto::NodeId;
+use shoal_proto::v1::{Inventory, VolumeProtection};
+
+use super::{Rng, Time};
+use agent::Agent;
+use drbd::Resource;
+use managers::Leader;
+pub use world::Check;
+use world::{Fault, World};
+
+const HOSTS: usize = 4;
+const TICK: Duration = Duration::from_millis(250);
+/// Time within which a cluster without faults must converge.
+const HEAL_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long a service must stay down to show that no timeout starts it.
+const OUTAGE_DURATION: Duration = Duration::from_secs(60);
+
+struct Simulation {
+    world: World,
+    store: Store,
+    leader: Leader,
+    has_leader: bool,
+    agents: [Agent; HOSTS],
+    resources: Vec<Resource>,
+    /// Every inventory that a host has sent.
+    old_reports: Vec<(usize, Inventory)>,
+    /// When a volume's record last changed.
+    last_transition: Time,
+}
+
+fn node_id(host: usize) -> NodeId {
+    NodeId::from_bits(host as u128 + 1)
+}
+
+fn host_of(node: NodeId) -> usize {
+    node.bits() as usize - 1
+}
+
+/// Joins the names of the flags that are set.
+fn flags(flags: &[(bool, &str)]) -> String {
+    flags.iter().filter(|(is_set, _)| *is_set).map(|(_, name)| *name).collect::<Vec<_>>().join(" ")
+}
+
+impl Simulation {
+    /// Returns a cluster whose service has just started. With an odd seed, it has two volumes.
+    fn deployed(seed: u64, defeated: Option<Check>) -> Self {
+        let (names, store) = (&["data", "wal"][..=(seed % 2) as usize], Store::default());
+        let mut sim = Self {
+            world: World::new(seed),
+            leader: Leader::new(&store),
+            store,
+            has_leader: true,
+            agents: std::array::from_fn(Agent::new),
+            resources: names.iter().copied().map(Resource::new).collect(),
+            old_reports: Vec::new(),
+            last_transition: Time::ZERO,
+        };
+        sim.world.defeated = defeated;
+        sim.create_cluster();
+        sim.run_for(4 * TICK);
+        sim.deploy(names);
+        sim.run_until("the first write", |sim| sim.pause().is_zero());
+        sim
+    }
+
+    fn protected(seed: u64, defeated: Option<Check>) -> Self {
+        let mut sim = Self::deployed(seed, defeated);
+        sim.heal();
+        sim
+    }
+
+    fn step(&mut self) {
+        self.world.advance(TICK);
+        for resource in &mut self.resources {
+            resource.step(&mut self.world);
+        }
+        for agent in &mut self.agents {
+            agent.step(&mut self.resources, &mut self.world);
+        }
+        self.step_managers();
+        if self.last_transition == self.world.now {
+            let is_restored = |one: &Volume| one.mirror.as_ref().is_some_and(|one| one.restored);
+            let is_together = self.store.volumes().any(|one| is_restored(one))
+                || self.store.volumes().all(|one| one.node == self.volume().node);
+            self.world.require(is_together, "the volumes have different primaries");
+        }
+    }
+
+    fn run_for(&mut self, duration: Duration) {
+        let end = self.world.now + duration;
+        while self.world.now < end {
+            self.step();
+        }
+    }
+
+    fn run_until(&mut self, goal: &str, is_reached: impl Fn(&Self) -> bool) {
+        let deadline = self.world.now + HEAL_TIMEOUT;
+        while !is_reached(self) {
+            if self.world.now >= deadline {
+                for task in self.store.tasks().filter(|task| task.holds_resources()) {
+                    self.world.log(format_args!(
+                        "a task is {}: {}",
+                        task.state(),
+                        task.status_text()
+                    ));
+                }
+                self.world.require(false, format_args!("timed out waiting for {goal}"));
+            }
+            self.step();
+        }
+    }
+
+    /// Injects a fault that lasts until it is repaired.
+    fn fail(&mut self, host: usize, fault: Fault) {
+        self.world.inject(host, fault, Duration::MAX / 2);
+    }
+
+    /// Ends all faults, and requires the volumes to become protected without a command.
+    fn heal(&mut self) {
+        self.step();
+        self.world.repair_all();
+        self.run_until("protection", Self::is_healthy);
+    }
+
+    /// Returns whether the service writes, and the volumes are protected in the records and in fact.
+    fn is_healthy(&self) -> bool {
+        self.pause().is_zero()
+            && self.resources.iter().all(|resource| {
+                self.store.volume_by_name(resource.name).is_some_and(|volume| {
+                    mirror::can_switch(&self.store, volume)
+                        && resource.is_replicated(self.primary(), volume.mirror_bytes, &self.world)
+                })
+            })
+    }
+
+    /// Returns the longest time since a volume has acknowledged a write.
+    fn pause(&self) -> Duration {
+        let oldest = self.resources.iter().map(|one| one.ledger.last_acknowledgment).min();
+        self.world.now.saturating_sub(oldest.unwrap_or_default())
+    }
+
+    fn expect_outage(&mut self) {
+        self.run_for(OUTAGE_DURATION);
+        self.world.require(self.pause() >= OUTAGE_DURATION, "the service did not wait");
+    }
+
+    fn expect_protection(&self, expected: VolumeProtection) {
+        let status = mirror::status(&self.store, self.volume()).unwrap_or_default();
+        self.world.require(status.protection() == expected, format_args!("unexpected {status:?}"));
+    }
+
+    fn volume(&self) -> &Volume {
+        self.store.volume_by_name(self.resources[0].name).expect("the volume should have a record")
+    }
+
+    fn primary(&self) -> usize {
+        host_of(self.volume().node.expect("the volume should have a node"))
+    }
+
+    /// Returns the hosts of the primary and the standby.
+    fn roles(&self) -> (usize, usize) {
+        (
+            self.primary(),
+            host_of(self.volume().standby().expect("the volume should have a standby")),
+        )
+    }
+}

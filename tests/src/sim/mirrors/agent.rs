@@ -1,0 +1,182 @@
+//! A simulated agent. It runs the product's [`reconcile`] for each device, and models the tasks.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use shoal_core::store::Task;
+use shoal_mirror::{Assignment, reconcile};
+use shoal_proto::TaskId;
+use shoal_proto::v1::{
+    ClusterVolume, Inventory, MirrorCapability, MirrorReport, TaskState, VolumeCopy, VolumeMirror,
+    VolumeState,
+};
+
+use super::drbd::{Resource, overlay_address};
+use super::world::{Fault, World};
+use super::{HOSTS, Time, node_id};
+
+/// How often a device is reconciled although neither it nor its record has changed.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A message from the leader.
+#[derive(Clone, Default)]
+pub(super) struct Assignments {
+    pub(super) records: Vec<ClusterVolume>,
+    pub(super) tasks: Vec<Arc<Task>>,
+}
+
+/// A message to the leader.
+#[derive(Clone, Default)]
+pub(super) struct Status {
+    pub(super) inventory: Inventory,
+    pub(super) tasks: BTreeMap<TaskId, TaskState>,
+}
+
+pub(super) struct Agent {
+    host: usize,
+    id: String,
+    /// As in the product, these survive a reboot.
+    assignments: Assignments,
+    pub(super) status: Status,
+    /// Whether the status has changed since it was last sent.
+    pub(super) has_news: bool,
+    reconcile_at: Time,
+}
+
+impl Agent {
+    pub(super) fn new(host: usize) -> Self {
+        let mut status = Status::default();
+        status.inventory.mirror_capability = Some(MirrorCapability::default());
+        let (id, assignments) = (node_id(host).to_string(), Assignments::default());
+        Self { host, id, assignments, status, has_news: true, reconcile_at: Time::ZERO }
+    }
+
+    pub(super) fn receive(&mut self, assignments: Assignments) {
+        if self.assignments.records != assignments.records {
+            self.reconcile_at = Time::ZERO;
+        }
+        self.assignments = assignments;
+    }
+
+    pub(super) fn step(&mut self, resources: &mut [Resource], world: &mut World) {
+        let is_due = self.reconcile_at <= world.now;
+        if is_due {
+            self.reconcile_at = Time::MAX;
+        }
+        for resource in resources.iter_mut() {
+            if world.has_agent(self.host) && (resource.take_event(self.host) || is_due) {
+                self.supervise(resource, world);
+            }
+        }
+        if world.has_agent(self.host) {
+            self.run_tasks(resources, world);
+        } else {
+            self.reconcile_at = Time::ZERO;
+        }
+    }
+
+    fn supervise(&mut self, resource: &mut Resource, world: &mut World) {
+        let inventory = &mut self.status.inventory;
+        let record = self.assignments.records.iter().find(|record| record.name == resource.name);
+        let assignment = record.and_then(|record| Assignment::new(record, &self.id));
+        let (Some(record), Some(mut assignment)) = (record, assignment) else {
+            return resource.remove_device(self.host);
+        };
+        let peer =
+            (0..HOSTS).find(|host| assignment.peer_id() == Some(&node_id(*host).to_string()));
+        assignment.addresses =
+            peer.map(|peer| (overlay_address(self.host).into(), overlay_address(peer).into()));
+        let report = reconcile(&assignment, &mut resource.driver(self.host, world));
+        if !world.has_agent(self.host) {
+            return;
+        }
+        let mirror = assignment.mirror;
+        if !report.error.is_empty() || record.mirror_bytes > mirror.size_bytes {
+            self.reconcile_at = world.now + RETRY_INTERVAL;
+        }
+        if !mirror.restored && report.epoch == mirror.epoch {
+            if record.node_id != self.id {
+                inventory.volumes.remove(&record.name);
+            } else if report.mounted || !assignment.may_create {
+                let mirror = Some(VolumeMirror { id: mirror.id.clone(), ..Default::default() });
+                let copy_id = record.copy_id.clone();
+                let copy = VolumeCopy { copy_id, mirror, ..VolumeCopy::default() };
+                inventory.volumes.insert(record.name.clone(), copy);
+            }
+        }
+        if inventory.mirrors.get(&mirror.id) != Some(&report) {
+            world.log(format_args!("{}: host-{} is {}", record.name, self.host, describe(&report)));
+            inventory.mirrors.insert(mirror.id.clone(), report);
+            self.has_news = true;
+        }
+    }
+
+    fn run_tasks(&mut self, resources: &mut [Resource], world: &mut World) {
+        let (host, tasks) = (self.host, &self.assignments.tasks);
+        let stop = |resources: &mut [Resource]| {
+            resources.iter_mut().map(|one| one.stop_container(host)).filter(|done| !done).count()
+                == 0
+        };
+        self.status.tasks.retain(|id, state| {
+            tasks.iter().any(|task| task.id == *id)
+                || *state == TaskState::Running && !stop(resources)
+        });
+        for task in tasks {
+            let state = self.status.tasks.get(&task.id).copied().unwrap_or(task.state());
+            let is_wanted = task.desired <= TaskState::Running;
+            let next = match state {
+                _ if state.is_terminal() => continue,
+                TaskState::Running => {
+                    let is_alive = resources.iter().all(|one| one.has_container(host));
+                    if is_wanted && is_alive || !stop(resources) {
+                        continue;
+                    }
+                    if is_wanted { TaskState::Failed } else { TaskState::Shutdown }
+                }
+                _ if !is_wanted => TaskState::Shutdown,
+                _ if task.desired < TaskState::Running => TaskState::Ready,
+                _ => self.start(task, resources, world),
+            };
+            if self.status.tasks.insert(task.id, next) != Some(next) {
+                world.log(format_args!("host-{host}: task {:.6} is {next}", task.id.to_string()));
+                self.has_news = true;
+            }
+        }
+    }
+
+    /// Tries to start a task, and returns its next state.
+    fn start(&self, task: &Task, resources: &mut [Resource], world: &World) -> TaskState {
+        let records = &self.assignments.records;
+        let mut claims = task.volume_claims.iter();
+        if !claims.all(|claim| records.iter().any(|record| record.copy_id == claim.copy_id)) {
+            return TaskState::Rejected;
+        }
+        if records.iter().any(|record| record.state() != VolumeState::Ready)
+            || self.status.tasks.values().any(|state| *state == TaskState::Running)
+            || !resources.iter().all(|resource| resource.is_usable(self.host, world))
+            || world.has(self.host, Fault::DiskFailure)
+        {
+            return TaskState::Starting;
+        }
+        for resource in resources {
+            resource.start_container(self.host, world);
+        }
+        TaskState::Running
+    }
+}
+
+fn describe(report: &MirrorReport) -> String {
+    let flags = super::flags(&[
+        (report.primary, "primary"),
+        (report.mounted, "mounted"),
+        (report.suspended, "suspended"),
+        (report.requests_exclusion, "requests_exclusion"),
+        (report.refused, "refused"),
+    ]);
+    let (connection, disk, peer_disk) = (report.connection(), report.disk(), report.peer_disk());
+    format!(
+        "{connection:?} {disk:?}/{peer_disk:?} in epoch {} {flags} {}",
+        report.epoch, report.error
+    )
+}

@@ -1,0 +1,68 @@
+//! The generation UUIDs from which DRBD derives the direction and extent of a resync.
+
+/// The UUID with which every zeroed copy begins.
+const DAY_ZERO: u64 = 1;
+
+/// A UUID of 0 is unset.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Generations {
+    pub(super) current: u64,
+    /// The generation since which the bitmap has tracked changes.
+    bitmap: u64,
+    history: [u64; 2],
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Extent {
+    ChangedBlocks,
+    AllBlocks,
+}
+
+impl Generations {
+    pub(super) fn day_zero() -> Self {
+        Self { current: DAY_ZERO, ..Self::default() }
+    }
+
+    /// Starts a generation that the peer lacks, unless the bitmap already tracks one.
+    pub(super) fn diverge(&mut self, uuid: u64) {
+        if self.bitmap == 0 {
+            (self.bitmap, self.current) = (self.current, uuid);
+        }
+    }
+
+    /// Returns what `other` needs if it is an ancestor of this copy.
+    pub(super) fn lead_over(&self, other: &Self) -> Option<Extent> {
+        if self.current == other.current {
+            (self.bitmap != 0 && other.bitmap == 0).then_some(Extent::ChangedBlocks)
+        } else if other.current == 0 {
+            Some(Extent::AllBlocks)
+        } else if self.bitmap == other.current || self.bitmap == other.current + 1 {
+            // In the second case, DRBD assumes that the peer has missed the start of a resync.
+            Some(Extent::ChangedBlocks)
+        } else {
+            self.history.contains(&other.current).then_some(Extent::AllBlocks)
+        }
+    }
+
+    /// Returns what a resync must copy after a split brain, or `None` if the data is unrelated.
+    pub(super) fn divergence(&self, other: &Self) -> Option<Extent> {
+        if self.bitmap != 0 && self.bitmap == other.bitmap {
+            return Some(Extent::ChangedBlocks);
+        }
+        self.history.iter().any(|uuid| other.history.contains(uuid)).then_some(Extent::AllBlocks)
+    }
+
+    /// Returns the generation that the target has during the resync.
+    pub(super) fn begin_resync(&mut self, uuid: u64) -> u64 {
+        let next = if self.bitmap == 0 { uuid } else { self.bitmap + 1 };
+        self.retire_bitmap();
+        self.bitmap = next;
+        next
+    }
+
+    pub(super) fn retire_bitmap(&mut self) {
+        if self.bitmap != 0 {
+            self.history = [std::mem::take(&mut self.bitmap), self.history[0]];
+        }
+    }
+}

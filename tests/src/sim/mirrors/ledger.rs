@@ -1,0 +1,52 @@
+//! The safety invariants of one volume, from the client's point of view. They use no record or report.
+
+use super::world::World;
+
+/// Number of blocks of a device. The first is the filesystem's superblock.
+pub(super) const BLOCKS: usize = 6;
+
+/// The sequence number of the last write to each block.
+pub(super) type Blocks = [u64; BLOCKS];
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Write {
+    pub(super) block: usize,
+    pub(super) sequence: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Ledger {
+    issued: u64,
+    acknowledged: Blocks,
+    /// The host on which a container has most recently started.
+    owner: usize,
+    pub(super) starts: u64,
+    pub(super) last_acknowledgment: super::Time,
+}
+
+impl Ledger {
+    pub(super) fn issue(&mut self, world: &mut World) -> Write {
+        self.issued += 1;
+        Write { block: 1 + world.rng.below(BLOCKS as u64 - 1) as usize, sequence: self.issued }
+    }
+
+    pub(super) fn start(&mut self, host: usize, blocks: &Blocks, world: &World) {
+        (self.owner, self.starts) = (host, self.starts + 1);
+        self.check_complete(host, blocks, world);
+    }
+
+    pub(super) fn acknowledge(&mut self, host: usize, write: Write, world: &World) {
+        world.require(host == self.owner, format_args!("host-{host} is a second writer"));
+        self.acknowledged[write.block] = write.sequence;
+        self.last_acknowledgment = world.now;
+    }
+
+    pub(super) fn check_read(&self, host: usize, world: &World) {
+        world.require(host == self.owner, format_args!("host-{host} serves stale reads"));
+    }
+
+    pub(super) fn check_complete(&self, host: usize, blocks: &Blocks, world: &World) {
+        let is_complete = blocks.iter().zip(&self.acknowledged).all(|(has, needs)| has >= needs);
+        world.require(is_complete, format_args!("host-{host} lacks acknowledged writes"));
+    }
+}

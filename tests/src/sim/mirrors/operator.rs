@@ -1,0 +1,126 @@
+//! The operator's commands.
+
+use std::num::NonZeroU64;
+
+use shoal_core::node::{self, NodeUpdate};
+use shoal_core::store::{Cluster, Meta, Node, Store, Volume};
+use shoal_core::{deploy, encryption, mirror, volume};
+use shoal_proto::PROTOCOL_VERSION;
+use shoal_proto::v1::service_mode::Mode;
+use shoal_proto::v1::{
+    ClusterState, ContainerSpec, EncryptionMode, Mount, MountType, NodeAvailability,
+    NodeDescription, NodeRole, NodeSpec, NodeStatus, ReplicatedMode, ServiceMode, ServiceSpec,
+    StackService, StackSpec, StackVolume, StoreSnapshot, TaskSpec, WireguardKind,
+};
+
+use super::managers::Leader;
+use super::{HOSTS, Simulation, node_id};
+
+const MANAGERS: usize = 3;
+const GIB: u64 = 1 << 30;
+
+/// Returns a stack with one service that mounts all the volumes.
+fn stack(names: &[&str]) -> StackSpec {
+    let mounts = names.iter().map(|&name| Mount {
+        r#type: MountType::Volume.into(),
+        source: name.to_owned(),
+        target: format!("/{name}"),
+        ..Mount::default()
+    });
+    let volumes = names.iter().map(|&name| StackVolume {
+        key: name.to_owned(),
+        name: name.to_owned(),
+        mirror_bytes: GIB,
+        ..StackVolume::default()
+    });
+    let container =
+        ContainerSpec { image: "db:1".to_owned(), mounts: mounts.collect(), ..Default::default() };
+    let spec = Some(ServiceSpec {
+        name: "app_db".to_owned(),
+        task: Some(TaskSpec { container: Some(container), ..TaskSpec::default() }),
+        mode: Some(ServiceMode { mode: Some(Mode::Replicated(ReplicatedMode { replicas: 1 })) }),
+        ..ServiceSpec::default()
+    });
+    let services = vec![StackService { name: "db".to_owned(), spec, replicas_omitted: None }];
+    StackSpec { name: "app".to_owned(), services, volumes: volumes.collect(), ..Default::default() }
+}
+
+fn joined_node(host: usize) -> Node {
+    let raft_id = NonZeroU64::new(host as u64 + 1).filter(|_| host < MANAGERS);
+    let mut spec = NodeSpec { name: format!("host-{host}"), ..NodeSpec::default() };
+    spec.set_role(if raft_id.is_some() { NodeRole::Manager } else { NodeRole::Worker });
+    let mut description = NodeDescription { protocol: PROTOCOL_VERSION, ..Default::default() };
+    description.set_wireguard(WireguardKind::Kernel);
+    let (meta, status) = (Meta::default(), NodeStatus::default());
+    let overlay_address = Some(super::drbd::overlay_address(host));
+    Node { id: node_id(host), meta, spec, description, status, raft_id, overlay_address }
+}
+
+impl Simulation {
+    pub(super) fn create_cluster(&mut self) {
+        self.change(|_, context, changes| {
+            let encryption = Some(encryption::new_setting(EncryptionMode::On, 1));
+            let state =
+                ClusterState { protocol: PROTOCOL_VERSION, encryption, ..Default::default() };
+            changes.create(context, Cluster { meta: Meta::default(), state });
+            (0..HOSTS).for_each(|host| changes.create(context, joined_node(host)));
+        });
+    }
+
+    pub(super) fn deploy(&mut self, names: &[&str]) {
+        self.change(|store, context, changes| {
+            deploy::deploy_stack(store, stack(names), true, context, changes)
+                .expect("the stack should be valid");
+        });
+    }
+
+    pub(super) fn set_availability(&mut self, host: usize, availability: NodeAvailability) {
+        self.world.log(format_args!("operator: host-{host} becomes {availability:?}"));
+        let update = NodeUpdate { availability: Some(availability), ..NodeUpdate::default() };
+        self.change(|store, context, changes| {
+            let node = store.node(node_id(host)).expect("no node should be removed");
+            node::update(store, node, &update, context, changes)
+                .expect("the update should be valid");
+        });
+    }
+
+    pub(super) fn switch(&mut self) {
+        if self.store.volumes().all(|volume| mirror::can_switch(&self.store, volume)) {
+            self.edit_volumes("switch", mirror::begin_switch);
+        }
+    }
+
+    pub(super) fn replace_standby(&mut self, host: usize) {
+        let node = joined_node(host);
+        self.edit_volumes("replace the standby", |volume| mirror::set_standby(volume, &node));
+    }
+
+    /// Grows only the first volume, so that the states within a group differ.
+    pub(super) fn grow(&mut self) {
+        let name = self.resources[0].name;
+        self.edit_volumes("grow", |one| one.mirror_bytes += if one.name == name { GIB } else { 0 });
+    }
+
+    fn edit_volumes(&mut self, command: &str, edit: impl Fn(&mut Volume)) {
+        self.world.log(format_args!("operator: {command}"));
+        self.change(|store, context, changes| {
+            for old in store.volumes() {
+                let mut new = (**old).clone();
+                edit(&mut new);
+                changes.update(context, new);
+            }
+        });
+    }
+
+    pub(super) fn restore(&mut self, backup: StoreSnapshot) {
+        self.world.log("operator: restore the cluster");
+        self.store = Store::restore(backup).expect("the backup should be readable");
+        self.leader = Leader::new(&self.store);
+        // No session with the lost managers reaches the new managers.
+        self.old_reports.clear();
+        self.change(|store, context, changes| {
+            volume::mark_restored(store, context, changes);
+            node::mark_unknown(store, changes);
+        });
+    }
+}

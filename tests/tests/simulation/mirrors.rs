@@ -1,0 +1,84 @@
+//! The simulation of mirrored volumes. Odd seeds have a group of two volumes.
+
+use shoal_tests::sim::mirrors::{Check, availability, hazards, random};
+
+use super::run_seeds;
+
+const RANDOM_SEEDS: [&[u64]; 2] = [&[1, 2, 3, 4, 5, 6], &[7, 8, 9, 10, 11, 12]];
+const SCENARIO_SEEDS: [&[u64]; 1] = [&[1, 2]];
+
+#[test]
+fn random_faults_lose_no_write_and_heal_1() {
+    run_seeds(random::run, &RANDOM_SEEDS, 0);
+}
+
+#[test]
+fn random_faults_lose_no_write_and_heal_2() {
+    run_seeds(random::run, &RANDOM_SEEDS, 1);
+}
+
+#[test]
+fn single_fault_pauses_writes_for_at_most_30_seconds() {
+    run_seeds(availability::single_faults, &SCENARIO_SEEDS, 0);
+}
+
+#[test]
+fn ten_failovers_in_a_row_take_at_most_30_seconds_each() {
+    availability::repeated_failovers(1);
+}
+
+#[test]
+fn planned_changes_end_protected() {
+    run_seeds(availability::planned_changes, &SCENARIO_SEEDS, 0);
+}
+
+#[test]
+fn absent_standby_is_replaced_after_30_minutes() {
+    availability::absent_standby(1);
+}
+
+#[test]
+fn empty_disk_is_resynced_and_never_served() {
+    run_seeds(availability::replaced_disks, &SCENARIO_SEEDS, 0);
+}
+
+#[test]
+fn copies_wait_for_each_other_after_a_blackout() {
+    run_seeds(availability::blackout, &SCENARIO_SEEDS, 0);
+}
+
+#[test]
+fn writes_stay_frozen_until_the_exclusion_commits() {
+    run_seeds(availability::blocked_exclusion, &SCENARIO_SEEDS, 0);
+}
+
+#[test]
+fn each_check_averts_its_hazard() {
+    for check in [Check::ReportEpoch, Check::RecordEpoch, Check::Attachment, Check::FailoverDelay] {
+        hazards::run(check, false);
+    }
+}
+
+#[test]
+#[should_panic(expected = "lacks acknowledged writes")]
+fn writes_are_lost_without_the_leaders_epoch_check() {
+    hazards::run(Check::ReportEpoch, true);
+}
+
+#[test]
+#[should_panic(expected = "is a second writer")]
+fn two_copies_write_without_the_nodes_epoch_check() {
+    hazards::run(Check::RecordEpoch, true);
+}
+
+#[test]
+#[should_panic(expected = "lacks acknowledged writes")]
+fn writes_are_lost_without_the_attachment_check() {
+    hazards::run(Check::Attachment, true);
+}
+
+#[test]
+#[should_panic(expected = "serves stale reads")]
+fn reads_are_stale_without_the_failover_delay() {
+    hazards::run(Check::FailoverDelay, true);
+}
