@@ -22,8 +22,8 @@ impl Drbd {
         self.tear_down()?;
         self.storage.create_dir()?;
         // The loop device is writable, so that ext4 can replay its journal.
-        let disks = self.storage.open()?;
-        self.run_offline("mount", &["-text4", "-oro,nosuid,nodev,noexec", &disks.data])
+        let device = self.storage.open_untracked()?;
+        self.run_offline("mount", &["-text4", "-oro,nosuid,nodev,noexec", &device])
     }
 
     /// Undoes [`Self::mount_offline`], if it is in effect.

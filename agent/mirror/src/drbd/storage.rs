@@ -25,6 +25,7 @@ const SIZE_OFFSET: u64 = 0;
 /// Offset of the flags in DRBD's superblock.
 const FLAGS_OFFSET: u64 = 56;
 const CONSISTENT_FLAG: u32 = 1;
+const FULL_SYNC_FLAG: u32 = 1 << 3;
 const EXT4_MAGIC_OFFSET: u64 = 1080;
 const EXT4_MAGIC: [u8; 2] = [0x53, 0xEF];
 
@@ -89,9 +90,7 @@ impl Storage {
             // drbdmeta leaves the size at zero. DRBD would treat the first attachment as growth, and
             // mark every block for the resync.
             let sectors = size_bytes.next_multiple_of(BLOCK_BYTES) / SECTOR_BYTES;
-            open(&self.metadata)
-                .and_then(|file| file.write_all_at(&sectors.to_be_bytes(), SIZE_OFFSET))
-                .map_err(at(&self.metadata))?;
+            self.write_superblock(SIZE_OFFSET, &sectors.to_be_bytes())?;
         }
         sync(&self.metadata).and_then(|()| sync(&self.dir)).map_err(at(&self.metadata))
     }
@@ -104,6 +103,16 @@ impl Storage {
             data: loop_device::attach(&self.runner, &self.data)?,
             metadata: loop_device::attach(&self.runner, &self.metadata)?,
         })
+    }
+
+    /// Sets up a loop device for writes that bypass DRBD, and returns its path. The bitmap misses
+    /// those writes, so the copy's next resync covers every block.
+    pub(super) fn open_untracked(&self) -> Result<String, Error> {
+        // DRBD cannot attach a copy whose metadata is unreadable, but its files may be intact.
+        if let Some(flags) = read_at(&self.metadata, FLAGS_OFFSET).map(u32::from_be_bytes) {
+            self.write_superblock(FLAGS_OFFSET, &(flags | FULL_SYNC_FLAG).to_be_bytes())?;
+        }
+        loop_device::attach(&self.runner, &self.data)
     }
 
     /// Removes the loop devices.
@@ -142,6 +151,11 @@ impl Storage {
         let metadata_bytes = MIB + size_bytes.div_ceil(8 * BLOCK_BYTES).next_multiple_of(MIB);
         extend(&self.metadata, metadata_bytes).map_err(at(&self.metadata))?;
         extend(&self.data, size_bytes.next_multiple_of(BLOCK_BYTES)).map_err(at(&self.data))
+    }
+
+    fn write_superblock(&self, offset: u64, bytes: &[u8]) -> Result<(), Error> {
+        let file = open(&self.metadata).map_err(at(&self.metadata))?;
+        file.write_all_at(bytes, offset).and_then(|()| file.sync_data()).map_err(at(&self.metadata))
     }
 
     fn drbdmeta(&self, command: &[&str]) -> Result<(), Error> {
