@@ -12,6 +12,7 @@ mod ledger;
 mod managers;
 mod operator;
 pub mod random;
+pub mod recovery;
 mod world;
 
 use std::time::Duration;
@@ -62,7 +63,7 @@ fn flags(flags: &[(bool, &str)]) -> String {
 }
 
 impl Simulation {
-    /// Returns a cluster whose service has just started. With an odd seed, it has two volumes.
+    /// Returns a cluster whose stack has just been deployed. With an odd seed, it has two volumes.
     fn deployed(seed: u64, defeated: Option<Check>) -> Self {
         let (names, store) = (&["data", "wal"][..=(seed % 2) as usize], Store::default());
         let mut sim = Self {
@@ -79,7 +80,6 @@ impl Simulation {
         sim.create_cluster();
         sim.run_for(4 * TICK);
         sim.deploy(names);
-        sim.run_until("the first write", |sim| sim.pause().is_zero());
         sim
     }
 
@@ -99,8 +99,9 @@ impl Simulation {
         }
         self.step_managers();
         if self.last_transition == self.world.now {
-            let is_restored = |one: &Volume| one.mirror.as_ref().is_some_and(|one| one.restored);
-            let is_together = self.store.volumes().any(|one| is_restored(one))
+            let is_open =
+                |one: &Volume| one.is_unwritten() || one.mirror.iter().any(|one| one.restored);
+            let is_together = self.store.volumes().any(|one| is_open(one))
                 || self.store.volumes().all(|one| one.node == self.volume().node);
             self.world.require(is_together, "the volumes have different primaries");
         }
@@ -148,6 +149,7 @@ impl Simulation {
             && self.resources.iter().all(|resource| {
                 self.store.volume_by_name(resource.name).is_some_and(|volume| {
                     mirror::can_switch(&self.store, volume)
+                        && volume.running_operation().is_none()
                         && resource.is_replicated(self.primary(), volume.mirror_bytes, &self.world)
                 })
             })

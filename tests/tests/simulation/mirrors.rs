@@ -1,6 +1,6 @@
 //! The simulation of mirrored volumes. Odd seeds have a group of two volumes.
 
-use shoal_tests::sim::mirrors::{Check, availability, hazards, random};
+use shoal_tests::sim::mirrors::{Check, availability, hazards, random, recovery};
 
 use super::run_seeds;
 
@@ -50,6 +50,16 @@ fn copies_wait_for_each_other_after_a_blackout() {
 #[test]
 fn writes_stay_frozen_until_the_exclusion_commits() {
     run_seeds(availability::blocked_exclusion, &SCENARIO_SEEDS, 0);
+}
+
+#[test]
+fn outdated_standby_serves_only_after_its_adoption() {
+    run_seeds(recovery::outdated_standby, &SCENARIO_SEEDS, 0);
+}
+
+#[test]
+fn removed_node_is_replaced_at_once() {
+    run_seeds(recovery::removed_node, &SCENARIO_SEEDS, 0);
 }
 
 #[test]

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_core::store::Task;
-use shoal_mirror::{Assignment, reconcile};
+use shoal_mirror::{Assignment, Driver, reconcile};
 use shoal_proto::TaskId;
 use shoal_proto::v1::{
-    ClusterVolume, Inventory, MirrorCapability, MirrorReport, TaskState, VolumeCopy, VolumeMirror,
-    VolumeState,
+    ClusterVolume, Inventory, MirrorCapability, MirrorReport, MirrorState, NodeCondition,
+    TaskState, UnschedulableReason, VolumeCopy, VolumeMirror, VolumeState,
 };
 
 use super::drbd::{Resource, overlay_address};
@@ -18,6 +18,8 @@ use super::{HOSTS, Time, node_id};
 
 /// How often a device is reconciled although neither it nor its record has changed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a host that shuts down waits for its mirrors to be handed over.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A message from the leader.
 #[derive(Clone, Default)]
@@ -42,6 +44,9 @@ pub(super) struct Agent {
     /// Whether the status has changed since it was last sent.
     pub(super) has_news: bool,
     reconcile_at: Time,
+    /// Until when a restarted agent has a session, but does not supervise its devices yet.
+    starting_until: Time,
+    shutdown_deadline: Option<Time>,
 }
 
 impl Agent {
@@ -49,7 +54,16 @@ impl Agent {
         let mut status = Status::default();
         status.inventory.mirror_capability = Some(MirrorCapability::default());
         let (id, assignments) = (node_id(host).to_string(), Assignments::default());
-        Self { host, id, assignments, status, has_news: true, reconcile_at: Time::ZERO }
+        Self {
+            host,
+            id,
+            assignments,
+            status,
+            has_news: true,
+            reconcile_at: Time::ZERO,
+            starting_until: Time::ZERO,
+            shutdown_deadline: None,
+        }
     }
 
     pub(super) fn receive(&mut self, assignments: Assignments) {
@@ -60,6 +74,15 @@ impl Agent {
     }
 
     pub(super) fn step(&mut self, resources: &mut [Resource], world: &mut World) {
+        if world.has(self.host, Fault::PowerCut) || world.has(self.host, Fault::AgentCrash) {
+            self.status.inventory.mirrors.clear();
+            (self.status.inventory.unschedulable_reason, self.shutdown_deadline) = (None, None);
+            (self.starting_until, self.reconcile_at) =
+                (world.now + world.rng.millis(0, 1500), Time::ZERO);
+        }
+        if world.now < self.starting_until {
+            return;
+        }
         let is_due = self.reconcile_at <= world.now;
         if is_due {
             self.reconcile_at = Time::MAX;
@@ -71,8 +94,30 @@ impl Agent {
         }
         if world.has_agent(self.host) {
             self.run_tasks(resources, world);
+            self.finish_shutdown(resources, world);
         } else {
             self.reconcile_at = Time::ZERO;
+        }
+    }
+
+    pub(super) fn begin_shutdown(&mut self, world: &mut World) {
+        world.log(format_args!("operator: reboot host-{}", self.host));
+        let reason =
+            self.status.inventory.unschedulable_reason.insert(UnschedulableReason::default());
+        reason.set_condition(NodeCondition::HostShutdown);
+        (self.shutdown_deadline, self.has_news) = (Some(world.now + SHUTDOWN_TIMEOUT), true);
+    }
+
+    fn finish_shutdown(&self, resources: &mut [Resource], world: &mut World) {
+        let Some(deadline) = self.shutdown_deadline else { return };
+        let mut mirrors = self.assignments.records.iter().flat_map(|record| &record.mirror);
+        if world.now >= deadline || mirrors.all(|one| one.state() == MirrorState::Standalone) {
+            for resource in resources {
+                // The host goes down even if this fails.
+                let _ = resource.driver(self.host, world).tear_down();
+            }
+            let duration = world.random_duration();
+            world.inject(self.host, Fault::PowerCut, duration);
         }
     }
 
@@ -81,8 +126,11 @@ impl Agent {
         let record = self.assignments.records.iter().find(|record| record.name == resource.name);
         let assignment = record.and_then(|record| Assignment::new(record, &self.id));
         let (Some(record), Some(mut assignment)) = (record, assignment) else {
-            return resource.remove_device(self.host);
+            // This fails only if the agent is killed, and is then repeated.
+            let _ = resource.driver(self.host, world).tear_down();
+            return;
         };
+        resource.select(self.host, &assignment.mirror.id);
         let peer =
             (0..HOSTS).find(|host| assignment.peer_id() == Some(&node_id(*host).to_string()));
         assignment.addresses =
@@ -102,7 +150,8 @@ impl Agent {
                 let mirror = Some(VolumeMirror { id: mirror.id.clone(), ..Default::default() });
                 let copy_id = record.copy_id.clone();
                 let copy = VolumeCopy { copy_id, mirror, ..VolumeCopy::default() };
-                inventory.volumes.insert(record.name.clone(), copy);
+                self.has_news |=
+                    inventory.volumes.insert(record.name.clone(), copy.clone()) != Some(copy);
             }
         }
         if inventory.mirrors.get(&mirror.id) != Some(&report) {

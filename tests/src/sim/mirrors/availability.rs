@@ -8,9 +8,9 @@ use super::world::Fault;
 use super::{Simulation, TICK};
 
 /// The documented limit for a failover.
-const MAX_FAILOVER: Duration = Duration::from_secs(30);
+pub(super) const MAX_FAILOVER: Duration = Duration::from_secs(30);
 /// Limit for an exclusion or a switch.
-const MAX_PAUSE: Duration = Duration::from_secs(15);
+pub(super) const MAX_PAUSE: Duration = Duration::from_secs(15);
 const ELECTION_DURATION: Duration = Duration::from_secs(3);
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
@@ -34,19 +34,25 @@ pub fn repeated_failovers(seed: u64) {
     }
 }
 
-/// Switches, grows and drains, and replaces the standby on request.
+/// Moves and grows the volumes, drains a node and reboots a host.
 pub fn planned_changes(seed: u64) {
     let mut sim = Simulation::protected(seed, None);
     let (first, second) = sim.roles();
-    sim.switch();
+    sim.move_to(second);
     sim.expect_roles((second, first));
     sim.grow();
     sim.expect_roles((second, first));
     sim.set_availability(second, NodeAvailability::Drain);
     sim.expect_roles((first, second));
     let third = (0..3).find(|host| ![first, second].contains(host)).unwrap_or_default();
-    sim.replace_standby(third);
-    sim.expect_roles((first, third));
+    sim.move_to(third);
+    sim.expect_roles((third, first));
+    // The host is the primary at its first shutdown, and the standby at its second.
+    for _ in 0..2 {
+        sim.agents[third].begin_shutdown(&mut sim.world);
+        sim.keep_writing(2 * MAX_FAILOVER, MAX_PAUSE);
+        sim.expect_roles((first, third));
+    }
 }
 
 /// Loses the standby permanently, and then the primary.
@@ -105,7 +111,8 @@ pub fn blocked_exclusion(seed: u64) {
 }
 
 impl Simulation {
-    fn survive(&mut self, fault: Fault, is_primary: bool, duration: Duration) {
+    /// Injects one fault into a protected cluster, and checks its effect on the service.
+    pub(super) fn survive(&mut self, fault: Fault, is_primary: bool, duration: Duration) {
         use Fault::{DiskFailure, Partition, Pause, PowerCut, ReplicationCut};
         let ((primary, standby), starts) = (self.roles(), self.resources[0].ledger.starts);
         let host = if is_primary { primary } else { standby };
@@ -128,7 +135,7 @@ impl Simulation {
         self.world.require(max_pause == MAX_FAILOVER || !has_restarted, "the service restarted");
     }
 
-    fn keep_writing(&mut self, duration: Duration, max_pause: Duration) {
+    pub(super) fn keep_writing(&mut self, duration: Duration, max_pause: Duration) {
         let end = self.world.now + duration;
         while self.world.now < end {
             self.step();

@@ -31,6 +31,7 @@ pub(super) struct Resource {
 
 #[derive(Default)]
 struct Replica {
+    mirror_id: String,
     saved: SavedState,
     storage: Storage,
     device: Device,
@@ -192,7 +193,7 @@ impl Resource {
     }
 
     /// Returns the blocks that the device reads, which a diskless device fetches from its peer.
-    fn visible_blocks(&self, host: usize) -> Blocks {
+    pub(super) fn visible_blocks(&self, host: usize) -> Blocks {
         let device = &self.replicas[host].device;
         let is_remote = device.is_connected() && device.disk != MirrorDisk::UpToDate;
         self.replicas[if is_remote { device.peer } else { host }].storage.blocks
@@ -225,8 +226,11 @@ impl Resource {
         std::mem::take(&mut self.replicas[host].device.has_event)
     }
 
-    pub(super) fn remove_device(&mut self, host: usize) {
-        self.replicas[host].remove_device();
+    /// Starts from nothing if an unwritten volume has been given another device.
+    pub(super) fn select(&mut self, host: usize, mirror_id: &str) {
+        if self.replicas[host].mirror_id != mirror_id {
+            self.replicas[host] = Replica { mirror_id: mirror_id.to_owned(), ..Replica::default() };
+        }
     }
 
     /// Deletes the copy and its saved state, as replacing the disk does.

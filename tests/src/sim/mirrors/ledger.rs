@@ -41,6 +41,11 @@ impl Ledger {
         self.last_acknowledgment = world.now;
     }
 
+    /// Gives up the writes that `blocks` lacks.
+    pub(super) fn accept(&mut self, blocks: Blocks) {
+        self.acknowledged = blocks;
+    }
+
     pub(super) fn check_read(&self, host: usize, world: &World) {
         world.require(host == self.owner, format_args!("host-{host} serves stale reads"));
     }

@@ -11,12 +11,16 @@ use shoal_core::dispatch::status_reports::Reports;
 use shoal_core::node::{self, Registration};
 use shoal_core::settings::Settings;
 use shoal_core::store::{Change, Changes, Conflict, Event, Object, Store, Volume};
+use shoal_core::volume_operation;
 use shoal_proto::api::time::timestamp;
-use shoal_proto::v1::{Inventory, NodeDescription, NodeState, TaskStatus, TaskStatusUpdate};
+use shoal_proto::v1::{
+    Inventory, NodeDescription, NodeState, ReportVolumeStepRequest, TaskStatus, TaskStatusUpdate,
+    VolumeOperationKind, VolumePhase,
+};
 
 use super::agent::{Assignments, Status};
 use super::world::{Check, Fault};
-use super::{HOSTS, Simulation, Time, flags, node_id};
+use super::{HOSTS, Simulation, Time, flags, host_of, node_id};
 
 /// The state that is lost when the leader changes.
 pub(super) struct Leader {
@@ -70,6 +74,7 @@ impl Simulation {
         }
         (0..HOSTS).for_each(|host| self.exchange(host));
         self.expire_nodes();
+        self.report_step();
         if self.leader.reports.next_due().is_some() {
             let batch = self.leader.reports.take(&self.store, self.world.now);
             self.commit(batch.changes).expect("reports should not conflict");
@@ -185,11 +190,12 @@ impl Simulation {
     fn register(&mut self, host: usize) -> Session {
         let (id, agent) = (node_id(host), &mut self.agents[host]);
         agent.has_news = true;
-        let volumes = agent.status.inventory.volumes.clone();
+        let Inventory { volumes, unschedulable_reason, .. } = agent.status.inventory.clone();
         self.change(|store, context, changes| {
-            let old = store.node(id).expect("no node should be removed");
+            let old = store.node(id).expect("the node should exist");
             let registration = Registration {
                 description: NodeDescription { volumes, ..old.description.clone() },
+                unschedulable_reason,
                 ..Registration::default()
             };
             let new = node::registered(store, old, &registration, context.now);
@@ -200,6 +206,30 @@ impl Simulation {
         Session { generation, version: 0, to_agent: VecDeque::new(), to_leader: VecDeque::new() }
     }
 
+    /// Completes the step of a move that waits for a node. Only a switch can succeed.
+    fn report_step(&mut self) {
+        let Some(operation) = self.store.busy_volumes().find_map(|one| one.running_operation())
+        else {
+            return;
+        };
+        let Some(id) = operation.acting_node().and_then(|id| id.parse().ok()) else { return };
+        let is_in_use = operation.phase() == VolumePhase::Stopping
+            && self.resources[0].has_container(host_of(id));
+        if is_in_use || !self.world.reaches_managers(host_of(id)) || self.world.rng.chance(50) {
+            return;
+        }
+        let is_switch = operation.kind() == VolumeOperationKind::Switch;
+        let report = ReportVolumeStepRequest {
+            operation_id: operation.id.clone(),
+            phase: operation.phase,
+            error: if is_switch { "" } else { "files are not simulated" }.to_owned(),
+            ..ReportVolumeStepRequest::default()
+        };
+        self.change(|store, context, changes| {
+            volume_operation::report(store, id, &report, context, changes);
+        });
+    }
+
     fn expire_nodes(&mut self) {
         let (store, liveness, now) = (&self.store, &mut self.leader.liveness, self.world.now);
         let silent = (0..HOSTS).filter(|host| self.leader.sessions[*host].is_none()).map(node_id);
@@ -208,9 +238,9 @@ impl Simulation {
         liveness.track(awaited.map(|node| node.id), now);
         let timeout = Settings::from_store(store).node_down_after;
         for id in liveness.take_timed_out(|_| timeout, now, true) {
-            self.world.log(format_args!("host-{} is marked down", super::host_of(id)));
+            self.world.log(format_args!("host-{} is marked down", host_of(id)));
             self.change(|store, context, changes| {
-                let old = store.node(id).expect("no node should be removed");
+                let old = store.node(id).expect("the node should exist");
                 node::record_changes(old, node::marked_down(old, context.now), context, changes);
             });
         }
@@ -224,6 +254,7 @@ fn describe(volume: &Volume) -> String {
         (mirror.excluding, "excluding"),
         (mirror.demoting, "demoting"),
         (mirror.restored, "restored"),
+        (volume.running_operation().is_some(), "moving"),
     ]);
     let (name, primary, state) = (&volume.name, &volume.node_name, mirror.state());
     format!(

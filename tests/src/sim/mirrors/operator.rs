@@ -3,20 +3,19 @@
 use std::num::NonZeroU64;
 
 use shoal_core::node::{self, NodeUpdate};
-use shoal_core::store::{Cluster, Meta, Node, Store, Volume};
-use shoal_core::{deploy, encryption, mirror, volume};
+use shoal_core::store::{Changes, Cluster, Meta, Node, Store, Volume};
+use shoal_core::{deploy, encryption, mirror, volume, volume_operation};
 use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
-    ClusterState, ContainerSpec, EncryptionMode, Mount, MountType, NodeAvailability,
-    NodeDescription, NodeRole, NodeSpec, NodeStatus, ReplicatedMode, ServiceMode, ServiceSpec,
-    StackService, StackSpec, StackVolume, StoreSnapshot, TaskSpec, WireguardKind,
+    ClusterState, ContainerSpec, EncryptionMode, Mount, MountType, MoveVolumeRequest,
+    NodeAvailability, NodeDescription, NodeRole, NodeSpec, NodeStatus, ReplicatedMode, ServiceMode,
+    ServiceSpec, StackService, StackSpec, StackVolume, StoreSnapshot, TaskSpec, WireguardKind,
 };
 
 use super::managers::Leader;
 use super::{HOSTS, Simulation, node_id};
 
-const MANAGERS: usize = 3;
 const GIB: u64 = 1 << 30;
 
 /// Returns a stack with one service that mounts all the volumes.
@@ -46,9 +45,9 @@ fn stack(names: &[&str]) -> StackSpec {
 }
 
 fn joined_node(host: usize) -> Node {
-    let raft_id = NonZeroU64::new(host as u64 + 1).filter(|_| host < MANAGERS);
+    let raft_id = NonZeroU64::new(host as u64 + 1);
     let mut spec = NodeSpec { name: format!("host-{host}"), ..NodeSpec::default() };
-    spec.set_role(if raft_id.is_some() { NodeRole::Manager } else { NodeRole::Worker });
+    spec.set_role(NodeRole::Manager);
     let mut description = NodeDescription { protocol: PROTOCOL_VERSION, ..Default::default() };
     description.set_wireguard(WireguardKind::Kernel);
     let (meta, status) = (Meta::default(), NodeStatus::default());
@@ -78,21 +77,48 @@ impl Simulation {
         self.world.log(format_args!("operator: host-{host} becomes {availability:?}"));
         let update = NodeUpdate { availability: Some(availability), ..NodeUpdate::default() };
         self.change(|store, context, changes| {
-            let node = store.node(node_id(host)).expect("no node should be removed");
+            let node = store.node(node_id(host)).expect("the node should exist");
             node::update(store, node, &update, context, changes)
                 .expect("the update should be valid");
         });
     }
 
+    /// Starts a switch directly, without the steps of a move that need the primary's agent.
     pub(super) fn switch(&mut self) {
-        if self.store.volumes().all(|volume| mirror::can_switch(&self.store, volume)) {
-            self.edit_volumes("switch", mirror::begin_switch);
+        self.edit_volumes("switch", mirror::begin_switch);
+    }
+
+    /// Moves the volumes, unless the cluster refuses.
+    pub(super) fn move_to(&mut self, host: usize) {
+        self.world.log(format_args!("operator: move to host-{host}"));
+        let (name, to) = (self.volume().name.clone(), node_id(host).to_string());
+        let request = MoveVolumeRequest { name, to, force: true };
+        self.change(|store, context, changes| {
+            if volume_operation::start_move(store, &request, context, changes).is_err() {
+                *changes = Changes::default();
+            }
+        });
+    }
+
+    /// Adopts the copies on `host`, and accepts the loss of the writes that they lack.
+    pub(super) fn adopt(&mut self, host: usize) {
+        self.world.log(format_args!("operator: adopt the copies on host-{host}"));
+        let name = self.resources[0].name;
+        self.change(|store, context, changes| {
+            let node = store.node(node_id(host)).expect("the node should exist");
+            volume::adopt(store, name, node, context, changes).expect("the copy should be usable");
+        });
+        for resource in &mut self.resources {
+            resource.ledger.accept(resource.visible_blocks(host));
         }
     }
 
-    pub(super) fn replace_standby(&mut self, host: usize) {
-        let node = joined_node(host);
-        self.edit_volumes("replace the standby", |volume| mirror::set_standby(volume, &node));
+    pub(super) fn remove_node(&mut self, host: usize) {
+        self.world.log(format_args!("operator: remove host-{host}"));
+        self.change(|store, context, changes| {
+            let node = store.node(node_id(host)).expect("the node should exist");
+            node::remove(store, node, true, context, changes).expect("the node should be down");
+        });
     }
 
     /// Grows only the first volume, so that the states within a group differ.
@@ -119,6 +145,9 @@ impl Simulation {
         // No session with the lost managers reaches the new managers.
         self.old_reports.clear();
         self.change(|store, context, changes| {
+            let mut cluster = (**store.cluster().expect("the cluster should exist")).clone();
+            cluster.state.epoch += 1;
+            changes.update(context, cluster);
             volume::mark_restored(store, context, changes);
             node::mark_unknown(store, changes);
         });

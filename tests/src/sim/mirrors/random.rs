@@ -4,11 +4,15 @@ use std::time::Duration;
 
 use shoal_proto::v1::{NodeAvailability, StoreSnapshot};
 
+use super::availability::MAX_FAILOVER;
+use super::world::Fault;
 use super::{HOSTS, Simulation, TICK};
 
 /// Number of bursts of faults. The cluster must heal after each.
 const ROUNDS: usize = 3;
 const ROUND_DURATION: Duration = Duration::from_secs(60);
+/// How long faults interrupt the creation of the volumes.
+const CREATION_DURATION: Duration = Duration::from_secs(10);
 
 /// Runs the scenario that `seed` determines.
 ///
@@ -17,6 +21,10 @@ const ROUND_DURATION: Duration = Duration::from_secs(60);
 /// Panics if an invariant is violated, or the volumes do not become protected without a command.
 pub fn run(seed: u64) {
     let mut sim = Simulation::deployed(seed, None);
+    sim.world.interruption_rate = sim.world.pick(&[0, 15]);
+    sim.run_for(CREATION_DURATION);
+    sim.world.repair_all();
+    sim.run_until("the first write", |sim| sim.pause().is_zero());
     let mut backup = sim.store.snapshot();
     for _ in 0..ROUNDS {
         // A low rate lets long transitions finish, and a high rate makes faults overlap.
@@ -33,6 +41,11 @@ pub fn run(seed: u64) {
         (0..HOSTS).for_each(|host| sim.set_availability(host, NodeAvailability::Active));
         sim.heal();
     }
+    // Nothing that the faults have left behind may weaken the guarantee.
+    sim.run_for(2 * ROUND_DURATION);
+    sim.heal();
+    let (fault, is_primary) = (sim.world.pick(&Fault::ALL), sim.world.rng.chance(70));
+    sim.survive(fault, is_primary, MAX_FAILOVER + 2 * TICK);
 }
 
 impl Simulation {
@@ -41,16 +54,17 @@ impl Simulation {
         let (primary, standby) =
             (self.primary(), self.volume().standby().map_or(any, super::host_of));
         let host = self.world.pick(&[primary, primary, standby, standby, any]);
-        match self.world.rng.below(if self.has_leader { 42 } else { 28 }) {
+        match self.world.rng.below(if self.has_leader { 44 } else { 28 }) {
             0..28 => self.world.inject_random(host),
-            28..32 => self.switch(),
+            28..32 => self.move_to(standby),
             32 => self.set_availability(host, NodeAvailability::Drain),
             33 => self.set_availability(host, NodeAvailability::Active),
             34 => self.grow(),
-            35..37 => self.replace_standby(any),
+            35..37 => self.move_to(any),
             37 => *backup = self.store.snapshot(),
             38 => self.restore(backup.clone()),
             39 => self.has_leader = false,
+            40..42 => self.agents[host].begin_shutdown(&mut self.world),
             _ => self.repeat_old_report(),
         }
     }

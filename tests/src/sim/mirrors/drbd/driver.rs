@@ -243,13 +243,20 @@ impl Driver for FakeDriver<'_> {
         self.ensure_responsive()?;
         self.replica().device.is_mounted = false;
         self.interleave()?;
+        self.ensure_responsive()?;
         let device = &mut self.replica().device;
         (device.is_primary, device.has_event) = (false, true);
         Ok(())
     }
 
     fn tear_down(&mut self) -> Outcome {
+        if self.replica().device.attachment == 0 {
+            return Ok(());
+        }
         self.begin("tear_down")?;
+        if self.replica().device.is_primary && self.ensure_responsive().is_ok() {
+            self.demote()?;
+        }
         self.resource.stop_container(self.host);
         self.resource.close(self.host, MirrorConnection::Standalone, self.world);
         self.replica().detach();
