@@ -36,7 +36,7 @@ impl World {
                 }
             });
         }
-        world.convert(GIB);
+        world.convert(1 << 30);
         world
     }
 
