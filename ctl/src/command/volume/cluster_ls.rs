@@ -132,7 +132,8 @@ fn join(records: &[ClusterVolume], mut nodes: BTreeMap<String, NodeVolumes>) -> 
         entries.push(Entry { volume, node, status, record: Some(record) });
         if let Some(standby) = records::standby(record) {
             if let Some(node) = nodes.get_mut(&standby.node_id) {
-                node.volumes.retain(|one| one.name != record.name);
+                // The last report of a lost primary still has the volume.
+                node.volumes.retain(|one| one.name != record.name || one.stale);
             }
             let volume = Volume {
                 labels,
