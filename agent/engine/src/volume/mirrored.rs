@@ -92,7 +92,7 @@ impl Volumes {
         device_of(&dir).map_or(dir, |id| self.device_root(&id))
     }
 
-    fn owner(&self, id: &str) -> Option<Owner> {
+    fn device_owner(&self, id: &str) -> Option<Owner> {
         serde_json::from_slice(&fs::read(self.device_dir(id).join(OWNER_FILE)).ok()?).ok()
     }
 
@@ -103,7 +103,7 @@ impl Volumes {
     fn set_owner(&self, record: &ClusterVolume, mirror: &VolumeMirror) -> io::Result<()> {
         let (name, copy_id) = (record.name.clone(), record.copy_id.clone());
         let owner = Owner { name, copy_id, size_bytes: mirror.size_bytes, epoch: mirror.epoch };
-        if self.owner(&mirror.id).as_ref() == Some(&owner) {
+        if self.device_owner(&mirror.id).as_ref() == Some(&owner) {
             return Ok(());
         }
         let (dir, text) = (self.device_dir(&mirror.id), serde_json::to_vec(&owner)?);
@@ -129,7 +129,8 @@ impl Volumes {
 
     /// Describes a device for the inventory. The epoch of a current copy changes too often.
     pub(super) fn describe_device(&self, id: String, is_stale: bool) -> VolumeMirror {
-        let (size_bytes, epoch) = self.owner(&id).map_or((0, 0), |own| (own.size_bytes, own.epoch));
+        let (size_bytes, epoch) =
+            self.device_owner(&id).map_or((0, 0), |own| (own.size_bytes, own.epoch));
         let epoch = if is_stale { epoch } else { 0 };
         VolumeMirror { id, size_bytes, epoch, ..VolumeMirror::default() }
     }
@@ -167,7 +168,7 @@ impl Volumes {
         let root = self.device_root(&id);
         match rustix::fs::statvfs(&root).ok().filter(|_| is_mount_point(&root)) {
             Some(disk) => disk.f_blocks.saturating_sub(disk.f_bfree).saturating_mul(disk.f_frsize),
-            None => self.owner(&id).map_or(0, |owner| owner.size_bytes),
+            None => self.device_owner(&id).map_or(0, |owner| owner.size_bytes),
         }
     }
 }

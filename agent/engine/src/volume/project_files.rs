@@ -266,9 +266,6 @@ impl Volumes {
         &self,
         request: &CompareVolumeFilesRequest,
     ) -> Result<BTreeMap<String, FileAction>, VolumeError> {
-        if self.is_suspended(&request.name) {
-            return Err(VolumeError::Suspended(request.name.clone()));
-        }
         self.merge(request)?.compare().map_err(self.failed(&request.name))
     }
 

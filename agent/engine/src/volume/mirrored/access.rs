@@ -81,7 +81,10 @@ impl Devices {
     }
 }
 
-fn unmounted(name: &str, state: &DeviceState) -> VolumeError {
+fn unusable(name: &str, state: &DeviceState) -> VolumeError {
+    if state.is_suspended {
+        return VolumeError::Suspended(name.to_owned());
+    }
     let reason = match state.error.as_str() {
         "" => format!("see \"ctl volume inspect {name}\""),
         error => error.to_owned(),
@@ -104,19 +107,20 @@ impl Volumes {
         }
     }
 
-    /// Returns the reason to wait if the node `own` is a volume's primary, but has not mounted it.
+    /// Returns the reason to wait if the node `own` is a volume's primary, but cannot use it yet.
     pub(crate) fn pending_device(&self, own: &str, name: &str) -> Option<VolumeError> {
         let records = self.records.borrow();
         let record = records.values().find(|one| one.name == name && one.node_id == own)?;
         let state = self.devices.state(&live_mirror(record)?.id);
-        (!state.is_mounted || !state.has_role).then(|| unmounted(name, &state))
+        (!state.is_mounted || !state.has_role || state.is_suspended).then(|| unusable(name, &state))
     }
 
     /// Checks that the volume `name` may use the device `id`. Does not block.
     pub(in crate::volume) fn check_device(&self, name: &str, id: &str) -> Result<(), VolumeError> {
         match self.devices.state(id) {
             DeviceState { has_role: false, .. } => Err(VolumeError::Retired(name.to_owned())),
-            state if !state.is_mounted => Err(unmounted(name, &state)),
+            // A thread that blocks on the device would keep the agent from exiting.
+            state if !state.is_mounted || state.is_suspended => Err(unusable(name, &state)),
             _ => Ok(()),
         }
     }
@@ -133,7 +137,7 @@ impl Volumes {
         // The sender is in `self`.
         let _ = states.wait_for(|all| all.get(id).is_some_and(is_settled)).await;
         let state = self.devices.state(id);
-        if state.is_mounted { Ok(()) } else { Err(unmounted(name, &state)) }
+        if state.is_mounted { Ok(()) } else { Err(unusable(name, &state)) }
     }
 
     /// Makes the data of a mirrored volume readable, even if the volume is stale. Returns `None` for
@@ -144,9 +148,12 @@ impl Volumes {
             let reason = "this copy is incomplete, because its resync did not finish".to_owned();
             return Err(VolumeError::Unmounted { name: name.to_owned(), reason });
         }
+        if self.is_suspended(name) {
+            return Err(VolumeError::Suspended(name.to_owned()));
+        }
         let reference = self.devices.add_reader(&id);
         let mounted = timeout(DEVICE_TIMEOUT, self.await_device(name, &id)).await;
-        mounted.map_err(|_| unmounted(name, &DeviceState::default()))??;
+        mounted.map_err(|_| unusable(name, &DeviceState::default()))??;
         Ok(Some(ReadGuard { id, states: self.devices.states.subscribe(), _reference: reference }))
     }
 

@@ -82,7 +82,9 @@ impl Volumes {
     /// Returns whether the record is from an old cluster backup or from before a power loss.
     fn has_newer_copy(&self, record: &ClusterVolume, mirror: &VolumeMirror) -> bool {
         supersedes(&self.identity(&record.name).copy_id, &record.copy_id)
-            || self.owner(&mirror.id).is_some_and(|own| supersedes(&own.copy_id, &record.copy_id))
+            || self
+                .device_owner(&mirror.id)
+                .is_some_and(|own| supersedes(&own.copy_id, &record.copy_id))
     }
 
     fn become_standby(&self, record: &ClusterVolume, mirror: &VolumeMirror) -> io::Result<()> {
@@ -137,7 +139,7 @@ impl Volumes {
         if !self.has_owner(id) {
             return Ok(Goal::Delete);
         }
-        let owner = self.owner(id).ok_or(ErrorKind::InvalidData)?;
+        let owner = self.device_owner(id).ok_or(ErrorKind::InvalidData)?;
         let name = match self.dir(&owner.name).exists() {
             true => self.stale_name(&owner.name),
             false => owner.name,
