@@ -103,6 +103,10 @@ fn volume(error: &VolumeError, message: String) -> Status {
         }
         VolumeError::OptionsDiffer(_)
         | VolumeError::Held { .. }
+        | VolumeError::Standby { .. }
+        | VolumeError::Unmounted { .. }
+        | VolumeError::Retired(_)
+        | VolumeError::Suspended(_)
         | VolumeError::HasOptions(_)
         | VolumeError::HasFiles { .. }
         | VolumeError::DirInUse { .. }
