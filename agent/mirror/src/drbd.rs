@@ -198,11 +198,15 @@ impl Driver for Drbd {
     }
 
     fn tear_down(&mut self) -> Result<(), Error> {
-        if self.resource.status()?.is_some_and(|device| device.primary) {
+        if let Some(device) = self.resource.status()?.filter(|device| device.primary) {
             match self.demote() {
                 Err(Error::Suspended) => {
                     self.resource.abandon_writes()?;
                     self.release()?;
+                }
+                Err(error) if !device.is_attached() => {
+                    // The standby cannot take over from a failed disk while it is connected.
+                    return self.resource.disconnect().and(Err(error));
                 }
                 result => result?,
             }
