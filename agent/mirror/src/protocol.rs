@@ -5,6 +5,7 @@
 //! - A primary that has requested an exclusion does not connect before it is granted. The request
 //!   therefore stays true however late it commits.
 
+use shoal_proto::stable_hash;
 use shoal_proto::v1::{MirrorConnection, MirrorDisk, MirrorReport, MirrorState};
 
 use crate::{Assignment, Contents, Driver, Promotion, SavedState};
@@ -63,6 +64,7 @@ fn run<D: Driver>(assignment: &Assignment<'_>, driver: &mut D) -> Result<MirrorR
         refused: saved.attempts >= MAX_ATTEMPTS,
         roles: (assignment.mirror.restored && outcome.is_ok()).then(|| saved.roles()),
         resync_percent: device.resync_percent.map(|percent| percent - percent % PROGRESS_STEP),
+        size_bytes: if assignment.mirror.restored { saved.size_bytes } else { device.size_bytes },
         ..device
     })
 }
@@ -91,11 +93,7 @@ impl<D: Driver> Replica<'_, D> {
             }
             return Err(error);
         }
-        if mirror.restored {
-            // The leader may choose another port and secret.
-            return if self.device.is_connected() { Ok(()) } else { self.disconnect() };
-        }
-        if mirror.epoch < self.saved.epoch {
+        if mirror.restored || mirror.epoch < self.saved.epoch {
             Ok(())
         } else if self.assignment.standby_id() == Some(node_id) {
             self.stand_by()
@@ -239,15 +237,18 @@ impl<D: Driver> Replica<'_, D> {
     }
 
     fn connect(&mut self) -> Outcome<D> {
-        match self.device.connection() {
-            MirrorConnection::Connected => self.save(|saved| saved.attempts = 0),
-            MirrorConnection::Connecting => Ok(()),
-            MirrorConnection::Standalone | MirrorConnection::Unspecified => {
-                let Some(link) = self.assignment.link() else { return Err(Error::NoPath) };
-                self.act(|driver| driver.connect(&link))?;
-                self.save(|saved| saved.attempts = MAX_ATTEMPTS.min(saved.attempts + 1))
-            }
+        if self.device.is_connected() {
+            return self.save(|saved| saved.attempts = 0);
         }
+        let Some(link) = self.assignment.link() else { return Err(Error::NoPath) };
+        let digest = stable_hash(format!("{} {} {}", link.local, link.peer, link.secret));
+        if self.device.connection() == MirrorConnection::Connecting && self.saved.link == digest {
+            return Ok(());
+        }
+        self.disconnect()?;
+        self.save(|saved| saved.link = digest)?;
+        self.act(|driver| driver.connect(&link))?;
+        self.save(|saved| saved.attempts = MAX_ATTEMPTS.min(saved.attempts + 1))
     }
 
     fn disconnect(&mut self) -> Outcome<D> {

@@ -15,6 +15,10 @@ pub struct SavedState {
     standby_id: String,
     standalone: bool,
     standby_count: u32,
+    /// The largest size that a record has asked for.
+    pub(crate) size_bytes: u64,
+    /// Digest of the parameters with which the device last began to connect.
+    pub(crate) link: u64,
     /// The `standby_count` at which the copy last belonged to the pair. `None` until it is created.
     pub(crate) generation: Option<u32>,
     pub(crate) needs_format: bool,
@@ -35,6 +39,7 @@ impl SavedState {
         assignment.standby_id().unwrap_or_default().clone_into(&mut self.standby_id);
         self.standalone = mirror.state() == MirrorState::Standalone;
         self.standby_count = mirror.standby_count;
+        self.size_bytes = self.size_bytes.max(mirror.size_bytes);
         self.requests_exclusion &= assignment.is_primary() && !self.standalone;
         if assignment.is_primary() {
             self.generation = self.generation.and(Some(mirror.standby_count));
