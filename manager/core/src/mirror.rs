@@ -28,10 +28,8 @@ pub use transition::{begin_switch, set_standby};
 use crate::store::{Store, Volume};
 use crate::text::{MAX_NAME_LEN, MAX_TEXT_LEN, truncate};
 pub use crate::volume::device::{incapability, new_device};
+use crate::volume::device::MAX_EPOCH;
 use pair::Pair;
-
-/// Highest epoch that a node may claim to have seen. It leaves room for all later transitions.
-const MAX_EPOCH: u64 = u64::MAX / 2;
 
 /// Returns whether the standby has every acknowledged write and its node could take over.
 #[must_use]
@@ -72,3 +70,6 @@ pub(crate) fn sanitize(
     };
     own.into_iter().filter_map(|id| Some((id.clone(), bounded(reports.get(id)?)))).collect()
 }
+
+#[cfg(test)]
+mod tests;

@@ -8,6 +8,9 @@ use crate::clock_random::Context;
 use crate::store::{Node, Store, Volume};
 use crate::upgrade::cluster_protocol;
 
+/// Highest epoch that a node may claim to have seen. It leaves room for all later transitions.
+pub(crate) const MAX_EPOCH: u64 = u64::MAX / 2;
+
 /// Returns why `node` cannot hold a copy of a mirror.
 #[must_use]
 pub fn incapability(node: &Node) -> Option<&str> {

@@ -8,13 +8,11 @@ use shoal_proto::v1::{
     MirrorDisk, MirrorReport, MirrorState, NodeState, VolumeMirror, VolumeState,
 };
 
+use super::device::MAX_EPOCH;
 use super::{VolumeError, copy_id, group};
 use crate::clock_random::Context;
 use crate::lookup;
 use crate::store::{Changes, Node, Store, Volume};
-
-/// Limit for an epoch that a node reports, which leaves room for later transitions.
-const MAX_EPOCH: u64 = u64::MAX / 2;
 
 /// Returns whether `node` is the volume's primary or standby.
 pub(super) fn is_member(volume: &Volume, node: &Node) -> bool {

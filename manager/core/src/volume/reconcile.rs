@@ -8,7 +8,7 @@ use shoal_proto::v1::{NodeState, TaskState, VolumeState, VolumeUser};
 use shoal_proto::{Feature, Timestamp, VolumeId};
 
 use super::placement::{is_unclaimed, newer_copy};
-use super::{copy_id, describe, mirror_copy, mounts};
+use super::{copy_id, describe, device, mirror_copy, mounts};
 use crate::clock_random::Context;
 use crate::store::{Changes, Event, Object, ServiceMode, Slot, Store, Task, Volume};
 use crate::upgrade::cluster_protocol;
@@ -64,7 +64,7 @@ pub(crate) fn run(store: &Store, id: VolumeId, context: &mut Context<'_>, change
         user.former = !is_mounted(store, old, user);
     }
     observe_current_copy(store, &mut volume);
-    super::device::follow_size(store, &mut volume, context);
+    device::follow_size(store, &mut volume, context);
     mirror_copy::observe(store, &mut volume);
     date_stale_copies(store, &mut volume);
     observe_stale_copies(store, &mut volume);
@@ -155,6 +155,10 @@ fn observe_current_copy(store: &Store, volume: &mut Volume) {
     if copy.removed {
         volume.state = VolumeState::Removed;
     } else if volume.state != VolumeState::Ready && !may_be_elsewhere() {
+        // The node has kept a plain volume that was created by hand after the task was scheduled.
+        if volume.state == VolumeState::New && copy.mirror.is_none() {
+            volume.mirror = None;
+        }
         volume.state = VolumeState::Ready;
     }
 }
