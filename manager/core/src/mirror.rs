@@ -27,8 +27,8 @@ pub use transition::{begin_switch, set_standby};
 
 use crate::store::{Store, Volume};
 use crate::text::{MAX_NAME_LEN, MAX_TEXT_LEN, truncate};
-pub use crate::volume::device::{incapability, new_device};
 use crate::volume::device::MAX_EPOCH;
+pub use crate::volume::device::{incapability, new_device};
 use pair::Pair;
 
 /// Returns whether the standby has every acknowledged write and its node could take over.

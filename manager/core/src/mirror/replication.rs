@@ -69,7 +69,9 @@ fn planned_exclusion(pair: &Pair<'_>, is_replaced: bool) -> Option<String> {
     let name = &pair.standby.node?.spec.name;
     if pair.standby.is_shutting_down() {
         Some(format!("the standby {name} shut down"))
-    } else if pair.primary.is_shutting_down() && (pair.mirror.state() == Syncing || pair.can_switch()) {
+    } else if pair.primary.is_shutting_down()
+        && (pair.mirror.state() == Syncing || pair.can_switch())
+    {
         // No switch has begun, so the primary must be able to start alone when it returns.
         Some(format!("the primary {} shut down", pair.volume.node_name))
     } else if is_replaced {

@@ -15,11 +15,13 @@ use shoal_proto::volume::mirror::PORTS;
 
 use super::*;
 use crate::control_loops::Control;
-use crate::encryption;
 use crate::dispatch::assignment::Assignments;
 use crate::dispatch::catalog::Catalog;
+use crate::encryption;
 use crate::store::Node;
-use crate::testing::{Cluster, edge_cluster, host_port, node, service, spec_of, stack, task_spec_of};
+use crate::testing::{
+    Cluster, edge_cluster, host_port, node, service, spec_of, stack, task_spec_of,
+};
 
 const SIZE: u64 = 1 << 30;
 const PRIMARY: u128 = 2;
@@ -47,14 +49,16 @@ impl World {
             cluster.put(node);
         }
         let (mut stack, mut db) = (stack(1, "app"), service(1, "db", 1));
-        let declared = StackVolume { name: "data".into(), mirror_bytes: SIZE, ..Default::default() };
+        let declared =
+            StackVolume { name: "data".into(), mirror_bytes: SIZE, ..Default::default() };
         std::sync::Arc::make_mut(&mut stack.spec).volumes.push(declared);
         let mut mount = Mount { source: "data".into(), target: "/data".into(), ..Mount::default() };
         mount.set_type(MountType::Volume);
         task_spec_of(&mut db).container.as_mut().unwrap().mounts.push(mount);
         cluster.put(stack);
         cluster.put(db);
-        let mut world = Self { control: Control::new(&cluster.store), cluster, uptime: Duration::ZERO };
+        let mut world =
+            Self { control: Control::new(&cluster.store), cluster, uptime: Duration::ZERO };
         world.wait(0);
         world
     }
@@ -64,7 +68,8 @@ impl World {
         self.cluster.now += Duration::from_secs(seconds);
         for _ in 0..3 {
             self.control.resync(&self.cluster.store);
-            let pass = self.cluster.with(|store, context| self.control.run(store, self.uptime, context));
+            let pass =
+                self.cluster.with(|store, context| self.control.run(store, self.uptime, context));
             self.cluster.apply(pass.changes);
         }
     }
@@ -226,7 +231,8 @@ fn only_the_pair_receives_the_secret() {
     world.cluster.put(volume);
     let store = &world.cluster.store;
     let knows_secret = |number| {
-        let own = Assignments::for_node(store, &Catalog::from_store(store), NodeId::from_bits(number));
+        let own =
+            Assignments::for_node(store, &Catalog::from_store(store), NodeId::from_bits(number));
         String::from_utf8_lossy(&own.snapshot().encode_to_vec()).contains(&secret)
     };
     assert_eq!([PRIMARY, 3, 4].map(knows_secret), [true, true, false]);
