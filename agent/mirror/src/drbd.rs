@@ -1,4 +1,5 @@
-//! The [`Driver`] for the kernel's DRBD 8.4, on loop devices over preallocated files.
+//! The [`Driver`] for the kernel's DRBD 8.4, on loop devices over preallocated files
+//! (decision 0126).
 //!
 //! A thread that does I/O on a suspended device cannot be killed, so only child processes touch the
 //! filesystem. Observing a device starts no process, and is cheap enough to poll.
