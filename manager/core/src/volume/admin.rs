@@ -48,7 +48,7 @@ pub enum VolumeError {
         name: String,
         /// The node.
         node: String,
-        /// What is wrong with the copy.
+        /// The problem with the copy.
         reason: &'static str,
     },
     /// A standby cannot be adopted while its primary works.
