@@ -63,6 +63,16 @@ fn removed_node_is_replaced_at_once() {
 }
 
 #[test]
+fn restored_cluster_finds_the_current_primary_and_size() {
+    run_seeds(recovery::restore_during_reboot, &SCENARIO_SEEDS, 0);
+}
+
+#[test]
+fn copies_reconnect_with_the_secret_of_a_restored_cluster() {
+    run_seeds(recovery::reboot_after_restore, &SCENARIO_SEEDS, 0);
+}
+
+#[test]
 fn each_check_averts_its_hazard() {
     for check in [Check::ReportEpoch, Check::RecordEpoch, Check::Attachment, Check::FailoverDelay] {
         hazards::run(check, false);

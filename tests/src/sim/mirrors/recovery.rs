@@ -1,4 +1,4 @@
-//! Scenarios in which an operator deals with a lost node. Each panics if an invariant is violated.
+//! Scenarios in which an operator repairs the cluster. Each panics if an invariant is violated.
 
 use std::time::Duration;
 
@@ -38,4 +38,32 @@ pub fn removed_node(seed: u64) {
         sim.keep_writing(MAX_FAILOVER, MAX_FAILOVER);
         sim.run_until("a new standby", Simulation::is_healthy);
     }
+}
+
+/// Restores a cluster backup from before a failover and a growth, while the primary reboots.
+pub fn restore_during_reboot(seed: u64) {
+    let mut sim = Simulation::protected(seed, None);
+    let backup = sim.store.snapshot();
+    sim.survive(Fault::PowerCut, true, MAX_FAILOVER);
+    sim.grow();
+    sim.heal();
+    let (primary, size_bytes) = (sim.primary(), sim.volume().mirror_bytes);
+    sim.fail(primary, Fault::PowerCut);
+    sim.restore(backup);
+    sim.expect_outage();
+    sim.heal();
+    let is_current = (sim.primary(), sim.volume().mirror_bytes) == (primary, size_bytes);
+    sim.world.require(is_current, "the record has its former primary or size");
+}
+
+/// Reboots the primary just after a restore, while the standby uses the former port and secret.
+pub fn reboot_after_restore(seed: u64) {
+    let mut sim = Simulation::protected(seed, None);
+    let backup = sim.store.snapshot();
+    sim.survive(Fault::PowerCut, true, MAX_FAILOVER);
+    sim.restore(backup);
+    sim.run_until("the roles", |sim| sim.volume().mirror.iter().all(|mirror| !mirror.restored));
+    sim.fail(sim.primary(), Fault::PowerCut);
+    sim.run_for(MAX_PAUSE);
+    sim.heal();
 }

@@ -31,19 +31,17 @@ impl Resource {
         let own = &self.replicas[host].device;
         let (peer, other) = (own.peer, &self.replicas[own.peer].device);
         let has_path = world.can_replicate(host) && world.can_replicate(peer);
+        let is_expected = other.connection == Connecting
+            && other.peer == host
+            && other.credentials == own.credentials;
         match own.connection {
             Connected if self.reaches_peer(host, world) => self.receive_state(host, world),
             // A reachable peer that has closed its socket resets the connection.
             Connected if world.now >= own.timeout_at || has_path && world.rng.chance(50) => {
                 self.close(host, Connecting, world);
             }
-            Connecting if has_path && other.connection == Connecting => {
-                if other.peer == host
-                    && other.credentials == own.credentials
-                    && world.rng.chance(25)
-                {
-                    self.shake_hands(host, peer, world);
-                }
+            Connecting if has_path && is_expected && world.rng.chance(25) => {
+                self.shake_hands(host, peer, world);
             }
             _ => {}
         }
@@ -52,15 +50,17 @@ impl Resource {
     fn receive_state(&mut self, host: usize, world: &mut World) {
         let other = &self.replicas[self.replicas[host].device.peer];
         let (peer_disk, is_peer_primary) = (other.device.disk, other.device.is_primary);
+        let has_caught_up = other.storage.is_consistent;
         let peer_generation = other.storage.generations.current;
         let Replica { storage, device, .. } = &mut self.replicas[host];
         device.timeout_at = world.now + PING_TIMEOUT + PING_INTERVAL * world.pick(&[1, 2]);
         device.has_event |= std::mem::replace(&mut device.peer_disk, peer_disk) != peer_disk;
+        // Packets arrive in order, so a later failure of the peer's disk does not hide this.
+        if device.is_sync_source && has_caught_up {
+            storage.generations.retire_bitmap();
+            (storage.bitmap, storage.has_crashed) = (0, false);
+        }
         match (device.disk, peer_disk) {
-            (UpToDate, UpToDate) if device.is_sync_source => {
-                storage.generations.retire_bitmap();
-                (storage.bitmap, storage.has_crashed) = (0, false);
-            }
             (UpToDate, Diskless) if device.is_primary || is_peer_primary => {
                 storage.generations.diverge(world.rng.next());
             }
