@@ -128,6 +128,7 @@ impl Agent {
         let (Some(record), Some(mut assignment)) = (record, assignment) else {
             // This fails only if the agent is killed, and is then repeated.
             let _ = resource.driver(self.host, world).tear_down();
+            self.has_news |= inventory.mirrors.remove(resource.mirror_id(self.host)).is_some();
             return;
         };
         resource.select(self.host, &assignment.mirror.id);

@@ -238,6 +238,10 @@ impl Resource {
         self.replicas[host] = Replica::default();
     }
 
+    pub(super) fn mirror_id(&self, host: usize) -> &str {
+        &self.replicas[host].mirror_id
+    }
+
     pub(super) fn disk(&self, host: usize) -> MirrorDisk {
         self.replicas[host].device.disk
     }
