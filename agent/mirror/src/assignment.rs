@@ -6,7 +6,7 @@ use shoal_proto::v1::{ClusterVolume, VolumeMirror, VolumeState};
 
 use crate::Link;
 
-/// What the cluster asks of one copy of a mirror.
+/// The desired state of one copy of a mirror.
 #[derive(Debug, Clone, Copy)]
 pub struct Assignment<'a> {
     /// The device's record.

@@ -6,7 +6,7 @@ use shoal_proto::v1::MirrorReport;
 
 use crate::SavedState;
 
-/// What DRBD assumes about a new copy.
+/// The initial contents of a new copy, as its metadata describes them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Contents {
     /// All zeros and consistent, with the generation UUID with which every device begins.

@@ -1,7 +1,7 @@
 //! A node's half of the protocol for mirrored volumes (decision 0123).
 //!
 //! [`reconcile`] makes one DRBD device follow its volume's record and returns the report for the
-//! leader. It does all I/O through a [`Driver`], and the process may be killed between any two calls.
+//! leader. It does all I/O through a [`Driver`], and may be killed between any two calls.
 
 mod assignment;
 pub mod drbd;

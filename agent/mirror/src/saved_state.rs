@@ -1,4 +1,4 @@
-//! What a node remembers about its copy across reboots.
+//! The state that a node keeps about its copy across reboots.
 
 use serde::{Deserialize, Serialize};
 use shoal_proto::v1::{MirrorRoles, MirrorState};

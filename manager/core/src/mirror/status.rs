@@ -94,7 +94,8 @@ fn protection(store: &Store, pair: &Pair<'_>) -> (Protection, String) {
         return (
             lacking,
             format!(
-                "the standby {name} is down; bring it back, or it is replaced after 30 minutes if another node is suitable"
+                "the standby {name} is down; bring it back, or it is replaced after 30 minutes if \
+                 another node is suitable"
             ),
         );
     }
@@ -110,7 +111,8 @@ fn protection(store: &Store, pair: &Pair<'_>) -> (Protection, String) {
             return (
                 lacking,
                 format!(
-                    "the resync to {name} failed and is retried; check its disk, and the network between the nodes with \"ctl node check\""
+                    "the resync to {name} failed and is retried; check its disk, and the network \
+                     between the nodes with \"ctl node check\""
                 ),
             );
         }

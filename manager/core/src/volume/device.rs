@@ -62,7 +62,8 @@ pub(crate) fn wait_reason(store: &Store, volume: &Volume) -> Option<String> {
             return Some(format!("{primary} was shut down, and the volume returns with it"));
         }
         _ if node.is_none() => format!(
-            "the primary {primary} has left the cluster; rejoin that host and run \"ctl node reclaim NODE\""
+            "the primary {primary} has left the cluster; rejoin that host and run \"ctl node \
+             reclaim NODE\""
         ),
         _ if ready.is_none() => format!("the primary {primary} is down; bring it back"),
         (_, Some(report)) if report.mounted && !report.suspended => return None,
@@ -82,7 +83,7 @@ pub(crate) fn wait_reason(store: &Store, volume: &Volume) -> Option<String> {
     Some(format!("{problem}, or {}", advice::choices(store, volume, '"')))
 }
 
-/// Replaces the device of an unwritten volume whose size was changed, as after a size that did not fit.
+/// Replaces the device of an unwritten volume whose requested size has changed.
 pub(super) fn follow_size(store: &Store, volume: &mut Volume, context: &mut Context<'_>) {
     let differs = volume
         .mirror
