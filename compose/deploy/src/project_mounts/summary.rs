@@ -57,7 +57,9 @@ pub(super) fn summarize(
             let is_data = mount.r#type() == MountType::Volume || !mount.read_only;
             let is_planned =
                 plan.iter().any(|(path, _)| path.service == index && is_mount_of(mount, path));
-            if is_data && mount.is_node_local() && !is_planned {
+            let is_mirrored =
+                spec.volumes.iter().any(|one| one.name == mount.source && one.mirror_bytes > 0);
+            if is_data && mount.is_node_local() && !is_planned && !is_mirrored {
                 add(MountNotice::PinnedToData, mount.source.clone(), &service.name);
             }
         }

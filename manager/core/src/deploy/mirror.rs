@@ -40,8 +40,8 @@ pub enum MirrorProblem {
     #[error("x-shoal-mirror cannot be combined with {0}; remove one of them")]
     Conflict(&'static str),
     #[error(
-        "a mirror cannot shrink; set x-shoal-mirror to at least {}m ({}), or remove the mirror \
-         first", bytes >> 20, ByteSize(*bytes)
+        "a mirror cannot shrink; set x-shoal-mirror to at least {}m, or remove the mirror \
+         first", bytes >> 20
     )]
     Shrink { bytes: u64 },
     #[error("global service {0} cannot use a mirrored volume; make it a replicated service")]
@@ -177,7 +177,14 @@ fn announce_state(store: &Store, old: &Volume, new: &Volume, summary: &mut Deplo
     if new.mirror.is_some() && (1..new.mirror_bytes).contains(&old.mirror_bytes) {
         summary.notes.push(format!("growing {new} to {}", ByteSize(new.mirror_bytes)));
     }
-    let status = mirror::status(store, new).filter(|status| !status.message.is_empty());
+    // The nodes have not yet reported whether a new size fits.
+    let mirror_bytes = if new.mirror.is_some() {
+        new.mirror_bytes.min(old.mirror_bytes)
+    } else {
+        new.mirror_bytes
+    };
+    let status = mirror::status(store, &Volume { mirror_bytes, ..new.clone() })
+        .filter(|status| !status.message.is_empty());
     summary.warnings.extend(status.map(|status| format!("{new} is {status}")));
 }
 

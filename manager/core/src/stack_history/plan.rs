@@ -83,10 +83,41 @@ pub fn plan(
         plan.warnings.extend(simulate(&mut next, &changed, context));
         plan.tasks = services.iter().filter_map(|one| task_plan(store, &next, one)).collect();
     }
+    summary.converted_volumes.iter().for_each(|volume| add_conversion(store, volume, &mut plan));
     let volume_nodes = after.volumes.iter().filter_map(|volume| {
         Some((volume.name.clone(), next.volume_by_name(&volume.name)?.node?.to_string()))
     });
     Ok(PlanStackResponse { plan: Some(plan), volume_nodes: volume_nodes.collect() })
+}
+
+/// Adds the conversion of the volume `name`, which can happen although no spec changes.
+fn add_conversion(store: &Store, name: &str, plan: &mut StackPlan) {
+    let Some(volume) = store.volume_by_name(name) else { return };
+    if !plan.changes.iter().any(|one| one.kind == "volume" && one.name == volume.source) {
+        let storage = |is_mirror| Some(if is_mirror { "mirror" } else { "directory" }.to_owned());
+        let (before, after) = (storage(volume.mirror.is_some()), storage(volume.mirror.is_none()));
+        plan.changes.push(ObjectDiff {
+            kind: "volume".to_owned(),
+            name: name.to_owned(),
+            action: DiffAction::Update.into(),
+            fields: vec![FieldDiff {
+                path: "storage".to_owned(),
+                before,
+                after,
+                ..FieldDiff::default()
+            }],
+        });
+    }
+    for task in store.volume_tasks(volume.id).filter(|task| task.is_live()) {
+        let (service, task) = (task.service_name.to_string(), name_of(task));
+        match plan.tasks.iter_mut().find(|one| one.service == service) {
+            Some(known) if known.restart.contains(&task) || known.stop.contains(&task) => {}
+            Some(known) => known.restart.push(task),
+            None => {
+                plan.tasks.push(TaskPlan { service, restart: vec![task], ..TaskPlan::default() })
+            }
+        }
+    }
 }
 
 /// Names the present users of the volumes that are new to the stack, but already have data.

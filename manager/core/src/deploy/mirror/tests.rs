@@ -13,7 +13,7 @@ use super::*;
 use crate::deploy::{WriterOptions, check_writers, deploy_stack};
 use crate::orchestrator::rollout::Tracker;
 use crate::revision::set_replicas;
-use crate::stack_history::{self, Cause, RollbackOptions};
+use crate::stack_history::{self, Cause, PlanOptions, RollbackOptions};
 use crate::store::{self, Meta, Service};
 use crate::testing::{Cluster, declared, node, stack_spec};
 use crate::view;
@@ -153,6 +153,13 @@ fn unchanged_file_converts_the_volume_once_its_node_is_capable() {
     assert_eq!((record(&cluster).mirror_bytes, record(&cluster).operation), (1 << 30, None));
 
     make_capable(&mut cluster);
+    let (planned, _) = cluster.propose(|store, context, changes| {
+        let mut summary = deploy_stack(store, app(1), true, context, changes).unwrap();
+        apply_mirrors(store, &mut summary, context, changes).unwrap();
+        let options = PlanOptions { source: None, is_rollback: false, reveal: false };
+        stack_history::plan(store, "app", options, summary, context, changes).unwrap()
+    });
+    assert_eq!(planned.plan.unwrap().changes[0].fields[0].after(), "mirror");
     let second = deploy(&mut cluster, &app(1)).unwrap();
     assert!(second.warnings.concat().contains("this stops app_db"), "{second:?}");
     assert_eq!(deploy(&mut cluster, &app(1)).unwrap().converted_volumes, [NAME]);
