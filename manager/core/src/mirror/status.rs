@@ -116,7 +116,9 @@ fn protection(store: &Store, pair: &Pair<'_>) -> (Protection, String) {
                 ),
             );
         }
-        MirrorState::Standalone if was_protected => return (lacking, mirror.reason.clone()),
+        MirrorState::Standalone | MirrorState::Syncing if was_protected && !is_connected => {
+            return (lacking, mirror.reason.clone());
+        }
         MirrorState::Standalone | MirrorState::Syncing => {
             return (Protection::Syncing, format!("the standby {name} is catching up"));
         }

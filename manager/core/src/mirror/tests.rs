@@ -237,3 +237,18 @@ fn only_the_pair_receives_the_secret() {
     };
     assert_eq!([PRIMARY, 3, 4].map(knows_secret), [true, true, false]);
 }
+
+#[test]
+fn volume_stays_degraded_until_its_copies_connect() {
+    let mut world = World::new();
+    world.serve();
+    world.report(PRIMARY, |_| {});
+    world.report(3, |_| {});
+    assert_eq!(world.mirror().state(), MirrorState::Syncing);
+    let degraded_at = Some(world.cluster.with(|_, context| context.stamp()));
+    let mirror = Some(VolumeMirror { degraded_at, ..world.mirror() });
+    world.cluster.put(Volume { mirror, ..world.volume() });
+    world.assert_status(VolumeProtection::Degraded, "");
+    world.report(3, |report| report.set_connection(MirrorConnection::Connected));
+    world.assert_status(VolumeProtection::Syncing, "catching up");
+}
