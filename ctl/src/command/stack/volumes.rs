@@ -6,8 +6,9 @@ use std::time::Duration;
 use shoal_docker::filter::wildcard;
 use shoal_proto::v1::{
     ClusterVolume, ClusterVolumeRequest, GetInfoRequest, ListNodesRequest, ListStacksRequest,
-    ListVolumesRequest, NodeState, StackSpec, Volume, VolumeRequest,
+    ListVolumesRequest, NodeState, StackSpec, Volume, VolumeCopy, VolumeRequest,
 };
+use shoal_proto::volume::copy_id;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
@@ -101,17 +102,18 @@ impl StackVolumes {
     ) -> anyhow::Result<(Vec<NodeVolumes>, Vec<ClusterVolume>)> {
         let own = client.control.get_info(GetInfoRequest {}).await?.into_inner().node_id;
         let nodes = client.list(ListNodesRequest::default()).await?;
-        let mut lost = records::list(client).await?;
-        lost.retain(|record| {
+        let mut used = records::list(client).await?;
+        used.retain(|record| {
             self.matches_name(&record.name)
                 && record.users.iter().any(|user| self.services.contains(&user.service))
                 && !records::is_path(record)
-                && nodes.iter().all(|node| node.id != record.node_id)
         });
+        let mut lost = used.clone();
+        lost.retain(|record| nodes.iter().all(|node| node.id != record.node_id));
         let mut found = Vec::new();
         for node in nodes {
-            let reported = node.description.unwrap_or_default().volumes.into_keys();
-            let reported = reported.filter(|name| self.matches_name(name));
+            let copies = node.description.unwrap_or_default().volumes;
+            let reported = copies.keys().filter(|name| self.matches_name(name)).cloned();
             let mut volumes: Vec<_> =
                 reported.map(|name| Volume { name, ..Volume::default() }).collect();
             let is_ready = node.status.is_some_and(|status| status.state() == NodeState::Ready);
@@ -130,7 +132,12 @@ impl StackVolumes {
                 {
                     Ok(listed) => {
                         volumes = listed.into_inner().volumes;
-                        volumes.retain(|volume| self.owns(volume));
+                        volumes.retain(|volume| {
+                            self.owns(volume)
+                                || copies
+                                    .get(&volume.name)
+                                    .is_some_and(|copy| is_former_standby(copy, &used))
+                        });
                     }
                     Err(_) => client = None,
                 }
@@ -196,6 +203,14 @@ impl StackVolumes {
         }
         Ok(outcome.code)
     }
+}
+
+/// Returns whether `copy` began as the standby of one of `records`. Such a copy has no stack label
+/// until a task mounts it.
+fn is_former_standby(copy: &VolumeCopy, records: &[ClusterVolume]) -> bool {
+    let id =
+        copy_id::volume(&copy.copy_id).filter(|_| copy.mirror.is_some() && copy.stack.is_empty());
+    id.is_some_and(|id| records.iter().any(|record| record.id == id.to_string()))
 }
 
 /// Returns the name in the compose file of a volume `NAME[.slotN][.stale-N]`.
