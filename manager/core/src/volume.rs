@@ -37,7 +37,7 @@ use crate::store::{Node, Store};
 const MAX_LISTED_NODES: usize = 5;
 
 /// Joins the names of the first few nodes.
-fn node_names(store: &Store, nodes: impl IntoIterator<Item = NodeId>) -> String {
+pub(crate) fn node_names(store: &Store, nodes: impl IntoIterator<Item = NodeId>) -> String {
     let mut names = nodes.into_iter().filter_map(|id| Some(store.node(id)?.spec.name.as_str()));
     let mut listed: Vec<&str> = names.by_ref().take(MAX_LISTED_NODES).collect();
     listed.sort_unstable();

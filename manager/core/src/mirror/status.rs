@@ -11,6 +11,7 @@ use super::pair::Pair;
 use super::placement::{free_ports, obstacle, standby_refusal};
 use crate::store::{Store, Volume};
 use crate::volume::device::{incapability, wait_reason};
+use crate::volume::node_names;
 
 /// Maximum number of unsuitable nodes that a message explains.
 const MAX_REFUSALS: usize = 3;
@@ -149,7 +150,10 @@ fn protection(store: &Store, pair: &Pair<'_>) -> (Protection, String) {
 
 fn without_standby(store: &Store, pair: &Pair<'_>, members: &[Arc<Volume>]) -> String {
     let mut refusals = Vec::new();
-    for node in store.nodes().filter(|node| Some(node.id) != pair.volume.node) {
+    let others = store.nodes().filter(|node| Some(node.id) != pair.volume.node);
+    let (capable, incapable): (Vec<_>, Vec<_>) =
+        others.partition(|node| incapability(node).is_none());
+    for node in capable {
         let has_port = || free_ports(store, [pair.volume.node?, node.id]).next();
         let refusal = match standby_refusal(store, members, node) {
             Some(refusal) => refusal,
@@ -159,6 +163,10 @@ fn without_standby(store: &Store, pair: &Pair<'_>, members: &[Arc<Volume>]) -> S
         if refusals.len() < MAX_REFUSALS {
             refusals.push(format!("{} {refusal}", node.spec.name));
         }
+    }
+    if !incapable.is_empty() {
+        let names = node_names(store, incapable.iter().map(|node| node.id));
+        refusals.push(format!("{names} cannot hold a mirror (see \"ctl node check\")"));
     }
     format!("no node can be the standby: {}", refusals.join("; "))
 }

@@ -145,7 +145,7 @@ fn status_explains_why_no_node_is_the_standby() {
         world.edit(number, |node| node.spec.set_availability(NodeAvailability::Drain));
     }
     world.serve();
-    let expected = "node-1 cannot hold a mirror: no DRBD; node-3 is drained";
+    let expected = "node-5 is drained; node-1 cannot hold a mirror";
     world.assert_status(VolumeProtection::Unprotected, expected);
 }
 
