@@ -249,7 +249,11 @@ impl Volumes {
             self.write(name, TARGET, &mount.target)?;
         }
         if let Some(wanted) = mount.volume.as_ref().filter(|wanted| !wanted.labels.is_empty()) {
-            self.write(name, LABELS, &wanted.labels)?;
+            let written = self.write(name, LABELS, &wanted.labels);
+            // A mirror has its own disk space, and must be usable while the host's disk is full.
+            if self.device(name).is_none() {
+                written?;
+            }
         }
         let (source, is_renewed) = match requested_options(mount) {
             Some(wanted) => self.declare(name, &wanted.options, holder)?,

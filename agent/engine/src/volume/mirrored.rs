@@ -9,6 +9,7 @@
 
 mod access;
 mod goals;
+mod reserve;
 #[cfg(test)]
 mod tests;
 
@@ -55,7 +56,8 @@ pub(super) fn link(dir: &Path, id: &str) -> io::Result<()> {
     if device_of(dir).as_deref() != Some(id) {
         fs::create_dir_all(dir)?;
         let target = drbd::data_dir(&Path::new("..").join(DEVICES_DIR).join(id));
-        symlink(target, dir.join(DATA_DIR))?;
+        // The next attempt would keep an empty directory as a stale volume.
+        symlink(target, dir.join(DATA_DIR)).inspect_err(|_| drop(fs::remove_dir(dir)))?;
     }
     dir.ancestors().take(2).try_for_each(sync_entry)
 }

@@ -8,7 +8,7 @@ use shoal_files::remove_tree;
 use shoal_proto::v1::{ClusterVolume, VolumeMirror, VolumePhase, VolumeState, VolumeStep};
 use shoal_proto::volume::copy_id::supersedes;
 
-use super::{DEVICES_DIR, device_of, link, live_mirror};
+use super::{DEVICES_DIR, device_of, link, live_mirror, reserve};
 use crate::volume::identity::Identity;
 use crate::volume::staging::STAGING_PREFIX;
 use crate::volume::{VolumeError, Volumes, entries, is_hidden, is_valid_name};
@@ -64,6 +64,8 @@ impl Volumes {
                 tracing::warn!(volume = record.name, %error, "cannot record the mirror's role");
             }
             if has_role {
+                // A new device has no directory yet. The next call tries again.
+                let _ = reserve::fill(&self.device_dir(&mirror.id));
                 goals.insert(mirror.id.clone(), Goal::Run(Box::new(record.clone())));
             }
         }
@@ -88,8 +90,12 @@ impl Volumes {
     }
 
     fn become_standby(&self, record: &ClusterVolume, mirror: &VolumeMirror) -> io::Result<()> {
-        self.set_owner(record, mirror)?;
-        self.unlink_all(&mirror.id)
+        // On a full disk, an outdated owner protects the data just as well.
+        let recorded = self.set_owner(record, mirror);
+        if self.has_owner(&mirror.id) {
+            self.unlink_all(&mirror.id)?;
+        }
+        recorded
     }
 
     fn become_primary(
@@ -105,7 +111,14 @@ impl Volumes {
         {
             return Ok(());
         }
-        if !is_linked {
+        reserve::spend(&self.device_dir(&mirror.id), || self.take_name(record, mirror))?;
+        self.set_owner(record, mirror).map_err(self.failed(name))
+    }
+
+    /// Makes a device the volume of `record`. Other data of that name becomes a stale volume.
+    fn take_name(&self, record: &ClusterVolume, mirror: &VolumeMirror) -> Result<(), VolumeError> {
+        let name = &record.name;
+        if self.device(name).as_ref() != Some(&mirror.id) {
             self.unlink_all(&mirror.id).map_err(self.failed(name))?;
             self.set_aside(name)?;
             link(&self.dir(name), &mirror.id).map_err(self.failed(name))?;
@@ -114,7 +127,7 @@ impl Volumes {
         if self.identity(name) != identity {
             self.set_identity(&identity)?;
         }
-        self.set_owner(record, mirror).map_err(self.failed(name))
+        Ok(())
     }
 
     /// Deletes the volumes that refer to a device, but not its data.
