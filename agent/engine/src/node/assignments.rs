@@ -62,6 +62,21 @@ impl Assigned {
         self.tasks.values().map(Arc::as_ref)
     }
 
+    /// Returns whether `task` uses a mirror, or is co-located with a task that does.
+    pub(crate) fn is_tied_to_mirror(&self, task: &Task) -> bool {
+        let uses_mirror = |task: &Task| {
+            let mut records =
+                task.volume_claims.iter().filter_map(|claim| self.volumes.get(&claim.volume_id));
+            records.any(|record| record.mirror.is_some())
+        };
+        let joins =
+            |one: &Task, other: &Task| one.colocated_tasks.iter().any(|to| to.task_id == other.id);
+        uses_mirror(task)
+            || self
+                .tasks()
+                .any(|other| uses_mirror(other) && (joins(task, other) || joins(other, task)))
+    }
+
     /// Returns the running volume operations by ID, if they are known.
     pub(crate) fn volume_steps(&self) -> Option<BTreeMap<String, VolumeStep>> {
         let with_id = |step: &VolumeStep| Some((step.operation.as_ref()?.id.clone(), step.clone()));

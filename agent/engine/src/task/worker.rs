@@ -653,6 +653,12 @@ impl Worker {
             Ok(StopReason::Exited(_)) if restarted => {
                 (TaskState::Shutdown, "restarted manually", String::new())
             }
+            // A failover ignores the restart policy. A reboot that is quicker must do so too.
+            Ok(StopReason::Exited(None))
+                if self.node.statuses.assignments().is_tied_to_mirror(&self.task) =>
+            {
+                (TaskState::Shutdown, "lost in a host failure", String::new())
+            }
             Ok(StopReason::Exited(Some(exit))) if exit.code == 0 => {
                 (TaskState::Complete, "finished", String::new())
             }

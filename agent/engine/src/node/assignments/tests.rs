@@ -160,3 +160,29 @@ fn finds_the_publisher_of_overlapping_port_ranges() {
     assigned.apply(Change::RemoveFrontend(String::new()));
     assert_eq!(assigned, Assigned::default());
 }
+
+#[test]
+fn users_of_a_mirror_and_their_sidecars_are_tied_to_it() {
+    use shoal_proto::v1::{ColocatedTask, VolumeClaim, VolumeMirror};
+
+    let mut assigned = Assigned::default();
+    for (id, mirror) in [("mirrored", Some(VolumeMirror::default())), ("plain", None)] {
+        assigned.apply(Change::Volume(ClusterVolume {
+            id: id.into(),
+            mirror,
+            ..Default::default()
+        }));
+    }
+    for (id, volume, joined) in
+        [("db", "mirrored", "vpn"), ("exporter", "", "db"), ("vpn", "", ""), ("web", "plain", "")]
+    {
+        assigned.apply(Change::Task(Task {
+            id: id.into(),
+            volume_claims: vec![VolumeClaim { volume_id: volume.into(), ..Default::default() }],
+            colocated_tasks: vec![ColocatedTask { task_id: joined.into(), ..Default::default() }],
+            ..Task::default()
+        }));
+    }
+    let tied = assigned.tasks().filter(|task| assigned.is_tied_to_mirror(task));
+    assert_eq!(Vec::from_iter(tied.map(|task| task.id.as_str())), ["db", "exporter", "vpn"]);
+}
