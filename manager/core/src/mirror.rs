@@ -21,6 +21,7 @@ use shoal_proto::v1::{MirrorReport, MirrorRoles, MirrorState};
 
 pub use control::Mirrors;
 pub(crate) use placement::MIN_MANAGERS;
+pub(crate) use placement::failover_refusal;
 pub use placement::{obstacle, standby_refusal};
 pub use status::status;
 pub use transition::{begin_switch, set_standby};

@@ -272,11 +272,14 @@ impl Store {
         format!("container {} on node {node}", container.name())
     }
 
-    /// Returns whether the task's node is being drained.
+    /// Returns whether the task must leave its node, because the node is being drained.
     #[must_use]
     pub fn is_on_drained_node(&self, task: &Task) -> bool {
         let node = task.node.and_then(|node| self.tables.nodes.get(&node));
-        node.is_some_and(|node| node.spec.availability() == NodeAvailability::Drain)
+        node.is_some_and(|node| {
+            node.spec.availability() == NodeAvailability::Drain
+                && !self.is_last_resort(node.id, &task.service_name)
+        })
     }
 
     /// Returns whether `node` is set and [shutting down](Node::is_shutting_down).

@@ -1485,6 +1485,10 @@ pub struct VolumeMirror {
     /// An attachment on the primary's node that has every acknowledged write, whatever its DRBD role.
     #[prost(string, tag = "134")]
     pub primary_attachment_id: ::prost::alloc::string::String,
+    /// Whether the primary's node took over while it was drained or paused, and still is. The volume's
+    /// users run there until they can switch back.
+    #[prost(bool, tag = "151")]
+    pub last_resort: bool,
 }
 impl ::prost::Name for VolumeMirror {
     const NAME: &'static str = "VolumeMirror";

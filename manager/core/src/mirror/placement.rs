@@ -1,10 +1,10 @@
 //! Chooses and replaces standbys, and allocates their ports.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use shoal_proto::v1::{MirrorReport, MirrorStandby, MirrorState, PortSpec};
+use shoal_proto::v1::{MirrorReport, MirrorStandby, MirrorState, NodeAvailability, PortSpec};
 use shoal_proto::volume::mirror::PORTS;
 use shoal_proto::{Feature, NodeId};
 
@@ -75,6 +75,27 @@ pub fn standby_refusal(store: &Store, volumes: &[Arc<Volume>], node: &Node) -> O
     scheduler::standing_refusal(users, node)
 }
 
+/// Returns why the users of `volumes` could not start on `node` after a failover, which also uses a
+/// drained or paused node.
+pub(crate) fn failover_refusal(
+    store: &Store,
+    volumes: &[Arc<Volume>],
+    node: &Node,
+) -> Option<String> {
+    let mut assumed = node.clone();
+    assumed.spec.set_availability(NodeAvailability::Active);
+    assumed.status.unschedulable_reason.take_if(|_| node.is_restarting());
+    let users: Vec<_> = group::services(store, volumes).filter(|one| !one.is_global()).collect();
+    let tasks = users.iter().flat_map(|service| group::tasks(store, service, volumes));
+    let live = tasks.filter(|task| task.is_live()).map(|task| ((task.service, task.slot), task));
+    let one_per_slot = live.collect::<BTreeMap<_, _>>().into_values().collect();
+    let (service, reason) = scheduler::relocation_refusal(store, &users, one_per_slot, &assumed)?;
+    Some(format!(
+        "service {service} could not start on the standby {}, which {reason}",
+        node.spec.name
+    ))
+}
+
 /// Returns the node that should be the standby of all volumes of the group.
 pub(super) fn choose<'a>(
     group: &Group<'a>,
@@ -125,12 +146,10 @@ fn best_candidate<'a>(group: &Group<'a>, present: Option<&Node>) -> Option<&'a N
         let mirrored = store.node_volumes(node.id).map(|volume| u128::from(volume.mirror_bytes));
         (is_nearly_full, zone(node) == zone(primary), has_old_copy, mirrored.sum::<u128>(), node.id)
     });
-    let tasks = group::users(store, volumes).into_values().map(|(task, _)| task);
-    let tasks: Vec<_> = tasks.filter(|task| task.is_live()).collect();
+    // A copy on which the services cannot start is better than none, but not worth a second resync.
+    let fallback = candidates.first().filter(|_| !group.all(Pair::is_protected));
     let mut best = candidates.iter().take(MAX_CAPACITY_CHECKS);
-    best.find(|node| scheduler::relocation_refusal(store, &[], tasks.clone(), node).is_none())
-        .or(candidates.first())
-        .copied()
+    best.find(|node| failover_refusal(store, volumes, node).is_none()).or(fallback).copied()
 }
 
 fn zone(node: &Node) -> Option<&String> {
@@ -149,13 +168,16 @@ pub(super) fn apply(
 ) {
     let store = group.store;
     let Some(mirror) = &mut new.mirror else { return };
+    mirror.last_resort &=
+        pair.primary.node.is_some_and(|node| node.spec.availability() != NodeAvailability::Active);
     if wanted.map(|node| node.id) == pair.volume.standby() {
         mirror.next_standby_id.clear();
         let Some((standby, node)) = mirror.standby.as_mut().zip(wanted) else { return };
         standby.node_name.clone_from(&node.spec.name);
         let is_usable = pair.standby.seems(MirrorReport::is_connected)
             && standby.failures < MAX_FAILURES
-            && standby_refusal(store, group.volumes, node).is_none();
+            && standby_refusal(store, group.volumes, node).is_none()
+            && failover_refusal(store, group.volumes, node).is_none();
         let since = standby.away_since.unwrap_or_else(|| context.stamp());
         standby.away_since = (!is_usable && is_serving(pair)).then_some(since);
         // A process on one of the hosts may have the port.

@@ -8,7 +8,7 @@ use shoal_proto::v1::{MirrorReport, MirrorState, MirrorStatus, VolumeState};
 
 use super::control::Group;
 use super::pair::Pair;
-use super::placement::{free_ports, obstacle, standby_refusal};
+use super::placement::{failover_refusal, free_ports, obstacle, standby_refusal};
 use crate::store::{Store, Volume};
 use crate::volume::device::{incapability, wait_reason};
 use crate::volume::node_names;
@@ -140,12 +140,10 @@ fn protection(store: &Store, pair: &Pair<'_>) -> (Protection, String) {
         };
         return (protection, format!("it is used together with {member}, which is not protected"));
     }
-    let warning = standby_refusal(store, &members, standby).map(|refusal| {
-        format!(
-            "the services could not start after a failover, because the standby {name} {refusal}"
-        )
-    });
-    (Protection::Protected, warning.unwrap_or_default())
+    match failover_refusal(store, &members, standby) {
+        Some(refusal) => (Protection::Degraded, refusal),
+        None => (Protection::Protected, String::new()),
+    }
 }
 
 fn without_standby(store: &Store, pair: &Pair<'_>, members: &[Arc<Volume>]) -> String {

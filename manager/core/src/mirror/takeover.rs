@@ -8,7 +8,7 @@ use shoal_proto::volume::mirror::FAILOVER_DELAY;
 
 use super::control::Group;
 use super::pair::Pair;
-use super::placement::standby_refusal;
+use super::placement::{failover_refusal, standby_refusal};
 use super::timers::{Timer, Timers};
 use super::transition::{edited, enter, exchange_roles};
 use crate::clock_random::Context;
@@ -132,12 +132,19 @@ fn switch_reason(group: &Group<'_>, standby: &Node) -> Option<String> {
         return None;
     } else if primary.is_shutting_down() && !node_shutdown::suspends_quorum(group.store) {
         format!("{name} shuts down")
+    } else if standby_refusal(group.store, group.volumes, standby).is_some() {
+        return None;
     } else if primary.spec.availability() == NodeAvailability::Drain {
         format!("{name} is drained")
+    } else if primary.spec.availability() == NodeAvailability::Pause
+        && group.any(|pair| pair.mirror.last_resort)
+    {
+        format!("{name} is paused")
     } else {
         return None;
     };
-    let is_suitable = standby_refusal(group.store, group.volumes, standby).is_none();
+    let is_suitable =
+        standby.is_connected() && failover_refusal(group.store, group.volumes, standby).is_none();
     (is_suitable && group.all(Pair::can_switch)).then_some(reason)
 }
 

@@ -1,6 +1,6 @@
 //! The changes to a mirror's record. The callers check the conditions.
 
-use shoal_proto::v1::{MirrorState, VolumeMirror};
+use shoal_proto::v1::{MirrorState, NodeAvailability, VolumeMirror};
 
 use super::pair::Pair;
 use crate::clock_random::Context;
@@ -30,6 +30,7 @@ pub(super) fn exchange_roles(volume: &mut Volume, node: &Node, context: &mut Con
     let former_name = std::mem::replace(&mut volume.node_name, node.spec.name.clone());
     let Some(mirror) = &mut volume.mirror else { return };
     mirror.next_standby_id.clear();
+    mirror.last_resort = node.spec.availability() != NodeAvailability::Active;
     if let Some(standby) = &mut mirror.standby {
         mirror.primary_attachment_id = std::mem::take(&mut standby.attachment_id);
         (standby.node_id, standby.node_name, standby.away_since) = (former_id, former_name, None);

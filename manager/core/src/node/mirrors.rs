@@ -35,7 +35,8 @@ pub(super) fn switching(store: &Store, node: &Node) -> BTreeSet<String> {
             |one: &Arc<Volume>| one.standby() == Some(standby.id) && mirror::can_switch(store, one);
         has_state(volume, MirrorState::Switching)
             || (members.iter().all(can_switch)
-                && mirror::standby_refusal(store, &members, standby).is_none())
+                && mirror::standby_refusal(store, &members, standby).is_none()
+                && mirror::failover_refusal(store, &members, standby).is_none())
     };
     let own = store.node_volumes(node.id).filter(|volume| volume.node == Some(node.id));
     own.filter(can_leave).map(|volume| volume.name.clone()).collect()

@@ -170,7 +170,7 @@ pub(super) fn ignoring_data(kind: &TaskGroup, task: &Task, load: &NodeLoad) -> O
 
 /// Applies the filters that depend only on the node.
 fn node(kind: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
-    schedulable(&load.node)
+    schedulable(&load.node, kind.last_resorts.contains(&load.node.id))
         .or_else(|| rules(kind, load))
         .or_else(|| encryption(kind, load))
         .or_else(|| host_features(kind, load))
@@ -205,13 +205,13 @@ fn version(task: &Task, load: &NodeLoad) -> Option<Rejection> {
         .then_some(Rejection::Outdated("accept SELinux labels"))
 }
 
-/// Rejects a node that accepts no new task of any service.
-pub(super) fn schedulable(node: &Node) -> Option<Rejection> {
+/// Rejects a node that accepts no new tasks. A last resort may be drained or paused.
+pub(super) fn schedulable(node: &Node, is_last_resort: bool) -> Option<Rejection> {
     match node.spec.availability() {
         _ if node.status.state() != NodeState::Ready => Some(Rejection::Down),
-        NodeAvailability::Active => node.condition().map(Rejection::Unschedulable),
-        NodeAvailability::Pause => Some(Rejection::NotActive("paused")),
-        NodeAvailability::Drain => Some(Rejection::NotActive("drained")),
+        NodeAvailability::Pause if !is_last_resort => Some(Rejection::NotActive("paused")),
+        NodeAvailability::Drain if !is_last_resort => Some(Rejection::NotActive("drained")),
+        _ => node.condition().map(Rejection::Unschedulable),
     }
 }
 

@@ -24,7 +24,13 @@ pub(crate) fn relocation_refusal(
             return refusal(&service.spec.name, violation.into());
         }
     }
-    let mut loads = Loads::from_store(store);
+    // Only affinities depend on the tasks of other nodes.
+    let has_affinities = tasks.iter().any(|task| !task.spec.placement().affinities.is_empty());
+    let mut loads = if has_affinities { Loads::from_store(store) } else { Loads::default() };
+    loads.put_node(&Arc::new(node.clone()));
+    if !has_affinities {
+        store.node_tasks(node.id).for_each(|task| loads.add(task));
+    }
     let index = loads.index_of(node.id)?;
     tasks.iter().for_each(|task| loads.remove(task));
     loop {
@@ -50,5 +56,5 @@ pub(crate) fn standing_refusal<'a>(
             .find_map(|one| PlacementRules::for_service(one).violation(node))
             .map(Rejection::from)
     };
-    filter::schedulable(node).or_else(violation).map(|rejection| rejection.predicate(1))
+    filter::schedulable(node, false).or_else(violation).map(|rejection| rejection.predicate(1))
 }

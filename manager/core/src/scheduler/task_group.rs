@@ -45,6 +45,8 @@ pub(super) struct TaskGroup {
     spec: Arc<TaskSpec>,
     ports: Vec<PortSpec>,
     pub(super) rules: PlacementRules,
+    /// The nodes that accept the tasks even though they are drained or paused.
+    pub(super) last_resorts: Vec<NodeId>,
     pub(super) needs_encryption: bool,
     /// Whether the ingress reaches the tasks at the overlay addresses of their nodes.
     pub(super) is_routed_on_host: bool,
@@ -118,6 +120,11 @@ impl TaskGroup {
             affinities
         });
         let departing = departing_counts(store, task.service);
+        let stranded =
+            store.mirrored_volumes().filter(|one| one.mirror.iter().any(|own| own.last_resort));
+        let last_resorts = stranded
+            .filter_map(|volume| volume.node)
+            .filter(|node| store.is_last_resort(*node, &task.service_name));
         let levels = spread::levels(&placement.spread);
         Self {
             service: task.service,
@@ -129,6 +136,7 @@ impl TaskGroup {
             is_routed_on_host: store
                 .service(task.service)
                 .is_some_and(|service| crate::ingress::backends::is_routed_on_host(store, service)),
+            last_resorts: last_resorts.collect(),
             needs_encryption: crate::encryption::is_needed_by(store, &task.spec),
             max_per_node: match placement.max_replicas_per_node {
                 0 => None,

@@ -1,6 +1,7 @@
 //! Indexes and queries for volume records and for the copies that nodes report. They keep the cost
 //! of placing a task independent of the number of nodes and volumes.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -186,6 +187,31 @@ impl Store {
     /// Returns the records that have a mirror.
     pub fn mirrored_volumes(&self) -> impl Iterator<Item = &Arc<Volume>> {
         self.resolve_volumes(Some(&self.volume_index.mirrored))
+    }
+
+    /// Returns whether a service runs on `node` although it is drained or paused, because a mirror of
+    /// that service or of a co-located service has failed over to it.
+    pub(crate) fn is_last_resort(&self, node: NodeId, service: &str) -> bool {
+        self.node_volumes(node).any(|volume| {
+            volume.node == Some(node)
+                && volume.mirror.as_ref().is_some_and(|mirror| mirror.last_resort)
+                && !self
+                    .with_providers(volume.services().collect())
+                    .is_disjoint(&self.with_providers(vec![service]))
+        })
+    }
+
+    /// Returns the named services and, transitively, those whose namespaces or volumes they share.
+    fn with_providers<'a>(&'a self, mut pending: Vec<&'a str>) -> BTreeSet<&'a str> {
+        let mut all = BTreeSet::new();
+        while let Some(name) = pending.pop() {
+            if all.insert(name)
+                && let Some(service) = self.service_by_name(name)
+            {
+                pending.extend(service.spec.task().colocated_services());
+            }
+        }
+        all
     }
 
     fn resolve_volumes<'a>(

@@ -197,3 +197,39 @@ fn deleted_volume_keeps_its_mirror_until_the_standby_has_deleted_its_copy() {
     world.run(1);
     assert_eq!(world.data().mirror, None);
 }
+
+#[test]
+fn drained_or_paused_standby_runs_the_services_until_they_can_switch_back() {
+    for availability in [NodeAvailability::Drain, NodeAvailability::Pause] {
+        let mut world = World::mirrored(3);
+        world.edit_node(TARGET, |node| node.spec.set_availability(availability));
+        world.set_state(SOURCE, NodeState::Down);
+        world.settle();
+        let there = world.0.store.node_tasks(NodeId::from_bits(TARGET));
+        assert_eq!(Vec::from_iter(there.map(|task| task.state())), [TaskState::Running; 2]);
+        world.set_state(SOURCE, NodeState::Ready);
+        world.settle();
+        world.assert_everything_is_on(SOURCE, "returned");
+    }
+}
+
+#[test]
+fn standby_that_cannot_run_the_services_degrades_the_volume_until_it_is_replaced() {
+    use shoal_proto::v1::VolumeProtection::{Degraded, Protected};
+    let mut world = World::mirrored(3);
+    let status = |world: &World| crate::mirror::status(&world.0.store, &world.data()).unwrap();
+    let mut task = (**world.0.store.tasks().find(|task| task.is_live()).unwrap()).clone();
+    Arc::make_mut(&mut task.spec).reservations =
+        Some(Resources { memory_bytes: GIB, ..Resources::default() });
+    world.0.put(task);
+    world.edit_node(TARGET, |node| node.description.resources.as_mut().unwrap().memory_bytes = 1);
+    world.settle();
+    assert_eq!(status(&world).protection(), Degraded);
+    assert!(check_drain(&world.0.store, world.host(SOURCE)).is_err());
+    world.0.now += Duration::from_secs(30 * 60);
+    world.settle();
+    assert_eq!(
+        (status(&world).protection(), world.data().standby()),
+        (Protected, Some(NodeId::from_bits(THIRD)))
+    );
+}
