@@ -144,9 +144,11 @@ pub(super) fn adopt(
 ///
 /// Returns [`VolumeError::Loss`] with what may be lost.
 pub fn check_adoption(store: &Store, text: &str, node: &Node) -> Result<(), VolumeError> {
-    let Ok(volume) = lookup::volume(store, text) else { return Ok(()) };
+    let Ok(volume) = lookup::volume(store, text) else { return check_twin(store, text, node) };
     let has_data = !volume.is_unwritten() && volume.state != VolumeState::Removed;
-    let Some(mirror) = volume.mirror.as_ref().filter(|_| has_data) else { return Ok(()) };
+    let Some(mirror) = volume.mirror.as_ref().filter(|_| has_data) else {
+        return check_twin(store, &volume.name, node);
+    };
     let names: Vec<String> = match is_member(volume, node) {
         true => affected(store, volume, node).iter().map(|one| one.name.clone()).collect(),
         false => vec![volume.name.clone()],
@@ -171,6 +173,20 @@ pub fn check_adoption(store: &Store, text: &str, node: &Node) -> Result<(), Volu
          may be overwritten, and it must not be serving clients now",
         names.join(", "),
         node.spec.name
+    )))
+}
+
+/// Checks that no other node has a copy on the same device, which a resync would overwrite.
+fn check_twin(store: &Store, name: &str, node: &Node) -> Result<(), VolumeError> {
+    let Some(device) = node.copy(name).and_then(|copy| copy.mirror.as_ref()) else { return Ok(()) };
+    let twin = store.copies(name).find(|(other, copy)| {
+        other.id != node.id && copy.mirror.as_ref().is_some_and(|own| own.id == device.id)
+    });
+    let Some((other, _)) = twin else { return Ok(()) };
+    Err(VolumeError::Loss(format!(
+        "{0} has another copy of {name}, which may be newer and is overwritten if {0} becomes the \
+         standby; to keep it, first run \"ctl volume export\" for that copy",
+        other.spec.name
     )))
 }
 

@@ -233,3 +233,18 @@ fn standby_that_cannot_run_the_services_degrades_the_volume_until_it_is_replaced
         (Protected, Some(NodeId::from_bits(THIRD)))
     );
 }
+
+#[test]
+fn adopting_a_stale_copy_needs_consent_if_it_would_overwrite_the_other() {
+    let mut world = World::mirrored(3);
+    let (old, copies) = (device(&world), world.host(SOURCE).description.volumes.clone());
+    world
+        .0
+        .commit(|store, context, changes| volume::reset(store, "data", context, changes))
+        .unwrap();
+    let check = |world: &World| volume::check_adoption(&world.0.store, "data", world.host(SOURCE));
+    assert_eq!(check(&world), Ok(()));
+    world.edit_node(TARGET, |node| node.description.volumes = copies);
+    assert!(matches!(check(&world), Err(VolumeError::Loss(_))));
+    assert_eq!(adopt(&mut world, SOURCE).unwrap().mirror.unwrap().id, old);
+}
