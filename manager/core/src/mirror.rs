@@ -5,6 +5,7 @@
 //! that an exclusion and a promotion cannot both commit. `shoal-mirror` is the nodes' half.
 
 mod control;
+mod image_volumes;
 mod pair;
 mod placement;
 mod replication;

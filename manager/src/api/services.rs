@@ -127,7 +127,8 @@ impl Api {
         &self,
         request: ScaleServiceRequest,
     ) -> Result<ScaleServiceResponse, Status> {
-        let options = WriterOptions { replicas: request.volume_replicas(), relocate_paths: false };
+        let options =
+            WriterOptions { replicas: request.volume_replicas(), ..WriterOptions::default() };
         let ScaleServiceRequest { service: name, replicas, .. } = request;
         let replicas = replicas.ok_or_else(|| missing_field("replicas"))?;
         let ((id, mut warnings), store) = self

@@ -161,6 +161,7 @@ fn decide_deploy(
     let options = WriterOptions {
         replicas: request.volume_replicas(),
         relocate_paths: request.relocate_paths,
+        is_rollback: false,
     };
     let to_status =
         |error: DeployError| with_source_path(error.source_path(spec), deploy_status(error));

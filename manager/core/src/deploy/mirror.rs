@@ -47,7 +47,7 @@ pub enum MirrorProblem {
     #[error("global service {0} cannot use a mirrored volume; make it a replicated service")]
     Global(String),
     #[error(
-        "it could not fail over, because service {service} also needs {data}, which is on one \
+        "it cannot fail over, because service {service} also needs {data}, which is on one \
          node only; {advice}"
     )]
     Tied { service: String, data: String, advice: &'static str },

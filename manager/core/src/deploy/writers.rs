@@ -20,6 +20,8 @@ pub struct WriterOptions {
     pub replicas: VolumeReplicas,
     /// Use project paths even if services have written to them on another node.
     pub relocate_paths: bool,
+    /// Whether the change restores an earlier revision, which the user cannot edit.
+    pub is_rollback: bool,
 }
 
 /// Checks the services that `changes` creates or updates, and adds the resulting changes to volume
@@ -71,7 +73,7 @@ pub fn check_writers(
             }
         }
     }
-    check.warnings.extend(super::mirror::check_users(store, changes)?);
+    check.warnings.extend(super::mirror::check_users(store, changes, options.is_rollback)?);
     check.records.into_values().for_each(|record| changes.put(context, record));
     if !check.shared.is_empty() {
         check.warnings.push(format!(

@@ -82,6 +82,9 @@ pub(crate) fn failover_refusal(
     volumes: &[Arc<Volume>],
     node: &Node,
 ) -> Option<String> {
+    if let Some(reason) = super::image_volumes::refusal(store, volumes) {
+        return Some(reason);
+    }
     let mut assumed = node.clone();
     assumed.spec.set_availability(NodeAvailability::Active);
     assumed.status.unschedulable_reason.take_if(|_| node.is_restarting());

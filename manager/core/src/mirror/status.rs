@@ -85,6 +85,9 @@ fn protection(store: &Store, pair: &Pair<'_>) -> (Protection, String) {
     let (mirror, name) = (pair.mirror, pair.standby_name());
     let was_protected = mirror.degraded_at.is_some() || mirror.state() == MirrorState::Protected;
     let lacking = if was_protected { Protection::Degraded } else { Protection::Unprotected };
+    if let Some(reason) = super::image_volumes::refusal(store, &members) {
+        return (Protection::Unprotected, reason);
+    }
     let Some(standby) = pair.standby.node else {
         return (
             lacking,

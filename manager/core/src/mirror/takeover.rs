@@ -33,6 +33,8 @@ pub(super) fn advance(
     let first = group.pairs.first()?;
     let (state, demoting) = (first.mirror.state(), first.mirror.demoting);
     let can_follow = group.pairs.len() == group.volumes.len()
+        && (state != Protected
+            || super::image_volumes::refusal(group.store, group.volumes).is_none())
         && group.all(|pair| {
             (pair.mirror.state(), pair.mirror.demoting) == (state, demoting)
                 && pair.volume.standby() == first.volume.standby()

@@ -77,7 +77,8 @@ pub fn roll_back(
             })
         });
     }
-    summary.warnings.extend(check_writers(store, WriterOptions::default(), context, changes)?);
+    let writers = WriterOptions { is_rollback: true, ..WriterOptions::default() };
+    summary.warnings.extend(check_writers(store, writers, context, changes)?);
     summary.warnings.extend(unrestored_paths(store, revision));
     summary.notes.extend(notes);
     Ok(summary)

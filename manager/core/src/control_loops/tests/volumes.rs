@@ -89,7 +89,7 @@ impl Leader {
             scale_service(store.service_by_name("t_db").unwrap(), count, context, changes)?;
             check_writers(
                 store,
-                WriterOptions { replicas, relocate_paths: false },
+                WriterOptions { replicas, ..WriterOptions::default() },
                 context,
                 changes,
             )

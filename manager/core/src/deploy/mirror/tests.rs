@@ -216,3 +216,21 @@ fn clients_get_the_status_but_not_the_secret() {
     assert!(shown.mirror_status.is_some());
     assert_eq!(shown.mirror.unwrap().standby, Some(MirrorStandby::default()));
 }
+
+#[test]
+fn rollback_to_a_revision_with_unmirrored_data_only_warns() {
+    let (mut cluster, mut plain) = (cluster_at(PROTOCOL_VERSION), app(0));
+    mounts(&mut plain).push(mount(MountType::Bind, "/srv"));
+    deploy(&mut cluster, &plain).unwrap();
+    deploy(&mut cluster, &app(1)).unwrap();
+    let undone = cluster.commit(|store, context, changes| {
+        let first = store.stack_revisions(store.stack_by_name("app").unwrap().id).next().unwrap();
+        stack_history::roll_back(store, first, RollbackOptions::default(), context, changes)
+            .unwrap()
+    });
+    assert!(undone.warnings.concat().contains("cannot fail over"), "{undone:?}");
+    cluster.commit(|store, context, changes| {
+        changes.update(context, (**store.service_by_name("app_db").unwrap()).clone());
+        check_writers(store, WriterOptions::default(), context, changes).unwrap()
+    });
+}

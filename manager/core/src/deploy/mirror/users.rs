@@ -10,10 +10,12 @@ use crate::store::{Change, Changes, Object, Service, Stack, Store};
 use crate::volume::{describe, mounts};
 
 /// Checks the services and the stack that `changes` writes. Returns warnings about data that a
-/// failover leaves behind.
+/// failover leaves behind. A rollback may tie a mirror to one node, and updates of single services
+/// may keep such a tie.
 pub(in crate::deploy) fn check_users(
     store: &Store,
     changes: &Changes,
+    is_rollback: bool,
 ) -> Result<BTreeSet<String>, DeployError> {
     let (mut changed, mut deployed) = (BTreeMap::new(), None);
     for change in changes.as_slice() {
@@ -49,7 +51,14 @@ pub(in crate::deploy) fn check_users(
                 for other in mounts::of_service(member).filter(|mount| !is_mirrored(mount)) {
                     if let Some(advice) = pinning_advice(store, other) {
                         let (service, data) = (service.clone(), describe(&other.source));
-                        return Err(MirrorProblem::Tied { service, data, advice }.of(name));
+                        let error = MirrorProblem::Tied { service, data, advice }.of(name);
+                        let is_kept = deployed.is_none()
+                            && is_current(store, user, own)
+                            && is_current(store, member, other);
+                        if !is_rollback && !is_kept {
+                            return Err(error);
+                        }
+                        warnings.insert(error.to_string());
                     }
                     if other.r#type() == MountType::Volume && other.source.is_empty() {
                         warnings.insert(format!(
@@ -63,6 +72,11 @@ pub(in crate::deploy) fn check_users(
         }
     }
     Ok(warnings)
+}
+
+/// Returns whether `service` already has `mount` in the store.
+fn is_current(store: &Store, service: &Service, mount: &Mount) -> bool {
+    store.service(service.id).is_some_and(|old| mounts::of_service(old).any(|one| one == mount))
 }
 
 /// Returns the mount sources that ask for a mirror once the stack `deployed` is committed.

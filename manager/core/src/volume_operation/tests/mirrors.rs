@@ -248,3 +248,17 @@ fn adopting_a_stale_copy_needs_consent_if_it_would_overwrite_the_other() {
     assert!(matches!(check(&world), Err(VolumeError::Loss(_))));
     assert_eq!(adopt(&mut world, SOURCE).unwrap().mirror.unwrap().id, old);
 }
+
+#[test]
+fn unmirrored_volume_of_an_image_prevents_a_failover() {
+    let mut world = World::mirrored(3);
+    let user = Arc::clone(world.0.store.volume_tasks(world.data().id).next().unwrap());
+    let mut status = user.status.clone();
+    (status.lineage, status.anonymous_volumes) = (1, vec!["database".to_owned()]);
+    world.0.apply(vec![crate::store::Change::Report { task: user.id, status }]);
+    let shown = crate::mirror::status(&world.0.store, &world.data()).unwrap().to_string();
+    assert!(shown.starts_with("unprotected: the image of service"), "{shown}");
+    world.set_state(SOURCE, NodeState::Down);
+    world.settle();
+    assert_eq!(world.data().node, user.node);
+}
