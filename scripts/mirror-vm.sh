@@ -51,7 +51,7 @@ pack_system() {
     ln -s bin "$root/usr/sbin"
     ln -s ../run ../run/lock "$root/var/"
     put_programs busybox dash nft iptables ip6tables ip ss wg kmod drbdsetup drbdmeta losetup fallocate fstrim \
-        mount umount mkfs.ext4 mke2fs resize2fs e2fsck dumpe2fs restic setpriv dd
+        mount umount mkfs.ext4 mke2fs resize2fs e2fsck dumpe2fs restic dd bash ldd
     put "$servers/usr/lib/drbd/drbdsetup-84" /usr/lib/drbd/
     put "$binaries/agent" /usr/bin/
     put "$binaries/ctl" /usr/bin/

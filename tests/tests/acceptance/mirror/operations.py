@@ -21,6 +21,21 @@ def move_and_drain(lab, stack):
     stack.wait_for("PROTECTED", on=primary)
 
 
+def drained_standby(lab, stack):
+    """A drained node takes over if it must, and returns the volumes afterwards."""
+    drained, other = stack.roles()
+    try:
+        lab.ctl(f"node drain --force {drained}")
+        stack.wait_for_writes()
+        with stack.available("power cut beside a drained standby"):
+            other.cut_power()
+            stack.wait_for("DEGRADED", on=drained)
+        other.boot()
+        stack.wait_for("PROTECTED", on=other)
+    finally:
+        lab.ctl(f"node update --availability active {drained}")
+
+
 def host_shutdown(_, stack):
     primary, standby = stack.roles()
     with stack.available("shutdown"):
@@ -115,5 +130,5 @@ def late_protection(lab, _):
         lab.ctl("node promote m3", check=False)
 
 
-SCENARIOS = [move_and_drain, host_shutdown, agent_restarts, refusals, conversion_and_growth, backup_and_restore,
-             clone, late_protection]
+SCENARIOS = [move_and_drain, drained_standby, host_shutdown, agent_restarts, refusals, conversion_and_growth,
+             backup_and_restore, clone, late_protection]
