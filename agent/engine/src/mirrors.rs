@@ -150,6 +150,16 @@ impl Mirrors {
         })
     }
 
+    /// Returns whether this node is the primary of a mirror in `state` whose standby is up.
+    #[must_use]
+    pub fn has_live_standby(&self, state: MirrorState) -> bool {
+        let (own, assigned) = (self.node.id.to_string(), self.node.statuses.assignments());
+        let records = assigned.volumes.values().filter(|record| record.node_id == own);
+        let mirrors = records.flat_map(|record| &record.mirror).filter(|one| one.state() == state);
+        let mut standbys = mirrors.filter_map(|one| assigned.peers.get(&one.standby.as_ref()?.node_id));
+        standbys.any(|peer| !peer.heartbeat_expired)
+    }
+
     /// Stops all devices for a host shutdown, which would otherwise hang on a suspended device.
     pub async fn shut_down(&self) {
         {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use shoal_core::floating_address;
 use shoal_core::node_shutdown::{is_handed_over, suspends_quorum};
 use shoal_engine::{Mirrors, Node, StandaloneContainers, Tasks};
+use shoal_proto::v1::MirrorState;
 use shoal_runtime::uptime;
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
@@ -27,6 +28,10 @@ const CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long the managers get to hand the mirrored volumes over to their other nodes.
 const SWITCH_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a primary waits for the resync of a standby that has just returned to begin.
+const RESYNC_START_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a primary waits for its standbys to catch up.
+const RESYNC_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The parts of the agent that take part in a host shutdown.
@@ -43,6 +48,7 @@ impl HostShutdown<'_> {
     /// Announces the shutdown, stops all containers and reports their exits.
     pub(crate) async fn run(&self) {
         systemd::extend_timeout(MAX_SHUTDOWN_TIME);
+        self.await_standbys().await;
         tracing::info!("host is shutting down; stopping containers");
         tokio::join!(self.node.ingress.announce_shutdown(), async {
             self.managers.announce_host_shutdown().await;
@@ -82,6 +88,19 @@ impl HostShutdown<'_> {
         let ((), stopped) = tokio::join!(tasks, standalone);
         if stopped.is_err() || !self.tasks.lock().await.is_idle() {
             tracing::error!("timed out waiting for containers to stop");
+        }
+    }
+
+    /// Keeps serving while standbys catch up, as in a rolling reboot. Their volumes can then switch,
+    /// instead of being unavailable until this host returns.
+    async fn await_standbys(&self) {
+        for (state, limit) in [(MirrorState::Standalone, RESYNC_START_TIMEOUT), (MirrorState::Syncing, RESYNC_TIMEOUT)] {
+            let is_done = || !self.mirrors.has_live_standby(state);
+            if !is_done() {
+                tracing::info!(?limit, "delaying the shutdown for the standby of a mirrored volume");
+                // After a timeout, the volume returns with the host.
+                let _ = timeout(limit, self.wait_until(is_done)).await;
+            }
         }
     }
 

@@ -20,6 +20,9 @@ const PROGRAMS: [(&str, &str); 7] = [
     ("losetup", "mount"),
     ("mount", "mount"),
 ];
+/// Names metapackages, because the package for one release does not follow kernel upgrades.
+pub(super) const INSTALL_MODULE: &str = "install the kernel's extra modules (Ubuntu: \
+    linux-image-extra-virtual, or linux-modules-extra-aws, -azure or -gcp)";
 /// The program that DRBD runs on events of any resource. The default, drbdadm, fails for resources
 /// that are not in its configuration, which aborts each resync.
 const HELPER_PARAMETER: &str = "/sys/module/drbd/parameters/usermode_helper";
@@ -83,8 +86,7 @@ fn unsupported_version(version: Option<&str>) -> Option<Finding> {
         )),
         None => Some(Kernel.note(
             "the kernel has no drbd module, which mirrored volumes need",
-            "install the kernel's extra modules (Ubuntu: linux-modules-extra-$(uname -r)), or \
-             reboot after a kernel upgrade; RHEL and its rebuilds do not include DRBD",
+            format!("{INSTALL_MODULE}, and boot that kernel; RHEL and its rebuilds do not include DRBD"),
         )),
     }
 }
