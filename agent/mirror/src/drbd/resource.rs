@@ -22,15 +22,17 @@ const MINOR_COUNT: u32 = 50_000;
 const RANDOM_UUID: &str = "/proc/sys/kernel/random/uuid";
 /// Suspends a primary that loses its peer.
 const FENCING: &str = "--fencing=resource-and-stonith";
-const DISK_OPTIONS: [&str; 6] = [
+const DISK_OPTIONS: [&str; 7] = [
     FENCING,
     "--on-io-error=detach",
     // A resync adapts to the link, and slows to the minimum while the volume is in use. With
     // DRBD's minimum of 250 KiB/s, a busy volume would stay unprotected for hours.
-    "--resync-rate=20M",
-    "--c-min-rate=20M",
+    "--resync-rate=2M",
+    "--c-min-rate=4M",
     "--c-max-rate=400M",
-    "--c-fill-target=2M",
+    // Writes queue behind the resync, so limit its data in flight to 0.2 s of the link's rate.
+    "--c-fill-target=0",
+    "--c-delay-target=2",
 ];
 const NET_OPTIONS: [&str; 7] = [
     "--protocol=C",
