@@ -5,6 +5,7 @@
 //! must be able to resume a suspended device. The devices outlive the agent.
 
 mod holders;
+mod layout;
 mod supervisor;
 
 use std::collections::BTreeMap;
@@ -156,7 +157,8 @@ impl Mirrors {
         let (own, assigned) = (self.node.id.to_string(), self.node.statuses.assignments());
         let records = assigned.volumes.values().filter(|record| record.node_id == own);
         let mirrors = records.flat_map(|record| &record.mirror).filter(|one| one.state() == state);
-        let mut standbys = mirrors.filter_map(|one| assigned.peers.get(&one.standby.as_ref()?.node_id));
+        let mut standbys =
+            mirrors.filter_map(|one| assigned.peers.get(&one.standby.as_ref()?.node_id));
         standbys.any(|peer| !peer.heartbeat_expired)
     }
 

@@ -94,10 +94,16 @@ impl HostShutdown<'_> {
     /// Keeps serving while standbys catch up, as in a rolling reboot. Their volumes can then switch,
     /// instead of being unavailable until this host returns.
     async fn await_standbys(&self) {
-        for (state, limit) in [(MirrorState::Standalone, RESYNC_START_TIMEOUT), (MirrorState::Syncing, RESYNC_TIMEOUT)] {
+        for (state, limit) in [
+            (MirrorState::Standalone, RESYNC_START_TIMEOUT),
+            (MirrorState::Syncing, RESYNC_TIMEOUT),
+        ] {
             let is_done = || !self.mirrors.has_live_standby(state);
             if !is_done() {
-                tracing::info!(?limit, "delaying the shutdown for the standby of a mirrored volume");
+                tracing::info!(
+                    ?limit,
+                    "delaying the shutdown for the standby of a mirrored volume"
+                );
                 // After a timeout, the volume returns with the host.
                 let _ = timeout(limit, self.wait_until(is_done)).await;
             }

@@ -16,7 +16,7 @@ const MOUNT_TIMEOUT: Duration = Duration::from_secs(30);
 ///
 /// # Errors
 ///
-/// Returns an error after a timeout, unless `waits_for_repair` is set.
+/// Returns an error if a new device fails, or after a timeout unless `waits_for_repair` is set.
 pub(super) async fn wait(
     node: &Node,
     spec: &ContainerSpec,
@@ -31,6 +31,10 @@ pub(super) async fn wait(
         while mount.r#type() == MountType::Volume
             && let Some(error) = node.volumes.pending_device(&own, &mount.source)
         {
+            // No data ties the task to this node yet.
+            if node.volumes.cannot_create(&mount.source) {
+                return Err(error);
+            }
             if !std::mem::replace(&mut is_reported, true) {
                 report(&format!("mirrored volume {}", mount.source));
             }

@@ -14,6 +14,7 @@ use shoal_proto::v1::{ClusterVolume, MirrorReport};
 use shoal_runtime::Runtime;
 
 use super::holders;
+use super::layout::LayoutCheck;
 use crate::node::Node;
 use crate::volume::mirrored::{DeviceState, Goal};
 
@@ -26,6 +27,7 @@ pub(super) struct Supervisor {
     node: Node,
     id: String,
     driver: Drbd,
+    layout: LayoutCheck,
     /// Name of the volume while the device has a role. Afterwards it may name other data.
     volume: Arc<Mutex<String>>,
 }
@@ -40,7 +42,7 @@ impl Supervisor {
             let known = volumes.device_holders(&name.lock(), &device);
             holders::kill(&owner.runtime, &volumes.device_dir(&device), &known)
         });
-        Self { node, id: id.to_owned(), driver, volume }
+        Self { node, id: id.to_owned(), driver, layout: LayoutCheck::Due, volume }
     }
 
     /// Works toward `goal`. Returns the delay until the next call, or `None` if none is needed.
@@ -48,6 +50,11 @@ impl Supervisor {
         let has_role = matches!(goal, Goal::Run(_));
         let name = if let Goal::Run(record) = goal { record.name.as_str() } else { "" };
         name.clone_into(&mut self.volume.lock());
+        if has_role != self.node.volumes.devices.state(&self.id).has_role
+            || matches!(goal, Goal::Stop | Goal::Delete)
+        {
+            self.layout = LayoutCheck::Due;
+        }
         let result = match goal {
             Goal::Run(record) => self.follow(record),
             Goal::Read => self.read(),
@@ -81,13 +88,22 @@ impl Supervisor {
         let own = self.node.id.to_string();
         let mut assignment = Assignment::new(record, &own).ok_or(ErrorKind::InvalidInput)?;
         assignment.addresses = self.addresses(&assignment);
-        let report = reconcile(&assignment, &mut self.driver);
+        let mut report = reconcile(&assignment, &mut self.driver);
+        if !report.mounted {
+            self.layout = LayoutCheck::Due;
+        } else if !report.suspended
+            && let Err(error) = self.check_layout()
+        {
+            (report.mounted, report.error) = (false, error.to_string());
+        }
         // The managers do not know a staged device as a mirror yet.
         if !record.id.is_empty() {
             self.report(&record.name, &report);
         }
         Ok(DeviceState {
-            is_mounted: report.mounted && record.node_id == own && !assignment.mirror.demoting,
+            is_mounted: matches!(self.layout, LayoutCheck::Passed)
+                && record.node_id == own
+                && !assignment.mirror.demoting,
             is_suspended: report.suspended,
             has_role: true,
             error: report.error,
@@ -96,7 +112,11 @@ impl Supervisor {
 
     fn read(&mut self) -> io::Result<DeviceState> {
         self.driver.mount_offline().map_err(io::Error::other)?;
-        Ok(DeviceState { is_mounted: true, ..DeviceState::default() })
+        Ok(DeviceState { is_mounted: self.check_layout()?, ..DeviceState::default() })
+    }
+
+    fn check_layout(&mut self) -> io::Result<bool> {
+        self.layout.poll(&self.node.volumes.device_dir(&self.id))
     }
 
     fn delete(&mut self) -> io::Result<()> {
@@ -149,14 +169,15 @@ impl Supervisor {
                 "cannot update the mirror"
             );
         }
-        if state.is_mounted && !old.is_mounted && !volume.is_empty() {
+        let is_new = state.is_mounted && !old.is_mounted;
+        devices
+            .states
+            .send_if_modified(|all| all.insert(self.id.clone(), state.clone()) != Some(state));
+        if is_new && !volume.is_empty() {
             let (node, volume) = (self.node.clone(), volume.to_owned());
             // If this fails, the next container that mounts the volume tries again.
             shoal_spawn::blocking(move || node.volumes.replicate_labels(&volume));
         }
-        devices
-            .states
-            .send_if_modified(|all| all.insert(self.id.clone(), state.clone()) != Some(state));
     }
 }
 

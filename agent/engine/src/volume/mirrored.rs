@@ -33,6 +33,8 @@ use crate::directory_size::dir_size;
 
 /// The parent of all devices' directories, in the volume store.
 pub(crate) const DEVICES_DIR: &str = ".mirrors";
+/// Stands for a filesystem that is not mounted and validated. No path below it can be opened or created.
+const UNAVAILABLE: &str = "/dev/null/unmounted-mirror";
 const OWNER_FILE: &str = "volume.json";
 
 /// The volume whose data a device holds. A device with an owner is deleted only on request.
@@ -91,7 +93,11 @@ impl Volumes {
 
     /// Returns the parent of the data directory of the volume directory `dir`.
     pub(super) fn content_of(&self, dir: PathBuf) -> PathBuf {
-        device_of(&dir).map_or(dir, |id| self.device_root(&id))
+        match device_of(&dir) {
+            None => dir,
+            Some(id) if self.devices.state(&id).is_mounted => self.device_root(&id),
+            Some(_) => UNAVAILABLE.into(),
+        }
     }
 
     fn device_owner(&self, id: &str) -> Option<Owner> {

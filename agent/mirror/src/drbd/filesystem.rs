@@ -74,7 +74,8 @@ impl Filesystem {
     pub(super) fn mount(&self) -> Result<(), Error> {
         self.create_mount_point()?;
         // Without -w, mount(8) would fall back to a read-only mount.
-        match self.run_on_mount_point("mount", &["-w", "-text4", "-onoinit_itable", &self.device()])
+        match self
+            .run_on_mount_point("mount", &["-w", "-text4", "-onodev,noinit_itable", &self.device()])
         {
             // An earlier attempt was suspended, and has completed first.
             Err(Error::Command { .. }) if is_mounted(&self.dir) => Ok(()),

@@ -86,7 +86,9 @@ fn unsupported_version(version: Option<&str>) -> Option<Finding> {
         )),
         None => Some(Kernel.note(
             "the kernel has no drbd module, which mirrored volumes need",
-            format!("{INSTALL_MODULE}, and boot that kernel; RHEL and its rebuilds do not include DRBD"),
+            format!(
+                "{INSTALL_MODULE}, and boot that kernel; RHEL and its rebuilds do not include DRBD"
+            ),
         )),
     }
 }

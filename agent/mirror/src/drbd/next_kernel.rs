@@ -11,12 +11,15 @@ use super::host::INSTALL_MODULE;
 #[must_use]
 pub fn check_next_kernel() -> Option<Finding> {
     let release = newest_without_module(Path::new("/lib/modules"))?;
-    let problem = format!("kernel {release} has no drbd module, so this node's mirrored volumes cannot start with it");
+    let problem = format!(
+        "kernel {release} has no drbd module, so this node's mirrored volumes cannot start with it"
+    );
     Some(HostCheck::Kernel.warning(problem, INSTALL_MODULE))
 }
 
 fn newest_without_module(dir: &Path) -> Option<String> {
-    let releases = fs::read_dir(dir).ok()?.flatten().filter_map(|one| one.file_name().into_string().ok());
+    let releases =
+        fs::read_dir(dir).ok()?.flatten().filter_map(|one| one.file_name().into_string().ok());
     // A removed kernel can leave its indexes behind.
     let installed = releases.filter(|release| dir.join(release).join("kernel").exists());
     let newest = installed.max_by_key(|release| {

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use shoal_proto::v1::MirrorReport;
+use shoal_proto::v1::{MirrorReport, VolumeState};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
@@ -113,6 +113,15 @@ impl Volumes {
         let record = records.values().find(|one| one.name == name && one.node_id == own)?;
         let state = self.devices.state(&live_mirror(record)?.id);
         (!state.is_mounted || !state.has_role || state.is_suspended).then(|| unusable(name, &state))
+    }
+
+    /// Returns whether the device for the new volume `name` has failed, as for lack of disk space.
+    pub(crate) fn cannot_create(&self, name: &str) -> bool {
+        let records = self.records.borrow();
+        let new = records.values().filter(|one| {
+            one.name == name && matches!(one.state(), VolumeState::New | VolumeState::Reset)
+        });
+        new.filter_map(live_mirror).any(|mirror| !self.devices.state(&mirror.id).error.is_empty())
     }
 
     /// Checks that the volume `name` may use the device `id`. Does not block.

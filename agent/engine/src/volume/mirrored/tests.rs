@@ -60,6 +60,9 @@ fn new_volume_is_reported_only_once_its_filesystem_exists() {
     assert!(matches!(assign(&volumes, Some(new.clone())), Goal::Run(_)));
     volumes.provide(&new).unwrap_err();
     assert!(copies(&volumes).is_empty() && volumes.pending_device("own", "data").is_some());
+    let failed = DeviceState { error: "no space".to_owned(), ..DeviceState::default() };
+    volumes.devices.states.send_replace([(DEVICE.to_owned(), failed)].into());
+    assert!(volumes.cannot_create("data"));
     mount(&volumes);
     volumes.provide(&new).unwrap();
     assert_eq!(copies(&volumes)["data"].mirror.as_ref().unwrap().id, DEVICE);
