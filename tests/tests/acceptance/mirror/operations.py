@@ -36,15 +36,18 @@ def drained_standby(lab, stack):
         lab.ctl(f"node update --availability active {drained}")
 
 
-def host_shutdown(_, stack):
-    primary, standby = stack.roles()
-    with stack.available("shutdown"):
-        primary.kill_agent("PWR")
-        assert "drbd" not in primary.sh("cat /proc/mounts")
-        primary.cut_power()
-        stack.wait_for_writes()
-    primary.boot()
-    stack.wait_for("PROTECTED", on=standby)
+def rolling_reboot(lab, stack):
+    """The second node shuts down as soon as the first is ready, without waiting for the resync."""
+    first, second = stack.roles()
+    for guest in first, second:
+        with stack.available(f"shutdown of {guest}"):
+            guest.kill_agent("PWR")
+            assert "drbd" not in guest.sh("cat /proc/mounts")
+            guest.sh("sync")
+            guest.cut_power()
+        guest.boot()
+        lab.wait_for_nodes()
+    stack.wait_for("PROTECTED", on=first)
 
 
 def agent_restarts(lab, stack):
@@ -130,5 +133,5 @@ def late_protection(lab, _):
         lab.ctl("node promote m3", check=False)
 
 
-SCENARIOS = [move_and_drain, drained_standby, host_shutdown, agent_restarts, refusals, conversion_and_growth,
+SCENARIOS = [move_and_drain, drained_standby, rolling_reboot, agent_restarts, refusals, conversion_and_growth,
              backup_and_restore, clone, late_protection]
