@@ -386,11 +386,7 @@ async fn close(
         tracing::info!(containers = left.len(), "stopping; containers keep running");
         return;
     }
-    if node.network.has_mirrors().await {
-        tracing::info!("stopping; mirrored volumes keep replicating");
-        return;
-    }
-    if !mirrors.is_idle() {
+    if !mirrors.is_idle() || node.network.has_mirrors().await {
         tracing::info!("stopping; mirrored volumes keep replicating");
         return;
     }

@@ -25,11 +25,12 @@ use shoal_proto::v1::MirrorReport;
 use crate::{Contents, Driver, Link, Promotion, SavedState};
 pub use error::Error;
 use filesystem::Filesystem;
-pub use filesystem::{data_dir, is_mounted, mount_point};
+pub use filesystem::{DRBD_MAJOR, data_dir, is_mounted, mount_point};
 pub use host::missing_capability;
 pub use next_kernel::check_next_kernel;
 use resource::Resource;
 use sector_file::SectorFile;
+pub use status::FILE as STATUS_FILE;
 use storage::Storage;
 
 /// How long killed processes may take to release the filesystem.

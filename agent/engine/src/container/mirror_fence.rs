@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use nix::sys::stat::{major, minor};
+use shoal_mirror::drbd::{DRBD_MAJOR, STATUS_FILE};
 use shoal_proto::v1::{ContainerSpec, MountType};
 use shoal_proto::volume::mirror::FREEZE_DELAY;
 use shoal_runtime::MirrorDevices;
@@ -13,8 +14,6 @@ use shoal_runtime::MirrorDevices;
 use crate::node::Node;
 use crate::span;
 
-/// The major number of DRBD's block devices.
-const DRBD_MAJOR: u64 = 147;
 /// Interval between checks of a suspended device.
 const RESUME_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -33,7 +32,7 @@ pub(super) async fn watch(node: &Node, id: &str, spec: &ContainerSpec) -> anyhow
     };
     let minors = span::spawn_blocking(find).await??;
     let devices =
-        MirrorDevices { status_file: "/proc/drbd".into(), minors, grace_period: FREEZE_DELAY };
+        MirrorDevices { status_file: STATUS_FILE.into(), minors, grace_period: FREEZE_DELAY };
     while devices.is_suspended() {
         tokio::time::sleep(RESUME_POLL_INTERVAL).await;
     }
@@ -50,7 +49,7 @@ fn is_mirrored(node: &Node, name: &str) -> bool {
 
 fn device_minor(node: &Node, name: &str) -> anyhow::Result<u32> {
     let device = fs::metadata(node.volumes.path(name)).ok().map(|found| found.dev());
-    let device = device.filter(|device| major(*device) == DRBD_MAJOR);
+    let device = device.filter(|device| major(*device) == u64::from(DRBD_MAJOR));
     device
         .and_then(|device| u32::try_from(minor(device)).ok())
         .with_context(|| format!("the mirror of volume {name} is not mounted on this node"))

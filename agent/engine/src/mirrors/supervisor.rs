@@ -8,14 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use shoal_mirror::drbd::Drbd;
+use shoal_mirror::drbd::{Drbd, mount_point};
 use shoal_mirror::{Assignment, Driver, reconcile};
 use shoal_proto::v1::{ClusterVolume, MirrorReport};
 use shoal_runtime::Runtime;
 
 use super::holders;
 use super::layout::LayoutCheck;
-use crate::node::Node;
+use crate::node::{Node, disk};
 use crate::volume::mirrored::{DeviceState, Goal};
 
 /// Interval between observations of a running device. They start no process.
@@ -28,6 +28,7 @@ pub(super) struct Supervisor {
     id: String,
     driver: Drbd,
     layout: LayoutCheck,
+    is_nearly_full: bool,
     /// Name of the volume while the device has a role. Afterwards it may name other data.
     volume: Arc<Mutex<String>>,
 }
@@ -42,7 +43,14 @@ impl Supervisor {
             let known = volumes.device_holders(&name.lock(), &device);
             holders::kill(&owner.runtime, &volumes.device_dir(&device), &known)
         });
-        Self { node, id: id.to_owned(), driver, layout: LayoutCheck::Due, volume }
+        Self {
+            node,
+            id: id.to_owned(),
+            driver,
+            layout: LayoutCheck::Due,
+            is_nearly_full: false,
+            volume,
+        }
     }
 
     /// Works toward `goal`. Returns the delay until the next call, or `None` if none is needed.
@@ -79,6 +87,7 @@ impl Supervisor {
             // DRBD writes the copy's consistency to disk when the device stops.
             drop(volumes.inventory());
         }
+        self.check_space(name, state.is_mounted);
         self.publish(name, state);
         delay
     }
@@ -113,6 +122,16 @@ impl Supervisor {
     fn read(&mut self) -> io::Result<DeviceState> {
         self.driver.mount_offline().map_err(io::Error::other)?;
         Ok(DeviceState { is_mounted: self.check_layout()?, ..DeviceState::default() })
+    }
+
+    /// Warns while the filesystem is nearly full, which the host's disk usage does not show.
+    fn check_space(&mut self, volume: &str, is_mounted: bool) {
+        // statvfs(3) does no I/O on ext4.
+        let root = mount_point(&self.node.volumes.device_dir(&self.id));
+        let check = || disk::check_mirror_space(volume, &root, self.is_nearly_full);
+        let finding = (is_mounted && !volume.is_empty()).then(check).flatten();
+        self.is_nearly_full = finding.is_some();
+        shoal_findings::set(&format!("mirror-space-{}", self.id), finding);
     }
 
     fn check_layout(&mut self) -> io::Result<bool> {

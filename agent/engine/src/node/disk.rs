@@ -76,7 +76,18 @@ pub(crate) fn check_space(dir: &Path) -> Option<Finding> {
     full.or_else(|| Some(HostCheck::Disk.warning(usage_warning(dir, WARNING_PERCENT)?, fix)))
 }
 
+/// Returns a finding if the mirror of `volume`, which is mounted at `dir`, is nearly full.
+pub(crate) fn check_mirror_space(volume: &str, dir: &Path, was_warning: bool) -> Option<Finding> {
+    let limit = if was_warning { WARNING_RESET_PERCENT } else { WARNING_PERCENT };
+    let problem = format!("mirrored volume {volume} {}", high_usage(dir, limit)?);
+    Some(HostCheck::Disk.warning(problem, "delete files, or raise x-shoal-mirror and deploy"))
+}
+
 fn usage_warning(dir: &Path, limit: u64) -> Option<String> {
+    Some(format!("{} {}", dir.display(), high_usage(dir, limit)?))
+}
+
+fn high_usage(dir: &Path, limit: u64) -> Option<String> {
     let disk = statvfs(dir).ok()?;
     let usage = [
         ("space", disk.blocks().saturating_sub(disk.blocks_free()), disk.blocks_available()),
@@ -85,9 +96,7 @@ fn usage_warning(dir: &Path, limit: u64) -> Option<String> {
     usage.into_iter().find_map(|(what, used, available)| {
         // As in df(1), the space that is reserved for root does not count.
         let percent = used.saturating_mul(100).checked_div(used.saturating_add(available))?;
-        let dir = dir.display();
-        (percent >= limit)
-            .then(|| format!("{dir} has used {WARNING_PERCENT}% or more of its {what}"))
+        (percent >= limit).then(|| format!("has used {WARNING_PERCENT}% or more of its {what}"))
     })
 }
 

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use super::command::Runner;
 use super::error::{Error, at};
 
-const DRBD_MAJOR: u32 = 147;
+/// The major number of DRBD's block devices.
+pub const DRBD_MAJOR: u32 = 147;
 /// The volume is a subdirectory, because `initdb` and others refuse a directory with `lost+found`.
 const DATA_DIR: &str = "_data";
 const FORMAT_OPTIONS: [&str; 8] = [

@@ -8,8 +8,8 @@ use shoal_proto::v1::{MirrorConnection, MirrorDisk, MirrorReport};
 
 use super::error::{Error, at};
 
-/// Exists while the module is loaded.
-pub(super) const FILE: &str = "/proc/drbd";
+/// The state of all devices. Exists while the module is loaded.
+pub const FILE: &str = "/proc/drbd";
 /// The unit in which the kernel counts the size of any block device.
 pub(super) const SECTOR_BYTES: u64 = 512;
 
