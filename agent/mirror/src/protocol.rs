@@ -216,7 +216,6 @@ impl<D: Driver> Replica<'_, D> {
     fn create(&mut self, contents: Contents) -> Outcome<D> {
         let (mirror, is_primary) = (self.assignment.mirror, self.assignment.is_primary());
         self.tear_down()?;
-        self.save(|saved| saved.generation = None)?;
         self.driver.create(mirror.size_bytes, contents)?;
         self.save(|saved| {
             (saved.generation, saved.needs_format) = (Some(mirror.standby_count), is_primary);

@@ -8,6 +8,7 @@ mod control;
 mod image_volumes;
 mod pair;
 mod placement;
+mod ports;
 mod replication;
 mod restored;
 mod status;

@@ -46,7 +46,8 @@ async fn run(node: Node, templates: Arc<[Task]>) {
         let mut findings = Vec::new();
         for task in std::mem::take(&mut pending) {
             if let Err(error) = prepare(&node, &task, &mut pins).await {
-                findings.push(HostCheck::Agent.warning(
+                // The leader recognizes this finding by its check and the leading service name.
+                findings.push(HostCheck::Container.warning(
                     format!("{} could not start here after a failover: {error}", task.service_name),
                     "make its images and host paths available on this node, the mirror's standby",
                 ));

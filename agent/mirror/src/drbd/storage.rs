@@ -74,6 +74,7 @@ impl Storage {
     /// Replaces the files with those of a new copy.
     pub(super) fn create(&self, size_bytes: u64, contents: Contents) -> Result<(), Error> {
         self.create_dir()?;
+        self.check_space(size_bytes)?;
         self.close()?;
         for path in [&self.metadata, &self.data] {
             match fs::remove_file(path) {
@@ -141,12 +142,17 @@ impl Storage {
         Ok(extra_bytes <= shoal_files::free_space::spare_bytes(&self.dir).map_err(at(&self.dir))?)
     }
 
-    /// Extends the files for a device of `size_bytes`.
-    fn allocate(&self, size_bytes: u64) -> Result<(), Error> {
+    fn check_space(&self, size_bytes: u64) -> Result<(), Error> {
         let present = fs::metadata(&self.data).map_or(0, |file| file.len());
         if !self.has_space(size_bytes.saturating_sub(present))? {
             return Err(Error::NoSpace(size_bytes));
         }
+        Ok(())
+    }
+
+    /// Extends the files for a device of `size_bytes`.
+    fn allocate(&self, size_bytes: u64) -> Result<(), Error> {
+        self.check_space(size_bytes)?;
         // The superblock and the activity log come before the bitmap.
         let metadata_bytes = MIB + size_bytes.div_ceil(8 * BLOCK_BYTES).next_multiple_of(MIB);
         extend(&self.metadata, metadata_bytes).map_err(at(&self.metadata))?;

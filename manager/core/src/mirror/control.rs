@@ -8,9 +8,9 @@ use std::time::Duration;
 use shoal_proto::v1::{MirrorState, TaskState, VolumeState};
 
 use super::pair::Pair;
-use super::placement::{self, Ports};
+use super::ports::Ports;
 use super::timers::Timers;
-use super::{replication, restored, takeover};
+use super::{placement, replication, restored, takeover};
 use crate::clock_random::{Context, Instant};
 use crate::orchestrator::stop;
 use crate::store::{Changes, Event, Object, Store, Volume};

@@ -1,18 +1,19 @@
-//! Chooses and replaces standbys, and allocates their ports.
+//! Chooses and replaces standbys.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use shoal_proto::v1::{MirrorReport, MirrorStandby, MirrorState, NodeAvailability, PortSpec};
-use shoal_proto::volume::mirror::PORTS;
-use shoal_proto::{Feature, NodeId};
+use shoal_proto::Feature;
+use shoal_proto::v1::{MirrorReport, MirrorStandby, MirrorState, NodeAvailability};
 
 use super::control::Group;
 use super::pair::Pair;
+use super::ports::Ports;
 use super::timers::{Timer, Timers};
 use super::transition::enter;
 use crate::clock_random::Context;
+use crate::placement::{PlacementRules, Violation};
 use crate::store::{Node, Store, Volume};
 use crate::upgrade::cluster_protocol;
 use crate::volume::device::incapability;
@@ -71,6 +72,12 @@ pub fn standby_refusal(store: &Store, volumes: &[Arc<Volume>], node: &Node) -> O
             return Some(format!("has another {volume}"));
         }
     }
+    // Only the constraints of services say which nodes may have the data.
+    if group::services(store, volumes).next().is_none()
+        && volumes.iter().all(|volume| volume.standby() != Some(node.id))
+    {
+        return Some("gets no copy while no service uses the volume".to_owned());
+    }
     let users = group::services(store, volumes).filter(|service| !service.is_global());
     scheduler::standing_refusal(users, node)
 }
@@ -122,14 +129,31 @@ pub(super) fn choose<'a>(
                 || (lacks_storage
                     && timers.exceeds(pair.mirror, Timer::StandbyError, STORAGE_TIMEOUT)))
     });
-    if (present.is_some() && !is_overdue) || !group.all(is_serving) {
+    // A constraint that also rules out the primary is probably mistyped.
+    if present.is_some_and(|node| is_forbidden(group, node))
+        && group.all(|pair| {
+            has_sound_primary(pair)
+                && pair.primary.node.is_some_and(|node| !is_forbidden(group, node))
+        })
+    {
+        return best_candidate(group, present);
+    }
+    if (present.is_some() && !is_overdue) || !group.all(has_sound_primary) {
         return present;
     }
     best_candidate(group, present).or(present)
 }
 
+/// Returns whether a placement constraint keeps the group's data off `node`.
+fn is_forbidden(group: &Group<'_>, node: &Node) -> bool {
+    group::services(group.store, group.volumes).any(|service| {
+        let violation = PlacementRules::for_service(service).violation(node);
+        !service.is_global() && matches!(violation, Some(Violation::Constraint(_)))
+    })
+}
+
 /// Returns whether the primary works. If not, the standby may have the best copy that is left.
-fn is_serving(pair: &Pair<'_>) -> bool {
+fn has_sound_primary(pair: &Pair<'_>) -> bool {
     pair.primary.seems(|report| report.mounted && report.is_up_to_date())
 }
 
@@ -156,8 +180,8 @@ fn best_candidate<'a>(group: &Group<'a>, present: Option<&Node>) -> Option<&'a N
 }
 
 fn zone(node: &Node) -> Option<&String> {
-    let label = |name: &&str| node.spec.labels.get(*name).or(node.description.labels.get(*name));
-    ZONE_LABELS.iter().find_map(label)
+    // With a label of its own, a node could attract every standby.
+    ZONE_LABELS.iter().find_map(|name| node.spec.labels.get(*name))
 }
 
 /// Updates the standby in `new`, the next record of `pair`. Only an excluded standby is replaced.
@@ -182,7 +206,7 @@ pub(super) fn apply(
             && standby_refusal(store, group.volumes, node).is_none()
             && failover_refusal(store, group.volumes, node).is_none();
         let since = standby.away_since.unwrap_or_else(|| context.stamp());
-        standby.away_since = (!is_usable && is_serving(pair)).then_some(since);
+        standby.away_since = (!is_usable && has_sound_primary(pair)).then_some(since);
         // A process on one of the hosts may have the port.
         if standby.failures > pair.failures() {
             standby.port =
@@ -191,7 +215,7 @@ pub(super) fn apply(
     } else if mirror.state() != MirrorState::Standalone {
         // The other volumes of the group may finish their exclusion first.
         mirror.next_standby_id = wanted.map(|node| node.id.to_string()).unwrap_or_default();
-    } else if is_serving(pair) {
+    } else if has_sound_primary(pair) {
         let standby = wanted.and_then(|node| ports.new_standby(store, pair.volume, node, context));
         if standby.is_none() && wanted.is_some() {
             return;
@@ -210,59 +234,4 @@ pub(super) fn apply(
         let id = wanted.map(|node| node.id.to_string());
         new.stale_copies.retain(|stale| Some(&stale.node_id) != id.as_ref());
     }
-}
-
-/// The ports that one pass has allocated, which the store does not show yet.
-#[derive(Default)]
-pub(super) struct Ports(BTreeSet<(NodeId, u32)>);
-
-impl Ports {
-    /// Returns a standby with a new port and secret, or `None` if no port is free.
-    pub(super) fn new_standby(
-        &mut self,
-        store: &Store,
-        volume: &Volume,
-        node: &Node,
-        context: &mut Context<'_>,
-    ) -> Option<MirrorStandby> {
-        Some(MirrorStandby {
-            node_id: node.id.to_string(),
-            node_name: node.spec.name.clone(),
-            port: self.allocate(store, volume, node, context)?,
-            secret: format!("{:032x}", context.bits()),
-            ..MirrorStandby::default()
-        })
-    }
-
-    fn allocate(
-        &mut self,
-        store: &Store,
-        volume: &Volume,
-        standby: &Node,
-        context: &mut Context<'_>,
-    ) -> Option<u32> {
-        let nodes = [volume.node?, standby.id];
-        let free = free_ports(store, nodes);
-        let free: Vec<u32> = free
-            .filter(|port| nodes.iter().all(|node| !self.0.contains(&(*node, *port))))
-            .collect();
-        let index = usize::try_from(context.bits().checked_rem(free.len() as u128)?).ok()?;
-        self.0.extend(nodes.map(|node| (node, free[index])));
-        Some(free[index])
-    }
-}
-
-/// Returns the ports that no service publishes and no mirror of either node uses.
-pub(super) fn free_ports(store: &Store, nodes: [NodeId; 2]) -> impl Iterator<Item = u32> {
-    let neighbors = nodes.into_iter().flat_map(|node| store.node_volumes(node));
-    let used: BTreeSet<u32> =
-        neighbors.filter_map(|one| Some(one.mirror.as_ref()?.standby.as_ref()?.port)).collect();
-    let published = store.services().flat_map(|service| &service.spec.ports);
-    let published: Vec<&PortSpec> = published
-        .filter(|port| (1..=u32::from(*PORTS.end())).contains(&port.published_port))
-        .collect();
-    PORTS.map(u32::from).filter(move |port| {
-        let own = PortSpec { published_port: *port, ..PortSpec::default() };
-        !used.contains(port) && !published.iter().any(|other| own.overlaps(other))
-    })
 }

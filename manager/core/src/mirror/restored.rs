@@ -7,11 +7,12 @@
 use shoal_proto::v1::{MirrorRoles, MirrorState, VolumeState};
 
 use super::pair::Pair;
-use super::placement::Ports;
+use super::ports::Ports;
 use super::transition::{edited, enter};
 use crate::clock_random::Context;
 use crate::store::{Store, Volume};
 use crate::volume::copy_id;
+use crate::volume::device::incapability;
 
 /// Skips the epochs that the lost managers committed, but that no node acted on.
 const EPOCH_GAP: u64 = 1000;
@@ -33,7 +34,17 @@ pub(super) fn recover(
     if known.len() < 1 + usize::from(pair.mirror.standby.is_some()) {
         return None;
     }
+    // The word of one node gives another no role: the primary must know the device, unless that is
+    // new, and the two must remember each other.
+    if known[0].epoch == 0 && !volume.is_unwritten() {
+        return None;
+    }
+    let is_mutual = known.iter().all(|roles| {
+        let named = [&roles.primary_id, &roles.standby_id].map(|id| Some(store.host(id)?.id));
+        named.contains(&volume.node) && named.contains(&volume.standby())
+    });
     let mut new = edited(&pair, |mirror| {
+        mirror.standby.take_if(|_| !is_mutual);
         // The standby must prove again that it is up to date.
         let is_alone = mirror.state() == MirrorState::Standalone;
         let state = if is_alone { MirrorState::Standalone } else { MirrorState::Syncing };
@@ -67,7 +78,7 @@ fn follow(
     ports: &mut Ports,
     context: &mut Context<'_>,
 ) -> Option<Volume> {
-    let primary = store.host(&roles.primary_id)?;
+    let primary = store.host(&roles.primary_id).filter(|node| incapability(node).is_none())?;
     let mut new = pair.volume.clone();
     if new.node != Some(primary.id) {
         // A new identity ends the claims of the tasks on the former primary.

@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use shoal_proto::ByteSize;
 use shoal_proto::v1::VolumeProtection as Protection;
-use shoal_proto::v1::{MirrorReport, MirrorState, MirrorStatus, VolumeState};
+use shoal_proto::v1::{HostCheck, MirrorReport, MirrorState, MirrorStatus, NodeState, VolumeState};
 
 use super::control::Group;
 use super::pair::Pair;
-use super::placement::{failover_refusal, free_ports, obstacle, standby_refusal};
-use crate::store::{Store, Volume};
+use super::placement::{failover_refusal, obstacle, standby_refusal};
+use super::ports::free_ports;
+use crate::store::{Node, Store, Volume};
 use crate::volume::device::{incapability, wait_reason};
 use crate::volume::node_names;
 
@@ -48,15 +49,16 @@ fn without_device(store: &Store, volume: &Volume) -> String {
         return format!("{name} cannot provide the device: {error}");
     }
     let missing = volume.node.and_then(|id| incapability(store.node(id)?));
-    obstacle(store).unwrap_or_else(|| match (missing, volume.state) {
-        (_, VolumeState::Removed) => "the volume was deleted".to_owned(),
-        (Some(missing), _) => format!("{name} cannot hold a mirror: {missing}"),
-        (None, VolumeState::Ready) => {
-            "the data is in a plain directory; deploy the stack again to \
+    if let Some(missing) = missing {
+        let also = obstacle(store).map(|reason| format!("; also, {reason}")).unwrap_or_default();
+        return format!("{name} cannot hold a mirror: {missing}{also}");
+    }
+    obstacle(store).unwrap_or_else(|| match volume.state {
+        VolumeState::Removed => "the volume was deleted".to_owned(),
+        VolumeState::Ready => "the data is in a plain directory; deploy the stack again to \
             convert it, which stops its services briefly"
-                .to_owned()
-        }
-        (None, _) => "protection begins once the volume is in use".to_owned(),
+            .to_owned(),
+        _ => "protection begins once the volume is in use".to_owned(),
     })
 }
 
@@ -143,10 +145,37 @@ fn protection(store: &Store, pair: &Pair<'_>) -> (Protection, String) {
         };
         return (protection, format!("it is used together with {member}, which is not protected"));
     }
-    match failover_refusal(store, &members, standby) {
+    let refusal = failover_refusal(store, &members, standby)
+        .or_else(|| unprepared(&members, standby))
+        .or_else(|| quorum_risk(store, pair));
+    match refusal {
         Some(refusal) => (Protection::Degraded, refusal),
         None => (Protection::Protected, String::new()),
     }
+}
+
+/// Describes a user whose images or host paths the standby lacks.
+fn unprepared(members: &[Arc<Volume>], standby: &Node) -> Option<String> {
+    let finding = standby.status.warnings.as_ref()?.findings.iter().find(|finding| {
+        let service = finding.problem.split(' ').next();
+        finding.check() == HostCheck::Container
+            && members.iter().flat_map(|volume| volume.services()).any(|name| Some(name) == service)
+    })?;
+    Some(format!("the standby {} reports: {}", standby.spec.name, finding.problem))
+}
+
+/// Describes the failed managers, if the quorum would be lost with the primary or the standby.
+fn quorum_risk(store: &Store, pair: &Pair<'_>) -> Option<String> {
+    [pair.primary, pair.standby]
+        .iter()
+        .find_map(|side| side.node?.raft_id.filter(|_| side.is_ready()))?;
+    let managers = store.nodes().filter(|node| node.raft_id.is_some());
+    let (failed, others): (Vec<_>, Vec<_>) = managers
+        .partition(|node| node.status.state() == NodeState::Down && !node.is_shutting_down());
+    (others.len() <= failed.len() + 2).then(|| {
+        let names = node_names(store, failed.iter().map(|node| node.id));
+        format!("without {names}, the managers cannot lose another node and keep their quorum")
+    })
 }
 
 fn without_standby(store: &Store, pair: &Pair<'_>, members: &[Arc<Volume>]) -> String {

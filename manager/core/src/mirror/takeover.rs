@@ -18,6 +18,8 @@ use crate::volume::group;
 
 /// How long a disconnected primary whose node is ready has to request the standby's exclusion.
 const EXCLUSION_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a task waits for a primary on which it cannot start, before the volumes switch.
+const SCHEDULING_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the primary has to flush and unmount its filesystem in a switch.
 const DEMOTION_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -54,7 +56,7 @@ pub(super) fn advance(
         (Switching, _) if standby.is_shutting_down() => abandon(group, "the standby shuts down"),
         (Switching, true) => finish_switch(group, standby, timers, context),
         (Switching, false) => demote(group),
-        _ => Some(enter_all(group, Switching, &switch_reason(group, standby)?)),
+        _ => Some(enter_all(group, Switching, &switch_reason(group, standby, timers)?)),
     }
 }
 
@@ -125,7 +127,7 @@ fn promote(
 }
 
 /// Returns why the volumes should leave their primary, if they can.
-fn switch_reason(group: &Group<'_>, standby: &Node) -> Option<String> {
+fn switch_reason(group: &Group<'_>, standby: &Node, timers: &mut Timers) -> Option<String> {
     let primary = group.pairs.first()?.primary.node?;
     let name = &primary.spec.name;
     let reason = if group.any(|pair| pair.primary.confirms(|report| !report.is_attached())) {
@@ -142,12 +144,24 @@ fn switch_reason(group: &Group<'_>, standby: &Node) -> Option<String> {
         && group.any(|pair| pair.mirror.last_resort)
     {
         format!("{name} is paused")
+    } else if has_unscheduled_user(group)
+        && failover_refusal(group.store, group.volumes, primary).is_some()
+        && timers.exceeds(group.pairs.first()?.mirror, Timer::Unschedulable, SCHEDULING_TIMEOUT)
+    {
+        format!("the services cannot start on {name}")
     } else {
         return None;
     };
     let is_suitable =
         standby.is_connected() && failover_refusal(group.store, group.volumes, standby).is_none();
     (is_suitable && group.all(Pair::can_switch)).then_some(reason)
+}
+
+fn has_unscheduled_user(group: &Group<'_>) -> bool {
+    let Group { store, volumes, .. } = *group;
+    let mut tasks =
+        group::services(store, volumes).flat_map(|one| group::tasks(store, one, volumes));
+    tasks.any(|task| task.is_live() && task.node.is_none())
 }
 
 /// Asks the primary to give up its role, once the volumes' users have stopped.

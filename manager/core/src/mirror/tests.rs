@@ -252,3 +252,31 @@ fn volume_stays_degraded_until_its_copies_connect() {
     world.report(3, |report| report.set_connection(MirrorConnection::Connected));
     world.assert_status(VolumeProtection::Syncing, "catching up");
 }
+
+#[test]
+fn volume_without_a_service_gets_no_standby() {
+    let mut world = World::new();
+    world.confirm_copy(Some(world.mirror()));
+    world.cluster.put(service(1, "db", 0));
+    world.wait(0);
+    world.report(PRIMARY, |_| {});
+    world.assert_status(VolumeProtection::Unprotected, "no service uses the volume");
+}
+
+#[test]
+fn restored_record_gives_no_role_to_a_node_that_does_not_know_the_device() {
+    for (primary, standby) in [(PRIMARY, 5), (5, PRIMARY)] {
+        let mut world = World::new();
+        world.confirm_copy(Some(world.mirror()));
+        let mirror = Some(VolumeMirror { restored: true, ..world.mirror() });
+        world.cluster.put(Volume { mirror, ..world.volume() });
+        let [primary_id, standby_id] =
+            [primary, standby].map(|id| NodeId::from_bits(id).to_string());
+        let roles =
+            MirrorRoles { epoch: 9, primary_id, standby_id, standalone: true, standby_count: 1 };
+        world.report(PRIMARY, |report| report.roles = Some(roles));
+        world.report(5, |report| report.roles = Some(MirrorRoles::default()));
+        assert_ne!(world.standby(), Some(5));
+        assert_eq!(world.mirror().restored, primary == 5);
+    }
+}

@@ -19,6 +19,7 @@ pub(super) enum Timer {
     Disconnected,
     Isolated,
     StandbyError,
+    Unschedulable,
 }
 
 type Key = (String, u64, Timer);

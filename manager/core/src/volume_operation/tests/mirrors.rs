@@ -199,6 +199,29 @@ fn deleted_volume_keeps_its_mirror_until_the_standby_has_deleted_its_copy() {
 }
 
 #[test]
+fn copies_leave_the_nodes_that_a_new_constraint_rules_out() {
+    let mut world = World::mirrored(3);
+    let mut db = (**world.0.store.service_by_name("db").unwrap()).clone();
+    let constraint = format!("node.id=={}", NodeId::from_bits(TARGET));
+    task_spec_of(&mut db).placement.get_or_insert_default().constraints.push(constraint);
+    db.spec_version += 1;
+    world.0.put(db);
+    world.settle();
+    assert_eq!(
+        (world.data().node, world.data().standby()),
+        (Some(NodeId::from_bits(TARGET)), None)
+    );
+}
+
+#[test]
+fn failed_third_manager_degrades_the_volume() {
+    let mut world = World::mirrored(3);
+    world.set_state(THIRD, NodeState::Down);
+    let status = crate::mirror::status(&world.0.store, &world.data()).unwrap();
+    assert_eq!(status.protection(), shoal_proto::v1::VolumeProtection::Degraded);
+}
+
+#[test]
 fn drained_or_paused_standby_runs_the_services_until_they_can_switch_back() {
     for availability in [NodeAvailability::Drain, NodeAvailability::Pause] {
         let mut world = World::mirrored(3);
