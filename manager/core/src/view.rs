@@ -132,7 +132,7 @@ pub fn volume(store: &Store, volume: &Volume) -> v1::ClusterVolume {
 /// Returns the status of each volume that has or asks for a mirror, by name.
 #[must_use]
 pub fn mirrors(store: &Store) -> BTreeMap<String, v1::MirrorStatus> {
-    let volumes = store.volumes();
+    let volumes = store.mirror_candidates();
     volumes.filter_map(|one| Some((one.name.clone(), mirror::status(store, one)?))).collect()
 }
 

@@ -15,6 +15,7 @@ pub(super) use users::check_users;
 
 use super::{DeployError, DeploySummary};
 use crate::clock_random::Context;
+use crate::name::has_stack_prefix;
 use crate::store::{Changes, Store, Volume};
 use crate::upgrade::cluster_protocol;
 use crate::{mirror, volume_operation};
@@ -32,6 +33,11 @@ pub enum MirrorProblem {
          or replace \"external\" with \"name\""
     )]
     External,
+    #[error(
+        "stack {0} also declares it, and only one stack can set x-shoal-mirror; declare it \
+         \"external: true\" in the stack that does not own it"
+    )]
+    Foreign(String),
     #[error(
         "the name of a mirrored volume cannot be a template; for a volume per replica, use \
          \"x-shoal-replicas: separate\""
@@ -64,16 +70,19 @@ impl MirrorProblem {
 /// Validates the mirrors that a stack declares, and rounds their sizes.
 pub(super) fn check_declarations(store: &Store, spec: &mut StackSpec) -> Result<(), DeployError> {
     for volume in spec.volumes.iter_mut().filter(|volume| volume.mirror_bytes > 0) {
-        volume.mirror_bytes = checked_size(store, volume).map_err(|why| why.of(&volume.name))?;
+        volume.mirror_bytes =
+            checked_size(store, &spec.name, volume).map_err(|why| why.of(&volume.name))?;
     }
     Ok(())
 }
 
-fn checked_size(store: &Store, volume: &StackVolume) -> Result<u64, MirrorProblem> {
+fn checked_size(store: &Store, stack: &str, volume: &StackVolume) -> Result<u64, MirrorProblem> {
     if !Feature::Mirrors.is_in(cluster_protocol(store)) {
         Err(MirrorProblem::Unsupported)
     } else if volume.external || volume.is_path() {
         Err(MirrorProblem::External)
+    } else if let Some(owner) = other_owner(store, stack, &volume.name) {
+        Err(MirrorProblem::Foreign(owner))
     } else if volume.name.contains("{{") {
         Err(MirrorProblem::Template)
     } else if volume.options.as_ref().is_some_and(|own| !own.options.is_empty())
@@ -83,6 +92,20 @@ fn checked_size(store: &Store, volume: &StackVolume) -> Result<u64, MirrorProble
     } else {
         Ok(mirror_size(volume.mirror_bytes)?)
     }
+}
+
+/// Returns another stack that declares the volume `name` as its own. A volume belongs to the stack
+/// that it is named after, or else to the stack that already mirrors it.
+fn other_owner(store: &Store, stack: &str, name: &str) -> Option<String> {
+    let own = store.stack_by_name(stack).map(|own| own.id);
+    let has_claim = has_stack_prefix(name, stack)
+        || store.declared_mirrors(name).any(|(_, id)| Some(id) == own);
+    let mut others = store.stacks().map(|other| &other.spec).filter(|other| other.name != stack);
+    let owner = others.find(|other| {
+        (!has_claim || has_stack_prefix(name, &other.name))
+            && other.volumes.iter().any(|one| one.name == name && !one.external)
+    });
+    owner.map(|owner| owner.name.clone())
 }
 
 /// Gives existing records the sizes that the stack in `changes` declares, and starts the necessary

@@ -23,7 +23,7 @@ pub(super) struct VolumeIndex {
     outdated: OrdSet<NodeId>,
     /// Volumes with a running operation.
     busy: OrdSet<VolumeId>,
-    /// Volumes whose current copy is on a replicated block device.
+    /// Volumes whose current copy is on a replicated block device, or should be.
     mirrored: OrdSet<VolumeId>,
     /// Each `x-shoal-backup` by mount source, as a stack and a position among its volumes.
     policies: OrdMap<PathBuf, OrdSet<(StackId, usize)>>,
@@ -48,7 +48,7 @@ impl VolumeIndex {
                     true => self.busy.insert(volume.id),
                     false => self.busy.remove(&volume.id),
                 };
-                match add && volume.mirror.is_some() {
+                match add && (volume.mirror.is_some() || volume.mirror_bytes > 0) {
                     true => self.mirrored.insert(volume.id),
                     false => self.mirrored.remove(&volume.id),
                 };
@@ -186,6 +186,11 @@ impl Store {
 
     /// Returns the records that have a mirror.
     pub fn mirrored_volumes(&self) -> impl Iterator<Item = &Arc<Volume>> {
+        self.mirror_candidates().filter(|volume| volume.mirror.is_some())
+    }
+
+    /// Returns the records that have or ask for a mirror.
+    pub(crate) fn mirror_candidates(&self) -> impl Iterator<Item = &Arc<Volume>> {
         self.resolve_volumes(Some(&self.volume_index.mirrored))
     }
 

@@ -73,9 +73,7 @@ impl Journal {
         }
         // The status of a mirror depends on the nodes' reports and capabilities.
         if has_nodes {
-            let mirrored =
-                store.volumes().filter(|one| one.mirror_bytes > 0 || one.mirror.is_some());
-            keys.extend(mirrored.map(|volume| Key::Volume(volume.id)));
+            keys.extend(store.mirror_candidates().map(|volume| Key::Volume(volume.id)));
         }
         // Leadership and voting rights change without a commit.
         let managers = store.nodes().filter(|node| node.raft_id.is_some());

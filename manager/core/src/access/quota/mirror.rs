@@ -32,7 +32,7 @@ impl Policy<'_> {
     fn mirror_bytes(&self) -> u64 {
         let (store, mut by_source) = (self.store, BTreeMap::<&str, u64>::new());
         let grants: Vec<Grant> = self.grants().collect();
-        for volume in store.volumes() {
+        for volume in store.mirror_candidates() {
             let device = volume.mirror.as_ref().map_or(0, |mirror| mirror.size_bytes);
             let bytes = volume.mirror_bytes.max(device);
             if bytes > 0 && self.counts_volume(volume, &grants) {

@@ -234,3 +234,17 @@ fn rollback_to_a_revision_with_unmirrored_data_only_warns() {
         check_writers(store, WriterOptions::default(), context, changes).unwrap()
     });
 }
+
+#[test]
+fn only_the_owning_stack_sets_the_mirror() {
+    let mut cluster = running(0);
+    let reader = |size| StackSpec { volumes: app(size).volumes, ..stack_spec("other", &["web"]) };
+    assert_eq!(
+        deploy(&mut cluster, &reader(1)),
+        Err(MirrorProblem::Foreign("app".to_owned()).of(NAME))
+    );
+    deploy(&mut cluster, &reader(0)).unwrap();
+    deploy(&mut cluster, &app(1)).unwrap();
+    deploy(&mut cluster, &reader(0)).unwrap();
+    assert_eq!(record(&cluster).mirror_bytes, 1 << 30);
+}

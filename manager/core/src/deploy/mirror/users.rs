@@ -81,7 +81,7 @@ fn is_current(store: &Store, service: &Service, mount: &Mount) -> bool {
 
 /// Returns the mount sources that ask for a mirror once the stack `deployed` is committed.
 fn mirrored_sources<'a>(store: &'a Store, deployed: Option<&'a Stack>) -> BTreeSet<&'a str> {
-    let recorded = store.volumes().filter(|volume| volume.mirror_bytes > 0);
+    let recorded = store.mirror_candidates().filter(|volume| volume.mirror_bytes > 0);
     let mut sources: BTreeSet<&str> = recorded.map(|volume| volume.source.as_str()).collect();
     for volume in deployed.iter().flat_map(|one| &one.spec.volumes).filter(|one| !one.external) {
         sources.remove(volume.name.as_str());
