@@ -38,7 +38,7 @@ pub struct Control {
     volumes: BTreeSet<VolumeId>,
     /// Whether the storage in the volume records may be outdated.
     has_storage_changes: bool,
-    /// Unused records that are kept for the result of an operation, and when they expire.
+    /// Records with a timed reconciliation, and when it is due.
     expiring_volumes: BTreeMap<VolumeId, SystemTime>,
     /// Services with a timed reconciliation, and when it is due.
     waiting: BTreeMap<ServiceId, SystemTime>,
@@ -234,7 +234,7 @@ impl Control {
         {
             let mut changes = Changes::default();
             volume::reconcile::run(&view.store, id, context, &mut changes);
-            let expiry = view.store.volume(id).and_then(|one| one.result_kept_until(context.now));
+            let expiry = volume::reconcile::due_at(&view.store, id, context.now);
             self.expiring_volumes.extend(expiry.map(|at| (id, at)));
             if !changes.is_empty() && !view.stage(changes) {
                 self.volumes.insert(id);

@@ -11,6 +11,7 @@ pub(crate) mod advice;
 mod backup_only;
 pub(crate) mod claim;
 pub(crate) mod device;
+pub(crate) mod diverged_copy;
 pub(crate) mod group;
 mod mirror_copy;
 pub(crate) mod mounts;

@@ -71,6 +71,14 @@ pub fn standby_refusal(store: &Store, volumes: &[Arc<Volume>], node: &Node) -> O
         if !volume.is_path() && store.volume_on(&volume.name, node.id).is_some() {
             return Some(format!("has another {volume}"));
         }
+        if crate::volume::diverged_copy::is_on(volume, node) {
+            return Some(format!(
+                "has the copy from before the adoption (export it if you need its writes, then run \
+                 \"ctl volume rm {}@{}\")",
+                volume.name,
+                node.shell_safe_name()
+            ));
+        }
     }
     // Only the constraints of services say which nodes may have the data.
     if group::services(store, volumes).next().is_none()

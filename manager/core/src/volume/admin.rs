@@ -167,8 +167,12 @@ pub fn adopt(
     // A path always gets a new identity, because the operator may have replaced its filesystem.
     let is_current = (volume.node, volume.state) == (Some(node.id), VolumeState::Ready)
         && !volume.is_path()
-        && copy
-            .is_some_and(|copy| copy.copy_id == volume.copy_id && !copy.stale && !copy.displaced);
+        && copy.is_some_and(|copy| {
+            copy.copy_id == volume.copy_id
+                && !copy.stale
+                && !copy.displaced
+                && copy.mirror.is_none()
+        });
     if !is_current {
         let mirror = mirror_copy::adopted(store, &volume, node, context)?;
         volume.relocate(node, volume.next_copy_id(node, context), VolumeState::Adopting);

@@ -9,6 +9,7 @@ use shoal_proto::v1::{
 };
 
 use super::device::MAX_EPOCH;
+use super::diverged_copy::MIN_ADOPTED_EPOCH;
 use super::{VolumeError, copy_id, group};
 use crate::clock_random::Context;
 use crate::lookup;
@@ -44,7 +45,12 @@ fn is_serving(store: &Store, volume: &Volume) -> bool {
 fn reported_device<'a>(store: &Store, volume: &Volume, node: &'a Node) -> Option<&'a VolumeMirror> {
     let device = node.copy(&volume.name)?.mirror.as_ref()?;
     let others = store.mirrored_volumes().filter(|other| other.id != volume.id);
-    let is_taken = others.flat_map(|other| &other.mirror).any(|other| other.id == device.id);
+    let is_taken = others.flat_map(|other| &other.mirror).any(|other| other.id == device.id)
+        || store.nodes().flat_map(|other| &other.description.volumes).any(|(name, copy)| {
+            *name != volume.name
+                && !name.starts_with(&format!("{}.stale-", volume.name))
+                && copy.mirror.as_ref().is_some_and(|other| other.id == device.id)
+        });
     (device.id.parse::<VolumeId>().is_ok() && !is_taken).then_some(device)
 }
 
@@ -86,7 +92,7 @@ pub(super) fn adopted(
     Ok(Some(VolumeMirror {
         id: device.id.clone(),
         state: MirrorState::Standalone.into(),
-        epoch: (known + 1).max(u64::try_from(now).unwrap_or(0)),
+        epoch: (known + 1).max(u64::try_from(now).unwrap_or(0)).max(MIN_ADOPTED_EPOCH),
         size_bytes: device.size_bytes.max(report.map_or(0, |report| report.size_bytes)),
         // With a count that no copy has seen, the next standby starts from nothing.
         standby_count: (context.bits() as u32 >> 1).max(1),
@@ -121,14 +127,8 @@ pub(super) fn adopt(
     for old in affected(store, &volume, node) {
         let mut new = old.idle(store)?;
         let mirror = adopted(store, &old, node, context)?;
-        let is_current =
-            node.copy(&old.name).is_some_and(|copy| copy.copy_id == old.copy_id && !copy.stale);
-        let history = (old.history().to_owned(), old.backup.restored);
         // A new identity supersedes the other copy, even if that has been promoted meanwhile.
         new.relocate(node, old.next_copy_id(node, context), VolumeState::Adopting);
-        if is_current {
-            (new.backup.history, new.backup.restored) = history;
-        }
         new.mirror = mirror;
         if new.id == volume.id {
             volume = new.clone();
@@ -144,10 +144,10 @@ pub(super) fn adopt(
 ///
 /// Returns [`VolumeError::Loss`] with what may be lost.
 pub fn check_adoption(store: &Store, text: &str, node: &Node) -> Result<(), VolumeError> {
-    let Ok(volume) = lookup::volume(store, text) else { return check_twin(store, text, node) };
+    let Ok(volume) = lookup::volume(store, text) else { return Ok(()) };
     let has_data = !volume.is_unwritten() && volume.state != VolumeState::Removed;
     let Some(mirror) = volume.mirror.as_ref().filter(|_| has_data) else {
-        return check_twin(store, &volume.name, node);
+        return Ok(());
     };
     let names: Vec<String> = match is_member(volume, node) {
         true => affected(store, volume, node).iter().map(|one| one.name.clone()).collect(),
@@ -169,24 +169,10 @@ pub fn check_adoption(store: &Store, text: &str, node: &Node) -> Result<(), Volu
         None => "may lack acknowledged writes".to_owned(),
     };
     Err(VolumeError::Loss(format!(
-        "the copy of {} on {} {lack} that {other} has; if {other} becomes the standby, its copy \
-         may be overwritten, and it must not be serving clients now",
+        "the copy of {} on {} {lack} that {other} has; the copy on {other} is kept as a stale \
+         copy, and must not be serving clients now",
         names.join(", "),
         node.spec.name
-    )))
-}
-
-/// Checks that no other node has a copy on the same device, which a resync would overwrite.
-fn check_twin(store: &Store, name: &str, node: &Node) -> Result<(), VolumeError> {
-    let Some(device) = node.copy(name).and_then(|copy| copy.mirror.as_ref()) else { return Ok(()) };
-    let twin = store.copies(name).find(|(other, copy)| {
-        other.id != node.id && copy.mirror.as_ref().is_some_and(|own| own.id == device.id)
-    });
-    let Some((other, _)) = twin else { return Ok(()) };
-    Err(VolumeError::Loss(format!(
-        "{0} has another copy of {name}, which may be newer and is overwritten if {0} becomes the \
-         standby; to keep it, first run \"ctl volume export\" for that copy",
-        other.spec.name
     )))
 }
 
@@ -200,9 +186,8 @@ pub(super) fn observe(store: &Store, volume: &mut Volume) {
         return;
     }
     let Some(node) = volume.node.and_then(|id| store.node(id)) else { return };
-    let is_own = volume.state == VolumeState::Adopting
-        || node.copy(&volume.name).is_some_and(|copy| copy.copy_id == volume.copy_id);
-    if is_own && volume.mirror.is_none() && volume.running_operation().is_none() {
+    // A node's report alone must not start the replication of a plain volume.
+    if volume.state == VolumeState::Adopting && volume.mirror_bytes > 0 && volume.mirror.is_none() {
         volume.mirror = reported_device(store, volume, node).map(|device| VolumeMirror {
             id: device.id.clone(),
             state: MirrorState::Standalone.into(),

@@ -3,12 +3,13 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use shoal_proto::v1::{NodeState, TaskState, VolumeState, VolumeUser};
 use shoal_proto::{Feature, Timestamp, VolumeId};
 
 use super::placement::{is_unclaimed, newer_copy};
-use super::{copy_id, describe, device, mirror_copy, mounts};
+use super::{copy_id, describe, device, diverged_copy, mirror_copy, mounts};
 use crate::clock_random::Context;
 use crate::store::{Changes, Event, Object, ServiceMode, Slot, Store, Task, Volume};
 use crate::upgrade::cluster_protocol;
@@ -50,6 +51,16 @@ pub(crate) fn enqueue(store: &Store, event: &Event, queue: &mut BTreeSet<VolumeI
     }
 }
 
+/// Returns when to reconcile a record again, even if nothing changes.
+pub(crate) fn due_at(store: &Store, id: VolumeId, now: SystemTime) -> Option<SystemTime> {
+    let volume = store.volume(id)?;
+    let awaited = volume
+        .stale_copies
+        .iter()
+        .filter_map(|stale| diverged_copy::awaited_until(store, volume, stale, now));
+    awaited.chain(volume.result_kept_until(now)).min()
+}
+
 /// Reconciles one record, which may have been deleted.
 pub(crate) fn run(store: &Store, id: VolumeId, context: &mut Context<'_>, changes: &mut Changes) {
     stop_outdated_tasks(store, id, context, changes);
@@ -67,7 +78,7 @@ pub(crate) fn run(store: &Store, id: VolumeId, context: &mut Context<'_>, change
     device::follow_size(store, &mut volume, context);
     mirror_copy::observe(store, &mut volume);
     date_stale_copies(store, &mut volume);
-    observe_stale_copies(store, &mut volume);
+    observe_stale_copies(store, &mut volume, context.now);
     let is_unused = volume.running_operation().is_none()
         && volume.result_kept_until(context.now).is_none()
         && volume.services().next().is_none()
@@ -179,14 +190,17 @@ fn date_stale_copies(store: &Store, volume: &mut Volume) {
 
 /// Drops the stale copies that were deleted, and lists older copies that have appeared, for example
 /// on a host that has rejoined.
-fn observe_stale_copies(store: &Store, volume: &mut Volume) {
+fn observe_stale_copies(store: &Store, volume: &mut Volume, now: SystemTime) {
+    let mut awaited = volume.stale_copies.clone();
+    awaited.retain(|stale| diverged_copy::awaited_until(store, volume, stale, now).is_some());
     let name = volume.name.clone();
     volume.stale_copies.retain(|stale| {
         let node = stale.node_id.parse().ok().and_then(|id| store.node(id));
         let Some(node) = node.filter(|node| node.status.state() == NodeState::Ready) else {
             return true;
         };
-        node.copy(&name).is_some_and(|copy| copy.copy_id == stale.copy_id)
+        awaited.contains(stale)
+            || node.copy(&name).is_some_and(|copy| copy.copy_id == stale.copy_id)
     });
     if volume.per_node {
         return;
@@ -202,7 +216,8 @@ fn observe_stale_copies(store: &Store, volume: &mut Volume) {
         let was_standby = copy.stale && copy.mirror.is_some() && copy.copy_id == volume.copy_id;
         let is_stale =
             is_rejected || was_standby || copy_id::supersedes(&volume.copy_id, &copy.copy_id);
-        if !volume.has_role_on(node.id) && is_stale {
+        let is_awaited = awaited.iter().any(|stale| stale.node_id == node.id.to_string());
+        if !volume.has_role_on(node.id) && is_stale && !is_awaited {
             volume.add_stale(node, &copy.copy_id);
         }
     }

@@ -92,6 +92,10 @@ def excluded_standby(lab, stack):
         lab.ctl(f"volume adopt {volume} --node {standby} --force")
     stack.wait_for_writes()
     primary.boot()
+    until("the rejected copies are kept", stack.records,
+          lambda records: all("ctl volume rm" in one["mirrorStatus"].get("message", "") for one in records))
+    for volume in stack.volumes:
+        until("the rejected copy is deleted", lambda: lab.ctl(f"volume rm {volume}@{primary}"))
     stack.settle()
     stack.compare_copies()
 

@@ -258,18 +258,36 @@ fn standby_that_cannot_run_the_services_degrades_the_volume_until_it_is_replaced
 }
 
 #[test]
-fn adopting_a_stale_copy_needs_consent_if_it_would_overwrite_the_other() {
+fn copy_that_an_adoption_rejects_is_not_overwritten() {
     let mut world = World::mirrored(3);
-    let (old, copies) = (device(&world), world.host(SOURCE).description.volumes.clone());
+    world.edit_node(THIRD, |node| node.status.mirror_capability = None);
+    let copies = world.host(SOURCE).description.volumes.clone();
     world
         .0
-        .commit(|store, context, changes| volume::reset(store, "data", context, changes))
-        .unwrap();
-    let check = |world: &World| volume::check_adoption(&world.0.store, "data", world.host(SOURCE));
-    assert_eq!(check(&world), Ok(()));
+        .commit(|store, context, changes| volume::mark_mirrors_restored(store, context, changes));
+    adopt(&mut world, SOURCE).unwrap();
+    world.settle();
+    assert_eq!(world.data().standby(), None, "the former standby has not reported yet");
     world.edit_node(TARGET, |node| node.description.volumes = copies);
-    assert!(matches!(check(&world), Err(VolumeError::Loss(_))));
-    assert_eq!(adopt(&mut world, SOURCE).unwrap().mirror.unwrap().id, old);
+    world.0.now += Duration::from_secs(60);
+    world.settle();
+    let message = crate::mirror::status(&world.0.store, &world.data()).unwrap().message;
+    assert!(message.contains("ctl volume rm data@node-2"), "{message}");
+    world.edit_node(TARGET, |node| node.description.volumes.clear());
+    world.settle();
+    assert!(world.is_protected());
+}
+
+#[test]
+fn node_cannot_make_its_plain_volume_a_mirror() {
+    let mut world = World::mirrored(3);
+    let mirror = world.data().mirror;
+    world.convert(0);
+    world.edit_node(SOURCE, |node| {
+        node.description.volumes.get_mut("data").unwrap().mirror = mirror
+    });
+    world.run(1);
+    assert_eq!(world.data().mirror, None);
 }
 
 #[test]
