@@ -22,6 +22,8 @@ pub fn outdated_standby(seed: u64) {
     sim.expect_protection(VolumeProtection::Waiting);
     sim.adopt(standby);
     sim.heal();
+    // The leader first waits for a report of the rejected copy, which a simulated agent never sends.
+    sim.run_for(Duration::from_secs(60));
     sim.move_to(primary);
     sim.run_until("the move", |sim| sim.is_healthy() && sim.primary() == primary);
 }
