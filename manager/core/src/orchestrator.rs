@@ -16,6 +16,7 @@ mod job_runs;
 mod leader_state;
 mod long_running;
 pub mod manual_stop;
+mod mirror_outage;
 mod network_recreation;
 mod new_ports;
 mod new_task;

@@ -18,7 +18,7 @@ use super::slots::{self, Eviction, EvictionRules, by_slot};
 use super::update_budget::Budget;
 use super::updater::{self, Plan};
 use super::{
-    dependency, global, host_shutdown, manual_stop, new_task, reaper, remove_task, replicated,
+    dependency, global, host_shutdown, manual_stop, mirror_outage, new_task, reaper, remove_task, replicated,
     slot_storage, stop, supersede_storage, unreachable_reason,
 };
 use crate::clock_random::{Context, earliest};
@@ -80,12 +80,15 @@ pub(super) fn reconcile(
     }
     let unmet = dependency::unmet(store, service);
     let unmet = unmet.or_else(|| super::run_state::unmet_indirectly(store, service));
+    let (outage, outage_deadline) = mirror_outage::awaited(store, service, context.now).unzip();
+    wake_at = earliest(wake_at, outage_deadline);
     let spec = service.task_spec();
     let pass = Pass {
         store,
         service,
         spec: &spec,
         unmet: unmet.as_deref(),
+ outage: outage.as_deref(),
         fit: &EvictionRules::from_slots(&slots),
         leader_state,
         start_first: updater::may_overlap(service),
@@ -130,6 +133,8 @@ struct Pass<'a> {
     service: &'a Service,
     spec: &'a Arc<TaskSpec>,
     unmet: Option<&'a str>,
+    /// The waiting message for a dependency whose mirror fails over. It also holds restarts.
+    outage: Option<&'a str>,
     fit: &'a EvictionRules,
     leader_state: &'a LeaderState,
     start_first: bool,
@@ -368,7 +373,7 @@ impl SlotPass<'_> {
             return None;
         }
         // A task that is waiting for a dependency must not displace a running task.
-        let waits = self.unmet(Some(current), current.spec_version).is_some();
+        let waits = self.unmet(Some(current), current.spec_version).or(self.pass.outage).is_some();
         let takes_over = is_ready
             && !waits
             && (!self.stops_old_task(current) || budget.try_take_over(self.slot));
@@ -489,7 +494,7 @@ impl SlotPass<'_> {
 
     /// Describes what prevents a task of `spec_version` from starting, if anything.
     fn blocked(&self, own: Option<&Task>, spec_version: u64) -> Option<String> {
-        if let Some(reason) = self.unmet(own, spec_version) {
+        if let Some(reason) = self.unmet(own, spec_version).or(self.pass.outage) {
             return Some(reason.to_owned());
         }
         if self.manual_stop(spec_version) == ManualStop::Inherited
@@ -557,7 +562,8 @@ impl SlotPass<'_> {
             None => (0, preemption_backoff(self.tasks, context.now)),
             Some(last) => {
                 let policy = spec.restart.unwrap_or_default();
-                match decide(&policy, last, context.now) {
+                let retry = mirror_outage::retry(self.pass.store, self.pass.service, last, context.now);
+                match retry.unwrap_or_else(|| decide(&policy, last, context.now)) {
                     Decision::NoRestart => return None,
                     Decision::Restart { failures, at } => (failures, at),
                 }

@@ -152,6 +152,38 @@ fn tasks_follow_each_promotion_without_delay() {
 }
 
 #[test]
+fn clients_that_fail_during_a_failover_return_with_the_database() {
+    let mut spec = project(&[("db", 1, "data"), ("web", 1, "unused"), ("swarm", 1, "unused")]);
+    spec.volumes.push(shoal_proto::v1::StackVolume { name: "data".to_owned(), mirror_bytes: 1 << 30, ..Default::default() });
+    for (name, node) in [("db", "!="), ("web", "=="), ("swarm", "==")] {
+        let task = task_of(&mut spec, name);
+        task.container.get_or_insert_default().mounts.retain(|mount| mount.source == "data");
+        task.placement.get_or_insert_default().constraints = vec![format!("node.id{node}{}", NodeId::from_bits(2))];
+        task.restart.get_or_insert_default().max_attempts = 1;
+    }
+    declared(&mut spec, "web").depends_on = vec![Dependency { service: "t_db".to_owned(), required: true, ..Dependency::default() }];
+    let mut leader = Leader::new(2);
+    leader.submit(&spec).unwrap();
+    protect(&mut leader, 3);
+    leader.edit_host(1, |node| node.status.set_state(NodeState::Down));
+    for connection in [MirrorConnection::Connecting, MirrorConnection::Standalone] {
+        report(&mut leader, 3, connection);
+        run(&mut leader);
+    }
+    leader.fail("t_web.1");
+    for _ in 0..5 {
+        leader.fail("t_swarm.1");
+        run(&mut leader);
+        leader.cluster.now += Duration::from_secs(2);
+        run(&mut leader);
+        assert_eq!(running_on(&leader, 2), [leader.newest_in("t_swarm.1").id]);
+    }
+    report(&mut leader, 3, MirrorConnection::Standalone);
+    run(&mut leader);
+    assert_eq!([2, 3].map(|node| running_on(&leader, node).len()), [2, 1]);
+}
+
+#[test]
 fn only_the_standby_gets_templates_and_they_have_no_environment() {
     let leader = deployed();
     let templates = |number| {
