@@ -92,6 +92,15 @@ pub(super) async fn fulfill(
     Ok(())
 }
 
+/// Returns whether a mirror that the task has claimed now has another current copy.
+pub(super) fn has_lost_mirror(node: &Node, task: &Task) -> bool {
+    let assigned = node.statuses.assignments();
+    task.volume_claims.iter().any(|claim| {
+        let record = assigned.volumes.get(&claim.volume_id);
+        record.is_some_and(|record| record.mirror.is_some() && record.copy_id != claim.copy_id)
+    })
+}
+
 /// Returns the claim's record, provided that the claimed copy is still current.
 fn current(
     records: &BTreeMap<String, ClusterVolume>,

@@ -22,7 +22,7 @@ use super::routed_ports::{self, PortWatcher};
 use super::stop::stop;
 use super::{
     cleanup, container, events, fencing, host_shutdown, orphaned, startup, storage_reuse,
-    volume_files,
+    volume_claims, volume_files,
 };
 use crate::container::{UNKNOWN_EXIT_CODE, health, hook, host_mounts};
 use crate::node::{Node, TaskRequest, shorten};
@@ -624,7 +624,8 @@ impl Worker {
         self.status.oom_killed = exit.is_some_and(|exit| exit.oom_killed);
         self.status.pid = 0;
         self.status.ports.clear();
-        let unwanted = *self.desired.borrow() > TaskState::Running;
+        // A former primary can kill the container before the task's shutdown arrives.
+        let unwanted = *self.desired.borrow() > TaskState::Running || volume_claims::has_lost_mirror(&self.node, &self.task);
         let restarted = self.node.restarts.take(&self.task.id);
         // A command that succeeded before it got the stop signal must not run again.
         let has_succeeded = matches!(outcome, Ok(StopReason::Exited(Some(exit))) if exit.code == 0);
