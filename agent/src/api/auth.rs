@@ -36,8 +36,9 @@ impl Members for Managers {
 
     fn check_manager(&self, peer: &NodeIdentity) -> Result<(), Status> {
         match self.membership().borrow().as_ref() {
+            None => Err(Status::unavailable("this node has not reached a manager yet")),
             Some(report) if report.manager_ids.contains(&peer.node.to_string()) => Ok(()),
-            _ => {
+            Some(_) => {
                 Err(Status::permission_denied("only managers may access another node's resources"))
             }
         }

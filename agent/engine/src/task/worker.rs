@@ -625,7 +625,8 @@ impl Worker {
         self.status.pid = 0;
         self.status.ports.clear();
         // A former primary can kill the container before the task's shutdown arrives.
-        let unwanted = *self.desired.borrow() > TaskState::Running || volume_claims::has_lost_mirror(&self.node, &self.task);
+        let unwanted = *self.desired.borrow() > TaskState::Running
+            || volume_claims::has_lost_mirror(&self.node, &self.task);
         let restarted = self.node.restarts.take(&self.task.id);
         // A command that succeeded before it got the stop signal must not run again.
         let has_succeeded = matches!(outcome, Ok(StopReason::Exited(Some(exit))) if exit.code == 0);

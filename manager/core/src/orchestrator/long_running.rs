@@ -18,8 +18,8 @@ use super::slots::{self, Eviction, EvictionRules, by_slot};
 use super::update_budget::Budget;
 use super::updater::{self, Plan};
 use super::{
-    dependency, global, host_shutdown, manual_stop, mirror_outage, new_task, reaper, remove_task, replicated,
-    slot_storage, stop, supersede_storage, unreachable_reason,
+    dependency, global, host_shutdown, manual_stop, mirror_outage, new_task, reaper, remove_task,
+    replicated, slot_storage, stop, supersede_storage, unreachable_reason,
 };
 use crate::clock_random::{Context, earliest};
 use crate::store::{Attachment, Changes, Predecessor, Service, ServiceMode, Slot, Store, Task};
@@ -88,7 +88,7 @@ pub(super) fn reconcile(
         service,
         spec: &spec,
         unmet: unmet.as_deref(),
- outage: outage.as_deref(),
+        outage: outage.as_deref(),
         fit: &EvictionRules::from_slots(&slots),
         leader_state,
         start_first: updater::may_overlap(service),
@@ -562,7 +562,8 @@ impl SlotPass<'_> {
             None => (0, preemption_backoff(self.tasks, context.now)),
             Some(last) => {
                 let policy = spec.restart.unwrap_or_default();
-                let retry = mirror_outage::retry(self.pass.store, self.pass.service, last, context.now);
+                let retry =
+                    mirror_outage::retry(self.pass.store, self.pass.service, last, context.now);
                 match retry.unwrap_or_else(|| decide(&policy, last, context.now)) {
                     Decision::NoRestart => return None,
                     Decision::Restart { failures, at } => (failures, at),

@@ -17,7 +17,11 @@ const MAX_OUTAGE: Duration = Duration::from_secs(120);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Returns why the new tasks of `service` wait for a dependency, and until when at most.
-pub(super) fn awaited(store: &Store, service: &Service, now: SystemTime) -> Option<(String, SystemTime)> {
+pub(super) fn awaited(
+    store: &Store,
+    service: &Service,
+    now: SystemTime,
+) -> Option<(String, SystemTime)> {
     service.spec.depends_on.iter().filter(|one| one.required).find_map(|one| {
         let until = deadline(store, store.service_by_name(&one.service)?, now)?;
         Some((format!("waiting for {} to restart on its mirrored volume", one.service), until))
@@ -26,7 +30,12 @@ pub(super) fn awaited(store: &Store, service: &Service, now: SystemTime) -> Opti
 
 /// Returns a restart that does not count, if `last` has failed during an outage in its stack. Files
 /// for Swarm declare no dependencies.
-pub(super) fn retry(store: &Store, service: &Service, last: &Task, now: SystemTime) -> Option<Decision> {
+pub(super) fn retry(
+    store: &Store,
+    service: &Service,
+    last: &Task,
+    now: SystemTime,
+) -> Option<Decision> {
     let stack = store.stack(service.stack?)?;
     let ended = system_time(last.status.since.as_ref()?);
     let is_excused = last.state() == TaskState::Failed
@@ -44,9 +53,11 @@ fn deadline(store: &Store, service: &Service, now: SystemTime) -> Option<SystemT
     let tasks = || store.service_tasks(service.id).filter(|task| !service.has_retired(task));
     let starting = tasks().filter(|task| task.is_live() && task.state() < TaskState::Running);
     let replacements = starting.filter(|new| {
-        let earlier = tasks().filter(|old| old.slot == new.slot && old.node.is_some() && old.id != new.id);
+        let earlier =
+            tasks().filter(|old| old.slot == new.slot && old.node.is_some() && old.id != new.id);
         earlier.max_by_key(|old| old.order()).is_some_and(|old| {
-            let is_stopped = old.state() == TaskState::Shutdown || old.desired > TaskState::Running && !old.state().is_terminal();
+            let is_stopped = old.state() == TaskState::Shutdown
+                || old.desired > TaskState::Running && !old.state().is_terminal();
             old.spec_version == new.spec_version && (is_stopped || store.is_lost(old))
         })
     });

@@ -154,14 +154,20 @@ fn tasks_follow_each_promotion_without_delay() {
 #[test]
 fn clients_that_fail_during_a_failover_return_with_the_database() {
     let mut spec = project(&[("db", 1, "data"), ("web", 1, "unused"), ("swarm", 1, "unused")]);
-    spec.volumes.push(shoal_proto::v1::StackVolume { name: "data".to_owned(), mirror_bytes: 1 << 30, ..Default::default() });
+    spec.volumes.push(shoal_proto::v1::StackVolume {
+        name: "data".to_owned(),
+        mirror_bytes: 1 << 30,
+        ..Default::default()
+    });
     for (name, node) in [("db", "!="), ("web", "=="), ("swarm", "==")] {
         let task = task_of(&mut spec, name);
         task.container.get_or_insert_default().mounts.retain(|mount| mount.source == "data");
-        task.placement.get_or_insert_default().constraints = vec![format!("node.id{node}{}", NodeId::from_bits(2))];
+        task.placement.get_or_insert_default().constraints =
+            vec![format!("node.id{node}{}", NodeId::from_bits(2))];
         task.restart.get_or_insert_default().max_attempts = 1;
     }
-    declared(&mut spec, "web").depends_on = vec![Dependency { service: "t_db".to_owned(), required: true, ..Dependency::default() }];
+    declared(&mut spec, "web").depends_on =
+        vec![Dependency { service: "t_db".to_owned(), required: true, ..Dependency::default() }];
     let mut leader = Leader::new(2);
     leader.submit(&spec).unwrap();
     protect(&mut leader, 3);
