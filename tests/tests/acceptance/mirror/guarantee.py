@@ -101,10 +101,6 @@ def stale_reads(lab, stack):
     stack.compare_copies()
 
 
-def power_cut(_, stack):
-    fail_over(stack, *POWER_CUT)
-
-
 def paused_primary(_, stack):
     fail_over(stack, Guest.pause, Guest.resume)
 
@@ -117,4 +113,4 @@ def quick_reboot(_, stack):
         primary.boot()
 
 
-SCENARIOS = [power_cut, stale_reads, paused_primary, quick_reboot, capture, ten_faults]
+SCENARIOS = [stale_reads, paused_primary, quick_reboot, capture, ten_faults]

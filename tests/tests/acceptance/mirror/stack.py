@@ -32,7 +32,11 @@ class Stack:
                 "image": "database",
                 "ports": [f"{writer.port}:{writer.kind.PORT}"],
                 "volumes": [f"{writer.name}:{writer.kind.PATH}"],
-                "deploy": {"placement": {"constraints": ["node.labels.guest == true"]}},
+                "deploy": {
+                    "placement": {"constraints": ["node.labels.guest == true"]},
+                    # A failover must not depend on the restart policy.
+                    "restart_policy": {"condition": "none" if writer.kind is Sqlite else "any"},
+                },
             }
         path = self.lab.dir / f"{self.name}.yml"
         path.write_text(json.dumps(file))
