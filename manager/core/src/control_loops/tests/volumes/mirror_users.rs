@@ -154,11 +154,6 @@ fn tasks_follow_each_promotion_without_delay() {
 #[test]
 fn clients_that_fail_during_a_failover_return_with_the_database() {
     let mut spec = project(&[("db", 1, "data"), ("web", 1, "unused"), ("swarm", 1, "unused")]);
-    spec.volumes.push(shoal_proto::v1::StackVolume {
-        name: "data".to_owned(),
-        mirror_bytes: 1 << 30,
-        ..Default::default()
-    });
     for (name, node) in [("db", "!="), ("web", "=="), ("swarm", "==")] {
         let task = task_of(&mut spec, name);
         task.container.get_or_insert_default().mounts.retain(|mount| mount.source == "data");
@@ -170,6 +165,14 @@ fn clients_that_fail_during_a_failover_return_with_the_database() {
         vec![Dependency { service: "t_db".to_owned(), required: true, ..Dependency::default() }];
     let mut leader = Leader::new(2);
     leader.submit(&spec).unwrap();
+    let mut stack = (**leader.cluster.store.stacks().next().unwrap()).clone();
+    std::sync::Arc::make_mut(&mut stack.spec).volumes.push(shoal_proto::v1::StackVolume {
+        name: "data".to_owned(),
+        mirror_bytes: 1 << 30,
+        ..Default::default()
+    });
+    let events = leader.cluster.put(stack);
+    leader.control.observe(&leader.cluster.store, &events);
     protect(&mut leader, 3);
     leader.edit_host(1, |node| node.status.set_state(NodeState::Down));
     for connection in [MirrorConnection::Connecting, MirrorConnection::Standalone] {
