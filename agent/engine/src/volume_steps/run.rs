@@ -58,6 +58,9 @@ async fn wait_for_users(job: &Job) -> Result<(), StepError> {
     while job.blocking(is_mounted).await? {
         sleep(HOLDER_POLL_INTERVAL).await;
     }
+    for name in job.step.volumes.keys() {
+        job.node().volumes.flush_device(name).await;
+    }
     Ok(())
 }
 

@@ -14,6 +14,8 @@ use crate::volume::{VolumeError, Volumes};
 
 /// How long a request waits for a device to be mounted or deleted.
 const DEVICE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long an operation waits for a flush. A restore must work even if the old device hangs.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A device as its supervisor has last seen it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -164,6 +166,21 @@ impl Volumes {
         let mounted = timeout(DEVICE_TIMEOUT, self.await_device(name, &id)).await;
         mounted.map_err(|_| unusable(name, &DeviceState::default()))??;
         Ok(Some(ReadGuard { id, states: self.devices.states.subscribe(), _reference: reference }))
+    }
+
+    /// Writes out the page cache of a mirrored volume. Once an operation has replaced the volume, its
+    /// standby disconnects, and the stale copy would lose those writes.
+    pub(crate) async fn flush_device(&self, name: &str) {
+        let Some(id) = self.device(name).filter(|id| self.check_device(name, id).is_ok()) else {
+            return;
+        };
+        // Unlike a thread, a blocked process does not keep the agent from exiting.
+        let mut command = tokio::process::Command::new("sync");
+        command.arg("-f").arg(self.device_root(&id));
+        let flushed = timeout(FLUSH_TIMEOUT, command.status()).await;
+        if !matches!(flushed, Ok(Ok(status)) if status.success()) {
+            tracing::warn!(volume = name, "cannot flush the mirrored volume");
+        }
     }
 
     /// Waits for a limited time until the device of a removed volume has freed its disk space.
