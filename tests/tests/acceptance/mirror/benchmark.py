@@ -46,6 +46,9 @@ def transactions_per_second(lab, runs):
         rates = {"bench": [], "plain": []}
         for name in rates:
             until("pgbench has its tables", lambda: lab.ctl(f"exec {name}_postgres pgbench -h /tmp -i"))
+            # Neither the load's writeback nor QEMU's first translation belongs in a sample.
+            lab.ctl(f"exec {name}_postgres pgbench -h /tmp -c 4 -T 5")
+            primary.sh("sync")
         for run in range(runs):
             for name in sorted(rates, reverse=run % 2):
                 output = lab.ctl(f"exec {name}_postgres pgbench -h /tmp -c 4 -T 10")

@@ -56,7 +56,9 @@ def agent_restarts(lab, stack):
         for guest in lab.guests:
             guest.kill_agent("TERM")
             guest.start_agent()
-            lab.wait_for_nodes()
+            # The node counts as ready throughout a restart.
+            until(f"{guest} responds", lambda: lab.ctl(f"volume ls --node {guest}"))
+            stack.keeps_writing(5)
 
 
 def refusals(lab, stack):
