@@ -33,18 +33,21 @@ def transactions_per_second(lab, runs):
         for local, peer in (primary, standby), (standby, primary):
             local.sh(PLAIN_DRBD.format(volumes=VOLUMES, local=local.address, peer=peer.address))
         until("DRBD connects", lambda: "Connected" in primary.sh("drbdsetup cstate 0"))
-        primary.sh("""set -e; drbdsetup new-current-uuid 0 --clear-bitmap; drbdsetup primary 0
+        # The cluster remembers the node and the contents of a host path, so each run needs its own.
+        path = f"/plain/{os.getpid()}"
+        primary.sh(f"""set -e; drbdsetup new-current-uuid 0 --clear-bitmap; drbdsetup primary 0
             mkfs.ext4 -q -b 4096 -E nodiscard,lazy_itable_init=0 /dev/drbd0
-            mkdir -p /plain; mount /dev/drbd0 /plain; chown 998 /plain""")
-        lab.ctl("stack deploy -f - plain", input=json.dumps({"services": {"postgres": {
+            mkdir -p /plain; mount /dev/drbd0 /plain; mkdir {path}; chown 998 {path}""")
+        lab.ctl("stack deploy --timeout 60s -f - plain", input=json.dumps({"services": {"postgres": {
             **Postgres.SERVICE,
             "image": "database",
             "command": f"sh -c 'cp -a {Postgres.PATH}/data /plain/ && exec /start -D /plain/data'",
-            "volumes": ["/plain:/plain"],
+            "volumes": [f"{path}:/plain"],
             "deploy": {"placement": {"constraints": [f"node.hostname == {primary}"]}},
         }}}))
         rates = {"bench": [], "plain": []}
         for name in rates:
+            say(f"  loading {name}")
             until("pgbench has its tables", lambda: lab.ctl(f"exec {name}_postgres pgbench -h /tmp -i"))
             # Neither the load's writeback nor QEMU's first translation belongs in a sample.
             lab.ctl(f"exec {name}_postgres pgbench -h /tmp -c 4 -T 5")
