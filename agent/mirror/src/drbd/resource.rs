@@ -28,7 +28,7 @@ const DISK_OPTIONS: [&str; 7] = [
     // A resync adapts to the link, and slows to the minimum while the volume is in use. With
     // DRBD's minimum of 250 KiB/s, a busy volume would stay unprotected for hours.
     "--resync-rate=2M",
-    "--c-min-rate=4M",
+    "--c-min-rate=1M",
     "--c-max-rate=400M",
     // Writes queue behind the resync, so limit its data in flight to 0.2 s of the link's rate.
     "--c-fill-target=0",
