@@ -22,8 +22,7 @@ use shoal_proto::NodeId;
 use shoal_proto::v1::{MirrorReport, MirrorRoles, MirrorState};
 
 pub use control::Mirrors;
-pub(crate) use placement::MIN_MANAGERS;
-pub(crate) use placement::failover_refusal;
+pub(crate) use placement::{MIN_MANAGERS, failover_refusal, unprepared};
 pub use placement::{obstacle, standby_refusal};
 pub use status::status;
 pub use transition::{begin_switch, set_standby};

@@ -38,7 +38,7 @@ pub(super) async fn confirm_drain(
     list("Mirrored volumes that are not ready for the drain", impact.drain_risks.clone());
     let standbys = impact.standby_volumes.iter().map(|record| &record.name);
     list(
-        &format!("Mirrored volumes whose services cannot fail over to {node} while it is drained"),
+        &format!("Mirrored volumes that keep their standby on {node}"),
         standbys.chain(&impact.switching_volumes).cloned(),
     );
     if impact.pinned_services.is_empty()

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::Feature;
-use shoal_proto::v1::{MirrorReport, MirrorStandby, MirrorState, NodeAvailability};
+use shoal_proto::v1::{HostCheck, MirrorReport, MirrorStandby, MirrorState, NodeAvailability};
 
 use super::control::Group;
 use super::pair::Pair;
@@ -100,6 +100,9 @@ pub(crate) fn failover_refusal(
     if let Some(reason) = super::image_volumes::refusal(store, volumes) {
         return Some(reason);
     }
+    if let Some(reason) = unprepared(volumes, node) {
+        return Some(format!("the standby {} {reason}", node.spec.name));
+    }
     let mut assumed = node.clone();
     assumed.spec.set_availability(NodeAvailability::Active);
     assumed.status.unschedulable_reason.take_if(|_| node.is_restarting());
@@ -112,6 +115,16 @@ pub(crate) fn failover_refusal(
         "service {service} could not start on the standby {}, which {reason}",
         node.spec.name
     ))
+}
+
+/// Describes a user whose images or host paths the standby lacks.
+pub(crate) fn unprepared(members: &[Arc<Volume>], standby: &Node) -> Option<String> {
+    let finding = standby.status.warnings.as_ref()?.findings.iter().find(|finding| {
+        let service = finding.problem.split(' ').next();
+        finding.check() == HostCheck::Container
+            && members.iter().flat_map(|volume| volume.services()).any(|name| Some(name) == service)
+    })?;
+    Some(format!("reports: {}", finding.problem))
 }
 
 /// Returns the node that should be the standby of all volumes of the group.

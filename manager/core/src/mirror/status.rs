@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use shoal_proto::ByteSize;
 use shoal_proto::v1::VolumeProtection as Protection;
-use shoal_proto::v1::{HostCheck, MirrorReport, MirrorState, MirrorStatus, NodeState, VolumeState};
+use shoal_proto::v1::{MirrorReport, MirrorState, MirrorStatus, NodeState, VolumeState};
 
 use super::control::Group;
 use super::pair::Pair;
 use super::placement::{failover_refusal, obstacle, standby_refusal};
 use super::ports::free_ports;
-use crate::store::{Node, Store, Volume};
+use crate::store::{Store, Volume};
 use crate::volume::device::{incapability, wait_reason};
 use crate::volume::node_names;
 
@@ -145,23 +145,11 @@ fn protection(store: &Store, pair: &Pair<'_>) -> (Protection, String) {
         };
         return (protection, format!("it is used together with {member}, which is not protected"));
     }
-    let refusal = failover_refusal(store, &members, standby)
-        .or_else(|| unprepared(&members, standby))
-        .or_else(|| quorum_risk(store, pair));
+    let refusal = failover_refusal(store, &members, standby).or_else(|| quorum_risk(store, pair));
     match refusal {
         Some(refusal) => (Protection::Degraded, refusal),
         None => (Protection::Protected, String::new()),
     }
-}
-
-/// Describes a user whose images or host paths the standby lacks.
-fn unprepared(members: &[Arc<Volume>], standby: &Node) -> Option<String> {
-    let finding = standby.status.warnings.as_ref()?.findings.iter().find(|finding| {
-        let service = finding.problem.split(' ').next();
-        finding.check() == HostCheck::Container
-            && members.iter().flat_map(|volume| volume.services()).any(|name| Some(name) == service)
-    })?;
-    Some(format!("the standby {} reports: {}", standby.spec.name, finding.problem))
 }
 
 /// Describes the failed managers, if the quorum would be lost with the primary or the standby.

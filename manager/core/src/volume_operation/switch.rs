@@ -23,6 +23,10 @@ pub(super) fn prepare(
         return Ok(None);
     }
     if is_standby {
+        if let Some((volume, reason)) = volumes.first().zip(mirror::unprepared(volumes, target)) {
+            let (name, node) = (volume.name.clone(), target.spec.name.clone());
+            return Err(OperationError::MirrorTarget { name, node, reason });
+        }
         return match volumes.iter().find(|one| !mirrored::has_working_standby(store, one)) {
             Some(volume) => Err(mirrored::not_ready(store, volume)),
             None => Ok(Some(volumes.to_vec())),

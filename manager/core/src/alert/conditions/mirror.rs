@@ -36,11 +36,11 @@ impl Scan<'_> {
                     true => ("its standby is catching up", "Follow the resync with `ctl status`."),
                     false => (
                         status.message.as_str(),
-                        "Bring the standby back, or add a node that can replace it; see `ctl node \
+                        "Fix the cause, or add a node that can be the standby; see `ctl node \
                          check`. Keep the primary's node running.",
                     ),
                 };
-                let text = format!("is degraded and cannot fail over: {reason}");
+                let text = format!("is degraded: {reason}");
                 let problem = self.report(MirrorDegraded, subject, &text, step);
                 if device.planned {
                     (problem.grace_period, problem.is_expected) = (RETURN_TIMEOUT, is_resyncing);

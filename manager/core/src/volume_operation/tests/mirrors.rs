@@ -214,6 +214,23 @@ fn copies_leave_the_nodes_that_a_new_constraint_rules_out() {
 }
 
 #[test]
+fn drain_does_not_switch_to_a_standby_that_lacks_an_image() {
+    use shoal_proto::v1::{Finding, HostCheck};
+    let mut world = World::mirrored(3);
+    let problem = format!("{} cannot start here", world.data().services().next().unwrap());
+    let finding = Finding { check: HostCheck::Container.into(), problem, ..Finding::default() };
+    world.edit_node(TARGET, |node| {
+        node.status.warnings.get_or_insert_default().findings.push(finding);
+    });
+    world.edit_node(SOURCE, |node| node.spec.set_availability(NodeAvailability::Drain));
+    world.settle();
+    assert_eq!(world.data().node, Some(NodeId::from_bits(SOURCE)));
+    world.edit_node(TARGET, |node| node.status.warnings = None);
+    world.settle();
+    assert_eq!(world.data().node, Some(NodeId::from_bits(TARGET)));
+}
+
+#[test]
 fn failed_third_manager_degrades_the_volume() {
     let mut world = World::mirrored(3);
     world.set_state(THIRD, NodeState::Down);
