@@ -83,6 +83,8 @@ const { metafile } = await build({
   format: "esm",
   target: ["chrome123", "firefox128", "safari17.5"],
   bundle: true,
+  // File names are hashes of the input paths too, so a linked `node_modules` must not change them.
+  preserveSymlinks: true,
   splitting: true,
   minify: true,
   legalComments: "none",
