@@ -37,8 +37,8 @@ impl Sshd {
         );
         let key = key.display();
         let text = format!(
-            "HostKey {key}\nAuthorizedKeysFile {key}.pub\nStrictModes no\nPidFile none\n\
-             PasswordAuthentication no\nKexAlgorithms curve25519-sha256\n"
+            "HostKey {key}\nAuthorizedKeysFile {key}.pub {key}.more\nStrictModes no\n\
+             PidFile none\nPasswordAuthentication no\nKexAlgorithms curve25519-sha256\n"
         );
         fs::write(&config, text).unwrap();
         fs::create_dir_all("/run/sshd").unwrap();
@@ -54,6 +54,28 @@ impl Sshd {
     #[must_use]
     pub fn url(&self) -> String {
         format!("ssh://root@{}", self.address)
+    }
+
+    /// Returns the server's public key as `TYPE BASE64`.
+    #[must_use]
+    pub fn host_key(&self) -> String {
+        let line = fs::read_to_string(self.dir.path().join("key.pub")).unwrap();
+        Vec::from_iter(line.split(' ').take(2)).join(" ")
+    }
+
+    /// Returns the fingerprint of [`Self::host_key`] as `SHA256:BASE64`.
+    #[must_use]
+    pub fn fingerprint(&self) -> String {
+        let listed =
+            Output::of(Command::new("ssh-keygen").arg("-lf").arg(self.dir.path().join("key.pub")));
+        listed.stdout.split(' ').nth(1).unwrap().to_owned()
+    }
+
+    /// Lets root log in with another key as well.
+    pub fn authorize(&self, public_key: &str) {
+        let path = self.dir.path().join("key.more");
+        fs::write(&path, fs::read_to_string(&path).unwrap_or_default() + public_key + "\n")
+            .unwrap();
     }
 
     /// Returns a value for `PATH` with which root's `ssh` can log in to this server.
