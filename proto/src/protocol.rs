@@ -42,6 +42,8 @@ pub enum Feature {
     DnsProviders,
     /// Tokens store their dashboard sessions.
     TokenSessions,
+    /// The cluster can have users and an OIDC provider, and the role of a token can change.
+    Users,
     /// Stacks record the changes made outside their files, and which files omit `replicas`.
     StackDrift,
     /// Alerts keep the output of commands apart, and notifiers can ask for it.
@@ -99,6 +101,7 @@ impl Feature {
             | Self::SelinuxLabels
             | Self::DnsProviders
             | Self::TokenSessions
+            | Self::Users
             | Self::StackDrift
             | Self::AlertDetails
             | Self::OutcomeAlerts

@@ -14770,6 +14770,12 @@ pub struct UpdateTokenRequest {
     /// Grants to remove. The token must have them.
     #[prost(string, repeated, tag = "3")]
     pub remove_grants: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Replaces the token's permissions, before grants are added and removed.
+    #[prost(message, optional, tag = "175")]
+    pub access: ::core::option::Option<Access>,
+    /// If set, the call fails unless the token still has these permissions.
+    #[prost(message, optional, tag = "176")]
+    pub previous_access: ::core::option::Option<Access>,
 }
 impl ::prost::Name for UpdateTokenRequest {
     const NAME: &'static str = "UpdateTokenRequest";
@@ -14844,7 +14850,7 @@ impl ::prost::Name for WhoAmIRequest {
 /// Response of Tokens.WhoAmI.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WhoAmIResponse {
-    /// A local user name, or "token:NAME".
+    /// A local user name, "token:NAME" or "user:NAME".
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     /// The caller's permissions.
@@ -14853,6 +14859,9 @@ pub struct WhoAmIResponse {
     /// Expiry time of the caller's token or dashboard session, if any.
     #[prost(message, optional, tag = "3")]
     pub expires_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// How the caller logged in.
+    #[prost(enumeration = "LoginMethod", tag = "175")]
+    pub method: i32,
 }
 impl ::prost::Name for WhoAmIResponse {
     const NAME: &'static str = "WhoAmIResponse";
@@ -14894,7 +14903,7 @@ impl ::prost::Name for RecordAuditEventsResponse {
         "/shoal.v1.RecordAuditEventsResponse".into()
     }
 }
-/// A dashboard session: a short-lived child of an API token, with that token's current permissions.
+/// A session: an additional key of an API token or a user, with their current permissions.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TokenSession {
     /// SHA-256 digest of the session's key.
@@ -14903,6 +14912,21 @@ pub struct TokenSession {
     /// Expiry time, which is never after the token's.
     #[prost(message, optional, tag = "2")]
     pub expires_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Time of the login.
+    #[prost(message, optional, tag = "175")]
+    pub created_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Time of the latest recorded use.
+    #[prost(message, optional, tag = "176")]
+    pub used_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// The client's description of itself.
+    #[prost(string, tag = "177")]
+    pub device: ::prost::alloc::string::String,
+    /// The client's IP address at `used_at`.
+    #[prost(string, tag = "178")]
+    pub address: ::prost::alloc::string::String,
+    /// Whether the session belongs to ctl instead of a browser.
+    #[prost(bool, tag = "179")]
+    pub cli: bool,
 }
 impl ::prost::Name for TokenSession {
     const NAME: &'static str = "TokenSession";
@@ -14980,6 +15004,138 @@ impl ::prost::Name for RecordLogoutResponse {
         "/shoal.v1.RecordLogoutResponse".into()
     }
 }
+/// Request for Audit.RecordLinkLogin.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordLinkLoginRequest {
+    /// The secret part of the link.
+    #[prost(string, tag = "1")]
+    pub code: ::prost::alloc::string::String,
+    /// The new session. The leader sets its times.
+    #[prost(message, optional, tag = "2")]
+    pub session: ::core::option::Option<TokenSession>,
+}
+impl ::prost::Name for RecordLinkLoginRequest {
+    const NAME: &'static str = "RecordLinkLoginRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RecordLinkLoginRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RecordLinkLoginRequest".into()
+    }
+}
+/// Response of Audit.RecordLinkLogin.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordLinkLoginResponse {}
+impl ::prost::Name for RecordLinkLoginResponse {
+    const NAME: &'static str = "RecordLinkLoginResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RecordLinkLoginResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RecordLinkLoginResponse".into()
+    }
+}
+/// A user as the OIDC provider described them at their latest login.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OidcIdentity {
+    /// The provider's issuer URL.
+    #[prost(string, tag = "1")]
+    pub issuer: ::prost::alloc::string::String,
+    /// The user's ID at the provider.
+    #[prost(string, tag = "2")]
+    pub subject: ::prost::alloc::string::String,
+    /// The claims that the rules name, as CLAIM=VALUE.
+    #[prost(string, repeated, tag = "3")]
+    pub claims: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for OidcIdentity {
+    const NAME: &'static str = "OidcIdentity";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.OidcIdentity".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.OidcIdentity".into()
+    }
+}
+/// Request for Audit.RecordOidcLogin.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordOidcLoginRequest {
+    /// The verified identity.
+    #[prost(message, optional, tag = "1")]
+    pub identity: ::core::option::Option<OidcIdentity>,
+    /// The client ID for which the identity was verified.
+    #[prost(string, tag = "2")]
+    pub client_id: ::prost::alloc::string::String,
+    /// The preferred name for a new user.
+    #[prost(string, tag = "3")]
+    pub name: ::prost::alloc::string::String,
+    /// The new session. The leader sets its times.
+    #[prost(message, optional, tag = "4")]
+    pub session: ::core::option::Option<TokenSession>,
+}
+impl ::prost::Name for RecordOidcLoginRequest {
+    const NAME: &'static str = "RecordOidcLoginRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RecordOidcLoginRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RecordOidcLoginRequest".into()
+    }
+}
+/// Response of Audit.RecordOidcLogin.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordOidcLoginResponse {
+    /// ID of the user's record. Empty if no rule matches.
+    #[prost(string, tag = "1")]
+    pub token_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for RecordOidcLoginResponse {
+    const NAME: &'static str = "RecordOidcLoginResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RecordOidcLoginResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RecordOidcLoginResponse".into()
+    }
+}
+/// Request for Audit.RecordSessionUse.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordSessionUseRequest {
+    /// ID of the session's token or user.
+    #[prost(string, tag = "1")]
+    pub token_id: ::prost::alloc::string::String,
+    /// The session, with the client's current address.
+    #[prost(message, optional, tag = "2")]
+    pub session: ::core::option::Option<TokenSession>,
+}
+impl ::prost::Name for RecordSessionUseRequest {
+    const NAME: &'static str = "RecordSessionUseRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RecordSessionUseRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RecordSessionUseRequest".into()
+    }
+}
+/// Response of Audit.RecordSessionUse.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordSessionUseResponse {}
+impl ::prost::Name for RecordSessionUseResponse {
+    const NAME: &'static str = "RecordSessionUseResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RecordSessionUseResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RecordSessionUseResponse".into()
+    }
+}
 /// A user's role, in order of increasing privilege.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -15013,6 +15169,43 @@ impl UserRole {
             "USER_ROLE_VIEWER" => Some(Self::Viewer),
             "USER_ROLE_DEPLOYER" => Some(Self::Deployer),
             "USER_ROLE_ADMIN" => Some(Self::Admin),
+            _ => None,
+        }
+    }
+}
+/// How a user proves their identity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum LoginMethod {
+    /// Through the Unix socket or SSH.
+    Unspecified = 0,
+    /// With an API token.
+    Token = 1,
+    /// With a device that a link has enrolled.
+    Invitation = 2,
+    /// Through the OIDC provider.
+    Oidc = 3,
+}
+impl LoginMethod {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "LOGIN_METHOD_UNSPECIFIED",
+            Self::Token => "LOGIN_METHOD_TOKEN",
+            Self::Invitation => "LOGIN_METHOD_INVITATION",
+            Self::Oidc => "LOGIN_METHOD_OIDC",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "LOGIN_METHOD_UNSPECIFIED" => Some(Self::Unspecified),
+            "LOGIN_METHOD_TOKEN" => Some(Self::Token),
+            "LOGIN_METHOD_INVITATION" => Some(Self::Invitation),
+            "LOGIN_METHOD_OIDC" => Some(Self::Oidc),
             _ => None,
         }
     }
@@ -15128,7 +15321,7 @@ pub mod tokens_client {
             );
             crate::grpc::client::Connection(&mut self.inner).message(call)
         }
-        /// Changes the grants of a deployer's token and ends the token's open calls.
+        /// Changes the permissions of a token and ends the token's open calls.
         pub fn update_token(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateTokenRequest>,
@@ -15204,7 +15397,7 @@ pub mod tokens_server {
             tonic::Response<super::ListTokensResponse>,
             tonic::Status,
         >;
-        /// Changes the grants of a deployer's token and ends the token's open calls.
+        /// Changes the permissions of a token and ends the token's open calls.
         async fn update_token(
             &self,
             request: tonic::Request<super::UpdateTokenRequest>,
@@ -15524,6 +15717,51 @@ pub mod audit_client {
             );
             crate::grpc::client::Connection(&mut self.inner).message(call)
         }
+        /// Exchanges a user's link for a session.
+        pub fn record_link_login(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RecordLinkLoginRequest>,
+        ) -> crate::grpc::Reply<'_, super::RecordLinkLoginResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Audit/RecordLinkLogin",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Applies the OIDC rules to a verified identity, and starts a session if a rule matches.
+        pub fn record_oidc_login(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RecordOidcLoginRequest>,
+        ) -> crate::grpc::Reply<'_, super::RecordOidcLoginResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Audit/RecordOidcLogin",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Records that a session is in use, which extends the session of an invited user.
+        pub fn record_session_use(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RecordSessionUseRequest>,
+        ) -> crate::grpc::Reply<'_, super::RecordSessionUseResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Audit/RecordSessionUse",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
     }
 }
 /// Generated server implementations.
@@ -15561,6 +15799,30 @@ pub mod audit_server {
             request: tonic::Request<super::RecordLogoutRequest>,
         ) -> std::result::Result<
             tonic::Response<super::RecordLogoutResponse>,
+            tonic::Status,
+        >;
+        /// Exchanges a user's link for a session.
+        async fn record_link_login(
+            &self,
+            request: tonic::Request<super::RecordLinkLoginRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RecordLinkLoginResponse>,
+            tonic::Status,
+        >;
+        /// Applies the OIDC rules to a verified identity, and starts a session if a rule matches.
+        async fn record_oidc_login(
+            &self,
+            request: tonic::Request<super::RecordOidcLoginRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RecordOidcLoginResponse>,
+            tonic::Status,
+        >;
+        /// Records that a session is in use, which extends the session of an invited user.
+        async fn record_session_use(
+            &self,
+            request: tonic::Request<super::RecordSessionUseRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RecordSessionUseResponse>,
             tonic::Status,
         >;
     }
@@ -15672,6 +15934,27 @@ pub mod audit_server {
                         Responses::message,
                     )
                 }
+                "/shoal.v1.Audit/RecordLinkLogin" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::record_link_login(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Audit/RecordOidcLogin" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::record_oidc_login(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Audit/RecordSessionUse" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::record_session_use(s, r),
+                        Responses::message,
+                    )
+                }
                 _ => {
                     Box::pin(async move {
                         let mut response = http::Response::new(
@@ -15718,6 +16001,12 @@ crate::grpc::wire_message!(RecordLoginRequest);
 crate::grpc::wire_message!(RecordLoginResponse);
 crate::grpc::wire_message!(RecordLogoutRequest);
 crate::grpc::wire_message!(RecordLogoutResponse);
+crate::grpc::wire_message!(RecordLinkLoginRequest);
+crate::grpc::wire_message!(RecordLinkLoginResponse);
+crate::grpc::wire_message!(RecordOidcLoginRequest);
+crate::grpc::wire_message!(RecordOidcLoginResponse);
+crate::grpc::wire_message!(RecordSessionUseRequest);
+crate::grpc::wire_message!(RecordSessionUseResponse);
 /// How the leader judges a deploy.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RolloutOptions {
@@ -32521,6 +32810,1080 @@ crate::grpc::wire_message!(ReportRemovedImagesRequest);
 crate::grpc::wire_message!(ReportRemovedImagesResponse);
 crate::grpc::wire_message!(ReportVolumeStepRequest);
 crate::grpc::wire_message!(ReportVolumeStepResponse);
+/// A user who logs in without an API token.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UserAccount {
+    /// Unique name. Events show it as "user:NAME".
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Version and timestamps.
+    #[prost(message, optional, tag = "2")]
+    pub meta: ::core::option::Option<Meta>,
+    /// The user's permissions.
+    #[prost(message, optional, tag = "3")]
+    pub access: ::core::option::Option<Access>,
+    /// How the user logs in.
+    #[prost(enumeration = "LoginMethod", tag = "4")]
+    pub method: i32,
+    /// The admin who invited the user.
+    #[prost(string, tag = "5")]
+    pub invited_by: ::prost::alloc::string::String,
+    /// The user's ID at the OIDC provider.
+    #[prost(string, tag = "6")]
+    pub subject: ::prost::alloc::string::String,
+    /// Number of sessions that have not expired.
+    #[prost(uint32, tag = "7")]
+    pub sessions: u32,
+    /// Latest use of these sessions, to within an hour.
+    #[prost(message, optional, tag = "8")]
+    pub used_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Expiry time of the user's link. Unset if the user has no usable link.
+    #[prost(message, optional, tag = "9")]
+    pub link_expires_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Names of the API tokens that the user created. They do not depend on the user.
+    #[prost(string, repeated, tag = "10")]
+    pub created_tokens: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for UserAccount {
+    const NAME: &'static str = "UserAccount";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.UserAccount".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.UserAccount".into()
+    }
+}
+/// A link that enrolls one browser.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LoginLink {
+    /// URL of the dashboard, without a trailing slash. Empty if the cluster does not know it.
+    #[prost(string, tag = "1")]
+    pub base_url: ::prost::alloc::string::String,
+    /// The path and fragment to append to the dashboard's URL.
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    /// Expiry time.
+    #[prost(message, optional, tag = "3")]
+    pub expires_at: ::core::option::Option<::prost_types::Timestamp>,
+}
+impl ::prost::Name for LoginLink {
+    const NAME: &'static str = "LoginLink";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.LoginLink".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.LoginLink".into()
+    }
+}
+/// A session of a browser or of ctl.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LoginSession {
+    /// Unique ID.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// "user:NAME" or "token:NAME".
+    #[prost(string, tag = "2")]
+    pub user: ::prost::alloc::string::String,
+    /// The client's description of itself, such as "Firefox on Linux".
+    #[prost(string, tag = "3")]
+    pub device: ::prost::alloc::string::String,
+    /// The client's IP address at `used_at`.
+    #[prost(string, tag = "4")]
+    pub address: ::prost::alloc::string::String,
+    /// Time of the login.
+    #[prost(message, optional, tag = "5")]
+    pub created_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Time of the latest use, to within an hour.
+    #[prost(message, optional, tag = "6")]
+    pub used_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Expiry time. Use extends the sessions of invited users.
+    #[prost(message, optional, tag = "7")]
+    pub expires_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Whether the caller uses this session.
+    #[prost(bool, tag = "8")]
+    pub current: bool,
+}
+impl ::prost::Name for LoginSession {
+    const NAME: &'static str = "LoginSession";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.LoginSession".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.LoginSession".into()
+    }
+}
+/// An OIDC provider, and the rules that decide who may log in through it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct OidcProvider {
+    /// The issuer URL, exactly as in the provider's discovery document.
+    #[prost(string, tag = "1")]
+    pub issuer: ::prost::alloc::string::String,
+    /// The ID of Shoal's client at the provider.
+    #[prost(string, tag = "2")]
+    pub client_id: ::prost::alloc::string::String,
+    /// Name on the login button. Defaults to the issuer's host.
+    #[prost(string, tag = "3")]
+    pub display_name: ::prost::alloc::string::String,
+    /// Scopes to request in addition to "openid", "profile" and "email".
+    #[prost(string, repeated, tag = "4")]
+    pub scopes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// PEM certificates of CAs to trust for the provider, in addition to those of the system.
+    #[prost(string, tag = "5")]
+    pub ca_pem: ::prost::alloc::string::String,
+    /// At least one rule. A user gets the highest role of all matching rules, and as a deployer all
+    /// their stacks and grants. A user whom no rule matches cannot log in.
+    #[prost(message, repeated, tag = "6")]
+    pub rules: ::prost::alloc::vec::Vec<OidcRule>,
+    /// Time after which a user must log in at the provider again. Defaults to 12 hours.
+    #[prost(message, optional, tag = "7")]
+    pub session_lifetime: ::core::option::Option<::prost_types::Duration>,
+}
+impl ::prost::Name for OidcProvider {
+    const NAME: &'static str = "OidcProvider";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.OidcProvider".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.OidcProvider".into()
+    }
+}
+/// Gives permissions to the users who have certain claims.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OidcRule {
+    /// Conditions of the form CLAIM=PATTERN, all of which must hold. "*" matches any text. A dot in
+    /// CLAIM selects a nested claim. A list matches if any element does.
+    #[prost(string, repeated, tag = "1")]
+    pub claims: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The permissions.
+    #[prost(message, optional, tag = "2")]
+    pub access: ::core::option::Option<Access>,
+}
+impl ::prost::Name for OidcRule {
+    const NAME: &'static str = "OidcRule";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.OidcRule".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.OidcRule".into()
+    }
+}
+/// Request for Users.InviteUser.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InviteUserRequest {
+    /// Unique name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The permissions. A role is required, and a deployer needs at least one stack pattern.
+    #[prost(message, optional, tag = "2")]
+    pub access: ::core::option::Option<Access>,
+    /// Time until the link expires. Defaults to 3 days, and is at most 30 days.
+    #[prost(message, optional, tag = "3")]
+    pub expires_in: ::core::option::Option<::prost_types::Duration>,
+}
+impl ::prost::Name for InviteUserRequest {
+    const NAME: &'static str = "InviteUserRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.InviteUserRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.InviteUserRequest".into()
+    }
+}
+/// Response of Users.InviteUser.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InviteUserResponse {
+    /// The link. The cluster stores only its hash, so it cannot be shown again.
+    #[prost(message, optional, tag = "1")]
+    pub link: ::core::option::Option<LoginLink>,
+}
+impl ::prost::Name for InviteUserResponse {
+    const NAME: &'static str = "InviteUserResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.InviteUserResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.InviteUserResponse".into()
+    }
+}
+/// Request for Users.ListUsers.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListUsersRequest {}
+impl ::prost::Name for ListUsersRequest {
+    const NAME: &'static str = "ListUsersRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListUsersRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListUsersRequest".into()
+    }
+}
+/// Response of Users.ListUsers.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListUsersResponse {
+    /// The users, ordered by name.
+    #[prost(message, repeated, tag = "1")]
+    pub users: ::prost::alloc::vec::Vec<UserAccount>,
+    /// See LoginLink.base_url.
+    #[prost(string, tag = "2")]
+    pub base_url: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ListUsersResponse {
+    const NAME: &'static str = "ListUsersResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListUsersResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListUsersResponse".into()
+    }
+}
+/// Request for Users.UpdateUser.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateUserRequest {
+    /// The user's name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The new permissions.
+    #[prost(message, optional, tag = "2")]
+    pub access: ::core::option::Option<Access>,
+    /// If set, the call fails unless the user still has these permissions.
+    #[prost(message, optional, tag = "3")]
+    pub previous_access: ::core::option::Option<Access>,
+}
+impl ::prost::Name for UpdateUserRequest {
+    const NAME: &'static str = "UpdateUserRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.UpdateUserRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.UpdateUserRequest".into()
+    }
+}
+/// Response of Users.UpdateUser.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateUserResponse {}
+impl ::prost::Name for UpdateUserResponse {
+    const NAME: &'static str = "UpdateUserResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.UpdateUserResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.UpdateUserResponse".into()
+    }
+}
+/// Request for Users.RemoveUser.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveUserRequest {
+    /// The user's name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+}
+impl ::prost::Name for RemoveUserRequest {
+    const NAME: &'static str = "RemoveUserRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RemoveUserRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RemoveUserRequest".into()
+    }
+}
+/// Response of Users.RemoveUser.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveUserResponse {
+    /// The user before the removal.
+    #[prost(message, optional, tag = "1")]
+    pub user: ::core::option::Option<UserAccount>,
+}
+impl ::prost::Name for RemoveUserResponse {
+    const NAME: &'static str = "RemoveUserResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RemoveUserResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RemoveUserResponse".into()
+    }
+}
+/// Request for Users.CreateLoginLink.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateLoginLinkRequest {
+    /// The user's name. Defaults to the caller. Only admins can name another user.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Time until the link expires, at most 30 days. Defaults to 15 minutes for the caller's own link,
+    /// and to 3 days for another user's.
+    #[prost(message, optional, tag = "2")]
+    pub expires_in: ::core::option::Option<::prost_types::Duration>,
+}
+impl ::prost::Name for CreateLoginLinkRequest {
+    const NAME: &'static str = "CreateLoginLinkRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CreateLoginLinkRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CreateLoginLinkRequest".into()
+    }
+}
+/// Response of Users.CreateLoginLink.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateLoginLinkResponse {
+    /// The link.
+    #[prost(message, optional, tag = "1")]
+    pub link: ::core::option::Option<LoginLink>,
+}
+impl ::prost::Name for CreateLoginLinkResponse {
+    const NAME: &'static str = "CreateLoginLinkResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CreateLoginLinkResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CreateLoginLinkResponse".into()
+    }
+}
+/// Request for Users.AuthorizeCli.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AuthorizeCliRequest {
+    /// Hex SHA-256 digest of a secret that only ctl knows.
+    #[prost(string, tag = "1")]
+    pub challenge: ::prost::alloc::string::String,
+    /// See LoginSession.device.
+    #[prost(string, tag = "2")]
+    pub device: ::prost::alloc::string::String,
+}
+impl ::prost::Name for AuthorizeCliRequest {
+    const NAME: &'static str = "AuthorizeCliRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.AuthorizeCliRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.AuthorizeCliRequest".into()
+    }
+}
+/// Response of Users.AuthorizeCli.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AuthorizeCliResponse {
+    /// The session's bearer token, except for ctl's secret at its end.
+    #[prost(string, tag = "1")]
+    pub code: ::prost::alloc::string::String,
+}
+impl ::prost::Name for AuthorizeCliResponse {
+    const NAME: &'static str = "AuthorizeCliResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.AuthorizeCliResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.AuthorizeCliResponse".into()
+    }
+}
+/// Request for Users.ListLoginSessions.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListLoginSessionsRequest {
+    /// Lists only the sessions of this user: NAME, "user:NAME" or "token:NAME".
+    #[prost(string, tag = "1")]
+    pub user: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ListLoginSessionsRequest {
+    const NAME: &'static str = "ListLoginSessionsRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListLoginSessionsRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListLoginSessionsRequest".into()
+    }
+}
+/// Response of Users.ListLoginSessions.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListLoginSessionsResponse {
+    /// The sessions that have not expired, ordered by user and login time.
+    #[prost(message, repeated, tag = "1")]
+    pub sessions: ::prost::alloc::vec::Vec<LoginSession>,
+}
+impl ::prost::Name for ListLoginSessionsResponse {
+    const NAME: &'static str = "ListLoginSessionsResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListLoginSessionsResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListLoginSessionsResponse".into()
+    }
+}
+/// Request for Users.EndLoginSessions. Exactly one field must be set.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EndLoginSessionsRequest {
+    /// Ends the session with this ID.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// Ends all sessions of this user, and cancels an unused link: NAME, "user:NAME" or "token:NAME".
+    #[prost(string, tag = "2")]
+    pub user: ::prost::alloc::string::String,
+}
+impl ::prost::Name for EndLoginSessionsRequest {
+    const NAME: &'static str = "EndLoginSessionsRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.EndLoginSessionsRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.EndLoginSessionsRequest".into()
+    }
+}
+/// Response of Users.EndLoginSessions.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EndLoginSessionsResponse {}
+impl ::prost::Name for EndLoginSessionsResponse {
+    const NAME: &'static str = "EndLoginSessionsResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.EndLoginSessionsResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.EndLoginSessionsResponse".into()
+    }
+}
+/// Request for Users.GetOidcProvider.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetOidcProviderRequest {}
+impl ::prost::Name for GetOidcProviderRequest {
+    const NAME: &'static str = "GetOidcProviderRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetOidcProviderRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetOidcProviderRequest".into()
+    }
+}
+/// Response of Users.GetOidcProvider.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetOidcProviderResponse {
+    /// Unset if no provider is connected.
+    #[prost(message, optional, tag = "1")]
+    pub provider: ::core::option::Option<OidcProvider>,
+    /// Whether a client secret is stored.
+    #[prost(bool, tag = "2")]
+    pub has_client_secret: bool,
+    /// The redirect URI to register at the provider. Only a path if the dashboard's URL is unknown.
+    #[prost(string, tag = "3")]
+    pub redirect_uri: ::prost::alloc::string::String,
+}
+impl ::prost::Name for GetOidcProviderResponse {
+    const NAME: &'static str = "GetOidcProviderResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetOidcProviderResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetOidcProviderResponse".into()
+    }
+}
+/// Request for Users.SetOidcProvider.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SetOidcProviderRequest {
+    /// The new settings. Unset disconnects the provider.
+    #[prost(message, optional, tag = "1")]
+    pub provider: ::core::option::Option<OidcProvider>,
+    /// Empty for a public client. If unset, the stored secret is kept, unless the issuer or the client
+    /// ID changes.
+    #[prost(string, optional, tag = "2")]
+    pub client_secret: ::core::option::Option<::prost::alloc::string::String>,
+    /// Only checks the settings and reports the consequences.
+    #[prost(bool, tag = "3")]
+    pub dry_run: bool,
+    /// If set, the call fails unless these are still the settings.
+    #[prost(message, optional, tag = "4")]
+    pub previous_provider: ::core::option::Option<OidcProvider>,
+}
+impl ::prost::Name for SetOidcProviderRequest {
+    const NAME: &'static str = "SetOidcProviderRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.SetOidcProviderRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.SetOidcProviderRequest".into()
+    }
+}
+/// Response of Users.SetOidcProvider.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SetOidcProviderResponse {
+    /// The users whose permissions change, with their new permissions.
+    #[prost(message, repeated, tag = "1")]
+    pub changed_users: ::prost::alloc::vec::Vec<UserAccount>,
+    /// Names of the users who are logged out and removed.
+    #[prost(string, repeated, tag = "2")]
+    pub removed_users: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for SetOidcProviderResponse {
+    const NAME: &'static str = "SetOidcProviderResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.SetOidcProviderResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.SetOidcProviderResponse".into()
+    }
+}
+/// Generated client implementations.
+pub mod users_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Manages the users who log in with a link or through an OIDC provider.
+    #[derive(Debug, Clone)]
+    pub struct UsersClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> UsersClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> UsersClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            UsersClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Creates a user, and a link with which the user enrolls one browser.
+        pub fn invite_user(
+            &mut self,
+            request: impl tonic::IntoRequest<super::InviteUserRequest>,
+        ) -> crate::grpc::Reply<'_, super::InviteUserResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Users/InviteUser",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Lists the invited users, and those who have logged in through the provider.
+        pub fn list_users(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListUsersRequest>,
+        ) -> crate::grpc::Reply<'_, super::ListUsersResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Users/ListUsers",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Changes the permissions of an invited user, and ends the user's open calls.
+        pub fn update_user(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UpdateUserRequest>,
+        ) -> crate::grpc::Reply<'_, super::UpdateUserResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Users/UpdateUser",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Deletes a user with all sessions and links.
+        pub fn remove_user(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemoveUserRequest>,
+        ) -> crate::grpc::Reply<'_, super::RemoveUserResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Users/RemoveUser",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Creates a link that enrolls another browser of an invited user. It replaces an unused link.
+        pub fn create_login_link(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateLoginLinkRequest>,
+        ) -> crate::grpc::Reply<'_, super::CreateLoginLinkResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Users/CreateLoginLink",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Starts a session for "ctl context login". The caller must have a session in a browser.
+        pub fn authorize_cli(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AuthorizeCliRequest>,
+        ) -> crate::grpc::Reply<'_, super::AuthorizeCliResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Users/AuthorizeCli",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Lists sessions. Only admins see those of other users and of tokens.
+        pub fn list_login_sessions(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListLoginSessionsRequest>,
+        ) -> crate::grpc::Reply<'_, super::ListLoginSessionsResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Users/ListLoginSessions",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Ends sessions and their open calls. Only admins can end those of other users and of tokens.
+        pub fn end_login_sessions(
+            &mut self,
+            request: impl tonic::IntoRequest<super::EndLoginSessionsRequest>,
+        ) -> crate::grpc::Reply<'_, super::EndLoginSessionsResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Users/EndLoginSessions",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Returns the OIDC provider, without its client secret.
+        pub fn get_oidc_provider(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetOidcProviderRequest>,
+        ) -> crate::grpc::Reply<'_, super::GetOidcProviderResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Users/GetOidcProvider",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Connects, changes or disconnects the OIDC provider, and applies its rules to the current users.
+        pub fn set_oidc_provider(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetOidcProviderRequest>,
+        ) -> crate::grpc::Reply<'_, super::SetOidcProviderResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Users/SetOidcProvider",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+    }
+}
+/// Generated server implementations.
+pub mod users_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with UsersServer.
+    #[async_trait]
+    pub trait Users: std::marker::Send + std::marker::Sync + 'static {
+        /// Creates a user, and a link with which the user enrolls one browser.
+        async fn invite_user(
+            &self,
+            request: tonic::Request<super::InviteUserRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::InviteUserResponse>,
+            tonic::Status,
+        >;
+        /// Lists the invited users, and those who have logged in through the provider.
+        async fn list_users(
+            &self,
+            request: tonic::Request<super::ListUsersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListUsersResponse>,
+            tonic::Status,
+        >;
+        /// Changes the permissions of an invited user, and ends the user's open calls.
+        async fn update_user(
+            &self,
+            request: tonic::Request<super::UpdateUserRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateUserResponse>,
+            tonic::Status,
+        >;
+        /// Deletes a user with all sessions and links.
+        async fn remove_user(
+            &self,
+            request: tonic::Request<super::RemoveUserRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveUserResponse>,
+            tonic::Status,
+        >;
+        /// Creates a link that enrolls another browser of an invited user. It replaces an unused link.
+        async fn create_login_link(
+            &self,
+            request: tonic::Request<super::CreateLoginLinkRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateLoginLinkResponse>,
+            tonic::Status,
+        >;
+        /// Starts a session for "ctl context login". The caller must have a session in a browser.
+        async fn authorize_cli(
+            &self,
+            request: tonic::Request<super::AuthorizeCliRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AuthorizeCliResponse>,
+            tonic::Status,
+        >;
+        /// Lists sessions. Only admins see those of other users and of tokens.
+        async fn list_login_sessions(
+            &self,
+            request: tonic::Request<super::ListLoginSessionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListLoginSessionsResponse>,
+            tonic::Status,
+        >;
+        /// Ends sessions and their open calls. Only admins can end those of other users and of tokens.
+        async fn end_login_sessions(
+            &self,
+            request: tonic::Request<super::EndLoginSessionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::EndLoginSessionsResponse>,
+            tonic::Status,
+        >;
+        /// Returns the OIDC provider, without its client secret.
+        async fn get_oidc_provider(
+            &self,
+            request: tonic::Request<super::GetOidcProviderRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetOidcProviderResponse>,
+            tonic::Status,
+        >;
+        /// Connects, changes or disconnects the OIDC provider, and applies its rules to the current users.
+        async fn set_oidc_provider(
+            &self,
+            request: tonic::Request<super::SetOidcProviderRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetOidcProviderResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Manages the users who log in with a link or through an OIDC provider.
+    #[derive(Debug)]
+    pub struct UsersServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> UsersServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for UsersServer<T>
+    where
+        T: Users,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes>,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            use crate::grpc::server::{Call, Responses};
+            let inner = Arc::clone(&self.inner);
+            let call = Call {
+                request: req.map(tonic::body::Body::new),
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_request_bytes: self.max_decoding_message_size,
+                max_response_bytes: self.max_encoding_message_size,
+            };
+            match call.request.uri().path() {
+                "/shoal.v1.Users/InviteUser" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::invite_user(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Users/ListUsers" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_users(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Users/UpdateUser" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::update_user(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Users/RemoveUser" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::remove_user(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Users/CreateLoginLink" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::create_login_link(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Users/AuthorizeCli" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::authorize_cli(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Users/ListLoginSessions" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_login_sessions(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Users/EndLoginSessions" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::end_login_sessions(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Users/GetOidcProvider" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_oidc_provider(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Users/SetOidcProvider" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::set_oidc_provider(s, r),
+                        Responses::message,
+                    )
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for UsersServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "shoal.v1.Users";
+    impl<T> tonic::server::NamedService for UsersServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+crate::grpc::wire_message!(InviteUserRequest);
+crate::grpc::wire_message!(InviteUserResponse);
+crate::grpc::wire_message!(ListUsersRequest);
+crate::grpc::wire_message!(ListUsersResponse);
+crate::grpc::wire_message!(UpdateUserRequest);
+crate::grpc::wire_message!(UpdateUserResponse);
+crate::grpc::wire_message!(RemoveUserRequest);
+crate::grpc::wire_message!(RemoveUserResponse);
+crate::grpc::wire_message!(CreateLoginLinkRequest);
+crate::grpc::wire_message!(CreateLoginLinkResponse);
+crate::grpc::wire_message!(AuthorizeCliRequest);
+crate::grpc::wire_message!(AuthorizeCliResponse);
+crate::grpc::wire_message!(ListLoginSessionsRequest);
+crate::grpc::wire_message!(ListLoginSessionsResponse);
+crate::grpc::wire_message!(EndLoginSessionsRequest);
+crate::grpc::wire_message!(EndLoginSessionsResponse);
+crate::grpc::wire_message!(GetOidcProviderRequest);
+crate::grpc::wire_message!(GetOidcProviderResponse);
+crate::grpc::wire_message!(SetOidcProviderRequest);
+crate::grpc::wire_message!(SetOidcProviderResponse);
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Object {
     #[prost(
@@ -32793,6 +34156,9 @@ pub struct ClusterState {
     /// Set once the cluster has been restored from a backup.
     #[prost(message, optional, tag = "55")]
     pub recovery: ::core::option::Option<ClusterRecovery>,
+    /// The OIDC provider through which users log in.
+    #[prost(message, optional, tag = "175")]
+    pub oidc: ::core::option::Option<StoredOidcProvider>,
     /// See EdgeSelector.
     #[prost(string, repeated, tag = "70")]
     pub edge_constraints: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -32841,6 +34207,9 @@ pub struct StoredToken {
     /// Dashboard sessions, oldest first.
     #[prost(message, repeated, tag = "3")]
     pub sessions: ::prost::alloc::vec::Vec<TokenSession>,
+    /// Set if this is the record of a user, which has no secret of its own and is named "user:NAME".
+    #[prost(message, optional, tag = "175")]
+    pub user: ::core::option::Option<StoredUser>,
 }
 impl ::prost::Name for StoredToken {
     const NAME: &'static str = "StoredToken";
@@ -32850,6 +34219,72 @@ impl ::prost::Name for StoredToken {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.StoredToken".into()
+    }
+}
+/// How a user logs in.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StoredUser {
+    /// Unset for an invited user.
+    #[prost(message, optional, tag = "1")]
+    pub identity: ::core::option::Option<OidcIdentity>,
+    /// The unused link of an invited user.
+    #[prost(message, optional, tag = "2")]
+    pub link: ::core::option::Option<StoredLoginLink>,
+}
+impl ::prost::Name for StoredUser {
+    const NAME: &'static str = "StoredUser";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StoredUser".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StoredUser".into()
+    }
+}
+/// A link that enrolls one browser.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StoredLoginLink {
+    /// SHA-256 digest of the link's code.
+    #[prost(bytes = "vec", tag = "1")]
+    pub hash: ::prost::alloc::vec::Vec<u8>,
+    #[prost(message, optional, tag = "2")]
+    pub expires_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// If the user created the link, the digest of the session that did. The link ends with it.
+    #[prost(bytes = "vec", tag = "3")]
+    pub session_hash: ::prost::alloc::vec::Vec<u8>,
+    /// The cluster's epoch, so that restoring a backup does not revive a used link.
+    #[prost(uint64, tag = "4")]
+    pub epoch: u64,
+}
+impl ::prost::Name for StoredLoginLink {
+    const NAME: &'static str = "StoredLoginLink";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StoredLoginLink".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StoredLoginLink".into()
+    }
+}
+/// An OIDC provider with its secrets.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StoredOidcProvider {
+    #[prost(message, optional, tag = "1")]
+    pub provider: ::core::option::Option<OidcProvider>,
+    #[prost(string, tag = "2")]
+    pub client_secret: ::prost::alloc::string::String,
+    /// The key from which every manager derives a login's state, nonce and PKCE verifier.
+    #[prost(bytes = "vec", tag = "3")]
+    pub flow_key: ::prost::alloc::vec::Vec<u8>,
+}
+impl ::prost::Name for StoredOidcProvider {
+    const NAME: &'static str = "StoredOidcProvider";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StoredOidcProvider".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StoredOidcProvider".into()
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
