@@ -52,3 +52,8 @@ export const api = {
   tokens: createClient(Tokens, transport),
   volumes: createClient(Volumes, transport),
 };
+
+/** Returns the call options that make a given node serve a call. */
+export function onNode(node: string) {
+  return { headers: { "shoal-target-node": node } };
+}

@@ -3,7 +3,7 @@
 import { type ClusterVolume, type Service, type Task, VolumeReplicas } from "@/generated";
 import { shortId } from "./format";
 
-const collator = new Intl.Collator("en", { numeric: true });
+export const collator = new Intl.Collator("en", { numeric: true });
 
 export function nameOf(object?: { spec?: { name: string } }): string {
   return object?.spec?.name ?? "";

@@ -1,11 +1,12 @@
 import { ChevronLeftIcon, ChevronRightIcon } from "lucide-preact";
-import { useState } from "preact/hooks";
+import { useLayoutEffect, useState } from "preact/hooks";
 import { formatNumber } from "@/model/format";
 import { IconButton } from "./Button";
 
-/** Returns one page of `items`, and the controls that select the page. */
-export function usePaging<T>(items: readonly T[], pageSize: number) {
+/** Returns one page of `items`, and the controls that select it. A new `key` selects the first. */
+export function usePaging<T>(items: readonly T[], pageSize: number, key = "") {
   const [requested, setPage] = useState(0);
+  useLayoutEffect(() => setPage(0), [key]);
   const lastPage = Math.max(Math.ceil(items.length / pageSize) - 1, 0);
   const page = Math.min(requested, lastPage);
   const start = page * pageSize;

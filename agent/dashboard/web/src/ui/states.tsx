@@ -27,7 +27,7 @@ export function Empty({ icon: Icon, title, action, children }: EmptyProps) {
     <div class="empty">
       <Icon />
       <strong>{title}</strong>
-      {children && <p>{children}</p>}
+      {children && <p>{typeof children === "string" ? <Message text={children} /> : children}</p>}
       {action}
     </div>
   );

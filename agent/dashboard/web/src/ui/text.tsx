@@ -1,10 +1,13 @@
 import { type Timestamp, timestampDate } from "@bufbuild/protobuf/wkt";
 import { Link } from "wouter-preact";
+import { sessionKey } from "@/api/session";
+import { parseAdvice } from "@/model/advice";
 import { formatRelative, shortId } from "@/model/format";
 import { nameOf } from "@/model/objects";
 import { paths } from "@/model/paths";
 import { cluster } from "@/state/cluster";
 import { now } from "@/state/page";
+import { isAdmin } from "@/state/user";
 
 /** A relative time, with the exact time as its tooltip. */
 export function Time({ value }: { value?: Timestamp }) {
@@ -17,11 +20,22 @@ export function Time({ value }: { value?: Timestamp }) {
   );
 }
 
-/** A message from the API, in which backticks enclose commands. */
-export function Message({ text }: { text: string }) {
-  return (
-    <>{text.split("`").map((part, index) => (index % 2 ? <code key={part}>{part}</code> : part))}</>
-  );
+const ADMIN_PAGES = ["/registries", "/tokens"];
+
+function canOpen(href: string): boolean {
+  return Boolean(sessionKey.value) && (isAdmin() || !ADMIN_PAGES.includes(href));
+}
+
+/** A message from the API, with links in place of the commands that a view replaces. */
+export function Message({ text: message }: { text: string }) {
+  return parseAdvice(message, canOpen).map(({ text, code, href }) => {
+    if (!href) return text ?? <code key={code}>{code}</code>;
+    return (
+      <Link key={code} class="advice" href={href} title={code}>
+        {text}
+      </Link>
+    );
+  });
 }
 
 export function ServiceLinks({ names }: { names: string[] }) {

@@ -7,8 +7,7 @@ import { alertsAbout } from "@/state/cluster";
 import { alertStatus } from "@/state/status";
 import { Badge } from "@/ui/Badge";
 import { Notice } from "@/ui/states";
-import { Time } from "@/ui/text";
-import { NextStep } from "./NextStep";
+import { Message, Time } from "@/ui/text";
 
 function subjectPath(subject?: AlertSubject): string {
   switch (subject?.kind) {
@@ -55,7 +54,7 @@ export function AlertList({ alerts, limit }: { alerts: readonly Alert[]; limit?:
               <p>{capitalize(alert.summary)}</p>
               {alert.detail && <p>{alert.detail}</p>}
               <p class="muted">
-                <NextStep text={alert.nextStep} />
+                <Message text={alert.nextStep} />
               </p>
             </div>
           </li>
@@ -76,7 +75,7 @@ export function AlertNotices({ id }: { id: string }) {
     <Notice key={alert.id} tone={alertStatus(alert).tone} title={capitalize(alert.summary)}>
       {alert.detail && <p>{alert.detail}</p>}
       <p>
-        <NextStep text={alert.nextStep} />
+        <Message text={alert.nextStep} />
       </p>
     </Notice>
   ));

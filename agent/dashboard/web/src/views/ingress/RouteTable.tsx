@@ -9,7 +9,7 @@ import { Badge } from "@/ui/Badge";
 import { Card } from "@/ui/Card";
 import { Loaded, MissingNodes, Notice } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
-import { NextStep } from "@/views/alerts/NextStep";
+import { Message } from "@/ui/text";
 import { usageInterval } from "@/views/usage/polling";
 import { certificateStatus } from "./Certificates";
 
@@ -109,7 +109,7 @@ export function RouteTable({ routes }: { routes: RouteStatus[] }) {
         .map((row) => (
           <Notice key={row.url} tone="bad" title={`${row.url}: ${row.error}`}>
             <p>
-              <NextStep text={row.nextStep} />
+              <Message text={row.nextStep} />
             </p>
           </Notice>
         ))}

@@ -1,0 +1,120 @@
+// Rewrites advice from the API, which names `ctl` commands, so that it refers to views.
+
+import { capitalize } from "./format";
+import { paths } from "./paths";
+
+/** Text, code, or a link that replaces `code`. */
+export interface AdvicePart {
+  text?: string;
+  code?: string;
+  href?: string;
+}
+
+interface View {
+  /** A noun phrase, such as "the logs of shop_web". */
+  label: string;
+  href: string;
+}
+
+const page = (title: string, href = `/${title.toLowerCase()}`) => {
+  return (): View => ({ label: `the ${title} page`, href });
+};
+
+/** Returns a part of an object's page, or the list of objects if the command names none. */
+const detail = (list: string, path: (name: string) => string) => {
+  return (part: string, tab = "") =>
+    (name?: string): View =>
+      name ? { label: `the ${part} of ${name}`, href: path(name) + tab } : page(list)();
+};
+
+const service = detail("Services", paths.service);
+const stack = detail("Stacks", paths.stack);
+const node = detail("Nodes", paths.node);
+const volume = detail("Volumes", paths.volume);
+
+/**
+ * Each entry has a pattern for the whole command, its view, and the button that does its work. In a
+ * pattern, NAME is the object's name. Commands that only a terminal can run have no entry.
+ */
+const COMMANDS: [pattern: string, view: (name?: string) => View, button?: string][] = [
+  ["status|alerts", page("Alerts")],
+  ["events", page("Events")],
+  ["stats|node ls", page("Nodes")],
+  ["notify rm NAME", page("Alerts"), "Remove"],
+  ["notify unsilence", page("Alerts"), "End"],
+  ["service logs NAME", service("logs", "/logs")],
+  ["service ps(?: --no-trunc)? NAME", service("overview")],
+  ["service runs NAME", service("runs", "/runs")],
+  ["service start NAME", service("page"), "Start"],
+  ["service (?:restart|update --force) NAME", service("page"), "Restart"],
+  ["service rollback NAME", service("page"), "Roll back"],
+  ["service scale NAME=\\w+", service("page"), "Scale"],
+  ["service update --limit-memory SIZE NAME", service("settings", "/settings")],
+  ["stack ls", page("Stacks")],
+  ["stack ps NAME", stack("overview")],
+  ["stack logs NAME", stack("logs", "/logs")],
+  ["stack history NAME", stack("revisions", "/revisions")],
+  ["stack start NAME", stack("page"), "Start"],
+  ["stack rollback NAME", stack("page"), "Roll back"],
+  ["stack clone NAME", stack("page"), "Clone"],
+  ["stack rm NAME", stack("page"), "Remove"],
+  ["node check NAME", node("checks", "/checks")],
+  ["node promote NAME", node("page"), "Promote"],
+  ["node demote NAME", node("page"), "Demote"],
+  ["node rm(?: --force)? NAME", node("page"), "Remove"],
+  ["node update --availability active NAME", node("page"), "Activate"],
+  ["node update --label-add \\S+ NAME", node("page"), "Edit labels"],
+  ["cluster join-token", page("Nodes"), "Add node"],
+  ["network check NAME", page("Networks"), "Check paths"],
+  ["system df", page("Images")],
+  ["(?:system|image) prune", page("Images"), "Prune"],
+  ["login(?: --cluster)? \\S+", page("Registries"), "Add login"],
+  ["ingress (?:ls|inspect|ca)", page("Ingress")],
+  ["ingress maintenance off.*", page("Ingress")],
+  ["volume ls(?: --all-nodes)?", page("Volumes")],
+  ["volume (?:inspect|snapshots) NAME", volume("page")],
+  ["volume backup NAME", volume("page"), "Back up"],
+  ["volume move NAME(?: --to \\S+)?", volume("page"), "Move"],
+  ["volume restore NAME", volume("page"), "Restore"],
+  ["volume rm NAME", volume("page"), "Delete"],
+  ["backup policy set(?: REPOSITORY)?", page("Volumes")],
+  ["secret create", page("Secrets"), "Create secret"],
+  ["secret update", page("Secrets"), "Replace"],
+  ["token ls|token update .*", page("Tokens")],
+];
+
+/** An optional name. A placeholder in capitals, such as NODE, is not captured. */
+const NAME = "(?: [A-Z]+| ([\\w/][^\\s=]*))?";
+const RULES = COMMANDS.map(([pattern, view, button]) => ({
+  pattern: new RegExp(`^ctl (?:${pattern.replace(" NAME", NAME)})$`),
+  view,
+  button,
+}));
+const QUOTED = /(`[^`]+`|"ctl [^"]+")/;
+
+/** Adapts the word before a command to the view or button that replaces the command. */
+function leadIn(text: string, isButton: boolean): string {
+  const words: Record<string, string> = isButton
+    ? { run: "use", Run: "Use" }
+    : { run: "open", Run: "Open", with: "in" };
+  return text.replace(/\b([Rr]un|with) $/, (_, word) => `${words[word] ?? word} `);
+}
+
+/** Splits a message into parts. A command stays as it is unless `canOpen` accepts its view. */
+export function parseAdvice(message: string, canOpen: (href: string) => boolean): AdvicePart[] {
+  const parts: AdvicePart[] = message
+    .split(QUOTED)
+    .map((text, index) => (index % 2 ? { code: text.slice(1, -1) } : { text }));
+  for (const [index, part] of parts.entries()) {
+    const { code } = part;
+    const rule = code && RULES.find(({ pattern }) => pattern.test(code));
+    if (!rule) continue;
+    const { label, href } = rule.view(code.match(rule.pattern)?.[1]);
+    if (!canOpen(href)) continue;
+    const before = parts[index - 1]?.text ?? "";
+    const text = rule.button ? `${rule.button} on ${label}` : label;
+    parts[index - 1] = { text: leadIn(before, Boolean(rule.button)) };
+    parts[index] = { code, href, text: /(^|\. )$/.test(before) ? capitalize(text) : text };
+  }
+  return parts;
+}
