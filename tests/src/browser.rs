@@ -35,6 +35,11 @@ impl BrowserLab {
 
     /// Runs a script and asserts that it succeeds.
     pub fn run(&self, script: &str, args: &[&str]) {
+        self.run_with(script, args, &[]);
+    }
+
+    /// Runs a script with additional environment variables, and asserts that it succeeds.
+    pub fn run_with(&self, script: &str, args: &[&str], env: &[(&str, &str)]) {
         let manager = &self.cluster.managers[0];
         let dir = manager.dir().join("browser");
         std::fs::create_dir_all(dir.join("backups")).unwrap();
@@ -45,6 +50,7 @@ impl BrowserLab {
         command.env("SHOAL_HOST", format!("unix://{}", manager.socket().display()));
         command.env("HOME", &dir).env("TEST_DIR", &dir).env("TEST_URL", manager.api_url());
         command.env("TEST_CTL", binary("ctl")).env("TEST_CHROMIUM", &self.chromium);
+        command.envs(env.iter().copied());
         for (index, worker) in self.cluster.workers.iter().enumerate() {
             command.env(format!("TEST_PID_w{}", index + 1), worker.pid().to_string());
         }

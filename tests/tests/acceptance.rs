@@ -7,6 +7,7 @@ mod backup_pauses;
 mod backup_repositories;
 mod backup_runs;
 mod clone_from_backup;
+mod control_panel;
 mod dns_challenges;
 mod docker_build_inputs;
 mod docker_builds;

@@ -3,8 +3,16 @@ import { AxeBuilder } from "@axe-core/playwright";
 import { type Browser, chromium, type Page } from "playwright-core";
 import { setting } from "./cluster.ts";
 
-const TIMEOUT_MS = 60_000;
+const TIMEOUT_MS = Number(process.env.TEST_TIMEOUT_MS ?? 60_000);
 const AUDIT_ATTEMPTS = 3;
+const VARIANTS = [
+  { name: "phone", colorScheme: "light", width: 390, height: 800 },
+  { name: "dark", colorScheme: "dark", width: 1360, height: 800 },
+  { name: "light", colorScheme: "light", width: 1360, height: 800 },
+] as const;
+
+/** Test steps by name. Each builds on the state that the previous steps have left. */
+export type Steps = Record<string, (ui: Dashboard) => Promise<unknown>>;
 
 export function launchBrowser(): Promise<Browser> {
   return chromium.launch({
@@ -94,6 +102,41 @@ export class Dashboard {
   async edit(text: string) {
     await this.page.getByRole("textbox", { name: "compose.yaml" }).press("Control+a");
     await this.page.keyboard.insertText(text);
+  }
+
+  /** Runs steps in order, and prints the page's content if one fails. */
+  async run(steps: Steps) {
+    try {
+      for (const [name, step] of Object.entries(steps)) {
+        console.time(name);
+        await step(this);
+        assert.deepEqual(this.errors, []);
+        console.timeEnd(name);
+      }
+    } catch (error) {
+      console.error(this.page.url(), this.errors, await this.page.locator("body").ariaSnapshot());
+      throw error;
+    }
+  }
+
+  /**
+   * Checks that the view fits and is accessible in both themes and at phone width, and records
+   * problems in `errors`. Saves screenshots if SHOAL_SCREENSHOTS names a directory.
+   */
+  async capture(view: string) {
+    const directory = process.env.SHOAL_SCREENSHOTS;
+    for (const { name, colorScheme, ...size } of VARIANTS) {
+      await this.page.setViewportSize(size);
+      await this.page.emulateMedia({ colorScheme });
+      await this.audit().catch((error) => this.errors.push(error.message));
+      const overflows = await this.page
+        .locator("html, dialog, .card:has(> table)")
+        .evaluateAll((boxes) => boxes.some((box) => box.scrollWidth > box.clientWidth));
+      if (overflows) this.errors.push(`${view}-${name} scrolls horizontally`);
+      if (!directory) continue;
+      const fullPage = !(await this.dialog.isVisible());
+      await this.page.screenshot({ path: `${directory}/${view}-${name}.png`, fullPage });
+    }
   }
 
   /** Fails if axe finds a serious or critical accessibility violation. */

@@ -1,8 +1,7 @@
 // The end-to-end test. Each step builds on the cluster state that the previous steps have left.
 
-import assert from "node:assert/strict";
 import { createToken, disableAcme, setting } from "./cluster.ts";
-import { Dashboard, launchBrowser } from "./dashboard.ts";
+import { Dashboard, launchBrowser, type Steps } from "./dashboard.ts";
 import { startRelay } from "./relay.ts";
 import * as access from "./steps/access.ts";
 import * as infrastructure from "./steps/infrastructure.ts";
@@ -14,7 +13,7 @@ const browser = await launchBrowser();
 const ui = await Dashboard.open(browser, relay.url);
 const adminToken = await createToken("admin", "admin");
 
-const steps: Record<string, (ui: Dashboard) => Promise<void>> = {
+const steps: Steps = {
   "log in": () => access.logIn(ui, adminToken),
   "deploy from the editor": workloads.deployFromEditor,
   "scale a service": workloads.scale,
@@ -34,15 +33,7 @@ const steps: Record<string, (ui: Dashboard) => Promise<void>> = {
 };
 
 try {
-  for (const [name, step] of Object.entries(steps)) {
-    console.time(name);
-    await step(ui);
-    assert.deepEqual(ui.errors, []);
-    console.timeEnd(name);
-  }
-} catch (error) {
-  console.error(ui.page.url(), ui.errors, await ui.page.locator("body").ariaSnapshot());
-  throw error;
+  await ui.run(steps);
 } finally {
   await browser.close();
 }
