@@ -14,6 +14,7 @@ mod dispatcher;
 mod encryption;
 mod floating_addresses;
 mod gate;
+pub mod git;
 mod join;
 pub mod keys;
 mod leader;

@@ -28,6 +28,8 @@ pub enum Feature {
     ManualStops,
     /// Stacks record their rollout and the secret values of their project, and jobs can be skipped.
     StackRollouts,
+    /// Stacks can have a [`crate::v1::GitSource`].
+    GitSources,
     /// Nodes retain the logs of removed tasks, and report when they have sent all stored lines.
     LogRetention,
     /// Notifiers have options and more kinds, and the cluster has a name and silences.
@@ -94,6 +96,7 @@ impl Feature {
             | Self::RouteOptions
             | Self::ManualStops
             | Self::StackRollouts
+            | Self::GitSources
             | Self::LogRetention
             | Self::NotifierOptions
             | Self::Archive

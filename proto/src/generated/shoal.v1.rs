@@ -3417,6 +3417,12 @@ pub enum AlertCondition {
     MirrorDegraded = 147,
     /// No reachable copy of a mirrored volume is known to have every write, so its services wait.
     MirrorWaiting = 148,
+    /// A commit of a Git source could not be built or deployed.
+    SyncFailed = 151,
+    /// The branch or tag of a Git source has been unreadable for a long time.
+    SourceUnreachable = 152,
+    /// A commit of a Git source waits for approval.
+    ApprovalRequired = 153,
 }
 impl AlertCondition {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -3455,6 +3461,9 @@ impl AlertCondition {
             Self::AddressDown => "ALERT_CONDITION_ADDRESS_DOWN",
             Self::MirrorDegraded => "ALERT_CONDITION_MIRROR_DEGRADED",
             Self::MirrorWaiting => "ALERT_CONDITION_MIRROR_WAITING",
+            Self::SyncFailed => "ALERT_CONDITION_SYNC_FAILED",
+            Self::SourceUnreachable => "ALERT_CONDITION_SOURCE_UNREACHABLE",
+            Self::ApprovalRequired => "ALERT_CONDITION_APPROVAL_REQUIRED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -3490,6 +3499,9 @@ impl AlertCondition {
             "ALERT_CONDITION_ADDRESS_DOWN" => Some(Self::AddressDown),
             "ALERT_CONDITION_MIRROR_DEGRADED" => Some(Self::MirrorDegraded),
             "ALERT_CONDITION_MIRROR_WAITING" => Some(Self::MirrorWaiting),
+            "ALERT_CONDITION_SYNC_FAILED" => Some(Self::SyncFailed),
+            "ALERT_CONDITION_SOURCE_UNREACHABLE" => Some(Self::SourceUnreachable),
+            "ALERT_CONDITION_APPROVAL_REQUIRED" => Some(Self::ApprovalRequired),
             _ => None,
         }
     }
@@ -13754,881 +13766,6 @@ impl ::prost::Name for HistoryAttribute {
         "/shoal.v1.HistoryAttribute".into()
     }
 }
-/// Settings for a rolling update or rollback.
-#[derive(Clone, Copy, PartialEq, ::prost::Message)]
-pub struct UpdateConfig {
-    /// Number of slots to update at once, or 0 for all. Defaults to 1.
-    #[prost(uint64, optional, tag = "1")]
-    pub parallelism: ::core::option::Option<u64>,
-    /// Delay between the start of a replacement task and the update of the next slot.
-    #[prost(message, optional, tag = "2")]
-    pub delay: ::core::option::Option<::prost_types::Duration>,
-    #[prost(enumeration = "UpdateFailureAction", tag = "3")]
-    pub failure_action: i32,
-    /// How long a replacement task must run to count as successful. Defaults to 5 s.
-    #[prost(message, optional, tag = "4")]
-    pub monitor: ::core::option::Option<::prost_types::Duration>,
-    /// Fraction of slots, from 0 to 1, that may fail before the failure action is taken.
-    #[prost(double, tag = "5")]
-    pub max_failure_ratio: f64,
-    #[prost(enumeration = "UpdateOrder", tag = "6")]
-    pub order: i32,
-    /// The update fails if no slot makes progress for this long. Defaults to 10 min.
-    #[prost(message, optional, tag = "7")]
-    pub progress_deadline: ::core::option::Option<::prost_types::Duration>,
-}
-impl ::prost::Name for UpdateConfig {
-    const NAME: &'static str = "UpdateConfig";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.UpdateConfig".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.UpdateConfig".into()
-    }
-}
-/// Status of a service's most recent update.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct UpdateStatus {
-    #[prost(enumeration = "UpdateState", tag = "1")]
-    pub state: i32,
-    #[prost(message, optional, tag = "2")]
-    pub started_at: ::core::option::Option<::prost_types::Timestamp>,
-    #[prost(message, optional, tag = "3")]
-    pub ended_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Reason why the update was paused or rolled back.
-    #[prost(string, tag = "4")]
-    pub message: ::prost::alloc::string::String,
-    /// Raft index at which the update started. Older tasks are not part of the update.
-    #[prost(uint64, tag = "5")]
-    pub started_version: u64,
-    /// Whether this is an automatic rollback after a failed update or deploy.
-    #[prost(bool, tag = "6")]
-    pub after_failure: bool,
-}
-impl ::prost::Name for UpdateStatus {
-    const NAME: &'static str = "UpdateStatus";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.UpdateStatus".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.UpdateStatus".into()
-    }
-}
-/// A recorded version of a service's spec.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ServiceRevision {
-    #[prost(uint64, tag = "1")]
-    pub number: u64,
-    #[prost(message, optional, tag = "2")]
-    pub spec: ::core::option::Option<ServiceSpec>,
-    #[prost(message, optional, tag = "3")]
-    pub created_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Spec version of the tasks created from this revision.
-    #[prost(uint64, tag = "4")]
-    pub spec_version: u64,
-    /// Cause of the revision, such as "created", "updated" or "rolled back to revision 3".
-    #[prost(string, tag = "5")]
-    pub origin: ::prost::alloc::string::String,
-}
-impl ::prost::Name for ServiceRevision {
-    const NAME: &'static str = "ServiceRevision";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.ServiceRevision".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.ServiceRevision".into()
-    }
-}
-/// Cron schedule of a recurring job.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Schedule {
-    /// Five-field cron expression, or a shortcut such as @hourly.
-    #[prost(string, tag = "1")]
-    pub cron: ::prost::alloc::string::String,
-    /// IANA time zone name. Defaults to UTC.
-    #[prost(string, tag = "2")]
-    pub time_zone: ::prost::alloc::string::String,
-    #[prost(enumeration = "ConcurrencyPolicy", tag = "3")]
-    pub concurrency: i32,
-    /// Skip a run that is later than this. If unset, missed runs are caught up with a single run.
-    #[prost(message, optional, tag = "4")]
-    pub starting_deadline: ::core::option::Option<::prost_types::Duration>,
-    /// Do not start new runs.
-    #[prost(bool, tag = "5")]
-    pub suspended: bool,
-}
-impl ::prost::Name for Schedule {
-    const NAME: &'static str = "Schedule";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.Schedule".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.Schedule".into()
-    }
-}
-/// Status of a job.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct JobStatus {
-    /// Number of the latest run, or 0 if the job has not run yet.
-    #[prost(uint64, tag = "1")]
-    pub iteration: u64,
-    #[prost(message, optional, tag = "2")]
-    pub started_at: ::core::option::Option<::prost_types::Timestamp>,
-    #[prost(message, optional, tag = "3")]
-    pub ended_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Most recent scheduled time. Scheduled jobs only.
-    #[prost(message, optional, tag = "4")]
-    pub due_at: ::core::option::Option<::prost_types::Timestamp>,
-    #[prost(message, optional, tag = "5")]
-    pub next_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Explanation for the most recently skipped run.
-    #[prost(string, tag = "6")]
-    pub message: ::prost::alloc::string::String,
-    /// Whether a rollback restored the spec without running it. The service then counts as completed
-    /// until its tasks change. Also applies to a one-shot dependency that is not in a job mode.
-    #[prost(bool, tag = "15")]
-    pub skipped: bool,
-}
-impl ::prost::Name for JobStatus {
-    const NAME: &'static str = "JobStatus";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.JobStatus".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.JobStatus".into()
-    }
-}
-/// The result of the latest stop or start of a service.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RunStatus {
-    /// The requested state.
-    #[prost(enumeration = "RunState", tag = "1")]
-    pub state: i32,
-    /// When the state last changed.
-    #[prost(message, optional, tag = "2")]
-    pub changed_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Raft index that created the newest task from before the latest start.
-    #[prost(uint64, tag = "3")]
-    pub last_task_version: u64,
-}
-impl ::prost::Name for RunStatus {
-    const NAME: &'static str = "RunStatus";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.RunStatus".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.RunStatus".into()
-    }
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ReplicatedMode {
-    #[prost(uint64, tag = "1")]
-    pub replicas: u64,
-}
-impl ::prost::Name for ReplicatedMode {
-    const NAME: &'static str = "ReplicatedMode";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.ReplicatedMode".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.ReplicatedMode".into()
-    }
-}
-/// Runs one task on each eligible node.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct GlobalMode {}
-impl ::prost::Name for GlobalMode {
-    const NAME: &'static str = "GlobalMode";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.GlobalMode".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.GlobalMode".into()
-    }
-}
-/// Runs tasks until a given number have succeeded.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ReplicatedJobMode {
-    /// Maximum number of concurrent tasks, or 0 for unlimited.
-    #[prost(uint64, tag = "1")]
-    pub max_concurrent: u64,
-    #[prost(uint64, tag = "2")]
-    pub total_completions: u64,
-}
-impl ::prost::Name for ReplicatedJobMode {
-    const NAME: &'static str = "ReplicatedJobMode";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.ReplicatedJobMode".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.ReplicatedJobMode".into()
-    }
-}
-/// Runs one task to successful completion on each eligible node.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct GlobalJobMode {}
-impl ::prost::Name for GlobalJobMode {
-    const NAME: &'static str = "GlobalJobMode";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.GlobalJobMode".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.GlobalJobMode".into()
-    }
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ServiceMode {
-    #[prost(oneof = "service_mode::Mode", tags = "1, 2, 3, 4")]
-    pub mode: ::core::option::Option<service_mode::Mode>,
-}
-/// Nested message and enum types in `ServiceMode`.
-pub mod service_mode {
-    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
-    pub enum Mode {
-        #[prost(message, tag = "1")]
-        Replicated(super::ReplicatedMode),
-        #[prost(message, tag = "2")]
-        Global(super::GlobalMode),
-        #[prost(message, tag = "3")]
-        ReplicatedJob(super::ReplicatedJobMode),
-        #[prost(message, tag = "4")]
-        GlobalJob(super::GlobalJobMode),
-    }
-}
-impl ::prost::Name for ServiceMode {
-    const NAME: &'static str = "ServiceMode";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.ServiceMode".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.ServiceMode".into()
-    }
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Dependency {
-    /// A service's full name, STACK_SERVICE.
-    #[prost(string, tag = "1")]
-    pub service: ::prost::alloc::string::String,
-    #[prost(enumeration = "DependencyCondition", tag = "2")]
-    pub condition: i32,
-    /// If false, the dependency is ignored when that service does not exist.
-    #[prost(bool, tag = "3")]
-    pub required: bool,
-    /// Replace this service's tasks whenever the dependency's spec is updated.
-    #[prost(bool, tag = "4")]
-    pub restart: bool,
-}
-impl ::prost::Name for Dependency {
-    const NAME: &'static str = "Dependency";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.Dependency".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.Dependency".into()
-    }
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ServiceSpec {
-    /// Service name, unique in the cluster. Has the form STACK_SERVICE in a stack.
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    #[prost(btree_map = "string, string", tag = "2")]
-    pub labels: ::prost::alloc::collections::BTreeMap<
-        ::prost::alloc::string::String,
-        ::prost::alloc::string::String,
-    >,
-    #[prost(message, optional, tag = "3")]
-    pub task: ::core::option::Option<TaskSpec>,
-    #[prost(message, optional, tag = "4")]
-    pub mode: ::core::option::Option<ServiceMode>,
-    #[prost(message, repeated, tag = "5")]
-    pub ports: ::prost::alloc::vec::Vec<PortSpec>,
-    #[prost(enumeration = "EndpointMode", tag = "6")]
-    pub endpoint_mode: i32,
-    #[prost(message, repeated, tag = "7")]
-    pub depends_on: ::prost::alloc::vec::Vec<Dependency>,
-    #[prost(message, optional, tag = "8")]
-    pub update: ::core::option::Option<UpdateConfig>,
-    #[prost(message, optional, tag = "9")]
-    pub rollback: ::core::option::Option<UpdateConfig>,
-    /// Cron schedule. Jobs only.
-    #[prost(message, optional, tag = "10")]
-    pub schedule: ::core::option::Option<Schedule>,
-    /// Session affinity: route all of a client's connections to the same task while that task exists.
-    #[prost(bool, tag = "11")]
-    pub sticky: bool,
-    /// Routes of the HTTP(S) ingress. Changing them does not replace tasks.
-    #[prost(message, repeated, tag = "12")]
-    pub routes: ::prost::alloc::vec::Vec<HttpRoute>,
-}
-impl ::prost::Name for ServiceSpec {
-    const NAME: &'static str = "ServiceSpec";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.ServiceSpec".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.ServiceSpec".into()
-    }
-}
-/// TLS between the ingress and a service's tasks.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct BackendTls {
-    /// Accept any certificate.
-    #[prost(bool, tag = "1")]
-    pub unverified: bool,
-    /// Secret or config with the CAs to trust, or with the tasks' own certificate, in PEM format.
-    /// Unset to trust the CAs of each node's operating system.
-    #[prost(message, optional, tag = "2")]
-    pub ca: ::core::option::Option<PayloadReference>,
-    /// Name to request with SNI and to expect in the certificate. Defaults to the route's host.
-    #[prost(string, tag = "3")]
-    pub server_name: ::prost::alloc::string::String,
-}
-impl ::prost::Name for BackendTls {
-    const NAME: &'static str = "BackendTls";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.BackendTls".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.BackendTls".into()
-    }
-}
-/// A route of the HTTP(S) ingress, from a host and path prefix to a container port.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct HttpRoute {
-    /// Host name in lower case, or a wildcard for one label such as *.example.com.
-    #[prost(string, tag = "1")]
-    pub host: ::prost::alloc::string::String,
-    /// Path prefix of whole segments, such as / or /api.
-    #[prost(string, tag = "2")]
-    pub path: ::prost::alloc::string::String,
-    /// Container port. May be 0 for a redirect.
-    #[prost(uint32, tag = "3")]
-    pub port: u32,
-    /// Source of the host's certificate.
-    #[prost(enumeration = "RouteTls", tag = "4")]
-    pub tls: i32,
-    /// Secret with the certificate chain in PEM format, for ROUTE_TLS_SECRET.
-    #[prost(message, optional, tag = "5")]
-    pub certificate: ::core::option::Option<PayloadReference>,
-    /// Secret with the private key, unless `certificate` includes it.
-    #[prost(message, optional, tag = "6")]
-    pub key: ::core::option::Option<PayloadReference>,
-    /// Use HTTP/2 to the container. gRPC requests always do.
-    #[prost(bool, tag = "7")]
-    pub http2: bool,
-    /// Connect to the container with TLS. Unset for plain HTTP.
-    #[prost(message, optional, tag = "103")]
-    pub backend_tls: ::core::option::Option<BackendTls>,
-    /// Remove `path` from requests before forwarding them.
-    #[prost(bool, tag = "8")]
-    pub strip_prefix: bool,
-    /// URL to redirect to instead of forwarding. The rest of the path and the query are appended.
-    #[prost(string, tag = "9")]
-    pub redirect: ::prost::alloc::string::String,
-    /// Status of the redirect. Defaults to 308.
-    #[prost(uint32, tag = "10")]
-    pub redirect_status: u32,
-    /// Response headers to set. An empty value removes the header.
-    #[prost(btree_map = "string, string", tag = "11")]
-    pub headers: ::prost::alloc::collections::BTreeMap<
-        ::prost::alloc::string::String,
-        ::prost::alloc::string::String,
-    >,
-    /// Secret in htpasswd format with bcrypt hashes. If set, clients must authenticate.
-    #[prost(message, optional, tag = "12")]
-    pub basic_auth: ::core::option::Option<PayloadReference>,
-    /// A service that decides whether to admit each request.
-    #[prost(message, optional, tag = "107")]
-    pub forward_auth: ::core::option::Option<ForwardAuth>,
-    /// Client addresses or CIDR ranges to admit. Empty to admit all.
-    #[prost(string, repeated, tag = "13")]
-    pub allow: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Maximum size of a request body in bytes. Unlimited if unset.
-    #[prost(uint64, optional, tag = "14")]
-    pub max_body: ::core::option::Option<u64>,
-    /// Time limit for the response headers. Defaults to 60 s.
-    #[prost(message, optional, tag = "15")]
-    pub response_timeout: ::core::option::Option<::prost_types::Duration>,
-    /// Longest pause in a request body. Defaults to 60 s.
-    #[prost(message, optional, tag = "16")]
-    pub idle_timeout: ::core::option::Option<::prost_types::Duration>,
-    /// How long requests wait after the last healthy task is gone. Defaults to 30 s.
-    #[prost(message, optional, tag = "17")]
-    pub hold_timeout: ::core::option::Option<::prost_types::Duration>,
-    /// How long a task's stop waits for requests in progress. Defaults to 10 s.
-    #[prost(message, optional, tag = "18")]
-    pub drain_timeout: ::core::option::Option<::prost_types::Duration>,
-    /// Name of a cookie that keeps a client on one task. Empty to balance every request.
-    #[prost(string, tag = "19")]
-    pub sticky_cookie: ::prost::alloc::string::String,
-    /// Whether to log the route's requests.
-    #[prost(bool, tag = "20")]
-    pub access_log: bool,
-    /// Whether to compress text responses with zstd or gzip for clients that accept it.
-    #[prost(bool, tag = "116")]
-    pub compress: bool,
-    /// Limit on the requests of each client. Unlimited if unset.
-    #[prost(message, optional, tag = "117")]
-    pub rate_limit: ::core::option::Option<RouteRateLimit>,
-}
-impl ::prost::Name for HttpRoute {
-    const NAME: &'static str = "HttpRoute";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.HttpRoute".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.HttpRoute".into()
-    }
-}
-/// How many requests each node accepts for a route from one IPv4 address or IPv6 /64 network.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RouteRateLimit {
-    /// Average number of requests per period, from 1 to 1,000,000.
-    #[prost(uint32, tag = "1")]
-    pub requests: u32,
-    /// Length of the period, from 1 ms to 24 hours. Defaults to 1 s.
-    #[prost(message, optional, tag = "2")]
-    pub period: ::core::option::Option<::prost_types::Duration>,
-    /// Number of requests that an idle client may send at once. Defaults to `requests`.
-    #[prost(uint32, optional, tag = "3")]
-    pub burst: ::core::option::Option<u32>,
-}
-impl ::prost::Name for RouteRateLimit {
-    const NAME: &'static str = "RouteRateLimit";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.RouteRateLimit".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.RouteRateLimit".into()
-    }
-}
-/// Forward authentication. A 2xx response of the auth service admits a request, and any other
-/// response is sent to the client.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ForwardAuth {
-    /// URL to request. Its host is SERVICE for a service of the same stack, or else SERVICE.STACK.
-    #[prost(string, tag = "1")]
-    pub url: ::prost::alloc::string::String,
-    /// Headers to copy from a 2xx response to the request. Clients cannot supply them.
-    #[prost(string, repeated, tag = "2")]
-    pub headers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Path or URL to which browsers are redirected after status 401. The page that they asked for is
-    /// added as the parameter rd, or appended if the value ends in "=".
-    #[prost(string, tag = "3")]
-    pub sign_in: ::prost::alloc::string::String,
-    /// Time limit for the response headers. Defaults to 10 s.
-    #[prost(message, optional, tag = "4")]
-    pub timeout: ::core::option::Option<::prost_types::Duration>,
-    /// How to verify the certificate of an https URL. The server name defaults to the URL's host.
-    #[prost(message, optional, tag = "5")]
-    pub backend_tls: ::core::option::Option<BackendTls>,
-}
-impl ::prost::Name for ForwardAuth {
-    const NAME: &'static str = "ForwardAuth";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.ForwardAuth".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.ForwardAuth".into()
-    }
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Vip {
-    #[prost(string, tag = "1")]
-    pub network_id: ::prost::alloc::string::String,
-    /// Virtual IPv4 address, without a prefix length.
-    #[prost(string, tag = "2")]
-    pub address: ::prost::alloc::string::String,
-    /// Corresponding IPv6 address. Filled in by the control API.
-    #[prost(string, tag = "3")]
-    pub address6: ::prost::alloc::string::String,
-    /// Whether this is the stable address of a single-container service. The service's task uses it as
-    /// its own address. It is load balanced only while other tasks serve in place of that task.
-    #[prost(bool, tag = "4")]
-    pub stable: bool,
-    /// Prefix length of the network's IPv4 subnet. Filled in by the control API.
-    #[prost(uint32, tag = "5")]
-    pub prefix_length: u32,
-}
-impl ::prost::Name for Vip {
-    const NAME: &'static str = "Vip";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.Vip".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.Vip".into()
-    }
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Service {
-    #[prost(string, tag = "1")]
-    pub id: ::prost::alloc::string::String,
-    #[prost(message, optional, tag = "2")]
-    pub meta: ::core::option::Option<Meta>,
-    #[prost(message, optional, tag = "3")]
-    pub spec: ::core::option::Option<ServiceSpec>,
-    /// ID of the owning stack, if any.
-    #[prost(string, tag = "4")]
-    pub stack_id: ::prost::alloc::string::String,
-    /// Service name without the stack prefix.
-    #[prost(string, tag = "5")]
-    pub short_name: ::prost::alloc::string::String,
-    /// Version of the current spec. Each task records the version that it runs.
-    #[prost(uint64, tag = "6")]
-    pub spec_version: u64,
-    /// Virtual IPs assigned by the allocator.
-    #[prost(message, repeated, tag = "7")]
-    pub vips: ::prost::alloc::vec::Vec<Vip>,
-    /// Ports from the spec, with published port numbers allocated.
-    #[prost(message, repeated, tag = "8")]
-    pub ports: ::prost::alloc::vec::Vec<PortSpec>,
-    /// Whether the service is being removed. It is deleted after its tasks have stopped.
-    #[prost(bool, tag = "9")]
-    pub removing: bool,
-    /// Up to ten revisions, oldest first. The last matches the current spec except for the replica
-    /// count. Filled in by the control API when a single service is requested.
-    #[prost(message, repeated, tag = "10")]
-    pub revisions: ::prost::alloc::vec::Vec<ServiceRevision>,
-    /// Highest spec_version assigned so far.
-    #[prost(uint64, tag = "11")]
-    pub last_spec_version: u64,
-    #[prost(message, optional, tag = "12")]
-    pub update: ::core::option::Option<UpdateStatus>,
-    /// Job status. Jobs only.
-    #[prost(message, optional, tag = "13")]
-    pub job: ::core::option::Option<JobStatus>,
-    /// ID of the payload with the service's registry credentials. If empty, the cluster's credentials
-    /// are used, if any.
-    #[prost(string, tag = "14")]
-    pub registry_auth_id: ::prost::alloc::string::String,
-    /// Whether a deployer has chosen the digest for an image tag that the deployer may not assign.
-    /// Nodes then do not adopt the tags of the service's images.
-    #[prost(bool, tag = "15")]
-    pub untrusted_tag: bool,
-    /// The images in the service's revisions that a deployer chose.
-    #[prost(message, repeated, tag = "20")]
-    pub image_limits: ::prost::alloc::vec::Vec<ImageLimit>,
-    /// Unset if the service has never been stopped.
-    #[prost(message, optional, tag = "22")]
-    pub run: ::core::option::Option<RunStatus>,
-    /// The platforms of the images in the service's revisions. The leader looks them up only if the
-    /// nodes have different platforms.
-    #[prost(message, repeated, tag = "85")]
-    pub image_platforms: ::prost::alloc::vec::Vec<ImagePlatforms>,
-}
-impl ::prost::Name for Service {
-    const NAME: &'static str = "Service";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.Service".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.Service".into()
-    }
-}
-/// Task counts for listings, computed on request.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ServiceCounts {
-    #[prost(uint64, tag = "1")]
-    pub running: u64,
-    #[prost(uint64, tag = "2")]
-    pub desired: u64,
-    /// For jobs, the number of successful tasks in the latest run, out of `completions`. For other
-    /// services, the number of tasks that exited as intended; these are excluded from `desired`.
-    #[prost(uint64, tag = "3")]
-    pub completed: u64,
-    #[prost(uint64, tag = "4")]
-    pub completions: u64,
-    /// Number of running tasks with the current spec.
-    #[prost(uint64, tag = "5")]
-    pub updated: u64,
-    /// Number of containers that were stopped or paused manually. They are excluded from `desired`.
-    #[prost(uint64, tag = "86")]
-    pub stopped: u64,
-}
-impl ::prost::Name for ServiceCounts {
-    const NAME: &'static str = "ServiceCounts";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.ServiceCounts".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.ServiceCounts".into()
-    }
-}
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum UpdateOrder {
-    /// Stop the old task before starting the new task.
-    StopFirst = 0,
-    /// Start the new task before stopping the old task.
-    StartFirst = 1,
-}
-impl UpdateOrder {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::StopFirst => "UPDATE_ORDER_STOP_FIRST",
-            Self::StartFirst => "UPDATE_ORDER_START_FIRST",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "UPDATE_ORDER_STOP_FIRST" => Some(Self::StopFirst),
-            "UPDATE_ORDER_START_FIRST" => Some(Self::StartFirst),
-            _ => None,
-        }
-    }
-}
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum UpdateFailureAction {
-    Pause = 0,
-    Continue = 1,
-    Rollback = 2,
-}
-impl UpdateFailureAction {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Pause => "UPDATE_FAILURE_ACTION_PAUSE",
-            Self::Continue => "UPDATE_FAILURE_ACTION_CONTINUE",
-            Self::Rollback => "UPDATE_FAILURE_ACTION_ROLLBACK",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "UPDATE_FAILURE_ACTION_PAUSE" => Some(Self::Pause),
-            "UPDATE_FAILURE_ACTION_CONTINUE" => Some(Self::Continue),
-            "UPDATE_FAILURE_ACTION_ROLLBACK" => Some(Self::Rollback),
-            _ => None,
-        }
-    }
-}
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum UpdateState {
-    None = 0,
-    Updating = 1,
-    Paused = 2,
-    Completed = 3,
-    RollingBack = 4,
-    RollbackPaused = 5,
-    RolledBack = 6,
-}
-impl UpdateState {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::None => "UPDATE_STATE_NONE",
-            Self::Updating => "UPDATE_STATE_UPDATING",
-            Self::Paused => "UPDATE_STATE_PAUSED",
-            Self::Completed => "UPDATE_STATE_COMPLETED",
-            Self::RollingBack => "UPDATE_STATE_ROLLING_BACK",
-            Self::RollbackPaused => "UPDATE_STATE_ROLLBACK_PAUSED",
-            Self::RolledBack => "UPDATE_STATE_ROLLED_BACK",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "UPDATE_STATE_NONE" => Some(Self::None),
-            "UPDATE_STATE_UPDATING" => Some(Self::Updating),
-            "UPDATE_STATE_PAUSED" => Some(Self::Paused),
-            "UPDATE_STATE_COMPLETED" => Some(Self::Completed),
-            "UPDATE_STATE_ROLLING_BACK" => Some(Self::RollingBack),
-            "UPDATE_STATE_ROLLBACK_PAUSED" => Some(Self::RollbackPaused),
-            "UPDATE_STATE_ROLLED_BACK" => Some(Self::RolledBack),
-            _ => None,
-        }
-    }
-}
-/// Policy for a scheduled run that is due while the previous run is still active.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum ConcurrencyPolicy {
-    /// Skip the new run.
-    Forbid = 0,
-    Allow = 1,
-    /// Stop the previous run and start the new run.
-    Replace = 2,
-}
-impl ConcurrencyPolicy {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Forbid => "CONCURRENCY_POLICY_FORBID",
-            Self::Allow => "CONCURRENCY_POLICY_ALLOW",
-            Self::Replace => "CONCURRENCY_POLICY_REPLACE",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "CONCURRENCY_POLICY_FORBID" => Some(Self::Forbid),
-            "CONCURRENCY_POLICY_ALLOW" => Some(Self::Allow),
-            "CONCURRENCY_POLICY_REPLACE" => Some(Self::Replace),
-            _ => None,
-        }
-    }
-}
-/// Whether a service is meant to run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum RunState {
-    Started = 0,
-    /// The tasks stop and are not replaced. The spec, the storage and the logs are kept.
-    Stopped = 1,
-    /// The tasks stop, and the service starts once all restarting services of its stack have stopped.
-    Restarting = 2,
-}
-impl RunState {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Started => "RUN_STATE_STARTED",
-            Self::Stopped => "RUN_STATE_STOPPED",
-            Self::Restarting => "RUN_STATE_RESTARTING",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "RUN_STATE_STARTED" => Some(Self::Started),
-            "RUN_STATE_STOPPED" => Some(Self::Stopped),
-            "RUN_STATE_RESTARTING" => Some(Self::Restarting),
-            _ => None,
-        }
-    }
-}
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum EndpointMode {
-    Vip = 0,
-    Dnsrr = 1,
-}
-impl EndpointMode {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Vip => "ENDPOINT_MODE_VIP",
-            Self::Dnsrr => "ENDPOINT_MODE_DNSRR",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "ENDPOINT_MODE_VIP" => Some(Self::Vip),
-            "ENDPOINT_MODE_DNSRR" => Some(Self::Dnsrr),
-            _ => None,
-        }
-    }
-}
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum DependencyCondition {
-    Started = 0,
-    Healthy = 1,
-    Completed = 2,
-}
-impl DependencyCondition {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Started => "DEPENDENCY_CONDITION_STARTED",
-            Self::Healthy => "DEPENDENCY_CONDITION_HEALTHY",
-            Self::Completed => "DEPENDENCY_CONDITION_COMPLETED",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "DEPENDENCY_CONDITION_STARTED" => Some(Self::Started),
-            "DEPENDENCY_CONDITION_HEALTHY" => Some(Self::Healthy),
-            "DEPENDENCY_CONDITION_COMPLETED" => Some(Self::Completed),
-            _ => None,
-        }
-    }
-}
-/// Source of the certificate for a route's host.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum RouteTls {
-    /// Ordered from an ACME CA with the HTTP-01 challenge, or with DNS-01 through a DNS provider.
-    Acme = 0,
-    /// Signed by the cluster's internal CA.
-    Internal = 1,
-    /// Read from a secret.
-    Secret = 2,
-    /// No certificate. The route is served over plain HTTP.
-    None = 3,
-}
-impl RouteTls {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Acme => "ROUTE_TLS_ACME",
-            Self::Internal => "ROUTE_TLS_INTERNAL",
-            Self::Secret => "ROUTE_TLS_SECRET",
-            Self::None => "ROUTE_TLS_NONE",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "ROUTE_TLS_ACME" => Some(Self::Acme),
-            "ROUTE_TLS_INTERNAL" => Some(Self::Internal),
-            "ROUTE_TLS_SECRET" => Some(Self::Secret),
-            "ROUTE_TLS_NONE" => Some(Self::None),
-            _ => None,
-        }
-    }
-}
 /// The permissions of a user.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Access {
@@ -16284,6 +15421,9 @@ pub struct StackSource {
     /// Whether the project was deployed through Projects, as by the dashboard's editor.
     #[prost(bool, tag = "20")]
     pub uploaded: bool,
+    /// The commit that a Git source deployed. The leader ignores it in the deploys of other users.
+    #[prost(message, optional, tag = "151")]
+    pub commit: ::core::option::Option<GitCommit>,
 }
 impl ::prost::Name for StackSource {
     const NAME: &'static str = "StackSource";
@@ -16360,6 +15500,1339 @@ impl ::prost::Name for SourceBuild {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.SourceBuild".into()
+    }
+}
+/// A commit of a Git repository.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GitCommit {
+    /// The full hash.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// First line of the message.
+    #[prost(string, tag = "2")]
+    pub subject: ::prost::alloc::string::String,
+    /// Name of the author.
+    #[prost(string, tag = "3")]
+    pub author: ::prost::alloc::string::String,
+}
+impl ::prost::Name for GitCommit {
+    const NAME: &'static str = "GitCommit";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GitCommit".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GitCommit".into()
+    }
+}
+/// The project's version of the regular files in a mounted path.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VolumeFiles {
+    /// The files, sorted by path.
+    #[prost(message, repeated, tag = "1")]
+    pub files: ::prost::alloc::vec::Vec<VolumeFile>,
+}
+impl ::prost::Name for VolumeFiles {
+    const NAME: &'static str = "VolumeFiles";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.VolumeFiles".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.VolumeFiles".into()
+    }
+}
+/// The project's version of one file.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumeFile {
+    /// Path relative to the mounted path. Empty if the file itself is mounted.
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    /// SHA-256 digest of the contents, in hexadecimal.
+    #[prost(string, tag = "2")]
+    pub digest: ::prost::alloc::string::String,
+    /// Permission bits.
+    #[prost(uint32, tag = "3")]
+    pub mode: u32,
+    /// The contents. Unset if they exceed the size limit; the file can then only be compared.
+    #[prost(bytes = "vec", optional, tag = "4")]
+    pub content: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
+}
+impl ::prost::Name for VolumeFile {
+    const NAME: &'static str = "VolumeFile";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.VolumeFile".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.VolumeFile".into()
+    }
+}
+/// Decides between the project's and the cluster's version of mounted files. Each path is a file or
+/// a directory, and the longest matching path applies.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FileChoices {
+    /// Paths whose copy in the cluster is left as it is.
+    #[prost(string, repeated, tag = "1")]
+    pub keep: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Paths whose copy in the cluster is replaced, even if a task has written to it.
+    #[prost(string, repeated, tag = "2")]
+    pub overwrite: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for FileChoices {
+    const NAME: &'static str = "FileChoices";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.FileChoices".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.FileChoices".into()
+    }
+}
+/// A project path to compare with its copy in a volume.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CompareVolumeFilesRequest {
+    /// Volume name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Location of the mounted path in the volume.
+    #[prost(string, tag = "2")]
+    pub subpath: ::prost::alloc::string::String,
+    /// The project's version.
+    #[prost(message, optional, tag = "3")]
+    pub files: ::core::option::Option<VolumeFiles>,
+    /// The user's decisions, relative to the mounted path. An empty path matches every file.
+    #[prost(message, optional, tag = "4")]
+    pub choices: ::core::option::Option<FileChoices>,
+    /// Remember the choices, and the files that already match, for the task that delivers `files`.
+    #[prost(bool, tag = "5")]
+    pub record: bool,
+}
+impl ::prost::Name for CompareVolumeFilesRequest {
+    const NAME: &'static str = "CompareVolumeFilesRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CompareVolumeFilesRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CompareVolumeFilesRequest".into()
+    }
+}
+/// The result of a comparison.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CompareVolumeFilesResponse {
+    /// The files that need delivery, by VolumeFile.path.
+    #[prost(btree_map = "string, enumeration(FileAction)", tag = "1")]
+    pub actions: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        i32,
+    >,
+}
+impl ::prost::Name for CompareVolumeFilesResponse {
+    const NAME: &'static str = "CompareVolumeFilesResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CompareVolumeFilesResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CompareVolumeFilesResponse".into()
+    }
+}
+/// What a task would do to a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum FileAction {
+    Unspecified = 0,
+    /// Only the project's file has changed, so it is written.
+    Write = 1,
+    /// The file was deleted from the project and no task has changed it, so it is deleted.
+    Delete = 2,
+    /// The file is written or deleted, because FileChoices.overwrite matches it.
+    Overwrite = 3,
+    /// Nothing, because both versions have changed.
+    Conflict = 4,
+    /// Nothing, because the project's file has changed and its contents are not included.
+    TooLarge = 5,
+}
+impl FileAction {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "FILE_ACTION_UNSPECIFIED",
+            Self::Write => "FILE_ACTION_WRITE",
+            Self::Delete => "FILE_ACTION_DELETE",
+            Self::Overwrite => "FILE_ACTION_OVERWRITE",
+            Self::Conflict => "FILE_ACTION_CONFLICT",
+            Self::TooLarge => "FILE_ACTION_TOO_LARGE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "FILE_ACTION_UNSPECIFIED" => Some(Self::Unspecified),
+            "FILE_ACTION_WRITE" => Some(Self::Write),
+            "FILE_ACTION_DELETE" => Some(Self::Delete),
+            "FILE_ACTION_OVERWRITE" => Some(Self::Overwrite),
+            "FILE_ACTION_CONFLICT" => Some(Self::Conflict),
+            "FILE_ACTION_TOO_LARGE" => Some(Self::TooLarge),
+            _ => None,
+        }
+    }
+}
+/// A stack's Git source, without its credentials. It can exist before the stack does.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GitSource {
+    /// Unique ID.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// Version and timestamps.
+    #[prost(message, optional, tag = "2")]
+    pub meta: ::core::option::Option<Meta>,
+    /// Stack name. The source acts as the deployer "git:STACK".
+    #[prost(string, tag = "3")]
+    pub stack: ::prost::alloc::string::String,
+    /// The settings.
+    #[prost(message, optional, tag = "4")]
+    pub spec: ::core::option::Option<GitSourceSpec>,
+    /// Exceptions to the limits of a deployer, as in Access.
+    #[prost(string, repeated, tag = "5")]
+    pub grants: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Incremented by each change or request that calls for a new sync of the same commit.
+    #[prost(uint64, tag = "6")]
+    pub generation: u64,
+    /// The user who last set the URL.
+    #[prost(string, tag = "7")]
+    pub configured_by: ::prost::alloc::string::String,
+    /// Whether a token is stored.
+    #[prost(bool, tag = "8")]
+    pub has_token: bool,
+    /// The public deploy key in OpenSSH format. Empty unless the URL uses SSH.
+    #[prost(string, tag = "9")]
+    pub deploy_key: ::prost::alloc::string::String,
+    /// Names of the stored variables.
+    #[prost(string, repeated, tag = "10")]
+    pub variables: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Paths of the stored secret files.
+    #[prost(string, repeated, tag = "11")]
+    pub secret_files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Why syncing is suspended, such as "rolled back by ann". Empty if it is not.
+    #[prost(string, tag = "12")]
+    pub suspension: ::prost::alloc::string::String,
+    /// Why a due sync does not start, such as "the stack is stopped".
+    #[prost(string, tag = "13")]
+    pub hold: ::prost::alloc::string::String,
+    /// The commit that the branch or tag had in the last successful poll.
+    #[prost(string, tag = "14")]
+    pub head: ::prost::alloc::string::String,
+    /// The generation that the last poll was for.
+    #[prost(uint64, tag = "15")]
+    pub polled_generation: u64,
+    /// Why the last poll failed. Empty if it succeeded.
+    #[prost(string, tag = "16")]
+    pub poll_error: ::prost::alloc::string::String,
+    /// Time since which polls have failed.
+    #[prost(message, optional, tag = "17")]
+    pub unreachable_since: ::core::option::Option<::prost_types::Timestamp>,
+    /// The running or most recent sync.
+    #[prost(message, optional, tag = "18")]
+    pub sync: ::core::option::Option<GitSync>,
+    /// The commit of the last successful sync. Unset after a manual deploy or rollback of the stack.
+    #[prost(message, optional, tag = "19")]
+    pub deployed: ::core::option::Option<GitCommit>,
+    /// Summary of the other fields.
+    #[prost(enumeration = "GitSourceState", tag = "20")]
+    pub state: i32,
+}
+impl ::prost::Name for GitSource {
+    const NAME: &'static str = "GitSource";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GitSource".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GitSource".into()
+    }
+}
+/// The settings of a Git source.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GitSourceSpec {
+    /// An <https://,> http:// or ssh:// URL, or USER@HOST:PATH. It must not contain a password.
+    #[prost(string, tag = "1")]
+    pub url: ::prost::alloc::string::String,
+    /// Branch or tag. Defaults to the repository's default branch.
+    #[prost(string, tag = "2")]
+    pub reference: ::prost::alloc::string::String,
+    /// Project directory within the repository. Defaults to its root.
+    #[prost(string, tag = "3")]
+    pub directory: ::prost::alloc::string::String,
+    /// Compose files in merge order, relative to `directory`. Defaults to the standard names.
+    #[prost(string, repeated, tag = "4")]
+    pub compose_files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Files that supply variables, relative to `directory`. Defaults to ".env".
+    #[prost(string, repeated, tag = "5")]
+    pub env_files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Profiles to enable.
+    #[prost(string, repeated, tag = "6")]
+    pub profiles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// User name to send with the token.
+    #[prost(string, tag = "7")]
+    pub username: ::prost::alloc::string::String,
+    /// PEM certificates of a private CA for HTTPS.
+    #[prost(string, tag = "8")]
+    pub ca_pem: ::prost::alloc::string::String,
+    /// The server's accepted SSH keys, each as "TYPE BASE64". Required for SSH.
+    #[prost(string, repeated, tag = "9")]
+    pub host_keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Time between polls, at least 1 s. Defaults to 1 minute. Zero leaves only webhooks and requests.
+    #[prost(message, optional, tag = "10")]
+    pub poll_interval: ::core::option::Option<::prost_types::Duration>,
+    /// Whether every change waits for approval.
+    #[prost(bool, tag = "11")]
+    pub require_approval: bool,
+    /// Whether to remove services that came from other compose files. If unset, that needs approval.
+    #[prost(bool, optional, tag = "12")]
+    pub prune: ::core::option::Option<bool>,
+    /// How long all services must stay converged. Defaults to 1 s.
+    #[prost(message, optional, tag = "13")]
+    pub monitor: ::core::option::Option<::prost_types::Duration>,
+    /// Time within which the services must converge. Defaults to 10 minutes.
+    #[prost(message, optional, tag = "14")]
+    pub timeout: ::core::option::Option<::prost_types::Duration>,
+}
+impl ::prost::Name for GitSourceSpec {
+    const NAME: &'static str = "GitSourceSpec";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GitSourceSpec".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GitSourceSpec".into()
+    }
+}
+/// An attempt to deploy a commit.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GitSync {
+    /// Number of the sync within the source, starting at 1. An approval starts a new sync.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// The commit. It has only an ID until it has been fetched.
+    #[prost(message, optional, tag = "2")]
+    pub commit: ::core::option::Option<GitCommit>,
+    /// The source's generation.
+    #[prost(uint64, tag = "3")]
+    pub generation: u64,
+    /// One of the states from BUILDING to CANCELED.
+    #[prost(enumeration = "GitSourceState", tag = "4")]
+    pub state: i32,
+    /// Why the sync failed. It may quote files and the output of commands.
+    #[prost(string, tag = "5")]
+    pub error: ::prost::alloc::string::String,
+    /// Number of times that the sync was started.
+    #[prost(uint32, tag = "6")]
+    pub attempts: u32,
+    /// Start time.
+    #[prost(message, optional, tag = "7")]
+    pub started_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Time at which the sync entered its state.
+    #[prost(message, optional, tag = "8")]
+    pub updated_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// The effects that need or have approval, such as "removes the mirror of volume shop_db".
+    #[prost(string, repeated, tag = "9")]
+    pub consequences: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The user who approved or rejected the commit.
+    #[prost(string, tag = "10")]
+    pub reviewed_by: ::prost::alloc::string::String,
+    /// ID of the stack, once the commit has been submitted.
+    #[prost(string, tag = "11")]
+    pub stack_id: ::prost::alloc::string::String,
+    /// StackRollout.number, for Control.WatchRollout.
+    #[prost(uint64, tag = "12")]
+    pub rollout_number: u64,
+    /// The revision that the sync created, or found unchanged.
+    #[prost(uint64, tag = "13")]
+    pub revision: u64,
+    /// Whether the failed deploy was undone.
+    #[prost(bool, tag = "14")]
+    pub rolled_back: bool,
+}
+impl ::prost::Name for GitSync {
+    const NAME: &'static str = "GitSync";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GitSync".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GitSync".into()
+    }
+}
+/// Decisions for one commit, as with the flags of a manual deploy.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GitSyncChoices {
+    /// Choice for secrets that were rotated by hand. Without it, replacing them needs approval.
+    #[prost(enumeration = "SecretChoice", tag = "1")]
+    pub secrets: i32,
+    /// Decisions about mounted files that a task has changed.
+    #[prost(message, optional, tag = "2")]
+    pub files: ::core::option::Option<FileChoices>,
+}
+impl ::prost::Name for GitSyncChoices {
+    const NAME: &'static str = "GitSyncChoices";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GitSyncChoices".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GitSyncChoices".into()
+    }
+}
+/// What a Git source is doing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum GitSourceState {
+    Unspecified = 0,
+    /// A requested poll or a sync is about to start.
+    Pending = 1,
+    /// The leader is fetching the commit and building its images.
+    Building = 2,
+    /// The commit waits for approval.
+    AwaitingApproval = 3,
+    /// The rollout or its automatic rollback is in progress.
+    Deploying = 4,
+    /// The commit is deployed.
+    Synced = 5,
+    /// The commit has failed, and is tried again only on request.
+    Failed = 6,
+    /// A user has rejected the commit.
+    Rejected = 7,
+    /// A temporary error has interrupted the sync, which the leader repeats a few times.
+    Retrying = 8,
+    /// A change to the source or the stack has ended the sync.
+    Canceled = 9,
+    /// See GitSource.suspension.
+    Suspended = 10,
+    /// See GitSource.hold.
+    Held = 11,
+    /// See GitSource.poll_error.
+    Unreachable = 12,
+}
+impl GitSourceState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "GIT_SOURCE_STATE_UNSPECIFIED",
+            Self::Pending => "GIT_SOURCE_STATE_PENDING",
+            Self::Building => "GIT_SOURCE_STATE_BUILDING",
+            Self::AwaitingApproval => "GIT_SOURCE_STATE_AWAITING_APPROVAL",
+            Self::Deploying => "GIT_SOURCE_STATE_DEPLOYING",
+            Self::Synced => "GIT_SOURCE_STATE_SYNCED",
+            Self::Failed => "GIT_SOURCE_STATE_FAILED",
+            Self::Rejected => "GIT_SOURCE_STATE_REJECTED",
+            Self::Retrying => "GIT_SOURCE_STATE_RETRYING",
+            Self::Canceled => "GIT_SOURCE_STATE_CANCELED",
+            Self::Suspended => "GIT_SOURCE_STATE_SUSPENDED",
+            Self::Held => "GIT_SOURCE_STATE_HELD",
+            Self::Unreachable => "GIT_SOURCE_STATE_UNREACHABLE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "GIT_SOURCE_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "GIT_SOURCE_STATE_PENDING" => Some(Self::Pending),
+            "GIT_SOURCE_STATE_BUILDING" => Some(Self::Building),
+            "GIT_SOURCE_STATE_AWAITING_APPROVAL" => Some(Self::AwaitingApproval),
+            "GIT_SOURCE_STATE_DEPLOYING" => Some(Self::Deploying),
+            "GIT_SOURCE_STATE_SYNCED" => Some(Self::Synced),
+            "GIT_SOURCE_STATE_FAILED" => Some(Self::Failed),
+            "GIT_SOURCE_STATE_REJECTED" => Some(Self::Rejected),
+            "GIT_SOURCE_STATE_RETRYING" => Some(Self::Retrying),
+            "GIT_SOURCE_STATE_CANCELED" => Some(Self::Canceled),
+            "GIT_SOURCE_STATE_SUSPENDED" => Some(Self::Suspended),
+            "GIT_SOURCE_STATE_HELD" => Some(Self::Held),
+            "GIT_SOURCE_STATE_UNREACHABLE" => Some(Self::Unreachable),
+            _ => None,
+        }
+    }
+}
+/// Settings for a rolling update or rollback.
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+pub struct UpdateConfig {
+    /// Number of slots to update at once, or 0 for all. Defaults to 1.
+    #[prost(uint64, optional, tag = "1")]
+    pub parallelism: ::core::option::Option<u64>,
+    /// Delay between the start of a replacement task and the update of the next slot.
+    #[prost(message, optional, tag = "2")]
+    pub delay: ::core::option::Option<::prost_types::Duration>,
+    #[prost(enumeration = "UpdateFailureAction", tag = "3")]
+    pub failure_action: i32,
+    /// How long a replacement task must run to count as successful. Defaults to 5 s.
+    #[prost(message, optional, tag = "4")]
+    pub monitor: ::core::option::Option<::prost_types::Duration>,
+    /// Fraction of slots, from 0 to 1, that may fail before the failure action is taken.
+    #[prost(double, tag = "5")]
+    pub max_failure_ratio: f64,
+    #[prost(enumeration = "UpdateOrder", tag = "6")]
+    pub order: i32,
+    /// The update fails if no slot makes progress for this long. Defaults to 10 min.
+    #[prost(message, optional, tag = "7")]
+    pub progress_deadline: ::core::option::Option<::prost_types::Duration>,
+}
+impl ::prost::Name for UpdateConfig {
+    const NAME: &'static str = "UpdateConfig";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.UpdateConfig".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.UpdateConfig".into()
+    }
+}
+/// Status of a service's most recent update.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateStatus {
+    #[prost(enumeration = "UpdateState", tag = "1")]
+    pub state: i32,
+    #[prost(message, optional, tag = "2")]
+    pub started_at: ::core::option::Option<::prost_types::Timestamp>,
+    #[prost(message, optional, tag = "3")]
+    pub ended_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Reason why the update was paused or rolled back.
+    #[prost(string, tag = "4")]
+    pub message: ::prost::alloc::string::String,
+    /// Raft index at which the update started. Older tasks are not part of the update.
+    #[prost(uint64, tag = "5")]
+    pub started_version: u64,
+    /// Whether this is an automatic rollback after a failed update or deploy.
+    #[prost(bool, tag = "6")]
+    pub after_failure: bool,
+}
+impl ::prost::Name for UpdateStatus {
+    const NAME: &'static str = "UpdateStatus";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.UpdateStatus".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.UpdateStatus".into()
+    }
+}
+/// A recorded version of a service's spec.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ServiceRevision {
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    #[prost(message, optional, tag = "2")]
+    pub spec: ::core::option::Option<ServiceSpec>,
+    #[prost(message, optional, tag = "3")]
+    pub created_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Spec version of the tasks created from this revision.
+    #[prost(uint64, tag = "4")]
+    pub spec_version: u64,
+    /// Cause of the revision, such as "created", "updated" or "rolled back to revision 3".
+    #[prost(string, tag = "5")]
+    pub origin: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ServiceRevision {
+    const NAME: &'static str = "ServiceRevision";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ServiceRevision".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ServiceRevision".into()
+    }
+}
+/// Cron schedule of a recurring job.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Schedule {
+    /// Five-field cron expression, or a shortcut such as @hourly.
+    #[prost(string, tag = "1")]
+    pub cron: ::prost::alloc::string::String,
+    /// IANA time zone name. Defaults to UTC.
+    #[prost(string, tag = "2")]
+    pub time_zone: ::prost::alloc::string::String,
+    #[prost(enumeration = "ConcurrencyPolicy", tag = "3")]
+    pub concurrency: i32,
+    /// Skip a run that is later than this. If unset, missed runs are caught up with a single run.
+    #[prost(message, optional, tag = "4")]
+    pub starting_deadline: ::core::option::Option<::prost_types::Duration>,
+    /// Do not start new runs.
+    #[prost(bool, tag = "5")]
+    pub suspended: bool,
+}
+impl ::prost::Name for Schedule {
+    const NAME: &'static str = "Schedule";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.Schedule".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.Schedule".into()
+    }
+}
+/// Status of a job.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JobStatus {
+    /// Number of the latest run, or 0 if the job has not run yet.
+    #[prost(uint64, tag = "1")]
+    pub iteration: u64,
+    #[prost(message, optional, tag = "2")]
+    pub started_at: ::core::option::Option<::prost_types::Timestamp>,
+    #[prost(message, optional, tag = "3")]
+    pub ended_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Most recent scheduled time. Scheduled jobs only.
+    #[prost(message, optional, tag = "4")]
+    pub due_at: ::core::option::Option<::prost_types::Timestamp>,
+    #[prost(message, optional, tag = "5")]
+    pub next_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Explanation for the most recently skipped run.
+    #[prost(string, tag = "6")]
+    pub message: ::prost::alloc::string::String,
+    /// Whether a rollback restored the spec without running it. The service then counts as completed
+    /// until its tasks change. Also applies to a one-shot dependency that is not in a job mode.
+    #[prost(bool, tag = "15")]
+    pub skipped: bool,
+}
+impl ::prost::Name for JobStatus {
+    const NAME: &'static str = "JobStatus";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.JobStatus".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.JobStatus".into()
+    }
+}
+/// The result of the latest stop or start of a service.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RunStatus {
+    /// The requested state.
+    #[prost(enumeration = "RunState", tag = "1")]
+    pub state: i32,
+    /// When the state last changed.
+    #[prost(message, optional, tag = "2")]
+    pub changed_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Raft index that created the newest task from before the latest start.
+    #[prost(uint64, tag = "3")]
+    pub last_task_version: u64,
+}
+impl ::prost::Name for RunStatus {
+    const NAME: &'static str = "RunStatus";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RunStatus".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RunStatus".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplicatedMode {
+    #[prost(uint64, tag = "1")]
+    pub replicas: u64,
+}
+impl ::prost::Name for ReplicatedMode {
+    const NAME: &'static str = "ReplicatedMode";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ReplicatedMode".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ReplicatedMode".into()
+    }
+}
+/// Runs one task on each eligible node.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GlobalMode {}
+impl ::prost::Name for GlobalMode {
+    const NAME: &'static str = "GlobalMode";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GlobalMode".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GlobalMode".into()
+    }
+}
+/// Runs tasks until a given number have succeeded.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplicatedJobMode {
+    /// Maximum number of concurrent tasks, or 0 for unlimited.
+    #[prost(uint64, tag = "1")]
+    pub max_concurrent: u64,
+    #[prost(uint64, tag = "2")]
+    pub total_completions: u64,
+}
+impl ::prost::Name for ReplicatedJobMode {
+    const NAME: &'static str = "ReplicatedJobMode";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ReplicatedJobMode".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ReplicatedJobMode".into()
+    }
+}
+/// Runs one task to successful completion on each eligible node.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GlobalJobMode {}
+impl ::prost::Name for GlobalJobMode {
+    const NAME: &'static str = "GlobalJobMode";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GlobalJobMode".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GlobalJobMode".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ServiceMode {
+    #[prost(oneof = "service_mode::Mode", tags = "1, 2, 3, 4")]
+    pub mode: ::core::option::Option<service_mode::Mode>,
+}
+/// Nested message and enum types in `ServiceMode`.
+pub mod service_mode {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Mode {
+        #[prost(message, tag = "1")]
+        Replicated(super::ReplicatedMode),
+        #[prost(message, tag = "2")]
+        Global(super::GlobalMode),
+        #[prost(message, tag = "3")]
+        ReplicatedJob(super::ReplicatedJobMode),
+        #[prost(message, tag = "4")]
+        GlobalJob(super::GlobalJobMode),
+    }
+}
+impl ::prost::Name for ServiceMode {
+    const NAME: &'static str = "ServiceMode";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ServiceMode".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ServiceMode".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Dependency {
+    /// A service's full name, STACK_SERVICE.
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    #[prost(enumeration = "DependencyCondition", tag = "2")]
+    pub condition: i32,
+    /// If false, the dependency is ignored when that service does not exist.
+    #[prost(bool, tag = "3")]
+    pub required: bool,
+    /// Replace this service's tasks whenever the dependency's spec is updated.
+    #[prost(bool, tag = "4")]
+    pub restart: bool,
+}
+impl ::prost::Name for Dependency {
+    const NAME: &'static str = "Dependency";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.Dependency".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.Dependency".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ServiceSpec {
+    /// Service name, unique in the cluster. Has the form STACK_SERVICE in a stack.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    #[prost(message, optional, tag = "3")]
+    pub task: ::core::option::Option<TaskSpec>,
+    #[prost(message, optional, tag = "4")]
+    pub mode: ::core::option::Option<ServiceMode>,
+    #[prost(message, repeated, tag = "5")]
+    pub ports: ::prost::alloc::vec::Vec<PortSpec>,
+    #[prost(enumeration = "EndpointMode", tag = "6")]
+    pub endpoint_mode: i32,
+    #[prost(message, repeated, tag = "7")]
+    pub depends_on: ::prost::alloc::vec::Vec<Dependency>,
+    #[prost(message, optional, tag = "8")]
+    pub update: ::core::option::Option<UpdateConfig>,
+    #[prost(message, optional, tag = "9")]
+    pub rollback: ::core::option::Option<UpdateConfig>,
+    /// Cron schedule. Jobs only.
+    #[prost(message, optional, tag = "10")]
+    pub schedule: ::core::option::Option<Schedule>,
+    /// Session affinity: route all of a client's connections to the same task while that task exists.
+    #[prost(bool, tag = "11")]
+    pub sticky: bool,
+    /// Routes of the HTTP(S) ingress. Changing them does not replace tasks.
+    #[prost(message, repeated, tag = "12")]
+    pub routes: ::prost::alloc::vec::Vec<HttpRoute>,
+}
+impl ::prost::Name for ServiceSpec {
+    const NAME: &'static str = "ServiceSpec";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ServiceSpec".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ServiceSpec".into()
+    }
+}
+/// TLS between the ingress and a service's tasks.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackendTls {
+    /// Accept any certificate.
+    #[prost(bool, tag = "1")]
+    pub unverified: bool,
+    /// Secret or config with the CAs to trust, or with the tasks' own certificate, in PEM format.
+    /// Unset to trust the CAs of each node's operating system.
+    #[prost(message, optional, tag = "2")]
+    pub ca: ::core::option::Option<PayloadReference>,
+    /// Name to request with SNI and to expect in the certificate. Defaults to the route's host.
+    #[prost(string, tag = "3")]
+    pub server_name: ::prost::alloc::string::String,
+}
+impl ::prost::Name for BackendTls {
+    const NAME: &'static str = "BackendTls";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.BackendTls".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.BackendTls".into()
+    }
+}
+/// A route of the HTTP(S) ingress, from a host and path prefix to a container port.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HttpRoute {
+    /// Host name in lower case, or a wildcard for one label such as *.example.com.
+    #[prost(string, tag = "1")]
+    pub host: ::prost::alloc::string::String,
+    /// Path prefix of whole segments, such as / or /api.
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    /// Container port. May be 0 for a redirect.
+    #[prost(uint32, tag = "3")]
+    pub port: u32,
+    /// Source of the host's certificate.
+    #[prost(enumeration = "RouteTls", tag = "4")]
+    pub tls: i32,
+    /// Secret with the certificate chain in PEM format, for ROUTE_TLS_SECRET.
+    #[prost(message, optional, tag = "5")]
+    pub certificate: ::core::option::Option<PayloadReference>,
+    /// Secret with the private key, unless `certificate` includes it.
+    #[prost(message, optional, tag = "6")]
+    pub key: ::core::option::Option<PayloadReference>,
+    /// Use HTTP/2 to the container. gRPC requests always do.
+    #[prost(bool, tag = "7")]
+    pub http2: bool,
+    /// Connect to the container with TLS. Unset for plain HTTP.
+    #[prost(message, optional, tag = "103")]
+    pub backend_tls: ::core::option::Option<BackendTls>,
+    /// Remove `path` from requests before forwarding them.
+    #[prost(bool, tag = "8")]
+    pub strip_prefix: bool,
+    /// URL to redirect to instead of forwarding. The rest of the path and the query are appended.
+    #[prost(string, tag = "9")]
+    pub redirect: ::prost::alloc::string::String,
+    /// Status of the redirect. Defaults to 308.
+    #[prost(uint32, tag = "10")]
+    pub redirect_status: u32,
+    /// Response headers to set. An empty value removes the header.
+    #[prost(btree_map = "string, string", tag = "11")]
+    pub headers: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Secret in htpasswd format with bcrypt hashes. If set, clients must authenticate.
+    #[prost(message, optional, tag = "12")]
+    pub basic_auth: ::core::option::Option<PayloadReference>,
+    /// A service that decides whether to admit each request.
+    #[prost(message, optional, tag = "107")]
+    pub forward_auth: ::core::option::Option<ForwardAuth>,
+    /// Client addresses or CIDR ranges to admit. Empty to admit all.
+    #[prost(string, repeated, tag = "13")]
+    pub allow: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Maximum size of a request body in bytes. Unlimited if unset.
+    #[prost(uint64, optional, tag = "14")]
+    pub max_body: ::core::option::Option<u64>,
+    /// Time limit for the response headers. Defaults to 60 s.
+    #[prost(message, optional, tag = "15")]
+    pub response_timeout: ::core::option::Option<::prost_types::Duration>,
+    /// Longest pause in a request body. Defaults to 60 s.
+    #[prost(message, optional, tag = "16")]
+    pub idle_timeout: ::core::option::Option<::prost_types::Duration>,
+    /// How long requests wait after the last healthy task is gone. Defaults to 30 s.
+    #[prost(message, optional, tag = "17")]
+    pub hold_timeout: ::core::option::Option<::prost_types::Duration>,
+    /// How long a task's stop waits for requests in progress. Defaults to 10 s.
+    #[prost(message, optional, tag = "18")]
+    pub drain_timeout: ::core::option::Option<::prost_types::Duration>,
+    /// Name of a cookie that keeps a client on one task. Empty to balance every request.
+    #[prost(string, tag = "19")]
+    pub sticky_cookie: ::prost::alloc::string::String,
+    /// Whether to log the route's requests.
+    #[prost(bool, tag = "20")]
+    pub access_log: bool,
+    /// Whether to compress text responses with zstd or gzip for clients that accept it.
+    #[prost(bool, tag = "116")]
+    pub compress: bool,
+    /// Limit on the requests of each client. Unlimited if unset.
+    #[prost(message, optional, tag = "117")]
+    pub rate_limit: ::core::option::Option<RouteRateLimit>,
+}
+impl ::prost::Name for HttpRoute {
+    const NAME: &'static str = "HttpRoute";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.HttpRoute".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.HttpRoute".into()
+    }
+}
+/// How many requests each node accepts for a route from one IPv4 address or IPv6 /64 network.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RouteRateLimit {
+    /// Average number of requests per period, from 1 to 1,000,000.
+    #[prost(uint32, tag = "1")]
+    pub requests: u32,
+    /// Length of the period, from 1 ms to 24 hours. Defaults to 1 s.
+    #[prost(message, optional, tag = "2")]
+    pub period: ::core::option::Option<::prost_types::Duration>,
+    /// Number of requests that an idle client may send at once. Defaults to `requests`.
+    #[prost(uint32, optional, tag = "3")]
+    pub burst: ::core::option::Option<u32>,
+}
+impl ::prost::Name for RouteRateLimit {
+    const NAME: &'static str = "RouteRateLimit";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RouteRateLimit".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RouteRateLimit".into()
+    }
+}
+/// Forward authentication. A 2xx response of the auth service admits a request, and any other
+/// response is sent to the client.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForwardAuth {
+    /// URL to request. Its host is SERVICE for a service of the same stack, or else SERVICE.STACK.
+    #[prost(string, tag = "1")]
+    pub url: ::prost::alloc::string::String,
+    /// Headers to copy from a 2xx response to the request. Clients cannot supply them.
+    #[prost(string, repeated, tag = "2")]
+    pub headers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Path or URL to which browsers are redirected after status 401. The page that they asked for is
+    /// added as the parameter rd, or appended if the value ends in "=".
+    #[prost(string, tag = "3")]
+    pub sign_in: ::prost::alloc::string::String,
+    /// Time limit for the response headers. Defaults to 10 s.
+    #[prost(message, optional, tag = "4")]
+    pub timeout: ::core::option::Option<::prost_types::Duration>,
+    /// How to verify the certificate of an https URL. The server name defaults to the URL's host.
+    #[prost(message, optional, tag = "5")]
+    pub backend_tls: ::core::option::Option<BackendTls>,
+}
+impl ::prost::Name for ForwardAuth {
+    const NAME: &'static str = "ForwardAuth";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ForwardAuth".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ForwardAuth".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Vip {
+    #[prost(string, tag = "1")]
+    pub network_id: ::prost::alloc::string::String,
+    /// Virtual IPv4 address, without a prefix length.
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
+    /// Corresponding IPv6 address. Filled in by the control API.
+    #[prost(string, tag = "3")]
+    pub address6: ::prost::alloc::string::String,
+    /// Whether this is the stable address of a single-container service. The service's task uses it as
+    /// its own address. It is load balanced only while other tasks serve in place of that task.
+    #[prost(bool, tag = "4")]
+    pub stable: bool,
+    /// Prefix length of the network's IPv4 subnet. Filled in by the control API.
+    #[prost(uint32, tag = "5")]
+    pub prefix_length: u32,
+}
+impl ::prost::Name for Vip {
+    const NAME: &'static str = "Vip";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.Vip".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.Vip".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Service {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub meta: ::core::option::Option<Meta>,
+    #[prost(message, optional, tag = "3")]
+    pub spec: ::core::option::Option<ServiceSpec>,
+    /// ID of the owning stack, if any.
+    #[prost(string, tag = "4")]
+    pub stack_id: ::prost::alloc::string::String,
+    /// Service name without the stack prefix.
+    #[prost(string, tag = "5")]
+    pub short_name: ::prost::alloc::string::String,
+    /// Version of the current spec. Each task records the version that it runs.
+    #[prost(uint64, tag = "6")]
+    pub spec_version: u64,
+    /// Virtual IPs assigned by the allocator.
+    #[prost(message, repeated, tag = "7")]
+    pub vips: ::prost::alloc::vec::Vec<Vip>,
+    /// Ports from the spec, with published port numbers allocated.
+    #[prost(message, repeated, tag = "8")]
+    pub ports: ::prost::alloc::vec::Vec<PortSpec>,
+    /// Whether the service is being removed. It is deleted after its tasks have stopped.
+    #[prost(bool, tag = "9")]
+    pub removing: bool,
+    /// Up to ten revisions, oldest first. The last matches the current spec except for the replica
+    /// count. Filled in by the control API when a single service is requested.
+    #[prost(message, repeated, tag = "10")]
+    pub revisions: ::prost::alloc::vec::Vec<ServiceRevision>,
+    /// Highest spec_version assigned so far.
+    #[prost(uint64, tag = "11")]
+    pub last_spec_version: u64,
+    #[prost(message, optional, tag = "12")]
+    pub update: ::core::option::Option<UpdateStatus>,
+    /// Job status. Jobs only.
+    #[prost(message, optional, tag = "13")]
+    pub job: ::core::option::Option<JobStatus>,
+    /// ID of the payload with the service's registry credentials. If empty, the cluster's credentials
+    /// are used, if any.
+    #[prost(string, tag = "14")]
+    pub registry_auth_id: ::prost::alloc::string::String,
+    /// Whether a deployer has chosen the digest for an image tag that the deployer may not assign.
+    /// Nodes then do not adopt the tags of the service's images.
+    #[prost(bool, tag = "15")]
+    pub untrusted_tag: bool,
+    /// The images in the service's revisions that a deployer chose.
+    #[prost(message, repeated, tag = "20")]
+    pub image_limits: ::prost::alloc::vec::Vec<ImageLimit>,
+    /// Unset if the service has never been stopped.
+    #[prost(message, optional, tag = "22")]
+    pub run: ::core::option::Option<RunStatus>,
+    /// The platforms of the images in the service's revisions. The leader looks them up only if the
+    /// nodes have different platforms.
+    #[prost(message, repeated, tag = "85")]
+    pub image_platforms: ::prost::alloc::vec::Vec<ImagePlatforms>,
+}
+impl ::prost::Name for Service {
+    const NAME: &'static str = "Service";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.Service".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.Service".into()
+    }
+}
+/// Task counts for listings, computed on request.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ServiceCounts {
+    #[prost(uint64, tag = "1")]
+    pub running: u64,
+    #[prost(uint64, tag = "2")]
+    pub desired: u64,
+    /// For jobs, the number of successful tasks in the latest run, out of `completions`. For other
+    /// services, the number of tasks that exited as intended; these are excluded from `desired`.
+    #[prost(uint64, tag = "3")]
+    pub completed: u64,
+    #[prost(uint64, tag = "4")]
+    pub completions: u64,
+    /// Number of running tasks with the current spec.
+    #[prost(uint64, tag = "5")]
+    pub updated: u64,
+    /// Number of containers that were stopped or paused manually. They are excluded from `desired`.
+    #[prost(uint64, tag = "86")]
+    pub stopped: u64,
+}
+impl ::prost::Name for ServiceCounts {
+    const NAME: &'static str = "ServiceCounts";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ServiceCounts".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ServiceCounts".into()
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum UpdateOrder {
+    /// Stop the old task before starting the new task.
+    StopFirst = 0,
+    /// Start the new task before stopping the old task.
+    StartFirst = 1,
+}
+impl UpdateOrder {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::StopFirst => "UPDATE_ORDER_STOP_FIRST",
+            Self::StartFirst => "UPDATE_ORDER_START_FIRST",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "UPDATE_ORDER_STOP_FIRST" => Some(Self::StopFirst),
+            "UPDATE_ORDER_START_FIRST" => Some(Self::StartFirst),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum UpdateFailureAction {
+    Pause = 0,
+    Continue = 1,
+    Rollback = 2,
+}
+impl UpdateFailureAction {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Pause => "UPDATE_FAILURE_ACTION_PAUSE",
+            Self::Continue => "UPDATE_FAILURE_ACTION_CONTINUE",
+            Self::Rollback => "UPDATE_FAILURE_ACTION_ROLLBACK",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "UPDATE_FAILURE_ACTION_PAUSE" => Some(Self::Pause),
+            "UPDATE_FAILURE_ACTION_CONTINUE" => Some(Self::Continue),
+            "UPDATE_FAILURE_ACTION_ROLLBACK" => Some(Self::Rollback),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum UpdateState {
+    None = 0,
+    Updating = 1,
+    Paused = 2,
+    Completed = 3,
+    RollingBack = 4,
+    RollbackPaused = 5,
+    RolledBack = 6,
+}
+impl UpdateState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::None => "UPDATE_STATE_NONE",
+            Self::Updating => "UPDATE_STATE_UPDATING",
+            Self::Paused => "UPDATE_STATE_PAUSED",
+            Self::Completed => "UPDATE_STATE_COMPLETED",
+            Self::RollingBack => "UPDATE_STATE_ROLLING_BACK",
+            Self::RollbackPaused => "UPDATE_STATE_ROLLBACK_PAUSED",
+            Self::RolledBack => "UPDATE_STATE_ROLLED_BACK",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "UPDATE_STATE_NONE" => Some(Self::None),
+            "UPDATE_STATE_UPDATING" => Some(Self::Updating),
+            "UPDATE_STATE_PAUSED" => Some(Self::Paused),
+            "UPDATE_STATE_COMPLETED" => Some(Self::Completed),
+            "UPDATE_STATE_ROLLING_BACK" => Some(Self::RollingBack),
+            "UPDATE_STATE_ROLLBACK_PAUSED" => Some(Self::RollbackPaused),
+            "UPDATE_STATE_ROLLED_BACK" => Some(Self::RolledBack),
+            _ => None,
+        }
+    }
+}
+/// Policy for a scheduled run that is due while the previous run is still active.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ConcurrencyPolicy {
+    /// Skip the new run.
+    Forbid = 0,
+    Allow = 1,
+    /// Stop the previous run and start the new run.
+    Replace = 2,
+}
+impl ConcurrencyPolicy {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Forbid => "CONCURRENCY_POLICY_FORBID",
+            Self::Allow => "CONCURRENCY_POLICY_ALLOW",
+            Self::Replace => "CONCURRENCY_POLICY_REPLACE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "CONCURRENCY_POLICY_FORBID" => Some(Self::Forbid),
+            "CONCURRENCY_POLICY_ALLOW" => Some(Self::Allow),
+            "CONCURRENCY_POLICY_REPLACE" => Some(Self::Replace),
+            _ => None,
+        }
+    }
+}
+/// Whether a service is meant to run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum RunState {
+    Started = 0,
+    /// The tasks stop and are not replaced. The spec, the storage and the logs are kept.
+    Stopped = 1,
+    /// The tasks stop, and the service starts once all restarting services of its stack have stopped.
+    Restarting = 2,
+}
+impl RunState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Started => "RUN_STATE_STARTED",
+            Self::Stopped => "RUN_STATE_STOPPED",
+            Self::Restarting => "RUN_STATE_RESTARTING",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "RUN_STATE_STARTED" => Some(Self::Started),
+            "RUN_STATE_STOPPED" => Some(Self::Stopped),
+            "RUN_STATE_RESTARTING" => Some(Self::Restarting),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum EndpointMode {
+    Vip = 0,
+    Dnsrr = 1,
+}
+impl EndpointMode {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Vip => "ENDPOINT_MODE_VIP",
+            Self::Dnsrr => "ENDPOINT_MODE_DNSRR",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ENDPOINT_MODE_VIP" => Some(Self::Vip),
+            "ENDPOINT_MODE_DNSRR" => Some(Self::Dnsrr),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum DependencyCondition {
+    Started = 0,
+    Healthy = 1,
+    Completed = 2,
+}
+impl DependencyCondition {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Started => "DEPENDENCY_CONDITION_STARTED",
+            Self::Healthy => "DEPENDENCY_CONDITION_HEALTHY",
+            Self::Completed => "DEPENDENCY_CONDITION_COMPLETED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "DEPENDENCY_CONDITION_STARTED" => Some(Self::Started),
+            "DEPENDENCY_CONDITION_HEALTHY" => Some(Self::Healthy),
+            "DEPENDENCY_CONDITION_COMPLETED" => Some(Self::Completed),
+            _ => None,
+        }
+    }
+}
+/// Source of the certificate for a route's host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum RouteTls {
+    /// Ordered from an ACME CA with the HTTP-01 challenge, or with DNS-01 through a DNS provider.
+    Acme = 0,
+    /// Signed by the cluster's internal CA.
+    Internal = 1,
+    /// Read from a secret.
+    Secret = 2,
+    /// No certificate. The route is served over plain HTTP.
+    None = 3,
+}
+impl RouteTls {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Acme => "ROUTE_TLS_ACME",
+            Self::Internal => "ROUTE_TLS_INTERNAL",
+            Self::Secret => "ROUTE_TLS_SECRET",
+            Self::None => "ROUTE_TLS_NONE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ROUTE_TLS_ACME" => Some(Self::Acme),
+            "ROUTE_TLS_INTERNAL" => Some(Self::Internal),
+            "ROUTE_TLS_SECRET" => Some(Self::Secret),
+            "ROUTE_TLS_NONE" => Some(Self::None),
+            _ => None,
+        }
     }
 }
 /// A response with status 503 that the ingress sends in place of a stack's routes.
@@ -17444,6 +17917,9 @@ pub struct DeployStackRequest {
     /// a deploy fails with the reason MIRROR_REMOVAL.
     #[prost(bool, tag = "147")]
     pub remove_mirrors: bool,
+    /// GitSync.number of the sync that sends the request. Only a Git source may set it.
+    #[prost(uint64, tag = "151")]
+    pub git_sync: u64,
 }
 impl ::prost::Name for DeployStackRequest {
     const NAME: &'static str = "DeployStackRequest";
@@ -17643,6 +18119,9 @@ pub struct RemoveStackResponse {
     pub secrets: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "4")]
     pub configs: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether the stack's Git source was deleted.
+    #[prost(bool, tag = "151")]
+    pub git_source: bool,
 }
 impl ::prost::Name for RemoveStackResponse {
     const NAME: &'static str = "RemoveStackResponse";
@@ -18549,7 +19028,7 @@ pub struct WatchEvent {
     #[prost(bool, tag = "3")]
     pub removed: bool,
     /// The object, unless it was removed.
-    #[prost(oneof = "watch_event::Object", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12")]
+    #[prost(oneof = "watch_event::Object", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 151")]
     pub object: ::core::option::Option<watch_event::Object>,
 }
 /// Nested message and enum types in `WatchEvent`.
@@ -18575,6 +19054,8 @@ pub mod watch_event {
         Task(super::Task),
         #[prost(message, tag = "12")]
         Alert(super::Alert),
+        #[prost(message, tag = "151")]
+        GitSource(super::GitSource),
     }
 }
 impl ::prost::Name for WatchEvent {
@@ -18839,6 +19320,7 @@ pub enum WatchKind {
     Volume = 7,
     Task = 8,
     Alert = 9,
+    GitSource = 151,
 }
 impl WatchKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -18857,6 +19339,7 @@ impl WatchKind {
             Self::Volume => "WATCH_KIND_VOLUME",
             Self::Task => "WATCH_KIND_TASK",
             Self::Alert => "WATCH_KIND_ALERT",
+            Self::GitSource => "WATCH_KIND_GIT_SOURCE",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -18872,6 +19355,7 @@ impl WatchKind {
             "WATCH_KIND_VOLUME" => Some(Self::Volume),
             "WATCH_KIND_TASK" => Some(Self::Task),
             "WATCH_KIND_ALERT" => Some(Self::Alert),
+            "WATCH_KIND_GIT_SOURCE" => Some(Self::GitSource),
             _ => None,
         }
     }
@@ -21741,163 +22225,6 @@ crate::grpc::wire_message!(GetConfigRequest);
 crate::grpc::wire_message!(GetConfigResponse);
 crate::grpc::wire_message!(RemoveConfigRequest);
 crate::grpc::wire_message!(RemoveConfigResponse);
-/// The project's version of the regular files in a mounted path.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct VolumeFiles {
-    /// The files, sorted by path.
-    #[prost(message, repeated, tag = "1")]
-    pub files: ::prost::alloc::vec::Vec<VolumeFile>,
-}
-impl ::prost::Name for VolumeFiles {
-    const NAME: &'static str = "VolumeFiles";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.VolumeFiles".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.VolumeFiles".into()
-    }
-}
-/// The project's version of one file.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct VolumeFile {
-    /// Path relative to the mounted path. Empty if the file itself is mounted.
-    #[prost(string, tag = "1")]
-    pub path: ::prost::alloc::string::String,
-    /// SHA-256 digest of the contents, in hexadecimal.
-    #[prost(string, tag = "2")]
-    pub digest: ::prost::alloc::string::String,
-    /// Permission bits.
-    #[prost(uint32, tag = "3")]
-    pub mode: u32,
-    /// The contents. Unset if they exceed the size limit; the file can then only be compared.
-    #[prost(bytes = "vec", optional, tag = "4")]
-    pub content: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
-}
-impl ::prost::Name for VolumeFile {
-    const NAME: &'static str = "VolumeFile";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.VolumeFile".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.VolumeFile".into()
-    }
-}
-/// Decides between the project's and the cluster's version of mounted files. Each path is a file or
-/// a directory, and the longest matching path applies.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct FileChoices {
-    /// Paths whose copy in the cluster is left as it is.
-    #[prost(string, repeated, tag = "1")]
-    pub keep: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Paths whose copy in the cluster is replaced, even if a task has written to it.
-    #[prost(string, repeated, tag = "2")]
-    pub overwrite: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-}
-impl ::prost::Name for FileChoices {
-    const NAME: &'static str = "FileChoices";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.FileChoices".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.FileChoices".into()
-    }
-}
-/// A project path to compare with its copy in a volume.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct CompareVolumeFilesRequest {
-    /// Volume name.
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    /// Location of the mounted path in the volume.
-    #[prost(string, tag = "2")]
-    pub subpath: ::prost::alloc::string::String,
-    /// The project's version.
-    #[prost(message, optional, tag = "3")]
-    pub files: ::core::option::Option<VolumeFiles>,
-    /// The user's decisions, relative to the mounted path. An empty path matches every file.
-    #[prost(message, optional, tag = "4")]
-    pub choices: ::core::option::Option<FileChoices>,
-    /// Remember the choices, and the files that already match, for the task that delivers `files`.
-    #[prost(bool, tag = "5")]
-    pub record: bool,
-}
-impl ::prost::Name for CompareVolumeFilesRequest {
-    const NAME: &'static str = "CompareVolumeFilesRequest";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.CompareVolumeFilesRequest".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.CompareVolumeFilesRequest".into()
-    }
-}
-/// The result of a comparison.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct CompareVolumeFilesResponse {
-    /// The files that need delivery, by VolumeFile.path.
-    #[prost(btree_map = "string, enumeration(FileAction)", tag = "1")]
-    pub actions: ::prost::alloc::collections::BTreeMap<
-        ::prost::alloc::string::String,
-        i32,
-    >,
-}
-impl ::prost::Name for CompareVolumeFilesResponse {
-    const NAME: &'static str = "CompareVolumeFilesResponse";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.CompareVolumeFilesResponse".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.CompareVolumeFilesResponse".into()
-    }
-}
-/// What a task would do to a file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum FileAction {
-    Unspecified = 0,
-    /// Only the project's file has changed, so it is written.
-    Write = 1,
-    /// The file was deleted from the project and no task has changed it, so it is deleted.
-    Delete = 2,
-    /// The file is written or deleted, because FileChoices.overwrite matches it.
-    Overwrite = 3,
-    /// Nothing, because both versions have changed.
-    Conflict = 4,
-    /// Nothing, because the project's file has changed and its contents are not included.
-    TooLarge = 5,
-}
-impl FileAction {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Unspecified => "FILE_ACTION_UNSPECIFIED",
-            Self::Write => "FILE_ACTION_WRITE",
-            Self::Delete => "FILE_ACTION_DELETE",
-            Self::Overwrite => "FILE_ACTION_OVERWRITE",
-            Self::Conflict => "FILE_ACTION_CONFLICT",
-            Self::TooLarge => "FILE_ACTION_TOO_LARGE",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "FILE_ACTION_UNSPECIFIED" => Some(Self::Unspecified),
-            "FILE_ACTION_WRITE" => Some(Self::Write),
-            "FILE_ACTION_DELETE" => Some(Self::Delete),
-            "FILE_ACTION_OVERWRITE" => Some(Self::Overwrite),
-            "FILE_ACTION_CONFLICT" => Some(Self::Conflict),
-            "FILE_ACTION_TOO_LARGE" => Some(Self::TooLarge),
-            _ => None,
-        }
-    }
-}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Volume {
     #[prost(string, tag = "1")]
@@ -26956,6 +27283,8 @@ pub enum ErrorReason {
     SecretConflict = 15,
     /// The deploy would remove mirrors, and needs `remove_mirrors`. The error's name lists the volumes.
     MirrorRemoval = 147,
+    /// The stack is deployed from Git. Suspend or remove its source to deploy other files.
+    GitManaged = 151,
 }
 impl ErrorReason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -26978,6 +27307,7 @@ impl ErrorReason {
             Self::PermissionRequired => "ERROR_REASON_PERMISSION_REQUIRED",
             Self::SecretConflict => "ERROR_REASON_SECRET_CONFLICT",
             Self::MirrorRemoval => "ERROR_REASON_MIRROR_REMOVAL",
+            Self::GitManaged => "ERROR_REASON_GIT_MANAGED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -26997,10 +27327,2485 @@ impl ErrorReason {
             "ERROR_REASON_PERMISSION_REQUIRED" => Some(Self::PermissionRequired),
             "ERROR_REASON_SECRET_CONFLICT" => Some(Self::SecretConflict),
             "ERROR_REASON_MIRROR_REMOVAL" => Some(Self::MirrorRemoval),
+            "ERROR_REASON_GIT_MANAGED" => Some(Self::GitManaged),
             _ => None,
         }
     }
 }
+/// Selects a backup of a stack.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreStackRequest {
+    /// Stack name. The stack may have been removed.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Use the newest backup that is not later than this time. Defaults to the latest backup.
+    #[prost(message, optional, tag = "2")]
+    pub at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Backup ID or unique prefix, instead of `at`.
+    #[prost(string, tag = "3")]
+    pub backup: ::prost::alloc::string::String,
+    /// The node that receives the volumes whose node is down or was removed. Chosen if empty.
+    #[prost(string, tag = "4")]
+    pub node: ::prost::alloc::string::String,
+    /// Describe the restore, and change nothing.
+    #[prost(bool, tag = "5")]
+    pub dry_run: bool,
+}
+impl ::prost::Name for RestoreStackRequest {
+    const NAME: &'static str = "RestoreStackRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RestoreStackRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RestoreStackRequest".into()
+    }
+}
+/// Selects the latest restore of a stack.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetStackRestoreRequest {
+    /// Stack name.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+}
+impl ::prost::Name for GetStackRestoreRequest {
+    const NAME: &'static str = "GetStackRestoreRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetStackRestoreRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetStackRestoreRequest".into()
+    }
+}
+/// Response of Stacks.RestoreStack.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RestoreStackResponse {
+    /// The restore.
+    #[prost(message, optional, tag = "1")]
+    pub restore: ::core::option::Option<StackRestore>,
+}
+impl ::prost::Name for RestoreStackResponse {
+    const NAME: &'static str = "RestoreStackResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RestoreStackResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RestoreStackResponse".into()
+    }
+}
+/// Response of Stacks.GetStackRestore.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetStackRestoreResponse {
+    /// The restore.
+    #[prost(message, optional, tag = "1")]
+    pub restore: ::core::option::Option<StackRestore>,
+}
+impl ::prost::Name for GetStackRestoreResponse {
+    const NAME: &'static str = "GetStackRestoreResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetStackRestoreResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetStackRestoreResponse".into()
+    }
+}
+/// A restore of a stack.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StackRestore {
+    /// The restore's ID, which is also the batch of its volume operations.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// Stack name.
+    #[prost(string, tag = "2")]
+    pub stack: ::prost::alloc::string::String,
+    /// The progress or the result.
+    #[prost(enumeration = "StackRestoreState", tag = "3")]
+    pub state: i32,
+    /// ID of the backup. Empty if the cluster has no backup policy.
+    #[prost(string, tag = "4")]
+    pub backup: ::prost::alloc::string::String,
+    /// Time of the backup.
+    #[prost(message, optional, tag = "5")]
+    pub backed_up_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// The stack's revision in the backup, or 0 if only data is restored.
+    #[prost(uint64, tag = "6")]
+    pub revision: u64,
+    /// The volumes that receive data.
+    #[prost(message, repeated, tag = "7")]
+    pub volumes: ::prost::alloc::vec::Vec<RestoredVolume>,
+    /// What is not restored, and other effects that the user may not expect.
+    #[prost(string, repeated, tag = "8")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Why the restore failed.
+    #[prost(string, tag = "9")]
+    pub error: ::prost::alloc::string::String,
+    /// Number of the rollout that starts the services. Set by the commit.
+    #[prost(uint64, tag = "10")]
+    pub rollout: u64,
+    /// The changes to the stack's services, secrets and configs, in one line.
+    #[prost(string, tag = "11")]
+    pub changes: ::prost::alloc::string::String,
+}
+impl ::prost::Name for StackRestore {
+    const NAME: &'static str = "StackRestore";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StackRestore".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StackRestore".into()
+    }
+}
+/// A volume in a stack's restore.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoredVolume {
+    /// Volume name or host path.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// ID of the snapshot.
+    #[prost(string, tag = "2")]
+    pub snapshot: ::prost::alloc::string::String,
+    /// Name of the node that receives the data.
+    #[prost(string, tag = "3")]
+    pub node: ::prost::alloc::string::String,
+    /// ID of the volume's operation.
+    #[prost(string, tag = "4")]
+    pub operation_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for RestoredVolume {
+    const NAME: &'static str = "RestoredVolume";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RestoredVolume".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RestoredVolume".into()
+    }
+}
+/// The latest restore of a stack, as the managers store it. It never leaves them.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StackRestoreRecord {
+    /// Version and timestamps.
+    #[prost(message, optional, tag = "1")]
+    pub meta: ::core::option::Option<Meta>,
+    /// The part that clients see.
+    #[prost(message, optional, tag = "2")]
+    pub restore: ::core::option::Option<StackRestore>,
+    /// Unset once the restore has ended.
+    #[prost(message, optional, tag = "3")]
+    pub plan: ::core::option::Option<StackRestorePlan>,
+}
+impl ::prost::Name for StackRestoreRecord {
+    const NAME: &'static str = "StackRestoreRecord";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StackRestoreRecord".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StackRestoreRecord".into()
+    }
+}
+/// What the leader needs to complete or abandon a stack's restore.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StackRestorePlan {
+    /// The stack to deploy, with the data of its payloads. Unset if only data is restored.
+    #[prost(message, optional, tag = "1")]
+    pub spec: ::core::option::Option<StackSpec>,
+    /// Full names of the services in `spec` that its compose files do not have.
+    #[prost(string, repeated, tag = "2")]
+    pub undeclared: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The compose source of `spec`.
+    #[prost(message, optional, tag = "3")]
+    pub source: ::core::option::Option<StackSource>,
+    /// The requesting user.
+    #[prost(message, optional, tag = "4")]
+    pub author: ::core::option::Option<Author>,
+    /// The user's permissions. Unset for an admin.
+    #[prost(message, optional, tag = "5")]
+    pub access: ::core::option::Option<Access>,
+    /// ID of the stack when the restore started. Empty if it did not exist.
+    #[prost(string, tag = "6")]
+    pub stack_id: ::prost::alloc::string::String,
+    /// Revision of the stack when the restore started.
+    #[prost(uint64, tag = "7")]
+    pub stack_revision: u64,
+    /// Cluster epoch in which the restore started.
+    #[prost(uint64, tag = "8")]
+    pub epoch: u64,
+    /// IDs of the services that the restore has stopped.
+    #[prost(string, repeated, tag = "9")]
+    pub stopped: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The containers that load dumps, by volume name.
+    #[prost(btree_map = "string, message", tag = "10")]
+    pub loaders: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        DumpLoader,
+    >,
+    /// The registry logins of the services, by full service name.
+    #[prost(btree_map = "string, bytes", tag = "11")]
+    pub logins: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::vec::Vec<u8>,
+    >,
+}
+impl ::prost::Name for StackRestorePlan {
+    const NAME: &'static str = "StackRestorePlan";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StackRestorePlan".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StackRestorePlan".into()
+    }
+}
+/// The temporary container in which a node loads a dump.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DumpLoader {
+    /// A task of the database's service, without an ID. Its claims name the volumes of its mounts.
+    #[prost(message, optional, tag = "1")]
+    pub task: ::core::option::Option<Task>,
+    /// The task's secrets, configs and project files.
+    #[prost(message, repeated, tag = "2")]
+    pub payloads: ::prost::alloc::vec::Vec<Payload>,
+    /// The service's registry login, if it has one.
+    #[prost(message, optional, tag = "3")]
+    pub login: ::core::option::Option<Payload>,
+}
+impl ::prost::Name for DumpLoader {
+    const NAME: &'static str = "DumpLoader";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.DumpLoader".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.DumpLoader".into()
+    }
+}
+/// The progress of a stack's restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum StackRestoreState {
+    /// The result of a dry run.
+    Unspecified = 0,
+    /// The nodes download the snapshots and load the dumps while the services run.
+    Downloading = 1,
+    /// The services stop.
+    Stopping = 2,
+    /// The restored data and revision are current, and the stack's rollout starts the services.
+    Committed = 3,
+    /// The restore was abandoned. The stack has its previous data and revision.
+    Failed = 4,
+}
+impl StackRestoreState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "STACK_RESTORE_STATE_UNSPECIFIED",
+            Self::Downloading => "STACK_RESTORE_STATE_DOWNLOADING",
+            Self::Stopping => "STACK_RESTORE_STATE_STOPPING",
+            Self::Committed => "STACK_RESTORE_STATE_COMMITTED",
+            Self::Failed => "STACK_RESTORE_STATE_FAILED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "STACK_RESTORE_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "STACK_RESTORE_STATE_DOWNLOADING" => Some(Self::Downloading),
+            "STACK_RESTORE_STATE_STOPPING" => Some(Self::Stopping),
+            "STACK_RESTORE_STATE_COMMITTED" => Some(Self::Committed),
+            "STACK_RESTORE_STATE_FAILED" => Some(Self::Failed),
+            _ => None,
+        }
+    }
+}
+/// Selects the stack to open.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OpenStackRequest {
+    /// Stack name.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+}
+impl ::prost::Name for OpenStackRequest {
+    const NAME: &'static str = "OpenStackRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.OpenStackRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.OpenStackRequest".into()
+    }
+}
+/// Response of Stacks.OpenStack.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OpenStackResponse {}
+impl ::prost::Name for OpenStackResponse {
+    const NAME: &'static str = "OpenStackResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.OpenStackResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.OpenStackResponse".into()
+    }
+}
+/// Selects entries of `Stack.reserved`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReleaseReservationsRequest {
+    /// Stack name.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Host names, or ports such as "8080/tcp" and "8000-8010/udp". The protocol is optional.
+    #[prost(string, repeated, tag = "2")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for ReleaseReservationsRequest {
+    const NAME: &'static str = "ReleaseReservationsRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ReleaseReservationsRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ReleaseReservationsRequest".into()
+    }
+}
+/// Response of Stacks.ReleaseReservations.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReleaseReservationsResponse {}
+impl ::prost::Name for ReleaseReservationsResponse {
+    const NAME: &'static str = "ReleaseReservationsResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ReleaseReservationsResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ReleaseReservationsResponse".into()
+    }
+}
+/// Selects a stack.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetStackRequest {
+    /// Stack name.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+}
+impl ::prost::Name for GetStackRequest {
+    const NAME: &'static str = "GetStackRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetStackRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetStackRequest".into()
+    }
+}
+/// A stack and its services.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetStackResponse {
+    /// The stack.
+    #[prost(message, optional, tag = "1")]
+    pub stack: ::core::option::Option<Stack>,
+    /// The stack's services.
+    #[prost(message, repeated, tag = "2")]
+    pub services: ::prost::alloc::vec::Vec<Service>,
+}
+impl ::prost::Name for GetStackResponse {
+    const NAME: &'static str = "GetStackResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetStackResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetStackResponse".into()
+    }
+}
+/// Selects the revisions to list.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListStackRevisionsRequest {
+    /// Stack name. Empty for all stacks.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Maximum number of revisions. Defaults to 100.
+    #[prost(uint32, tag = "2")]
+    pub limit: u32,
+}
+impl ::prost::Name for ListStackRevisionsRequest {
+    const NAME: &'static str = "ListStackRevisionsRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListStackRevisionsRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListStackRevisionsRequest".into()
+    }
+}
+/// A list of revisions.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListStackRevisionsResponse {
+    /// The revisions, newest first.
+    #[prost(message, repeated, tag = "1")]
+    pub revisions: ::prost::alloc::vec::Vec<StackRevisionSummary>,
+}
+impl ::prost::Name for ListStackRevisionsResponse {
+    const NAME: &'static str = "ListStackRevisionsResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListStackRevisionsResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListStackRevisionsResponse".into()
+    }
+}
+/// Describes a revision without revealing any of its values.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StackRevisionSummary {
+    /// Stack name.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Revision number, starting at 1.
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+    /// When the revision was recorded.
+    #[prost(message, optional, tag = "3")]
+    pub created_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// The user who deployed it. Unset for changes that were made between deploys.
+    #[prost(message, optional, tag = "4")]
+    pub author: ::core::option::Option<Author>,
+    /// The cause, such as "deployed" or "rolled back to revision 3".
+    #[prost(string, tag = "5")]
+    pub origin: ::prost::alloc::string::String,
+    /// The changes in one line, such as "updated web; removed cache".
+    #[prost(string, tag = "6")]
+    pub description: ::prost::alloc::string::String,
+    /// Whether this is the stack's latest revision.
+    #[prost(bool, tag = "7")]
+    pub current: bool,
+    /// Whether the compose source is stored.
+    #[prost(bool, tag = "8")]
+    pub has_source: bool,
+    /// Whether the project was deployed through Projects, as by the dashboard's editor.
+    #[prost(bool, tag = "20")]
+    pub uploaded: bool,
+    /// The commit from which the revision comes, if a Git source deployed it.
+    #[prost(message, optional, tag = "151")]
+    pub commit: ::core::option::Option<GitCommit>,
+}
+impl ::prost::Name for StackRevisionSummary {
+    const NAME: &'static str = "StackRevisionSummary";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StackRevisionSummary".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StackRevisionSummary".into()
+    }
+}
+/// Selects a revision.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetStackRevisionRequest {
+    /// Stack name.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Revision number. Defaults to the latest.
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+    /// Revision to compare with. Defaults to the preceding retained revision, or to an empty stack.
+    #[prost(uint64, tag = "3")]
+    pub compare_to: u64,
+    /// Also return the environment values that the changes hide.
+    #[prost(bool, tag = "30")]
+    pub reveal: bool,
+}
+impl ::prost::Name for GetStackRevisionRequest {
+    const NAME: &'static str = "GetStackRevisionRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetStackRevisionRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetStackRevisionRequest".into()
+    }
+}
+/// A revision with its source and changes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetStackRevisionResponse {
+    /// The revision.
+    #[prost(message, optional, tag = "1")]
+    pub revision: ::core::option::Option<StackRevisionSummary>,
+    /// The source, which can be edited and passed to Projects. Unset if it is not stored.
+    #[prost(message, optional, tag = "2")]
+    pub project: ::core::option::Option<ComposeProject>,
+    /// The differences from revision `compared_to`.
+    #[prost(message, repeated, tag = "3")]
+    pub changes: ::prost::alloc::vec::Vec<ObjectDiff>,
+    /// The revision that was compared with, or 0 for an empty stack.
+    #[prost(uint64, tag = "4")]
+    pub compared_to: u64,
+}
+impl ::prost::Name for GetStackRevisionResponse {
+    const NAME: &'static str = "GetStackRevisionResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetStackRevisionResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetStackRevisionResponse".into()
+    }
+}
+/// The changes to one object of a stack.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ObjectDiff {
+    /// "service", "network", "volume", "secret" or "config". A removed volume keeps its data.
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    /// The object's full name.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// What happens to the object.
+    #[prost(enumeration = "DiffAction", tag = "3")]
+    pub action: i32,
+    /// The changed fields. Empty for a removal.
+    #[prost(message, repeated, tag = "4")]
+    pub fields: ::prost::alloc::vec::Vec<FieldDiff>,
+}
+impl ::prost::Name for ObjectDiff {
+    const NAME: &'static str = "ObjectDiff";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ObjectDiff".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ObjectDiff".into()
+    }
+}
+/// A changed field. Secret data and environment values appear as "(hidden)".
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FieldDiff {
+    /// The compose key, such as "image" or "environment.PORT".
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    /// The old value. Unset if the field is added.
+    #[prost(string, optional, tag = "2")]
+    pub before: ::core::option::Option<::prost::alloc::string::String>,
+    /// The new value. Unset if the field is removed.
+    #[prost(string, optional, tag = "3")]
+    pub after: ::core::option::Option<::prost::alloc::string::String>,
+    /// The old value with its environment values. Set only on request, if it differs from `before`.
+    #[prost(string, optional, tag = "4")]
+    pub revealed_before: ::core::option::Option<::prost::alloc::string::String>,
+    /// The new value with its environment values. Set only on request, if it differs from `after`.
+    #[prost(string, optional, tag = "5")]
+    pub revealed_after: ::core::option::Option<::prost::alloc::string::String>,
+}
+impl ::prost::Name for FieldDiff {
+    const NAME: &'static str = "FieldDiff";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.FieldDiff".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.FieldDiff".into()
+    }
+}
+/// The predicted effect of a deploy or rollback.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StackPlan {
+    /// Stack name.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// The stack's current revision, or 0 if it does not exist. Pass it as `expected_revision`.
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+    /// The changed objects. Empty if nothing would change.
+    #[prost(message, repeated, tag = "3")]
+    pub changes: ::prost::alloc::vec::Vec<ObjectDiff>,
+    /// The services whose tasks are affected.
+    #[prost(message, repeated, tag = "4")]
+    pub tasks: ::prost::alloc::vec::Vec<TaskPlan>,
+    /// Side effects that the user may not expect.
+    #[prost(string, repeated, tag = "5")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Services that are missing from the project but would be kept.
+    #[prost(string, repeated, tag = "6")]
+    pub orphaned_services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Routine information that needs no action.
+    #[prost(string, repeated, tag = "30")]
+    pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Names of the volumes that would lose their mirrors. If any, the deploy needs `remove_mirrors`.
+    #[prost(string, repeated, tag = "147")]
+    pub removed_mirrors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for StackPlan {
+    const NAME: &'static str = "StackPlan";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StackPlan".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StackPlan".into()
+    }
+}
+/// The predicted effect on the tasks of one service.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TaskPlan {
+    /// Full service name.
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    /// Number of additional tasks.
+    #[prost(uint32, tag = "2")]
+    pub start: u32,
+    /// Names of the tasks that would be replaced.
+    #[prost(string, repeated, tag = "3")]
+    pub restart: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Names of the tasks that would stop without a replacement.
+    #[prost(string, repeated, tag = "4")]
+    pub stop: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Number of tasks that no node can run.
+    #[prost(uint32, tag = "5")]
+    pub unschedulable: u32,
+    /// Why no node can run them.
+    #[prost(string, tag = "6")]
+    pub unschedulable_reason: ::prost::alloc::string::String,
+}
+impl ::prost::Name for TaskPlan {
+    const NAME: &'static str = "TaskPlan";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.TaskPlan".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.TaskPlan".into()
+    }
+}
+/// A deploy to simulate.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PlanStackRequest {
+    /// The request as it would be sent to Control.DeployStack.
+    #[prost(message, optional, tag = "1")]
+    pub deploy: ::core::option::Option<DeployStackRequest>,
+    /// Also return the environment values that the changes hide.
+    #[prost(bool, tag = "30")]
+    pub reveal: bool,
+}
+impl ::prost::Name for PlanStackRequest {
+    const NAME: &'static str = "PlanStackRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.PlanStackRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.PlanStackRequest".into()
+    }
+}
+/// The result of a simulated deploy.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PlanStackResponse {
+    /// The predicted effect.
+    #[prost(message, optional, tag = "1")]
+    pub plan: ::core::option::Option<StackPlan>,
+    /// ID of the node that each of the stack's volumes would be on, by volume name.
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub volume_nodes: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
+impl ::prost::Name for PlanStackResponse {
+    const NAME: &'static str = "PlanStackResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.PlanStackResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.PlanStackResponse".into()
+    }
+}
+/// Selects the revision to restore.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RollbackStackRequest {
+    /// Stack name.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Revision to restore. Defaults to the previous revision, skipping failed deploys, or to the
+    /// target of the last rollback if that has not succeeded.
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+    /// Fail with ABORTED unless this is the stack's latest revision.
+    #[prost(uint64, optional, tag = "3")]
+    pub expected_revision: ::core::option::Option<u64>,
+    /// Return a plan and change nothing.
+    #[prost(bool, tag = "4")]
+    pub dry_run: bool,
+    /// Whether the rollback undoes a failed deploy. It then reverts only what that deploy changed, skips
+    /// jobs, and raises an alert for the restored services.
+    #[prost(bool, tag = "5")]
+    pub after_failure: bool,
+    /// Do not run jobs and one-shot dependencies, such as migrations, again.
+    #[prost(bool, tag = "6")]
+    pub skip_jobs: bool,
+    /// Choice for secrets that had another value in the revision. A dry run defaults to replacing them.
+    #[prost(enumeration = "SecretChoice", tag = "7")]
+    pub secrets: i32,
+    /// How long all services must stay converged. Defaults to 1 s.
+    #[prost(message, optional, tag = "8")]
+    pub monitor: ::core::option::Option<::prost_types::Duration>,
+    /// Also return the environment values that the changes hide.
+    #[prost(bool, tag = "30")]
+    pub reveal: bool,
+}
+impl ::prost::Name for RollbackStackRequest {
+    const NAME: &'static str = "RollbackStackRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RollbackStackRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RollbackStackRequest".into()
+    }
+}
+/// The result of a rollback.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RollbackStackResponse {
+    /// The revision that was restored.
+    #[prost(uint64, tag = "1")]
+    pub restored_revision: u64,
+    /// The changes. Unset for a dry run.
+    #[prost(message, optional, tag = "2")]
+    pub deployed: ::core::option::Option<DeployStackResponse>,
+    /// The predicted effect. Set only for a dry run.
+    #[prost(message, optional, tag = "3")]
+    pub plan: ::core::option::Option<StackPlan>,
+    /// Names of the secrets to which `RollbackStackRequest.secrets` applies.
+    #[prost(string, repeated, tag = "4")]
+    pub changed_secrets: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for RollbackStackResponse {
+    const NAME: &'static str = "RollbackStackResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RollbackStackResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RollbackStackResponse".into()
+    }
+}
+/// Selects the stack that is about to be deployed.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetDeployStateRequest {
+    /// Stack name.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+}
+impl ::prost::Name for GetDeployStateRequest {
+    const NAME: &'static str = "GetDeployStateRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetDeployStateRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetDeployStateRequest".into()
+    }
+}
+/// The cluster state that a deploy depends on.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetDeployStateResponse {
+    /// The stack's latest revision, or 0 if it does not exist.
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    /// StackSpec.source of that revision.
+    #[prost(string, tag = "2")]
+    pub source_id: ::prost::alloc::string::String,
+    /// The source of that revision, without its files and variables.
+    #[prost(message, optional, tag = "3")]
+    pub source: ::core::option::Option<StackSource>,
+    /// Whether every node can deliver changed project files to volumes.
+    #[prost(bool, tag = "10")]
+    pub delivers_files: bool,
+    /// The current specs of the stack's services.
+    #[prost(message, repeated, tag = "4")]
+    pub services: ::prost::alloc::vec::Vec<ServiceSpec>,
+    /// Records of the stack's volumes and host paths, and of the host paths on the responding node.
+    #[prost(message, repeated, tag = "5")]
+    pub volumes: ::prost::alloc::vec::Vec<ClusterVolume>,
+    /// The ready nodes that have tasks of the stack.
+    #[prost(message, repeated, tag = "6")]
+    pub nodes: ::prost::alloc::vec::Vec<StackNode>,
+    /// The protocol version that all managers support. Release 0.1 reports 0.
+    #[prost(uint32, tag = "20")]
+    pub cluster_protocol: u32,
+}
+impl ::prost::Name for GetDeployStateResponse {
+    const NAME: &'static str = "GetDeployStateResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetDeployStateResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetDeployStateResponse".into()
+    }
+}
+/// A node that has tasks of a stack.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StackNode {
+    /// Node ID.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// Node name.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// Full names of the tasks' services.
+    #[prost(string, repeated, tag = "3")]
+    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for StackNode {
+    const NAME: &'static str = "StackNode";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StackNode".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StackNode".into()
+    }
+}
+/// Selects the stack to copy.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CloneStackRequest {
+    /// Name of the original stack.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Name of the new stack.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// Copy a backup instead of the live data. It is the latest, unless `at` or `backup_id` is set.
+    #[prost(bool, tag = "3")]
+    pub from_backup: bool,
+    /// Copy the latest backup that is not newer than this time.
+    #[prost(message, optional, tag = "4")]
+    pub at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Copy the backup with this ID.
+    #[prost(string, tag = "5")]
+    pub backup_id: ::prost::alloc::string::String,
+    /// Start the services once they have their data. By default, they are stopped.
+    #[prost(bool, tag = "6")]
+    pub start: bool,
+}
+impl ::prost::Name for CloneStackRequest {
+    const NAME: &'static str = "CloneStackRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CloneStackRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CloneStackRequest".into()
+    }
+}
+/// A new clone, whose data is still being copied.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CloneStackResponse {
+    /// The new stack. Its notes list the differences from the original.
+    #[prost(message, optional, tag = "1")]
+    pub deployed: ::core::option::Option<DeployStackResponse>,
+    /// Names of the original's secrets whose values the clone has.
+    #[prost(string, repeated, tag = "2")]
+    pub shared_secrets: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// IDs of the volume operations that copy the data.
+    #[prost(string, repeated, tag = "3")]
+    pub operation_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Time of the backup that is copied. Unset for live data.
+    #[prost(message, optional, tag = "4")]
+    pub backup_time: ::core::option::Option<::prost_types::Timestamp>,
+}
+impl ::prost::Name for CloneStackResponse {
+    const NAME: &'static str = "CloneStackResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CloneStackResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CloneStackResponse".into()
+    }
+}
+/// What happens to an object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum DiffAction {
+    Unspecified = 0,
+    Create = 1,
+    Update = 2,
+    Remove = 3,
+}
+impl DiffAction {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "DIFF_ACTION_UNSPECIFIED",
+            Self::Create => "DIFF_ACTION_CREATE",
+            Self::Update => "DIFF_ACTION_UPDATE",
+            Self::Remove => "DIFF_ACTION_REMOVE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "DIFF_ACTION_UNSPECIFIED" => Some(Self::Unspecified),
+            "DIFF_ACTION_CREATE" => Some(Self::Create),
+            "DIFF_ACTION_UPDATE" => Some(Self::Update),
+            "DIFF_ACTION_REMOVE" => Some(Self::Remove),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod stacks_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Reads, plans and rolls back stacks. To deploy compose files, use Projects.
+    #[derive(Debug, Clone)]
+    pub struct StacksClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> StacksClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> StacksClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            StacksClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns a stack and its services. The stack's spec can be passed to Control.DeployStack.
+        pub fn get_stack(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetStackRequest>,
+        ) -> crate::grpc::Reply<'_, super::GetStackResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Stacks/GetStack",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Lists the retained revisions, newest first.
+        pub fn list_stack_revisions(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListStackRevisionsRequest>,
+        ) -> crate::grpc::Reply<'_, super::ListStackRevisionsResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Stacks/ListStackRevisions",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Returns a revision's compose source and its differences from another revision.
+        pub fn get_stack_revision(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetStackRevisionRequest>,
+        ) -> crate::grpc::Reply<'_, super::GetStackRevisionResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Stacks/GetStackRevision",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Reports what Control.DeployStack would do, and changes nothing.
+        pub fn plan_stack(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PlanStackRequest>,
+        ) -> crate::grpc::Reply<'_, super::PlanStackResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Stacks/PlanStack",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Restores the services, images, networks, secrets and configs of a revision as one change, which
+        /// becomes a new revision. Does not wait for the rollout.
+        pub fn rollback_stack(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RollbackStackRequest>,
+        ) -> crate::grpc::Reply<'_, super::RollbackStackResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Stacks/RollbackStack",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Starts returning a stack's revision, images and data to a backup. Replaced data is kept as stale
+        /// copies. Does not wait for the result.
+        pub fn restore_stack(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RestoreStackRequest>,
+        ) -> crate::grpc::Reply<'_, super::RestoreStackResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Stacks/RestoreStack",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Returns the running or most recent restore of a stack.
+        pub fn get_stack_restore(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetStackRestoreRequest>,
+        ) -> crate::grpc::Reply<'_, super::GetStackRestoreResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Stacks/GetStackRestore",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Returns what a client needs to convert a compose project to a spec. The stack need not exist.
+        pub fn get_deploy_state(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetDeployStateRequest>,
+        ) -> crate::grpc::Reply<'_, super::GetDeployStateResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Stacks/GetDeployState",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Lets other stacks take host names and ports that a stack has reserved.
+        pub fn release_reservations(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReleaseReservationsRequest>,
+        ) -> crate::grpc::Reply<'_, super::ReleaseReservationsResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Stacks/ReleaseReservations",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Creates an isolated copy of a stack, and starts the operations that copy its data.
+        pub fn clone_stack(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CloneStackRequest>,
+        ) -> crate::grpc::Reply<'_, super::CloneStackResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Stacks/CloneStack",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Opens the ports and routes of a stack that was deployed with `cutover`, without restarting a
+        /// task. Does nothing if they are open.
+        pub fn open_stack(
+            &mut self,
+            request: impl tonic::IntoRequest<super::OpenStackRequest>,
+        ) -> crate::grpc::Reply<'_, super::OpenStackResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Stacks/OpenStack",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+    }
+}
+/// Generated server implementations.
+pub mod stacks_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with StacksServer.
+    #[async_trait]
+    pub trait Stacks: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns a stack and its services. The stack's spec can be passed to Control.DeployStack.
+        async fn get_stack(
+            &self,
+            request: tonic::Request<super::GetStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetStackResponse>,
+            tonic::Status,
+        >;
+        /// Lists the retained revisions, newest first.
+        async fn list_stack_revisions(
+            &self,
+            request: tonic::Request<super::ListStackRevisionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListStackRevisionsResponse>,
+            tonic::Status,
+        >;
+        /// Returns a revision's compose source and its differences from another revision.
+        async fn get_stack_revision(
+            &self,
+            request: tonic::Request<super::GetStackRevisionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetStackRevisionResponse>,
+            tonic::Status,
+        >;
+        /// Reports what Control.DeployStack would do, and changes nothing.
+        async fn plan_stack(
+            &self,
+            request: tonic::Request<super::PlanStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PlanStackResponse>,
+            tonic::Status,
+        >;
+        /// Restores the services, images, networks, secrets and configs of a revision as one change, which
+        /// becomes a new revision. Does not wait for the rollout.
+        async fn rollback_stack(
+            &self,
+            request: tonic::Request<super::RollbackStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RollbackStackResponse>,
+            tonic::Status,
+        >;
+        /// Starts returning a stack's revision, images and data to a backup. Replaced data is kept as stale
+        /// copies. Does not wait for the result.
+        async fn restore_stack(
+            &self,
+            request: tonic::Request<super::RestoreStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreStackResponse>,
+            tonic::Status,
+        >;
+        /// Returns the running or most recent restore of a stack.
+        async fn get_stack_restore(
+            &self,
+            request: tonic::Request<super::GetStackRestoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetStackRestoreResponse>,
+            tonic::Status,
+        >;
+        /// Returns what a client needs to convert a compose project to a spec. The stack need not exist.
+        async fn get_deploy_state(
+            &self,
+            request: tonic::Request<super::GetDeployStateRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetDeployStateResponse>,
+            tonic::Status,
+        >;
+        /// Lets other stacks take host names and ports that a stack has reserved.
+        async fn release_reservations(
+            &self,
+            request: tonic::Request<super::ReleaseReservationsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReleaseReservationsResponse>,
+            tonic::Status,
+        >;
+        /// Creates an isolated copy of a stack, and starts the operations that copy its data.
+        async fn clone_stack(
+            &self,
+            request: tonic::Request<super::CloneStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CloneStackResponse>,
+            tonic::Status,
+        >;
+        /// Opens the ports and routes of a stack that was deployed with `cutover`, without restarting a
+        /// task. Does nothing if they are open.
+        async fn open_stack(
+            &self,
+            request: tonic::Request<super::OpenStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::OpenStackResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Reads, plans and rolls back stacks. To deploy compose files, use Projects.
+    #[derive(Debug)]
+    pub struct StacksServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> StacksServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for StacksServer<T>
+    where
+        T: Stacks,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes>,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            use crate::grpc::server::{Call, Responses};
+            let inner = Arc::clone(&self.inner);
+            let call = Call {
+                request: req.map(tonic::body::Body::new),
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_request_bytes: self.max_decoding_message_size,
+                max_response_bytes: self.max_encoding_message_size,
+            };
+            match call.request.uri().path() {
+                "/shoal.v1.Stacks/GetStack" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_stack(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Stacks/ListStackRevisions" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_stack_revisions(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Stacks/GetStackRevision" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_stack_revision(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Stacks/PlanStack" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::plan_stack(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Stacks/RollbackStack" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::rollback_stack(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Stacks/RestoreStack" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::restore_stack(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Stacks/GetStackRestore" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_stack_restore(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Stacks/GetDeployState" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_deploy_state(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Stacks/ReleaseReservations" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::release_reservations(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Stacks/CloneStack" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::clone_stack(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Stacks/OpenStack" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::open_stack(s, r),
+                        Responses::message,
+                    )
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for StacksServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "shoal.v1.Stacks";
+    impl<T> tonic::server::NamedService for StacksServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+crate::grpc::wire_message!(GetStackRequest);
+crate::grpc::wire_message!(GetStackResponse);
+crate::grpc::wire_message!(ListStackRevisionsRequest);
+crate::grpc::wire_message!(ListStackRevisionsResponse);
+crate::grpc::wire_message!(GetStackRevisionRequest);
+crate::grpc::wire_message!(GetStackRevisionResponse);
+crate::grpc::wire_message!(PlanStackRequest);
+crate::grpc::wire_message!(PlanStackResponse);
+crate::grpc::wire_message!(RollbackStackRequest);
+crate::grpc::wire_message!(RollbackStackResponse);
+crate::grpc::wire_message!(RestoreStackRequest);
+crate::grpc::wire_message!(RestoreStackResponse);
+crate::grpc::wire_message!(GetStackRestoreRequest);
+crate::grpc::wire_message!(GetStackRestoreResponse);
+crate::grpc::wire_message!(GetDeployStateRequest);
+crate::grpc::wire_message!(GetDeployStateResponse);
+crate::grpc::wire_message!(ReleaseReservationsRequest);
+crate::grpc::wire_message!(ReleaseReservationsResponse);
+crate::grpc::wire_message!(CloneStackRequest);
+crate::grpc::wire_message!(CloneStackResponse);
+crate::grpc::wire_message!(OpenStackRequest);
+crate::grpc::wire_message!(OpenStackResponse);
+/// Changes to a source. Whatever the request omits stays as it is.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SetGitSourceRequest {
+    /// Stack name.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Replaces all settings. Required for a new source.
+    #[prost(message, optional, tag = "2")]
+    pub spec: ::core::option::Option<GitSourceSpec>,
+    /// Token or password for HTTP(S). Empty removes it. A stored token must be replaced or removed when
+    /// the server changes, or when a deployer changes the URL or the CA.
+    #[prost(string, optional, tag = "3")]
+    pub token: ::core::option::Option<::prost::alloc::string::String>,
+    /// Variables for interpolation. They take precedence over env files, and are never returned.
+    #[prost(btree_map = "string, string", tag = "4")]
+    pub set_variables: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Names of the variables to remove.
+    #[prost(string, repeated, tag = "5")]
+    pub remove_variables: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Files to add to each checkout, by path relative to the project directory. Never returned.
+    #[prost(btree_map = "string, bytes", tag = "6")]
+    pub set_secret_files: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::vec::Vec<u8>,
+    >,
+    /// Paths of the secret files to remove.
+    #[prost(string, repeated, tag = "7")]
+    pub remove_secret_files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Grants to add. Only admins may change grants.
+    #[prost(string, repeated, tag = "8")]
+    pub add_grants: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Grants to remove.
+    #[prost(string, repeated, tag = "9")]
+    pub remove_grants: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Replace the deploy key.
+    #[prost(bool, tag = "10")]
+    pub rotate_deploy_key: bool,
+    /// Replace the webhook secret.
+    #[prost(bool, tag = "11")]
+    pub rotate_webhook_secret: bool,
+    /// Fail with ABORTED unless the source has this generation. 0 requires a new source.
+    #[prost(uint64, optional, tag = "12")]
+    pub expected_generation: ::core::option::Option<u64>,
+    /// If set, also resume the source and request a sync with these choices.
+    #[prost(message, optional, tag = "13")]
+    pub sync: ::core::option::Option<GitSyncChoices>,
+}
+impl ::prost::Name for SetGitSourceRequest {
+    const NAME: &'static str = "SetGitSourceRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.SetGitSourceRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.SetGitSourceRequest".into()
+    }
+}
+/// Response of GitSources.SetGitSource.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetGitSourceResponse {
+    /// The source.
+    #[prost(message, optional, tag = "1")]
+    pub source: ::core::option::Option<GitSource>,
+    /// Whether the deploy key is new, and must be added to the repository.
+    #[prost(bool, tag = "2")]
+    pub new_deploy_key: bool,
+}
+impl ::prost::Name for SetGitSourceResponse {
+    const NAME: &'static str = "SetGitSourceResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.SetGitSourceResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.SetGitSourceResponse".into()
+    }
+}
+/// Selects a source.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetGitSourceRequest {
+    /// Stack name.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+}
+impl ::prost::Name for GetGitSourceRequest {
+    const NAME: &'static str = "GetGitSourceRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetGitSourceRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetGitSourceRequest".into()
+    }
+}
+/// A source with the details that only its stack's deployers see.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetGitSourceResponse {
+    /// The source.
+    #[prost(message, optional, tag = "1")]
+    pub source: ::core::option::Option<GitSource>,
+    /// The secret with which webhooks are signed.
+    #[prost(string, tag = "2")]
+    pub webhook_secret: ::prost::alloc::string::String,
+    /// The plan of the commit that waits for approval.
+    #[prost(message, optional, tag = "3")]
+    pub plan: ::core::option::Option<StackPlan>,
+    /// Time of the current leader's last poll.
+    #[prost(message, optional, tag = "4")]
+    pub polled_at: ::core::option::Option<::prost_types::Timestamp>,
+}
+impl ::prost::Name for GetGitSourceResponse {
+    const NAME: &'static str = "GetGitSourceResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetGitSourceResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetGitSourceResponse".into()
+    }
+}
+/// Request for GitSources.ListGitSources.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListGitSourcesRequest {}
+impl ::prost::Name for ListGitSourcesRequest {
+    const NAME: &'static str = "ListGitSourcesRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListGitSourcesRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListGitSourcesRequest".into()
+    }
+}
+/// Response of GitSources.ListGitSources.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListGitSourcesResponse {
+    /// The sources, ordered by stack name.
+    #[prost(message, repeated, tag = "1")]
+    pub sources: ::prost::alloc::vec::Vec<GitSource>,
+}
+impl ::prost::Name for ListGitSourcesResponse {
+    const NAME: &'static str = "ListGitSourcesResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListGitSourcesResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListGitSourcesResponse".into()
+    }
+}
+/// Selects the source to delete.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveGitSourceRequest {
+    /// Stack name.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+}
+impl ::prost::Name for RemoveGitSourceRequest {
+    const NAME: &'static str = "RemoveGitSourceRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RemoveGitSourceRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RemoveGitSourceRequest".into()
+    }
+}
+/// Response of GitSources.RemoveGitSource.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveGitSourceResponse {}
+impl ::prost::Name for RemoveGitSourceResponse {
+    const NAME: &'static str = "RemoveGitSourceResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RemoveGitSourceResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RemoveGitSourceResponse".into()
+    }
+}
+/// Selects the source to sync.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SyncGitSourceRequest {
+    /// Stack name.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// End a suspension. Without it, the request fails for a suspended source.
+    #[prost(bool, tag = "2")]
+    pub resume: bool,
+    /// Decisions for this sync.
+    #[prost(message, optional, tag = "3")]
+    pub choices: ::core::option::Option<GitSyncChoices>,
+}
+impl ::prost::Name for SyncGitSourceRequest {
+    const NAME: &'static str = "SyncGitSourceRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.SyncGitSourceRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.SyncGitSourceRequest".into()
+    }
+}
+/// Response of GitSources.SyncGitSource.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SyncGitSourceResponse {
+    /// The source.
+    #[prost(message, optional, tag = "1")]
+    pub source: ::core::option::Option<GitSource>,
+}
+impl ::prost::Name for SyncGitSourceResponse {
+    const NAME: &'static str = "SyncGitSourceResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.SyncGitSourceResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.SyncGitSourceResponse".into()
+    }
+}
+/// Selects the source to suspend.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SuspendGitSourceRequest {
+    /// Stack name.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+}
+impl ::prost::Name for SuspendGitSourceRequest {
+    const NAME: &'static str = "SuspendGitSourceRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.SuspendGitSourceRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.SuspendGitSourceRequest".into()
+    }
+}
+/// Response of GitSources.SuspendGitSource.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SuspendGitSourceResponse {
+    /// The source.
+    #[prost(message, optional, tag = "1")]
+    pub source: ::core::option::Option<GitSource>,
+}
+impl ::prost::Name for SuspendGitSourceResponse {
+    const NAME: &'static str = "SuspendGitSourceResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.SuspendGitSourceResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.SuspendGitSourceResponse".into()
+    }
+}
+/// A decision about a waiting commit.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReviewGitSyncRequest {
+    /// Stack name.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// GitSync.number of the reviewed sync, which identifies the commit, the settings and the
+    /// consequences. The request fails with ABORTED if another sync has replaced it.
+    #[prost(uint64, tag = "2")]
+    pub sync: u64,
+    /// Whether to deploy the commit, rather than reject it.
+    #[prost(bool, tag = "3")]
+    pub approve: bool,
+}
+impl ::prost::Name for ReviewGitSyncRequest {
+    const NAME: &'static str = "ReviewGitSyncRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ReviewGitSyncRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ReviewGitSyncRequest".into()
+    }
+}
+/// Response of GitSources.ReviewGitSync.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReviewGitSyncResponse {
+    /// The source.
+    #[prost(message, optional, tag = "1")]
+    pub source: ::core::option::Option<GitSource>,
+}
+impl ::prost::Name for ReviewGitSyncResponse {
+    const NAME: &'static str = "ReviewGitSyncResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ReviewGitSyncResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ReviewGitSyncResponse".into()
+    }
+}
+/// Selects the source to watch.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WatchGitSyncRequest {
+    /// Stack name.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Continue while the source is PENDING, BUILDING or DEPLOYING. Otherwise, there is one response.
+    #[prost(bool, tag = "2")]
+    pub follow: bool,
+}
+impl ::prost::Name for WatchGitSyncRequest {
+    const NAME: &'static str = "WatchGitSyncRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.WatchGitSyncRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.WatchGitSyncRequest".into()
+    }
+}
+/// The state of a source, and new lines of its log.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WatchGitSyncResponse {
+    /// The source.
+    #[prost(message, optional, tag = "1")]
+    pub source: ::core::option::Option<GitSource>,
+    /// Further lines of the log of `source.sync`. With `follow`, the log of an earlier sync is omitted
+    /// while another is due.
+    #[prost(string, tag = "2")]
+    pub log: ::prost::alloc::string::String,
+}
+impl ::prost::Name for WatchGitSyncResponse {
+    const NAME: &'static str = "WatchGitSyncResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.WatchGitSyncResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.WatchGitSyncResponse".into()
+    }
+}
+/// Selects an SSH server.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScanGitHostKeysRequest {
+    /// Name of the stack that will use the server.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// As in GitSourceSpec.
+    #[prost(string, tag = "2")]
+    pub url: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ScanGitHostKeysRequest {
+    const NAME: &'static str = "ScanGitHostKeysRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ScanGitHostKeysRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ScanGitHostKeysRequest".into()
+    }
+}
+/// Response of GitSources.ScanGitHostKeys.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScanGitHostKeysResponse {
+    /// The keys, each as "TYPE BASE64".
+    #[prost(string, repeated, tag = "1")]
+    pub host_keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for ScanGitHostKeysResponse {
+    const NAME: &'static str = "ScanGitHostKeysResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ScanGitHostKeysResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ScanGitHostKeysResponse".into()
+    }
+}
+/// Selects the source to poll.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PollGitSourceRequest {
+    /// Stack name.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+}
+impl ::prost::Name for PollGitSourceRequest {
+    const NAME: &'static str = "PollGitSourceRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.PollGitSourceRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.PollGitSourceRequest".into()
+    }
+}
+/// Response of GitSources.PollGitSource.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PollGitSourceResponse {}
+impl ::prost::Name for PollGitSourceResponse {
+    const NAME: &'static str = "PollGitSourceResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.PollGitSourceResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.PollGitSourceResponse".into()
+    }
+}
+/// Generated client implementations.
+pub mod git_sources_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Manages the Git sources of stacks. To change a source or approve its commits, a deployer must have
+    /// all of the source's grants.
+    #[derive(Debug, Clone)]
+    pub struct GitSourcesClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> GitSourcesClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> GitSourcesClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            GitSourcesClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Creates or changes a source. Does not wait for the sync that follows.
+        pub fn set_git_source(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetGitSourceRequest>,
+        ) -> crate::grpc::Reply<'_, super::SetGitSourceResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.GitSources/SetGitSource",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Returns a source with its webhook secret and the plan that waits for approval.
+        pub fn get_git_source(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetGitSourceRequest>,
+        ) -> crate::grpc::Reply<'_, super::GetGitSourceResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.GitSources/GetGitSource",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Lists all sources.
+        pub fn list_git_sources(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListGitSourcesRequest>,
+        ) -> crate::grpc::Reply<'_, super::ListGitSourcesResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.GitSources/ListGitSources",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Deletes a source with its credentials, variables and secret files. The stack keeps running.
+        pub fn remove_git_source(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemoveGitSourceRequest>,
+        ) -> crate::grpc::Reply<'_, super::RemoveGitSourceResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.GitSources/RemoveGitSource",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Requests a poll and a sync, even if the commit is deployed, has failed or was rejected. Does not
+        /// wait for either.
+        pub fn sync_git_source(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SyncGitSourceRequest>,
+        ) -> crate::grpc::Reply<'_, super::SyncGitSourceResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.GitSources/SyncGitSource",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Stops polling and syncing. A rollout that has started continues.
+        pub fn suspend_git_source(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SuspendGitSourceRequest>,
+        ) -> crate::grpc::Reply<'_, super::SuspendGitSourceResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.GitSources/SuspendGitSource",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Approves or rejects the commit that waits for approval.
+        pub fn review_git_sync(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReviewGitSyncRequest>,
+        ) -> crate::grpc::Reply<'_, super::ReviewGitSyncResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.GitSources/ReviewGitSync",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Streams the source and the log of its latest sync. Fails with UNAVAILABLE on a leader change.
+        pub fn watch_git_sync(
+            &mut self,
+            request: impl tonic::IntoRequest<super::WatchGitSyncRequest>,
+        ) -> crate::grpc::Reply<'_, tonic::Streaming<super::WatchGitSyncResponse>>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.GitSources/WatchGitSync",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).stream(call)
+        }
+        /// Returns the unverified keys of an SSH server, for the user to confirm.
+        pub fn scan_git_host_keys(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ScanGitHostKeysRequest>,
+        ) -> crate::grpc::Reply<'_, super::ScanGitHostKeysResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.GitSources/ScanGitHostKeys",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Schedules a poll after a verified webhook. Only managers may call it.
+        pub fn poll_git_source(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PollGitSourceRequest>,
+        ) -> crate::grpc::Reply<'_, super::PollGitSourceResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.GitSources/PollGitSource",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+    }
+}
+/// Generated server implementations.
+pub mod git_sources_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with GitSourcesServer.
+    #[async_trait]
+    pub trait GitSources: std::marker::Send + std::marker::Sync + 'static {
+        /// Creates or changes a source. Does not wait for the sync that follows.
+        async fn set_git_source(
+            &self,
+            request: tonic::Request<super::SetGitSourceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetGitSourceResponse>,
+            tonic::Status,
+        >;
+        /// Returns a source with its webhook secret and the plan that waits for approval.
+        async fn get_git_source(
+            &self,
+            request: tonic::Request<super::GetGitSourceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetGitSourceResponse>,
+            tonic::Status,
+        >;
+        /// Lists all sources.
+        async fn list_git_sources(
+            &self,
+            request: tonic::Request<super::ListGitSourcesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListGitSourcesResponse>,
+            tonic::Status,
+        >;
+        /// Deletes a source with its credentials, variables and secret files. The stack keeps running.
+        async fn remove_git_source(
+            &self,
+            request: tonic::Request<super::RemoveGitSourceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveGitSourceResponse>,
+            tonic::Status,
+        >;
+        /// Requests a poll and a sync, even if the commit is deployed, has failed or was rejected. Does not
+        /// wait for either.
+        async fn sync_git_source(
+            &self,
+            request: tonic::Request<super::SyncGitSourceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SyncGitSourceResponse>,
+            tonic::Status,
+        >;
+        /// Stops polling and syncing. A rollout that has started continues.
+        async fn suspend_git_source(
+            &self,
+            request: tonic::Request<super::SuspendGitSourceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SuspendGitSourceResponse>,
+            tonic::Status,
+        >;
+        /// Approves or rejects the commit that waits for approval.
+        async fn review_git_sync(
+            &self,
+            request: tonic::Request<super::ReviewGitSyncRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReviewGitSyncResponse>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the WatchGitSync method.
+        type WatchGitSyncStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::WatchGitSyncResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Streams the source and the log of its latest sync. Fails with UNAVAILABLE on a leader change.
+        async fn watch_git_sync(
+            &self,
+            request: tonic::Request<super::WatchGitSyncRequest>,
+        ) -> std::result::Result<
+            tonic::Response<Self::WatchGitSyncStream>,
+            tonic::Status,
+        >;
+        /// Returns the unverified keys of an SSH server, for the user to confirm.
+        async fn scan_git_host_keys(
+            &self,
+            request: tonic::Request<super::ScanGitHostKeysRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ScanGitHostKeysResponse>,
+            tonic::Status,
+        >;
+        /// Schedules a poll after a verified webhook. Only managers may call it.
+        async fn poll_git_source(
+            &self,
+            request: tonic::Request<super::PollGitSourceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PollGitSourceResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Manages the Git sources of stacks. To change a source or approve its commits, a deployer must have
+    /// all of the source's grants.
+    #[derive(Debug)]
+    pub struct GitSourcesServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> GitSourcesServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for GitSourcesServer<T>
+    where
+        T: GitSources,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes>,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            use crate::grpc::server::{Call, Responses};
+            let inner = Arc::clone(&self.inner);
+            let call = Call {
+                request: req.map(tonic::body::Body::new),
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_request_bytes: self.max_decoding_message_size,
+                max_response_bytes: self.max_encoding_message_size,
+            };
+            match call.request.uri().path() {
+                "/shoal.v1.GitSources/SetGitSource" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::set_git_source(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.GitSources/GetGitSource" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_git_source(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.GitSources/ListGitSources" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_git_sources(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.GitSources/RemoveGitSource" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::remove_git_source(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.GitSources/SyncGitSource" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::sync_git_source(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.GitSources/SuspendGitSource" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::suspend_git_source(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.GitSources/ReviewGitSync" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::review_git_sync(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.GitSources/WatchGitSync" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::watch_git_sync(s, r),
+                        Responses::stream,
+                    )
+                }
+                "/shoal.v1.GitSources/ScanGitHostKeys" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::scan_git_host_keys(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.GitSources/PollGitSource" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::poll_git_source(s, r),
+                        Responses::message,
+                    )
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for GitSourcesServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "shoal.v1.GitSources";
+    impl<T> tonic::server::NamedService for GitSourcesServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+crate::grpc::wire_message!(SetGitSourceRequest);
+crate::grpc::wire_message!(SetGitSourceResponse);
+crate::grpc::wire_message!(GetGitSourceRequest);
+crate::grpc::wire_message!(GetGitSourceResponse);
+crate::grpc::wire_message!(ListGitSourcesRequest);
+crate::grpc::wire_message!(ListGitSourcesResponse);
+crate::grpc::wire_message!(RemoveGitSourceRequest);
+crate::grpc::wire_message!(RemoveGitSourceResponse);
+crate::grpc::wire_message!(SyncGitSourceRequest);
+crate::grpc::wire_message!(SyncGitSourceResponse);
+crate::grpc::wire_message!(SuspendGitSourceRequest);
+crate::grpc::wire_message!(SuspendGitSourceResponse);
+crate::grpc::wire_message!(ReviewGitSyncRequest);
+crate::grpc::wire_message!(ReviewGitSyncResponse);
+crate::grpc::wire_message!(WatchGitSyncRequest);
+crate::grpc::wire_message!(WatchGitSyncResponse);
+crate::grpc::wire_message!(ScanGitHostKeysRequest);
+crate::grpc::wire_message!(ScanGitHostKeysResponse);
+crate::grpc::wire_message!(PollGitSourceRequest);
+crate::grpc::wire_message!(PollGitSourceResponse);
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CheckRouteRequest {
     /// A host name with an optional path, or an http or https URL.
@@ -28359,1517 +31164,6 @@ impl ::prost::Name for FloatingAddress {
         "/shoal.v1.FloatingAddress".into()
     }
 }
-/// Selects a backup of a stack.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RestoreStackRequest {
-    /// Stack name. The stack may have been removed.
-    #[prost(string, tag = "1")]
-    pub stack: ::prost::alloc::string::String,
-    /// Use the newest backup that is not later than this time. Defaults to the latest backup.
-    #[prost(message, optional, tag = "2")]
-    pub at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Backup ID or unique prefix, instead of `at`.
-    #[prost(string, tag = "3")]
-    pub backup: ::prost::alloc::string::String,
-    /// The node that receives the volumes whose node is down or was removed. Chosen if empty.
-    #[prost(string, tag = "4")]
-    pub node: ::prost::alloc::string::String,
-    /// Describe the restore, and change nothing.
-    #[prost(bool, tag = "5")]
-    pub dry_run: bool,
-}
-impl ::prost::Name for RestoreStackRequest {
-    const NAME: &'static str = "RestoreStackRequest";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.RestoreStackRequest".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.RestoreStackRequest".into()
-    }
-}
-/// Selects the latest restore of a stack.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct GetStackRestoreRequest {
-    /// Stack name.
-    #[prost(string, tag = "1")]
-    pub stack: ::prost::alloc::string::String,
-}
-impl ::prost::Name for GetStackRestoreRequest {
-    const NAME: &'static str = "GetStackRestoreRequest";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.GetStackRestoreRequest".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.GetStackRestoreRequest".into()
-    }
-}
-/// Response of Stacks.RestoreStack.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct RestoreStackResponse {
-    /// The restore.
-    #[prost(message, optional, tag = "1")]
-    pub restore: ::core::option::Option<StackRestore>,
-}
-impl ::prost::Name for RestoreStackResponse {
-    const NAME: &'static str = "RestoreStackResponse";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.RestoreStackResponse".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.RestoreStackResponse".into()
-    }
-}
-/// Response of Stacks.GetStackRestore.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct GetStackRestoreResponse {
-    /// The restore.
-    #[prost(message, optional, tag = "1")]
-    pub restore: ::core::option::Option<StackRestore>,
-}
-impl ::prost::Name for GetStackRestoreResponse {
-    const NAME: &'static str = "GetStackRestoreResponse";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.GetStackRestoreResponse".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.GetStackRestoreResponse".into()
-    }
-}
-/// A restore of a stack.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct StackRestore {
-    /// The restore's ID, which is also the batch of its volume operations.
-    #[prost(string, tag = "1")]
-    pub id: ::prost::alloc::string::String,
-    /// Stack name.
-    #[prost(string, tag = "2")]
-    pub stack: ::prost::alloc::string::String,
-    /// The progress or the result.
-    #[prost(enumeration = "StackRestoreState", tag = "3")]
-    pub state: i32,
-    /// ID of the backup. Empty if the cluster has no backup policy.
-    #[prost(string, tag = "4")]
-    pub backup: ::prost::alloc::string::String,
-    /// Time of the backup.
-    #[prost(message, optional, tag = "5")]
-    pub backed_up_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// The stack's revision in the backup, or 0 if only data is restored.
-    #[prost(uint64, tag = "6")]
-    pub revision: u64,
-    /// The volumes that receive data.
-    #[prost(message, repeated, tag = "7")]
-    pub volumes: ::prost::alloc::vec::Vec<RestoredVolume>,
-    /// What is not restored, and other effects that the user may not expect.
-    #[prost(string, repeated, tag = "8")]
-    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Why the restore failed.
-    #[prost(string, tag = "9")]
-    pub error: ::prost::alloc::string::String,
-    /// Number of the rollout that starts the services. Set by the commit.
-    #[prost(uint64, tag = "10")]
-    pub rollout: u64,
-    /// The changes to the stack's services, secrets and configs, in one line.
-    #[prost(string, tag = "11")]
-    pub changes: ::prost::alloc::string::String,
-}
-impl ::prost::Name for StackRestore {
-    const NAME: &'static str = "StackRestore";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.StackRestore".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.StackRestore".into()
-    }
-}
-/// A volume in a stack's restore.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RestoredVolume {
-    /// Volume name or host path.
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    /// ID of the snapshot.
-    #[prost(string, tag = "2")]
-    pub snapshot: ::prost::alloc::string::String,
-    /// Name of the node that receives the data.
-    #[prost(string, tag = "3")]
-    pub node: ::prost::alloc::string::String,
-    /// ID of the volume's operation.
-    #[prost(string, tag = "4")]
-    pub operation_id: ::prost::alloc::string::String,
-}
-impl ::prost::Name for RestoredVolume {
-    const NAME: &'static str = "RestoredVolume";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.RestoredVolume".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.RestoredVolume".into()
-    }
-}
-/// The latest restore of a stack, as the managers store it. It never leaves them.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct StackRestoreRecord {
-    /// Version and timestamps.
-    #[prost(message, optional, tag = "1")]
-    pub meta: ::core::option::Option<Meta>,
-    /// The part that clients see.
-    #[prost(message, optional, tag = "2")]
-    pub restore: ::core::option::Option<StackRestore>,
-    /// Unset once the restore has ended.
-    #[prost(message, optional, tag = "3")]
-    pub plan: ::core::option::Option<StackRestorePlan>,
-}
-impl ::prost::Name for StackRestoreRecord {
-    const NAME: &'static str = "StackRestoreRecord";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.StackRestoreRecord".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.StackRestoreRecord".into()
-    }
-}
-/// What the leader needs to complete or abandon a stack's restore.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct StackRestorePlan {
-    /// The stack to deploy, with the data of its payloads. Unset if only data is restored.
-    #[prost(message, optional, tag = "1")]
-    pub spec: ::core::option::Option<StackSpec>,
-    /// Full names of the services in `spec` that its compose files do not have.
-    #[prost(string, repeated, tag = "2")]
-    pub undeclared: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The compose source of `spec`.
-    #[prost(message, optional, tag = "3")]
-    pub source: ::core::option::Option<StackSource>,
-    /// The requesting user.
-    #[prost(message, optional, tag = "4")]
-    pub author: ::core::option::Option<Author>,
-    /// The user's permissions. Unset for an admin.
-    #[prost(message, optional, tag = "5")]
-    pub access: ::core::option::Option<Access>,
-    /// ID of the stack when the restore started. Empty if it did not exist.
-    #[prost(string, tag = "6")]
-    pub stack_id: ::prost::alloc::string::String,
-    /// Revision of the stack when the restore started.
-    #[prost(uint64, tag = "7")]
-    pub stack_revision: u64,
-    /// Cluster epoch in which the restore started.
-    #[prost(uint64, tag = "8")]
-    pub epoch: u64,
-    /// IDs of the services that the restore has stopped.
-    #[prost(string, repeated, tag = "9")]
-    pub stopped: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The containers that load dumps, by volume name.
-    #[prost(btree_map = "string, message", tag = "10")]
-    pub loaders: ::prost::alloc::collections::BTreeMap<
-        ::prost::alloc::string::String,
-        DumpLoader,
-    >,
-    /// The registry logins of the services, by full service name.
-    #[prost(btree_map = "string, bytes", tag = "11")]
-    pub logins: ::prost::alloc::collections::BTreeMap<
-        ::prost::alloc::string::String,
-        ::prost::alloc::vec::Vec<u8>,
-    >,
-}
-impl ::prost::Name for StackRestorePlan {
-    const NAME: &'static str = "StackRestorePlan";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.StackRestorePlan".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.StackRestorePlan".into()
-    }
-}
-/// The temporary container in which a node loads a dump.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct DumpLoader {
-    /// A task of the database's service, without an ID. Its claims name the volumes of its mounts.
-    #[prost(message, optional, tag = "1")]
-    pub task: ::core::option::Option<Task>,
-    /// The task's secrets, configs and project files.
-    #[prost(message, repeated, tag = "2")]
-    pub payloads: ::prost::alloc::vec::Vec<Payload>,
-    /// The service's registry login, if it has one.
-    #[prost(message, optional, tag = "3")]
-    pub login: ::core::option::Option<Payload>,
-}
-impl ::prost::Name for DumpLoader {
-    const NAME: &'static str = "DumpLoader";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.DumpLoader".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.DumpLoader".into()
-    }
-}
-/// The progress of a stack's restore.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum StackRestoreState {
-    /// The result of a dry run.
-    Unspecified = 0,
-    /// The nodes download the snapshots and load the dumps while the services run.
-    Downloading = 1,
-    /// The services stop.
-    Stopping = 2,
-    /// The restored data and revision are current, and the stack's rollout starts the services.
-    Committed = 3,
-    /// The restore was abandoned. The stack has its previous data and revision.
-    Failed = 4,
-}
-impl StackRestoreState {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Unspecified => "STACK_RESTORE_STATE_UNSPECIFIED",
-            Self::Downloading => "STACK_RESTORE_STATE_DOWNLOADING",
-            Self::Stopping => "STACK_RESTORE_STATE_STOPPING",
-            Self::Committed => "STACK_RESTORE_STATE_COMMITTED",
-            Self::Failed => "STACK_RESTORE_STATE_FAILED",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "STACK_RESTORE_STATE_UNSPECIFIED" => Some(Self::Unspecified),
-            "STACK_RESTORE_STATE_DOWNLOADING" => Some(Self::Downloading),
-            "STACK_RESTORE_STATE_STOPPING" => Some(Self::Stopping),
-            "STACK_RESTORE_STATE_COMMITTED" => Some(Self::Committed),
-            "STACK_RESTORE_STATE_FAILED" => Some(Self::Failed),
-            _ => None,
-        }
-    }
-}
-/// Selects the stack to open.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct OpenStackRequest {
-    /// Stack name.
-    #[prost(string, tag = "1")]
-    pub stack: ::prost::alloc::string::String,
-}
-impl ::prost::Name for OpenStackRequest {
-    const NAME: &'static str = "OpenStackRequest";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.OpenStackRequest".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.OpenStackRequest".into()
-    }
-}
-/// Response of Stacks.OpenStack.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct OpenStackResponse {}
-impl ::prost::Name for OpenStackResponse {
-    const NAME: &'static str = "OpenStackResponse";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.OpenStackResponse".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.OpenStackResponse".into()
-    }
-}
-/// Selects entries of `Stack.reserved`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ReleaseReservationsRequest {
-    /// Stack name.
-    #[prost(string, tag = "1")]
-    pub stack: ::prost::alloc::string::String,
-    /// Host names, or ports such as "8080/tcp" and "8000-8010/udp". The protocol is optional.
-    #[prost(string, repeated, tag = "2")]
-    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-}
-impl ::prost::Name for ReleaseReservationsRequest {
-    const NAME: &'static str = "ReleaseReservationsRequest";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.ReleaseReservationsRequest".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.ReleaseReservationsRequest".into()
-    }
-}
-/// Response of Stacks.ReleaseReservations.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ReleaseReservationsResponse {}
-impl ::prost::Name for ReleaseReservationsResponse {
-    const NAME: &'static str = "ReleaseReservationsResponse";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.ReleaseReservationsResponse".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.ReleaseReservationsResponse".into()
-    }
-}
-/// Selects a stack.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct GetStackRequest {
-    /// Stack name.
-    #[prost(string, tag = "1")]
-    pub stack: ::prost::alloc::string::String,
-}
-impl ::prost::Name for GetStackRequest {
-    const NAME: &'static str = "GetStackRequest";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.GetStackRequest".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.GetStackRequest".into()
-    }
-}
-/// A stack and its services.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct GetStackResponse {
-    /// The stack.
-    #[prost(message, optional, tag = "1")]
-    pub stack: ::core::option::Option<Stack>,
-    /// The stack's services.
-    #[prost(message, repeated, tag = "2")]
-    pub services: ::prost::alloc::vec::Vec<Service>,
-}
-impl ::prost::Name for GetStackResponse {
-    const NAME: &'static str = "GetStackResponse";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.GetStackResponse".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.GetStackResponse".into()
-    }
-}
-/// Selects the revisions to list.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListStackRevisionsRequest {
-    /// Stack name. Empty for all stacks.
-    #[prost(string, tag = "1")]
-    pub stack: ::prost::alloc::string::String,
-    /// Maximum number of revisions. Defaults to 100.
-    #[prost(uint32, tag = "2")]
-    pub limit: u32,
-}
-impl ::prost::Name for ListStackRevisionsRequest {
-    const NAME: &'static str = "ListStackRevisionsRequest";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.ListStackRevisionsRequest".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.ListStackRevisionsRequest".into()
-    }
-}
-/// A list of revisions.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ListStackRevisionsResponse {
-    /// The revisions, newest first.
-    #[prost(message, repeated, tag = "1")]
-    pub revisions: ::prost::alloc::vec::Vec<StackRevisionSummary>,
-}
-impl ::prost::Name for ListStackRevisionsResponse {
-    const NAME: &'static str = "ListStackRevisionsResponse";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.ListStackRevisionsResponse".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.ListStackRevisionsResponse".into()
-    }
-}
-/// Describes a revision without revealing any of its values.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct StackRevisionSummary {
-    /// Stack name.
-    #[prost(string, tag = "1")]
-    pub stack: ::prost::alloc::string::String,
-    /// Revision number, starting at 1.
-    #[prost(uint64, tag = "2")]
-    pub number: u64,
-    /// When the revision was recorded.
-    #[prost(message, optional, tag = "3")]
-    pub created_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// The user who deployed it. Unset for changes that were made between deploys.
-    #[prost(message, optional, tag = "4")]
-    pub author: ::core::option::Option<Author>,
-    /// The cause, such as "deployed" or "rolled back to revision 3".
-    #[prost(string, tag = "5")]
-    pub origin: ::prost::alloc::string::String,
-    /// The changes in one line, such as "updated web; removed cache".
-    #[prost(string, tag = "6")]
-    pub description: ::prost::alloc::string::String,
-    /// Whether this is the stack's latest revision.
-    #[prost(bool, tag = "7")]
-    pub current: bool,
-    /// Whether the compose source is stored.
-    #[prost(bool, tag = "8")]
-    pub has_source: bool,
-    /// Whether the project was deployed through Projects, as by the dashboard's editor.
-    #[prost(bool, tag = "20")]
-    pub uploaded: bool,
-}
-impl ::prost::Name for StackRevisionSummary {
-    const NAME: &'static str = "StackRevisionSummary";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.StackRevisionSummary".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.StackRevisionSummary".into()
-    }
-}
-/// Selects a revision.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct GetStackRevisionRequest {
-    /// Stack name.
-    #[prost(string, tag = "1")]
-    pub stack: ::prost::alloc::string::String,
-    /// Revision number. Defaults to the latest.
-    #[prost(uint64, tag = "2")]
-    pub revision: u64,
-    /// Revision to compare with. Defaults to the preceding retained revision, or to an empty stack.
-    #[prost(uint64, tag = "3")]
-    pub compare_to: u64,
-    /// Also return the environment values that the changes hide.
-    #[prost(bool, tag = "30")]
-    pub reveal: bool,
-}
-impl ::prost::Name for GetStackRevisionRequest {
-    const NAME: &'static str = "GetStackRevisionRequest";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.GetStackRevisionRequest".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.GetStackRevisionRequest".into()
-    }
-}
-/// A revision with its source and changes.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct GetStackRevisionResponse {
-    /// The revision.
-    #[prost(message, optional, tag = "1")]
-    pub revision: ::core::option::Option<StackRevisionSummary>,
-    /// The source, which can be edited and passed to Projects. Unset if it is not stored.
-    #[prost(message, optional, tag = "2")]
-    pub project: ::core::option::Option<ComposeProject>,
-    /// The differences from revision `compared_to`.
-    #[prost(message, repeated, tag = "3")]
-    pub changes: ::prost::alloc::vec::Vec<ObjectDiff>,
-    /// The revision that was compared with, or 0 for an empty stack.
-    #[prost(uint64, tag = "4")]
-    pub compared_to: u64,
-}
-impl ::prost::Name for GetStackRevisionResponse {
-    const NAME: &'static str = "GetStackRevisionResponse";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.GetStackRevisionResponse".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.GetStackRevisionResponse".into()
-    }
-}
-/// The changes to one object of a stack.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ObjectDiff {
-    /// "service", "network", "volume", "secret" or "config". A removed volume keeps its data.
-    #[prost(string, tag = "1")]
-    pub kind: ::prost::alloc::string::String,
-    /// The object's full name.
-    #[prost(string, tag = "2")]
-    pub name: ::prost::alloc::string::String,
-    /// What happens to the object.
-    #[prost(enumeration = "DiffAction", tag = "3")]
-    pub action: i32,
-    /// The changed fields. Empty for a removal.
-    #[prost(message, repeated, tag = "4")]
-    pub fields: ::prost::alloc::vec::Vec<FieldDiff>,
-}
-impl ::prost::Name for ObjectDiff {
-    const NAME: &'static str = "ObjectDiff";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.ObjectDiff".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.ObjectDiff".into()
-    }
-}
-/// A changed field. Secret data and environment values appear as "(hidden)".
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct FieldDiff {
-    /// The compose key, such as "image" or "environment.PORT".
-    #[prost(string, tag = "1")]
-    pub path: ::prost::alloc::string::String,
-    /// The old value. Unset if the field is added.
-    #[prost(string, optional, tag = "2")]
-    pub before: ::core::option::Option<::prost::alloc::string::String>,
-    /// The new value. Unset if the field is removed.
-    #[prost(string, optional, tag = "3")]
-    pub after: ::core::option::Option<::prost::alloc::string::String>,
-    /// The old value with its environment values. Set only on request, if it differs from `before`.
-    #[prost(string, optional, tag = "4")]
-    pub revealed_before: ::core::option::Option<::prost::alloc::string::String>,
-    /// The new value with its environment values. Set only on request, if it differs from `after`.
-    #[prost(string, optional, tag = "5")]
-    pub revealed_after: ::core::option::Option<::prost::alloc::string::String>,
-}
-impl ::prost::Name for FieldDiff {
-    const NAME: &'static str = "FieldDiff";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.FieldDiff".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.FieldDiff".into()
-    }
-}
-/// The predicted effect of a deploy or rollback.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct StackPlan {
-    /// Stack name.
-    #[prost(string, tag = "1")]
-    pub stack: ::prost::alloc::string::String,
-    /// The stack's current revision, or 0 if it does not exist. Pass it as `expected_revision`.
-    #[prost(uint64, tag = "2")]
-    pub revision: u64,
-    /// The changed objects. Empty if nothing would change.
-    #[prost(message, repeated, tag = "3")]
-    pub changes: ::prost::alloc::vec::Vec<ObjectDiff>,
-    /// The services whose tasks are affected.
-    #[prost(message, repeated, tag = "4")]
-    pub tasks: ::prost::alloc::vec::Vec<TaskPlan>,
-    /// Side effects that the user may not expect.
-    #[prost(string, repeated, tag = "5")]
-    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Services that are missing from the project but would be kept.
-    #[prost(string, repeated, tag = "6")]
-    pub orphaned_services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Routine information that needs no action.
-    #[prost(string, repeated, tag = "30")]
-    pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Names of the volumes that would lose their mirrors. If any, the deploy needs `remove_mirrors`.
-    #[prost(string, repeated, tag = "147")]
-    pub removed_mirrors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-}
-impl ::prost::Name for StackPlan {
-    const NAME: &'static str = "StackPlan";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.StackPlan".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.StackPlan".into()
-    }
-}
-/// The predicted effect on the tasks of one service.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TaskPlan {
-    /// Full service name.
-    #[prost(string, tag = "1")]
-    pub service: ::prost::alloc::string::String,
-    /// Number of additional tasks.
-    #[prost(uint32, tag = "2")]
-    pub start: u32,
-    /// Names of the tasks that would be replaced.
-    #[prost(string, repeated, tag = "3")]
-    pub restart: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Names of the tasks that would stop without a replacement.
-    #[prost(string, repeated, tag = "4")]
-    pub stop: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Number of tasks that no node can run.
-    #[prost(uint32, tag = "5")]
-    pub unschedulable: u32,
-    /// Why no node can run them.
-    #[prost(string, tag = "6")]
-    pub unschedulable_reason: ::prost::alloc::string::String,
-}
-impl ::prost::Name for TaskPlan {
-    const NAME: &'static str = "TaskPlan";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.TaskPlan".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.TaskPlan".into()
-    }
-}
-/// A deploy to simulate.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct PlanStackRequest {
-    /// The request as it would be sent to Control.DeployStack.
-    #[prost(message, optional, tag = "1")]
-    pub deploy: ::core::option::Option<DeployStackRequest>,
-    /// Also return the environment values that the changes hide.
-    #[prost(bool, tag = "30")]
-    pub reveal: bool,
-}
-impl ::prost::Name for PlanStackRequest {
-    const NAME: &'static str = "PlanStackRequest";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.PlanStackRequest".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.PlanStackRequest".into()
-    }
-}
-/// The result of a simulated deploy.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct PlanStackResponse {
-    /// The predicted effect.
-    #[prost(message, optional, tag = "1")]
-    pub plan: ::core::option::Option<StackPlan>,
-    /// ID of the node that each of the stack's volumes would be on, by volume name.
-    #[prost(btree_map = "string, string", tag = "2")]
-    pub volume_nodes: ::prost::alloc::collections::BTreeMap<
-        ::prost::alloc::string::String,
-        ::prost::alloc::string::String,
-    >,
-}
-impl ::prost::Name for PlanStackResponse {
-    const NAME: &'static str = "PlanStackResponse";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.PlanStackResponse".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.PlanStackResponse".into()
-    }
-}
-/// Selects the revision to restore.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RollbackStackRequest {
-    /// Stack name.
-    #[prost(string, tag = "1")]
-    pub stack: ::prost::alloc::string::String,
-    /// Revision to restore. Defaults to the previous revision, skipping failed deploys, or to the
-    /// target of the last rollback if that has not succeeded.
-    #[prost(uint64, tag = "2")]
-    pub revision: u64,
-    /// Fail with ABORTED unless this is the stack's latest revision.
-    #[prost(uint64, optional, tag = "3")]
-    pub expected_revision: ::core::option::Option<u64>,
-    /// Return a plan and change nothing.
-    #[prost(bool, tag = "4")]
-    pub dry_run: bool,
-    /// Whether the rollback undoes a failed deploy. It then reverts only what that deploy changed, skips
-    /// jobs, and raises an alert for the restored services.
-    #[prost(bool, tag = "5")]
-    pub after_failure: bool,
-    /// Do not run jobs and one-shot dependencies, such as migrations, again.
-    #[prost(bool, tag = "6")]
-    pub skip_jobs: bool,
-    /// Choice for secrets that had another value in the revision. A dry run defaults to replacing them.
-    #[prost(enumeration = "SecretChoice", tag = "7")]
-    pub secrets: i32,
-    /// How long all services must stay converged. Defaults to 1 s.
-    #[prost(message, optional, tag = "8")]
-    pub monitor: ::core::option::Option<::prost_types::Duration>,
-    /// Also return the environment values that the changes hide.
-    #[prost(bool, tag = "30")]
-    pub reveal: bool,
-}
-impl ::prost::Name for RollbackStackRequest {
-    const NAME: &'static str = "RollbackStackRequest";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.RollbackStackRequest".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.RollbackStackRequest".into()
-    }
-}
-/// The result of a rollback.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct RollbackStackResponse {
-    /// The revision that was restored.
-    #[prost(uint64, tag = "1")]
-    pub restored_revision: u64,
-    /// The changes. Unset for a dry run.
-    #[prost(message, optional, tag = "2")]
-    pub deployed: ::core::option::Option<DeployStackResponse>,
-    /// The predicted effect. Set only for a dry run.
-    #[prost(message, optional, tag = "3")]
-    pub plan: ::core::option::Option<StackPlan>,
-    /// Names of the secrets to which `RollbackStackRequest.secrets` applies.
-    #[prost(string, repeated, tag = "4")]
-    pub changed_secrets: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-}
-impl ::prost::Name for RollbackStackResponse {
-    const NAME: &'static str = "RollbackStackResponse";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.RollbackStackResponse".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.RollbackStackResponse".into()
-    }
-}
-/// Selects the stack that is about to be deployed.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct GetDeployStateRequest {
-    /// Stack name.
-    #[prost(string, tag = "1")]
-    pub stack: ::prost::alloc::string::String,
-}
-impl ::prost::Name for GetDeployStateRequest {
-    const NAME: &'static str = "GetDeployStateRequest";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.GetDeployStateRequest".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.GetDeployStateRequest".into()
-    }
-}
-/// The cluster state that a deploy depends on.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct GetDeployStateResponse {
-    /// The stack's latest revision, or 0 if it does not exist.
-    #[prost(uint64, tag = "1")]
-    pub revision: u64,
-    /// StackSpec.source of that revision.
-    #[prost(string, tag = "2")]
-    pub source_id: ::prost::alloc::string::String,
-    /// The source of that revision, without its files and variables.
-    #[prost(message, optional, tag = "3")]
-    pub source: ::core::option::Option<StackSource>,
-    /// Whether every node can deliver changed project files to volumes.
-    #[prost(bool, tag = "10")]
-    pub delivers_files: bool,
-    /// The current specs of the stack's services.
-    #[prost(message, repeated, tag = "4")]
-    pub services: ::prost::alloc::vec::Vec<ServiceSpec>,
-    /// Records of the stack's volumes and host paths, and of the host paths on the responding node.
-    #[prost(message, repeated, tag = "5")]
-    pub volumes: ::prost::alloc::vec::Vec<ClusterVolume>,
-    /// The ready nodes that have tasks of the stack.
-    #[prost(message, repeated, tag = "6")]
-    pub nodes: ::prost::alloc::vec::Vec<StackNode>,
-    /// The protocol version that all managers support. Release 0.1 reports 0.
-    #[prost(uint32, tag = "20")]
-    pub cluster_protocol: u32,
-}
-impl ::prost::Name for GetDeployStateResponse {
-    const NAME: &'static str = "GetDeployStateResponse";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.GetDeployStateResponse".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.GetDeployStateResponse".into()
-    }
-}
-/// A node that has tasks of a stack.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct StackNode {
-    /// Node ID.
-    #[prost(string, tag = "1")]
-    pub id: ::prost::alloc::string::String,
-    /// Node name.
-    #[prost(string, tag = "2")]
-    pub name: ::prost::alloc::string::String,
-    /// Full names of the tasks' services.
-    #[prost(string, repeated, tag = "3")]
-    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-}
-impl ::prost::Name for StackNode {
-    const NAME: &'static str = "StackNode";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.StackNode".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.StackNode".into()
-    }
-}
-/// Selects the stack to copy.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CloneStackRequest {
-    /// Name of the original stack.
-    #[prost(string, tag = "1")]
-    pub stack: ::prost::alloc::string::String,
-    /// Name of the new stack.
-    #[prost(string, tag = "2")]
-    pub name: ::prost::alloc::string::String,
-    /// Copy a backup instead of the live data. It is the latest, unless `at` or `backup_id` is set.
-    #[prost(bool, tag = "3")]
-    pub from_backup: bool,
-    /// Copy the latest backup that is not newer than this time.
-    #[prost(message, optional, tag = "4")]
-    pub at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Copy the backup with this ID.
-    #[prost(string, tag = "5")]
-    pub backup_id: ::prost::alloc::string::String,
-    /// Start the services once they have their data. By default, they are stopped.
-    #[prost(bool, tag = "6")]
-    pub start: bool,
-}
-impl ::prost::Name for CloneStackRequest {
-    const NAME: &'static str = "CloneStackRequest";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.CloneStackRequest".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.CloneStackRequest".into()
-    }
-}
-/// A new clone, whose data is still being copied.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct CloneStackResponse {
-    /// The new stack. Its notes list the differences from the original.
-    #[prost(message, optional, tag = "1")]
-    pub deployed: ::core::option::Option<DeployStackResponse>,
-    /// Names of the original's secrets whose values the clone has.
-    #[prost(string, repeated, tag = "2")]
-    pub shared_secrets: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// IDs of the volume operations that copy the data.
-    #[prost(string, repeated, tag = "3")]
-    pub operation_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Time of the backup that is copied. Unset for live data.
-    #[prost(message, optional, tag = "4")]
-    pub backup_time: ::core::option::Option<::prost_types::Timestamp>,
-}
-impl ::prost::Name for CloneStackResponse {
-    const NAME: &'static str = "CloneStackResponse";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.CloneStackResponse".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.CloneStackResponse".into()
-    }
-}
-/// What happens to an object.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum DiffAction {
-    Unspecified = 0,
-    Create = 1,
-    Update = 2,
-    Remove = 3,
-}
-impl DiffAction {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Unspecified => "DIFF_ACTION_UNSPECIFIED",
-            Self::Create => "DIFF_ACTION_CREATE",
-            Self::Update => "DIFF_ACTION_UPDATE",
-            Self::Remove => "DIFF_ACTION_REMOVE",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "DIFF_ACTION_UNSPECIFIED" => Some(Self::Unspecified),
-            "DIFF_ACTION_CREATE" => Some(Self::Create),
-            "DIFF_ACTION_UPDATE" => Some(Self::Update),
-            "DIFF_ACTION_REMOVE" => Some(Self::Remove),
-            _ => None,
-        }
-    }
-}
-/// Generated client implementations.
-pub mod stacks_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Reads, plans and rolls back stacks. To deploy compose files, use Projects.
-    #[derive(Debug, Clone)]
-    pub struct StacksClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl<T> StacksClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> StacksClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            StacksClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Returns a stack and its services. The stack's spec can be passed to Control.DeployStack.
-        pub fn get_stack(
-            &mut self,
-            request: impl tonic::IntoRequest<super::GetStackRequest>,
-        ) -> crate::grpc::Reply<'_, super::GetStackResponse>
-        where
-            T: Send,
-            T::Future: Send,
-        {
-            let call = crate::grpc::client::Call::with_message(
-                "/shoal.v1.Stacks/GetStack",
-                request.into_request(),
-            );
-            crate::grpc::client::Connection(&mut self.inner).message(call)
-        }
-        /// Lists the retained revisions, newest first.
-        pub fn list_stack_revisions(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListStackRevisionsRequest>,
-        ) -> crate::grpc::Reply<'_, super::ListStackRevisionsResponse>
-        where
-            T: Send,
-            T::Future: Send,
-        {
-            let call = crate::grpc::client::Call::with_message(
-                "/shoal.v1.Stacks/ListStackRevisions",
-                request.into_request(),
-            );
-            crate::grpc::client::Connection(&mut self.inner).message(call)
-        }
-        /// Returns a revision's compose source and its differences from another revision.
-        pub fn get_stack_revision(
-            &mut self,
-            request: impl tonic::IntoRequest<super::GetStackRevisionRequest>,
-        ) -> crate::grpc::Reply<'_, super::GetStackRevisionResponse>
-        where
-            T: Send,
-            T::Future: Send,
-        {
-            let call = crate::grpc::client::Call::with_message(
-                "/shoal.v1.Stacks/GetStackRevision",
-                request.into_request(),
-            );
-            crate::grpc::client::Connection(&mut self.inner).message(call)
-        }
-        /// Reports what Control.DeployStack would do, and changes nothing.
-        pub fn plan_stack(
-            &mut self,
-            request: impl tonic::IntoRequest<super::PlanStackRequest>,
-        ) -> crate::grpc::Reply<'_, super::PlanStackResponse>
-        where
-            T: Send,
-            T::Future: Send,
-        {
-            let call = crate::grpc::client::Call::with_message(
-                "/shoal.v1.Stacks/PlanStack",
-                request.into_request(),
-            );
-            crate::grpc::client::Connection(&mut self.inner).message(call)
-        }
-        /// Restores the services, images, networks, secrets and configs of a revision as one change, which
-        /// becomes a new revision. Does not wait for the rollout.
-        pub fn rollback_stack(
-            &mut self,
-            request: impl tonic::IntoRequest<super::RollbackStackRequest>,
-        ) -> crate::grpc::Reply<'_, super::RollbackStackResponse>
-        where
-            T: Send,
-            T::Future: Send,
-        {
-            let call = crate::grpc::client::Call::with_message(
-                "/shoal.v1.Stacks/RollbackStack",
-                request.into_request(),
-            );
-            crate::grpc::client::Connection(&mut self.inner).message(call)
-        }
-        /// Starts returning a stack's revision, images and data to a backup. Replaced data is kept as stale
-        /// copies. Does not wait for the result.
-        pub fn restore_stack(
-            &mut self,
-            request: impl tonic::IntoRequest<super::RestoreStackRequest>,
-        ) -> crate::grpc::Reply<'_, super::RestoreStackResponse>
-        where
-            T: Send,
-            T::Future: Send,
-        {
-            let call = crate::grpc::client::Call::with_message(
-                "/shoal.v1.Stacks/RestoreStack",
-                request.into_request(),
-            );
-            crate::grpc::client::Connection(&mut self.inner).message(call)
-        }
-        /// Returns the running or most recent restore of a stack.
-        pub fn get_stack_restore(
-            &mut self,
-            request: impl tonic::IntoRequest<super::GetStackRestoreRequest>,
-        ) -> crate::grpc::Reply<'_, super::GetStackRestoreResponse>
-        where
-            T: Send,
-            T::Future: Send,
-        {
-            let call = crate::grpc::client::Call::with_message(
-                "/shoal.v1.Stacks/GetStackRestore",
-                request.into_request(),
-            );
-            crate::grpc::client::Connection(&mut self.inner).message(call)
-        }
-        /// Returns what a client needs to convert a compose project to a spec. The stack need not exist.
-        pub fn get_deploy_state(
-            &mut self,
-            request: impl tonic::IntoRequest<super::GetDeployStateRequest>,
-        ) -> crate::grpc::Reply<'_, super::GetDeployStateResponse>
-        where
-            T: Send,
-            T::Future: Send,
-        {
-            let call = crate::grpc::client::Call::with_message(
-                "/shoal.v1.Stacks/GetDeployState",
-                request.into_request(),
-            );
-            crate::grpc::client::Connection(&mut self.inner).message(call)
-        }
-        /// Lets other stacks take host names and ports that a stack has reserved.
-        pub fn release_reservations(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ReleaseReservationsRequest>,
-        ) -> crate::grpc::Reply<'_, super::ReleaseReservationsResponse>
-        where
-            T: Send,
-            T::Future: Send,
-        {
-            let call = crate::grpc::client::Call::with_message(
-                "/shoal.v1.Stacks/ReleaseReservations",
-                request.into_request(),
-            );
-            crate::grpc::client::Connection(&mut self.inner).message(call)
-        }
-        /// Creates an isolated copy of a stack, and starts the operations that copy its data.
-        pub fn clone_stack(
-            &mut self,
-            request: impl tonic::IntoRequest<super::CloneStackRequest>,
-        ) -> crate::grpc::Reply<'_, super::CloneStackResponse>
-        where
-            T: Send,
-            T::Future: Send,
-        {
-            let call = crate::grpc::client::Call::with_message(
-                "/shoal.v1.Stacks/CloneStack",
-                request.into_request(),
-            );
-            crate::grpc::client::Connection(&mut self.inner).message(call)
-        }
-        /// Opens the ports and routes of a stack that was deployed with `cutover`, without restarting a
-        /// task. Does nothing if they are open.
-        pub fn open_stack(
-            &mut self,
-            request: impl tonic::IntoRequest<super::OpenStackRequest>,
-        ) -> crate::grpc::Reply<'_, super::OpenStackResponse>
-        where
-            T: Send,
-            T::Future: Send,
-        {
-            let call = crate::grpc::client::Call::with_message(
-                "/shoal.v1.Stacks/OpenStack",
-                request.into_request(),
-            );
-            crate::grpc::client::Connection(&mut self.inner).message(call)
-        }
-    }
-}
-/// Generated server implementations.
-pub mod stacks_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with StacksServer.
-    #[async_trait]
-    pub trait Stacks: std::marker::Send + std::marker::Sync + 'static {
-        /// Returns a stack and its services. The stack's spec can be passed to Control.DeployStack.
-        async fn get_stack(
-            &self,
-            request: tonic::Request<super::GetStackRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetStackResponse>,
-            tonic::Status,
-        >;
-        /// Lists the retained revisions, newest first.
-        async fn list_stack_revisions(
-            &self,
-            request: tonic::Request<super::ListStackRevisionsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListStackRevisionsResponse>,
-            tonic::Status,
-        >;
-        /// Returns a revision's compose source and its differences from another revision.
-        async fn get_stack_revision(
-            &self,
-            request: tonic::Request<super::GetStackRevisionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetStackRevisionResponse>,
-            tonic::Status,
-        >;
-        /// Reports what Control.DeployStack would do, and changes nothing.
-        async fn plan_stack(
-            &self,
-            request: tonic::Request<super::PlanStackRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PlanStackResponse>,
-            tonic::Status,
-        >;
-        /// Restores the services, images, networks, secrets and configs of a revision as one change, which
-        /// becomes a new revision. Does not wait for the rollout.
-        async fn rollback_stack(
-            &self,
-            request: tonic::Request<super::RollbackStackRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RollbackStackResponse>,
-            tonic::Status,
-        >;
-        /// Starts returning a stack's revision, images and data to a backup. Replaced data is kept as stale
-        /// copies. Does not wait for the result.
-        async fn restore_stack(
-            &self,
-            request: tonic::Request<super::RestoreStackRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RestoreStackResponse>,
-            tonic::Status,
-        >;
-        /// Returns the running or most recent restore of a stack.
-        async fn get_stack_restore(
-            &self,
-            request: tonic::Request<super::GetStackRestoreRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetStackRestoreResponse>,
-            tonic::Status,
-        >;
-        /// Returns what a client needs to convert a compose project to a spec. The stack need not exist.
-        async fn get_deploy_state(
-            &self,
-            request: tonic::Request<super::GetDeployStateRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetDeployStateResponse>,
-            tonic::Status,
-        >;
-        /// Lets other stacks take host names and ports that a stack has reserved.
-        async fn release_reservations(
-            &self,
-            request: tonic::Request<super::ReleaseReservationsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReleaseReservationsResponse>,
-            tonic::Status,
-        >;
-        /// Creates an isolated copy of a stack, and starts the operations that copy its data.
-        async fn clone_stack(
-            &self,
-            request: tonic::Request<super::CloneStackRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CloneStackResponse>,
-            tonic::Status,
-        >;
-        /// Opens the ports and routes of a stack that was deployed with `cutover`, without restarting a
-        /// task. Does nothing if they are open.
-        async fn open_stack(
-            &self,
-            request: tonic::Request<super::OpenStackRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::OpenStackResponse>,
-            tonic::Status,
-        >;
-    }
-    /// Reads, plans and rolls back stacks. To deploy compose files, use Projects.
-    #[derive(Debug)]
-    pub struct StacksServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> StacksServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for StacksServer<T>
-    where
-        T: Stacks,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-        B: Body<Data = Bytes>,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            use crate::grpc::server::{Call, Responses};
-            let inner = Arc::clone(&self.inner);
-            let call = Call {
-                request: req.map(tonic::body::Body::new),
-                accept_compression: self.accept_compression_encodings,
-                send_compression: self.send_compression_encodings,
-                max_request_bytes: self.max_decoding_message_size,
-                max_response_bytes: self.max_encoding_message_size,
-            };
-            match call.request.uri().path() {
-                "/shoal.v1.Stacks/GetStack" => {
-                    call.with_message(
-                        inner,
-                        |s, r| T::get_stack(s, r),
-                        Responses::message,
-                    )
-                }
-                "/shoal.v1.Stacks/ListStackRevisions" => {
-                    call.with_message(
-                        inner,
-                        |s, r| T::list_stack_revisions(s, r),
-                        Responses::message,
-                    )
-                }
-                "/shoal.v1.Stacks/GetStackRevision" => {
-                    call.with_message(
-                        inner,
-                        |s, r| T::get_stack_revision(s, r),
-                        Responses::message,
-                    )
-                }
-                "/shoal.v1.Stacks/PlanStack" => {
-                    call.with_message(
-                        inner,
-                        |s, r| T::plan_stack(s, r),
-                        Responses::message,
-                    )
-                }
-                "/shoal.v1.Stacks/RollbackStack" => {
-                    call.with_message(
-                        inner,
-                        |s, r| T::rollback_stack(s, r),
-                        Responses::message,
-                    )
-                }
-                "/shoal.v1.Stacks/RestoreStack" => {
-                    call.with_message(
-                        inner,
-                        |s, r| T::restore_stack(s, r),
-                        Responses::message,
-                    )
-                }
-                "/shoal.v1.Stacks/GetStackRestore" => {
-                    call.with_message(
-                        inner,
-                        |s, r| T::get_stack_restore(s, r),
-                        Responses::message,
-                    )
-                }
-                "/shoal.v1.Stacks/GetDeployState" => {
-                    call.with_message(
-                        inner,
-                        |s, r| T::get_deploy_state(s, r),
-                        Responses::message,
-                    )
-                }
-                "/shoal.v1.Stacks/ReleaseReservations" => {
-                    call.with_message(
-                        inner,
-                        |s, r| T::release_reservations(s, r),
-                        Responses::message,
-                    )
-                }
-                "/shoal.v1.Stacks/CloneStack" => {
-                    call.with_message(
-                        inner,
-                        |s, r| T::clone_stack(s, r),
-                        Responses::message,
-                    )
-                }
-                "/shoal.v1.Stacks/OpenStack" => {
-                    call.with_message(
-                        inner,
-                        |s, r| T::open_stack(s, r),
-                        Responses::message,
-                    )
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for StacksServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "shoal.v1.Stacks";
-    impl<T> tonic::server::NamedService for StacksServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
-crate::grpc::wire_message!(GetStackRequest);
-crate::grpc::wire_message!(GetStackResponse);
-crate::grpc::wire_message!(ListStackRevisionsRequest);
-crate::grpc::wire_message!(ListStackRevisionsResponse);
-crate::grpc::wire_message!(GetStackRevisionRequest);
-crate::grpc::wire_message!(GetStackRevisionResponse);
-crate::grpc::wire_message!(PlanStackRequest);
-crate::grpc::wire_message!(PlanStackResponse);
-crate::grpc::wire_message!(RollbackStackRequest);
-crate::grpc::wire_message!(RollbackStackResponse);
-crate::grpc::wire_message!(RestoreStackRequest);
-crate::grpc::wire_message!(RestoreStackResponse);
-crate::grpc::wire_message!(GetStackRestoreRequest);
-crate::grpc::wire_message!(GetStackRestoreResponse);
-crate::grpc::wire_message!(GetDeployStateRequest);
-crate::grpc::wire_message!(GetDeployStateResponse);
-crate::grpc::wire_message!(ReleaseReservationsRequest);
-crate::grpc::wire_message!(ReleaseReservationsResponse);
-crate::grpc::wire_message!(CloneStackRequest);
-crate::grpc::wire_message!(CloneStackResponse);
-crate::grpc::wire_message!(OpenStackRequest);
-crate::grpc::wire_message!(OpenStackResponse);
 /// A problem at a position in a project's file.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProjectDiagnostic {
@@ -33888,7 +35182,7 @@ crate::grpc::wire_message!(SetOidcProviderResponse);
 pub struct Object {
     #[prost(
         oneof = "object::Object",
-        tags = "1, 2, 3, 4, 5, 6, 11, 7, 8, 12, 9, 13, 10, 45, 14, 15, 25, 30, 31"
+        tags = "1, 2, 3, 4, 5, 6, 11, 7, 8, 12, 9, 13, 10, 45, 151, 14, 15, 25, 30, 31"
     )]
     pub object: ::core::option::Option<object::Object>,
 }
@@ -33924,6 +35218,8 @@ pub mod object {
         Volume(super::ClusterVolume),
         #[prost(message, tag = "45")]
         Restore(super::StackRestoreRecord),
+        #[prost(message, tag = "151")]
+        GitSource(super::GitSourceRecord),
         #[prost(message, tag = "14")]
         Alert(super::Alert),
         #[prost(message, tag = "15")]
@@ -34421,6 +35717,68 @@ impl ::prost::Name for DeployNotice {
         "/shoal.v1.DeployNotice".into()
     }
 }
+/// A Git source with the data that listings omit. It never leaves the managers.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GitSourceRecord {
+    #[prost(message, optional, tag = "1")]
+    pub source: ::core::option::Option<GitSource>,
+    #[prost(message, optional, tag = "2")]
+    pub secrets: ::core::option::Option<GitSecrets>,
+    /// The permissions of the deployer who set the URL. Unset for an admin.
+    #[prost(message, optional, tag = "3")]
+    pub owner: ::core::option::Option<Access>,
+    /// Decisions for the requested sync.
+    #[prost(message, optional, tag = "4")]
+    pub choices: ::core::option::Option<GitSyncChoices>,
+    /// The plan that waits for approval.
+    #[prost(message, optional, tag = "5")]
+    pub plan: ::core::option::Option<StackPlan>,
+    /// The end of the latest sync's log.
+    #[prost(string, tag = "6")]
+    pub log: ::prost::alloc::string::String,
+}
+impl ::prost::Name for GitSourceRecord {
+    const NAME: &'static str = "GitSourceRecord";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GitSourceRecord".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GitSourceRecord".into()
+    }
+}
+/// The confidential values of a Git source.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GitSecrets {
+    #[prost(string, tag = "1")]
+    pub token: ::prost::alloc::string::String,
+    /// The deploy key in OpenSSH format.
+    #[prost(string, tag = "2")]
+    pub private_key: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub webhook_secret: ::prost::alloc::string::String,
+    #[prost(btree_map = "string, string", tag = "4")]
+    pub variables: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Contents by path relative to the project directory.
+    #[prost(btree_map = "string, bytes", tag = "5")]
+    pub files: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::vec::Vec<u8>,
+    >,
+}
+impl ::prost::Name for GitSecrets {
+    const NAME: &'static str = "GitSecrets";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GitSecrets".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GitSecrets".into()
+    }
+}
 /// A backup of the cluster or a stack.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BackupRunRecord {
@@ -34686,6 +36044,7 @@ pub enum ObjectKind {
     StackRevision = 13,
     Volume = 10,
     Restore = 45,
+    GitSource = 151,
     Alert = 14,
     Notifier = 15,
     BackupRun = 25,
@@ -34714,6 +36073,7 @@ impl ObjectKind {
             Self::StackRevision => "OBJECT_KIND_STACK_REVISION",
             Self::Volume => "OBJECT_KIND_VOLUME",
             Self::Restore => "OBJECT_KIND_RESTORE",
+            Self::GitSource => "OBJECT_KIND_GIT_SOURCE",
             Self::Alert => "OBJECT_KIND_ALERT",
             Self::Notifier => "OBJECT_KIND_NOTIFIER",
             Self::BackupRun => "OBJECT_KIND_BACKUP_RUN",
@@ -34739,6 +36099,7 @@ impl ObjectKind {
             "OBJECT_KIND_STACK_REVISION" => Some(Self::StackRevision),
             "OBJECT_KIND_VOLUME" => Some(Self::Volume),
             "OBJECT_KIND_RESTORE" => Some(Self::Restore),
+            "OBJECT_KIND_GIT_SOURCE" => Some(Self::GitSource),
             "OBJECT_KIND_ALERT" => Some(Self::Alert),
             "OBJECT_KIND_NOTIFIER" => Some(Self::Notifier),
             "OBJECT_KIND_BACKUP_RUN" => Some(Self::BackupRun),

@@ -1,0 +1,15 @@
+//! Polls the Git sources and runs their syncs on the leader.
+//!
+//! The decisions are in [`shoal_core::git_source`]. The agent supplies the [`GitRunner`], because a
+//! manager neither runs programs nor builds images.
+
+mod handle;
+mod log;
+mod polls;
+mod runner;
+mod sync_loop;
+
+pub use handle::GitHandle;
+pub use log::SyncLog;
+pub use runner::{DeployKey, GitError, GitRefs, GitRemote, GitRunner, SyncJob};
+pub(crate) use sync_loop::SyncLoop;
