@@ -10,7 +10,6 @@ mod locks;
 mod restic;
 mod retention;
 mod save;
-mod scratch;
 mod secrets;
 mod snapshots;
 pub(crate) mod state;
@@ -32,7 +31,6 @@ pub(crate) use error::BackupError;
 pub(crate) use load::{Staged, load};
 use restic::Restic;
 pub(crate) use save::{Backup, Source};
-pub(crate) use scratch::remove_leftovers;
 
 const FILES_DIR: &str = "/data";
 const DUMP_DIR: &str = "/dump";

@@ -1,15 +1,16 @@
 //! Runs a host program, such as restic, in a temporary container (docs/internals/decisions/0070).
 //!
-//! The container has the runtime's usual confinement. Its read-only root holds the program, its
-//! libraries and the caller's mounts, so there is no other program to execute. It inherits nothing
+//! The container has the runtime's usual confinement. Its read-only root holds the named programs,
+//! their libraries and the caller's mounts, so there is nothing else to execute. It inherits nothing
 //! from the agent's environment, and is killed when its [`HelperProcess`] is dropped or the agent
 //! exits.
 
 mod host_files;
+pub(crate) mod scratch;
 
 use std::fs::{self, DirBuilder};
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -52,10 +53,16 @@ pub(crate) enum MountAccess {
 }
 
 /// A program and everything that it may use. Has no `Debug` because `env` may hold secrets.
+#[derive(Default)]
 pub(crate) struct HelperCommand {
     /// The program's absolute path, both on the host and in the container.
     pub(crate) program: PathBuf,
     pub(crate) args: Vec<String>,
+    /// The absolute paths of the programs that it may execute.
+    pub(crate) subprograms: Vec<PathBuf>,
+    /// Read-only files as `(path in the container, contents)`. They are not written to disk.
+    pub(crate) files: Vec<(&'static str, String)>,
+    pub(crate) max_memory_bytes: Option<u32>,
     /// The whole environment. It is not written to disk.
     pub(crate) env: Vec<(String, String)>,
     /// Bind mounts as `(host directory, path in the container, access)`.
@@ -127,10 +134,11 @@ impl HelperProcess {
 }
 
 impl Container {
-    async fn start(self, command: HelperCommand) -> Result<HelperProcess, HelperError> {
+    async fn start(self, mut command: HelperCommand) -> Result<HelperProcess, HelperError> {
         let (node, id) = (self.node.clone(), self.id.clone());
         let create = move || {
             let secret_env = Some(write_env(&node, &id, &command.env)?);
+            write_files(&node.payloads.task_dir(&id), &mut command)?;
             let request = request(command, hostname(&node), &node.files_dir(&id))?;
             node.runtime.create(&id, CreateRequest { secret_env, ..request })?;
             Ok::<_, HelperError>(())
@@ -159,8 +167,13 @@ pub(crate) fn request(
     hostname: String,
     dir: &Path,
 ) -> Result<CreateRequest, HelperError> {
-    let HelperCommand { program, args, env: _, mounts, capabilities, has_network } = command;
-    let trusted = host_files::needed_by(&program, has_network)?;
+    let HelperCommand { program, args, mounts, capabilities, has_network, .. } = command;
+    let mut trusted = host_files::needed_by(&program, has_network)?;
+    for subprogram in &command.subprograms {
+        trusted.extend(host_files::needed_by(subprogram, false)?);
+    }
+    // The resource limit also works on a host without the memory controller.
+    let ulimit = command.max_memory_bytes.map(u64::from).map(|max| ("data".to_owned(), max, max));
     let trusted = trusted.iter().map(|path| spec::mount("bind", path, path, &["bind", "ro"]));
     let untrusted = mounts.iter().map(|(source, target, access)| {
         let access = if *access == MountAccess::Write { "rw" } else { "ro" };
@@ -179,6 +192,8 @@ pub(crate) fn request(
         no_new_privileges: true,
         no_shared_memory: true,
         pids_limit: MAX_PIDS,
+        memory_limit: command.max_memory_bytes.map_or(0, i64::from),
+        ulimits: ulimit.into_iter().collect(),
         oom_score_adj: Some(OOM_SCORE_ADJ),
         ..ContainerOptions::default()
     })?;
@@ -220,6 +235,17 @@ fn write_env(node: &Node, id: &str, env: &[(String, String)]) -> io::Result<Path
     create_private_dir(&node.payloads.task_dir(id))?;
     let path = node.payloads.env_file(id);
     fs::write(&path, entries.concat()).map(|()| path)
+}
+
+/// Writes the command's files to `dir` on the secrets tmpfs, and adds their mounts.
+fn write_files(dir: &Path, command: &mut HelperCommand) -> io::Result<()> {
+    for (index, (target, contents)) in command.files.iter().enumerate() {
+        let path = dir.join(format!("file-{index}"));
+        fs::write(&path, contents)?;
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o400))?;
+        command.mounts.push((path, target.into(), MountAccess::Read));
+    }
+    Ok(())
 }
 
 fn create_private_dir(path: &Path) -> io::Result<()> {

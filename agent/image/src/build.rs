@@ -45,6 +45,7 @@ pub use run::{
 };
 pub use source::context::Context;
 pub use source::context_sync::RemoteContext;
+pub use source::git_proxy::GitProxy;
 pub use source::on_demand::{BuildClient, ClientResponse};
 
 use crate::concurrency::blocking::run_blocking;

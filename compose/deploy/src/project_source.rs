@@ -53,6 +53,11 @@ pub trait ProjectSource: Sync {
         None
     }
 
+    /// Returns a hash of everything that the image of `build` was built from, if that is known.
+    fn build_inputs(&self, _build: &ServiceBuild) -> Option<&str> {
+        None
+    }
+
     /// Reads a text file that a compose file refers to, such as an include or an env file.
     ///
     /// # Errors

@@ -38,6 +38,7 @@ pub(crate) fn capture(
     let builds = stack.builds.iter().map(|build| SourceBuild {
         fingerprint: fingerprint(build),
         digest: built_digest(stack, build).unwrap_or_default().to_owned(),
+        inputs: source.build_inputs(build).unwrap_or_default().to_owned(),
     });
     let project = project(source, stack, is_complete);
     let mut file_variables = stack.used_variables();

@@ -15491,6 +15491,9 @@ pub struct SourceBuild {
     /// Digest of the image. Empty if the deploy did not build it.
     #[prost(string, tag = "2")]
     pub digest: ::prost::alloc::string::String,
+    /// Hash of the settings and files that the image was built from. Only set by a deploy from Git.
+    #[prost(string, tag = "157")]
+    pub inputs: ::prost::alloc::string::String,
 }
 impl ::prost::Name for SourceBuild {
     const NAME: &'static str = "SourceBuild";

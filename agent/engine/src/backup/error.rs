@@ -8,6 +8,7 @@ use shoal_proto::volume::snapshot::SelectError;
 
 use super::secrets::ALLOWED_VARIABLES;
 use crate::helper::HelperError;
+use crate::helper::scratch::ScratchError;
 
 /// Why a backup, a restore or a listing of snapshots failed.
 #[derive(Debug, thiserror::Error)]
@@ -78,4 +79,10 @@ pub(crate) enum BackupError {
     DiskFull,
     #[error("timed out after {0:?}; if the backup needs longer, raise x-shoal-backup.timeout")]
     Timeout(Duration),
+}
+
+impl From<ScratchError> for BackupError {
+    fn from(ScratchError { path, source }: ScratchError) -> Self {
+        Self::Write { path, source }
+    }
 }

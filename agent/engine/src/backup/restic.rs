@@ -12,9 +12,9 @@ use shoal_proto::volume::recovery_key::VOLUME_REPOSITORIES;
 use shoal_runtime::ConsoleEvent;
 
 use super::locks::LocalLocks;
-use super::scratch::Scratch;
 use super::watchdog::Watchdog;
 use super::{BackupError, secrets};
+use crate::helper::scratch::Scratch;
 use crate::helper::{self, HelperCommand, HelperProcess, MountAccess};
 use crate::node::Node;
 
@@ -132,7 +132,7 @@ impl<'a> Restic<'a> {
 
     /// Returns the host directory that restic sees as [`super::METADATA_DIR`].
     pub(super) fn metadata_dir(&self) -> Result<PathBuf, BackupError> {
-        self.scratch.subdir("metadata")
+        Ok(self.scratch.subdir("metadata")?)
     }
 
     /// Runs a command that needs only the repository, and returns its standard output.
@@ -248,6 +248,7 @@ impl<'a> Restic<'a> {
             mounts,
             capabilities: CAPABILITIES,
             has_network: self.dir().is_none(),
+            ..HelperCommand::default()
         })
     }
 }

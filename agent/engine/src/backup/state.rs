@@ -16,9 +16,9 @@ use shoal_proto::v1::{
 };
 
 use super::restic::Restic;
-use super::scratch::Scratch;
 use super::{Backup, BackupError, Source};
 use crate::helper::MountAccess;
+use crate::helper::scratch::Scratch;
 use crate::node::Node;
 
 const STATE_FILE: &str = "state";

@@ -161,10 +161,7 @@ async fn create(
     let command = HelperCommand {
         program: "/bin/sh".into(),
         args: vec!["-c".to_owned(), "exit 0".to_owned()],
-        env: Vec::new(),
-        mounts: Vec::new(),
-        capabilities: &[],
-        has_network: false,
+        ..HelperCommand::default()
     };
     let (runtime, id, dir) = (runtime.clone(), probe.id.clone(), probe.dir.clone());
     let created = shoal_spawn::blocking(move || {

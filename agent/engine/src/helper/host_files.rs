@@ -1,9 +1,12 @@
 //! Finds the host files that a helper program needs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+
+use parking_lot::Mutex;
 
 /// Tells the dynamic loader about libraries outside its default directories (ld.so(8)).
 const LOADER_CACHE: &str = "/etc/ld.so.cache";
@@ -31,13 +34,31 @@ pub(crate) fn find_program(name: &str) -> Option<PathBuf> {
 /// Returns `program`, its shared libraries and, with `has_network`, the files for name resolution
 /// and TLS.
 pub(super) fn needed_by(program: &Path, has_network: bool) -> io::Result<BTreeSet<PathBuf>> {
-    // ldd(1) fails for a static binary, and then lists nothing.
-    let listed = Command::new("ldd").arg(program).env_remove("LD_LIBRARY_PATH").output();
-    let listed = listed.map_err(|error| io::Error::other(format!("cannot run ldd: {error}")))?;
-    let mut paths = libraries(&String::from_utf8_lossy(&listed.stdout));
+    let mut paths = libraries_of(program)?;
     let optional = NETWORK_PATHS.into_iter().filter(|_| has_network).chain([LOADER_CACHE]);
     paths.extend(optional.map(PathBuf::from).filter(|path| path.exists()));
     paths.insert(program.to_owned());
+    Ok(paths)
+}
+
+/// Lists the shared libraries of `program`. The result is cached until the program or the loader's
+/// cache is replaced, because ldd(1) can take longer than the helper itself.
+fn libraries_of(program: &Path) -> io::Result<BTreeSet<PathBuf>> {
+    type Version = [Option<(u64, i64)>; 2];
+    static KNOWN: Mutex<BTreeMap<PathBuf, (Version, BTreeSet<PathBuf>)>> =
+        Mutex::new(BTreeMap::new());
+    let version = [program, Path::new(LOADER_CACHE)]
+        .map(|path| path.metadata().ok().map(|file| (file.ino(), file.ctime())));
+    if let Some((_, paths)) = KNOWN.lock().get(program).filter(|(known, _)| *known == version) {
+        return Ok(paths.clone());
+    }
+    // ldd(1) fails for a static binary, and then lists nothing.
+    let listed = Command::new("ldd").arg(program).env_remove("LD_LIBRARY_PATH").output();
+    let listed = listed.map_err(|error| io::Error::other(format!("cannot run ldd: {error}")))?;
+    let paths = libraries(&String::from_utf8_lossy(&listed.stdout));
+    if listed.status.success() {
+        KNOWN.lock().insert(program.to_owned(), (version, paths.clone()));
+    }
     Ok(paths)
 }
 

@@ -208,6 +208,11 @@ impl ProjectSource for Upload {
         Some(&self.deployed.builds.iter().find(|old| old.fingerprint == fingerprint)?.digest)
     }
 
+    fn build_inputs(&self, build: &ServiceBuild) -> Option<&str> {
+        let own = crate::stored_source::fingerprint(build);
+        Some(&self.deployed.builds.iter().find(|old| old.fingerprint == own)?.inputs)
+    }
+
     fn read_text(&self, path: &str) -> io::Result<String> {
         let text = String::from_utf8(self.read(path)?);
         text.map_err(|_| io::Error::new(ErrorKind::InvalidData, "the file is not valid UTF-8"))

@@ -12,11 +12,11 @@ use shoal_proto::TaskId;
 use shoal_proto::v1::{ContainerSpec, DumpLoader, LogDriver, PayloadReference, RegistryAuth, Task};
 use shoal_runtime::{ConsoleReader, ConsoleWriter};
 
-use super::super::scratch::Scratch;
 use super::Staged;
 use super::mounts::{self, Mounts};
 use crate::container::health::Check;
 use crate::container::{self, CreateParams, Sandbox, UnknownMode};
+use crate::helper::scratch::Scratch;
 use crate::host::random_bits;
 use crate::node::Node;
 use crate::task::{self, secrets_configs};

@@ -11,9 +11,9 @@ use shoal_proto::v1::{ContainerSpec, Mount, MountType, Task};
 use shoal_proto::volume::SINGLE_FILE;
 use shoal_runtime::{IdRange, PopulateMode, Rootfs, VolumeFiles, spec};
 
-use super::super::scratch::Scratch;
 use super::Staged;
 use crate::container::{clean, secret_config_paths};
+use crate::helper::scratch::Scratch;
 use crate::node::Node;
 
 /// Where the official images look for scripts that fill a new database.

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -62,7 +62,7 @@ enum ConnectError {
 }
 
 /// A running proxy, which stops when dropped.
-pub(in crate::build) struct GitProxy {
+pub struct GitProxy {
     port: u16,
     state: Arc<ProxyState>,
     _work: JoinSet<()>,
@@ -82,6 +82,28 @@ impl GitProxy {
         Self::with(ssrf_guard, Matcher::from_env()).await
     }
 
+    /// Starts a proxy for the Git source of a stack. Only a `trusted_host`, which an admin chose,
+    /// may be on loopback, link-local or an address for which `is_isolated` is true.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no loopback port is available.
+    pub async fn for_source(
+        trusted_host: Option<&str>,
+        is_isolated: impl Fn(IpAddr) -> bool + Send + Sync + 'static,
+    ) -> io::Result<Self> {
+        Self::open(SsrfGuard::new(trusted_host.unwrap_or_default(), Arc::new(is_isolated))).await
+    }
+
+    /// Returns the allowed addresses of `host`, for a protocol that cannot use the proxy.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the lookup fails or every address is blocked.
+    pub async fn lookup(&self, host: &str) -> io::Result<Vec<IpAddr>> {
+        Ok(self.state.ssrf_guard.lookup(host).await?.iter().map(SocketAddr::ip).collect())
+    }
+
     async fn with(ssrf_guard: SsrfGuard, proxies: Matcher) -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let port = listener.local_addr()?.port();
@@ -95,13 +117,13 @@ impl GitProxy {
 
     /// Returns the proxy URL for `ALL_PROXY` (curl(1)), with DNS resolution by the proxy. The URL
     /// contains the credentials.
-    pub(in crate::build) fn url(&self) -> String {
+    pub fn url(&self) -> String {
         let [user, password] = &self.state.credentials;
         format!("socks5h://{user}:{password}@{}:{}", Ipv4Addr::LOCALHOST, self.port)
     }
 
     /// Returns the reason for the most recent connection failure, which SOCKS cannot convey to Git.
-    pub(in crate::build) fn last_error(&self) -> Option<String> {
+    pub fn last_error(&self) -> Option<String> {
         self.state.last_error.lock().as_ref().map(ToString::to_string)
     }
 }
@@ -155,6 +177,7 @@ impl ProxyState {
         let connected = tokio::time::timeout(CONNECT_TIMEOUT, self.connect(&host, port)).await;
         match connected.unwrap_or_else(|_| Err(ConnectError::Timeout { host: host.clone() })) {
             Ok(mut server) => {
+                client.set_nodelay(true).and(server.set_nodelay(true))?;
                 client.write_all(&encode_reply(SUCCEEDED)).await?;
                 copy_bidirectional(&mut client, &mut server).await.map(drop)
             }
