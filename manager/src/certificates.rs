@@ -178,6 +178,11 @@ fn is_relevant(event: &Event) -> bool {
     })
 }
 
+/// Returns whether the holder of `pem` can serve `host` at present.
+pub(crate) fn is_valid_for(pem: &KeyPairPem, host: &str) -> bool {
+    verify::verify(pem.clone(), host, SystemTime::now()).is_ok()
+}
+
 /// Obtains certificates from their sources.
 pub(crate) struct Issuer {
     raft: Raft,
@@ -225,6 +230,9 @@ impl Issuer {
                     String::from_utf8_lossy(data).into_owned()
                 });
                 let pem = KeyPairPem { chain, key };
+                if store.dashboard_domain().is_some_and(|own| is_valid_for(&pem, &own.host)) {
+                    return Err(IssueError::Secret(verify::VerifyError::CoversDashboard));
+                }
                 return verify::verify(pem, &attempt.host, SystemTime::now())
                     .map_err(IssueError::Secret);
             }

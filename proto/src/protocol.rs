@@ -73,6 +73,8 @@ pub enum Feature {
     NewPorts,
     /// The ingress has [`crate::v1::IngressSettings::proxy_protocol`].
     ProxyProtocol,
+    /// The cluster can have a [`crate::v1::DashboardDomain`].
+    DashboardDomain,
     /// The cluster can limit published ports and routes to [`crate::v1::EdgeNodes`].
     EdgeNodes,
     /// The cluster can have [`crate::v1::FloatingAddress`]es.
@@ -117,6 +119,7 @@ impl Feature {
             | Self::MaintenancePages
             | Self::NewPorts
             | Self::ProxyProtocol
+            | Self::DashboardDomain
             | Self::EdgeNodes
             | Self::FloatingAddresses
             | Self::Mirrors

@@ -201,7 +201,8 @@ pub fn opens_ports(before: &Store, after: &Store) -> bool {
     let was_private = |node: &Node| before.node(node.id).is_some_and(|old| !includes(before, old));
     is_limited(before)
         && nodes(after).any(|node| is_ready(node) && was_private(node))
-        && after.services().any(|service| service.is_published() && !service.is_stopped())
+        && (after.dashboard_domain().is_some()
+            || after.services().any(|service| service.is_published() && !service.is_stopped()))
 }
 
 /// Names a port, or the HTTP routes, that an edge node served `before` and that none serves `after`.

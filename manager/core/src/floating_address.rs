@@ -53,7 +53,11 @@ pub(crate) fn node_settings(state: &IngressState) -> Option<IngressSettings> {
         },
         routed: state.address_webhook.is_some(),
     });
-    Some(IngressSettings { address_assignments: assignments.collect(), ..state.settings.clone()? })
+    Some(IngressSettings {
+        address_assignments: assignments.collect(),
+        dashboard: state.dashboard.clone(),
+        ..state.settings.clone()?
+    })
 }
 
 /// Keeps a restored cluster from taking the addresses of its original. Without a generation, a

@@ -7,6 +7,7 @@ pub(crate) mod backends;
 pub mod certificates;
 pub mod check;
 pub mod compatibility;
+pub mod dashboard;
 pub mod dns;
 pub(crate) mod forward_auth;
 pub(crate) mod health;
@@ -24,7 +25,7 @@ use shoal_proto::v1::{
 
 use crate::clock_random::Context;
 use crate::name::{NAME_RULE, is_name};
-use crate::store::{Changes, Service, Store};
+use crate::store::{Changes, Reserved, Service, Store};
 
 const DEFAULT_ACME_DIRECTORY: &str = "https://acme-v02.api.letsencrypt.org/directory";
 
@@ -34,6 +35,12 @@ pub enum IngressError {
     /// A host or setting is invalid.
     #[error(transparent)]
     Invalid(#[from] RouteError),
+    /// The host cannot be the dashboard's domain.
+    #[error(transparent)]
+    Domain(#[from] dashboard::DomainError),
+    /// The host is the dashboard's domain, or a wildcard that matches it.
+    #[error("{0} is the dashboard's domain, and cannot be shared with stacks")]
+    DashboardHost(String),
     /// A stack name is invalid.
     #[error("stack {0:?}: {rule}", rule = NAME_RULE)]
     StackName(String),
@@ -158,6 +165,9 @@ pub fn share(
     changes: &mut Changes,
 ) -> Result<Vec<String>, IngressError> {
     check_host(host)?;
+    if let Some(own) = dashboard::matched_by(store, host).filter(|_| !stacks.is_empty()) {
+        return Err(IngressError::DashboardHost(own.to_owned()));
+    }
     if let Some(name) = stacks.iter().find(|name| !is_name(name)) {
         return Err(IngressError::StackName(name.clone()));
     }
@@ -178,7 +188,26 @@ pub(crate) fn port_conflict<'a>(
     store: &'a Store,
     settings: &IngressSettings,
 ) -> Option<(u16, &'a Service)> {
-    settings.ports().into_iter().filter(|_| store.has_routes()).find_map(|port| {
+    port_holder(store, settings).filter(|_| store.has_routes())
+}
+
+/// Returns a port that the ingress would take with its first route, if another stack than `own` has
+/// reserved it.
+pub(crate) fn reserved_port(store: &Store, own: Option<StackId>) -> Option<Reserved> {
+    if store.has_routes() {
+        return None;
+    }
+    let needed = settings(store).ports().map(u32::from);
+    let (stack, port) = store.reserved_ports(own).find(|(_, port)| {
+        port.protocol() == PortProtocol::Tcp
+            && needed.iter().any(|number| port.published_ports().contains(number))
+    })?;
+    Some(Reserved { name: port.reservation_name(), stack: stack.spec.name.clone() })
+}
+
+/// Returns a port of the ingress that a service publishes, with that service.
+fn port_holder<'a>(store: &'a Store, settings: &IngressSettings) -> Option<(u16, &'a Service)> {
+    settings.ports().into_iter().find_map(|port| {
         let spec = PortSpec {
             published_port: port.into(),
             protocol: PortProtocol::Tcp.into(),
@@ -192,8 +221,9 @@ pub(crate) fn port_conflict<'a>(
 
 /// Returns a port that routes would need and that `service` would publish, if it had `spec`.
 pub(crate) fn port_taken_by(store: &Store, service: &Service, spec: &ServiceSpec) -> Option<u16> {
-    let has_routes =
-        !spec.routes.is_empty() || store.routed_services().any(|one| one.id != service.id);
+    let has_routes = !spec.routes.is_empty()
+        || store.dashboard_domain().is_some()
+        || store.routed_services().any(|one| one.id != service.id);
     settings(store).ports().into_iter().filter(|_| has_routes).find(|port| {
         let own = PortSpec { published_port: (*port).into(), ..PortSpec::default() };
         spec.ports.iter().any(|port| port.overlaps(&own))

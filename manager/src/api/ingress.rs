@@ -1,13 +1,14 @@
 //! The `Ingress` service.
 
 use shoal_core::host_firewall;
-use shoal_core::ingress::{self, IngressError, certificates};
+use shoal_core::ingress::{self, IngressError, certificates, dashboard};
 use shoal_core::lookup;
 use shoal_proto::v1::ingress_server::Ingress;
 use shoal_proto::v1::{
-    GetIngressRequest, GetIngressResponse, ListDnsProvidersRequest, ListDnsProvidersResponse,
-    ListRoutesRequest, ListRoutesResponse, RemoveDnsProviderRequest, RemoveDnsProviderResponse,
-    RenewHostRequest, RenewHostResponse, SetDnsProviderRequest, SetDnsProviderResponse,
+    GetIngressRequest, GetIngressResponse, KeyPairPem, ListDnsProvidersRequest,
+    ListDnsProvidersResponse, ListRoutesRequest, ListRoutesResponse, RemoveDnsProviderRequest,
+    RemoveDnsProviderResponse, RenewHostRequest, RenewHostResponse, SetDashboardDomainRequest,
+    SetDashboardDomainResponse, SetDnsProviderRequest, SetDnsProviderResponse,
     SetMaintenanceRequest, SetMaintenanceResponse, ShareHostRequest, ShareHostResponse,
     UpdateIngressRequest, UpdateIngressResponse,
 };
@@ -15,7 +16,7 @@ use tonic::{Request, Response, Status};
 
 use super::Api;
 use super::error::not_found;
-use crate::certificates::acme;
+use crate::certificates::{acme, is_valid_for};
 
 #[tonic::async_trait]
 impl Ingress for Api {
@@ -62,6 +63,8 @@ impl Ingress for Api {
             acme: Some(ingress::acme_settings(&store)),
             addresses: shoal_core::floating_address::statuses(&store),
             has_address_webhook: state.address_webhook.is_some(),
+            dashboard: dashboard::status(&store),
+            public_url: dashboard::public_url(&store).unwrap_or_default(),
             shared_hosts: state.shared_hosts,
             internal_ca_pem: state.internal_ca.unwrap_or_default().chain,
         }))
@@ -74,6 +77,7 @@ impl Ingress for Api {
         let UpdateIngressRequest { mut settings, acme, addresses } = request.into_inner();
         if let Some(settings) = &mut settings {
             settings.address_assignments.clear();
+            settings.dashboard = None;
         }
         let checked = acme.iter().try_for_each(acme::check_settings);
         checked.map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -93,6 +97,19 @@ impl Ingress for Api {
         request: Request<SetMaintenanceRequest>,
     ) -> Result<Response<SetMaintenanceResponse>, Status> {
         self.change_maintenance(request.get_ref()).await.map(Response::new)
+    }
+
+    async fn set_dashboard_domain(
+        &self,
+        request: Request<SetDashboardDomainRequest>,
+    ) -> Result<Response<SetDashboardDomainResponse>, Status> {
+        let request = request.get_ref();
+        self.change(|store, context, changes| {
+            let covers = |pem: &KeyPairPem| is_valid_for(pem, &request.host);
+            dashboard::set(store, request, &covers, context, changes).map_err(to_status)
+        })
+        .await?;
+        Ok(Response::new(SetDashboardDomainResponse {}))
     }
 
     async fn share_host(
@@ -147,6 +164,8 @@ fn to_status(error: IngressError) -> Status {
     match error {
         IngressError::Invalid(_) | IngressError::StackName(_) => Status::invalid_argument(message),
         IngressError::PortTaken { .. }
+        | IngressError::Domain(_)
+        | IngressError::DashboardHost(_)
         | IngressError::ProxyProtocolUnsupported
         | IngressError::NoTrustedProxy => Status::failed_precondition(message),
         IngressError::UnknownHost(_) => Status::not_found(message),

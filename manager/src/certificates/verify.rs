@@ -27,6 +27,10 @@ pub(super) enum VerifyError {
     WrongHost(String),
     #[error("the certificate has expired")]
     Expired,
+    #[error(
+        "the certificate is also valid for the dashboard's domain, so workers must not hold it"
+    )]
+    CoversDashboard,
 }
 
 pub(super) fn verify(

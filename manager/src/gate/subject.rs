@@ -36,6 +36,7 @@ impl Subject {
             }
             (Route::Container(_), _)
             | (_, "PullImage" | "PushImage" | "RemoveImage" | "CreateImageIndex" | "SaveImages")
+            | (_, "ListVolumeDirectory" | "ReadVolumeFile")
             | (_, "CreateVolume" | "RemoveVolume" | "ExportVolume" | "SyncVolume") => {
                 target(message)?
             }
@@ -58,6 +59,10 @@ impl Subject {
                 }
                 _ => None,
             },
+            "ReadVolumeFile" => {
+                let path = v1::ReadVolumeFileRequest::decode(message)?.path;
+                Some(("path", String::from_utf8_lossy(&path).into_owned()))
+            }
             "CopyFromContainer" => {
                 Some(("path", v1::CopyFromContainerRequest::decode(message)?.path))
             }

@@ -22228,6 +22228,146 @@ crate::grpc::wire_message!(GetConfigRequest);
 crate::grpc::wire_message!(GetConfigResponse);
 crate::grpc::wire_message!(RemoveConfigRequest);
 crate::grpc::wire_message!(RemoveConfigResponse);
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListVolumeDirectoryRequest {
+    /// Volume name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Identity that the node's copy must have. If empty, any copy is read.
+    #[prost(string, tag = "2")]
+    pub copy_id: ::prost::alloc::string::String,
+    /// Path of the directory within the volume. Empty for its root.
+    #[prost(bytes = "vec", tag = "3")]
+    pub path: ::prost::alloc::vec::Vec<u8>,
+    /// List only the names that sort after this name, which is the last of the previous page.
+    #[prost(bytes = "vec", tag = "4")]
+    pub after: ::prost::alloc::vec::Vec<u8>,
+}
+impl ::prost::Name for ListVolumeDirectoryRequest {
+    const NAME: &'static str = "ListVolumeDirectoryRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListVolumeDirectoryRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListVolumeDirectoryRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListVolumeDirectoryResponse {
+    /// Up to 500 entries, sorted bytewise by name.
+    #[prost(message, repeated, tag = "1")]
+    pub entries: ::prost::alloc::vec::Vec<VolumeEntry>,
+    /// The value of `after` for the next page. Empty on the last page.
+    #[prost(bytes = "vec", tag = "2")]
+    pub next: ::prost::alloc::vec::Vec<u8>,
+}
+impl ::prost::Name for ListVolumeDirectoryResponse {
+    const NAME: &'static str = "ListVolumeDirectoryResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListVolumeDirectoryResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListVolumeDirectoryResponse".into()
+    }
+}
+/// A directory entry. For a symlink within the volume, the attributes are those of its target.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumeEntry {
+    /// File name.
+    #[prost(bytes = "vec", tag = "1")]
+    pub name: ::prost::alloc::vec::Vec<u8>,
+    /// File type.
+    #[prost(enumeration = "VolumeEntryKind", tag = "2")]
+    pub kind: i32,
+    /// Size of a regular file in bytes.
+    #[prost(uint64, tag = "3")]
+    pub size: u64,
+    /// Permission bits.
+    #[prost(uint32, tag = "4")]
+    pub mode: u32,
+    /// Numeric owner.
+    #[prost(uint32, tag = "5")]
+    pub uid: u32,
+    /// Numeric group.
+    #[prost(uint32, tag = "6")]
+    pub gid: u32,
+    /// Modification time. Unset if it is out of range.
+    #[prost(message, optional, tag = "7")]
+    pub modified_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Target of a symlink. Empty for other files.
+    #[prost(bytes = "vec", tag = "8")]
+    pub link_target: ::prost::alloc::vec::Vec<u8>,
+}
+impl ::prost::Name for VolumeEntry {
+    const NAME: &'static str = "VolumeEntry";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.VolumeEntry".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.VolumeEntry".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadVolumeFileRequest {
+    /// Volume name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Identity that the node's copy must have. If empty, any copy is read.
+    #[prost(string, tag = "2")]
+    pub copy_id: ::prost::alloc::string::String,
+    /// Path of the file within the volume.
+    #[prost(bytes = "vec", tag = "3")]
+    pub path: ::prost::alloc::vec::Vec<u8>,
+}
+impl ::prost::Name for ReadVolumeFileRequest {
+    const NAME: &'static str = "ReadVolumeFileRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ReadVolumeFileRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ReadVolumeFileRequest".into()
+    }
+}
+/// The type of a directory entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum VolumeEntryKind {
+    Unspecified = 0,
+    /// A regular file.
+    File = 1,
+    /// A directory.
+    Directory = 2,
+    /// A FIFO, socket or device, or a symlink whose target is missing or outside the volume.
+    Unreadable = 3,
+}
+impl VolumeEntryKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "VOLUME_ENTRY_KIND_UNSPECIFIED",
+            Self::File => "VOLUME_ENTRY_KIND_FILE",
+            Self::Directory => "VOLUME_ENTRY_KIND_DIRECTORY",
+            Self::Unreadable => "VOLUME_ENTRY_KIND_UNREADABLE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "VOLUME_ENTRY_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "VOLUME_ENTRY_KIND_FILE" => Some(Self::File),
+            "VOLUME_ENTRY_KIND_DIRECTORY" => Some(Self::Directory),
+            "VOLUME_ENTRY_KIND_UNREADABLE" => Some(Self::Unreadable),
+            _ => None,
+        }
+    }
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Volume {
     #[prost(string, tag = "1")]
@@ -22768,6 +22908,36 @@ pub mod volumes_client {
             );
             crate::grpc::client::Connection(&mut self.inner).stream(call)
         }
+        /// Lists a directory in a volume. Follows no symlink out of the volume.
+        pub fn list_volume_directory(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListVolumeDirectoryRequest>,
+        ) -> crate::grpc::Reply<'_, super::ListVolumeDirectoryResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Volumes/ListVolumeDirectory",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Streams a regular file in a volume, up to the size that it has at the start of the call.
+        pub fn read_volume_file(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReadVolumeFileRequest>,
+        ) -> crate::grpc::Reply<'_, tonic::Streaming<super::VolumeChunk>>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Volumes/ReadVolumeFile",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).stream(call)
+        }
         /// Uploads the tar archive for Control.StartVolumeImport. The operation records the result.
         pub fn import_volume(
             &mut self,
@@ -22936,6 +23106,28 @@ pub mod volumes_server {
             request: tonic::Request<super::ExportVolumeRequest>,
         ) -> std::result::Result<
             tonic::Response<Self::ExportVolumeStream>,
+            tonic::Status,
+        >;
+        /// Lists a directory in a volume. Follows no symlink out of the volume.
+        async fn list_volume_directory(
+            &self,
+            request: tonic::Request<super::ListVolumeDirectoryRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListVolumeDirectoryResponse>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the ReadVolumeFile method.
+        type ReadVolumeFileStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::VolumeChunk, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Streams a regular file in a volume, up to the size that it has at the start of the call.
+        async fn read_volume_file(
+            &self,
+            request: tonic::Request<super::ReadVolumeFileRequest>,
+        ) -> std::result::Result<
+            tonic::Response<Self::ReadVolumeFileStream>,
             tonic::Status,
         >;
         /// Uploads the tar archive for Control.StartVolumeImport. The operation records the result.
@@ -23128,6 +23320,20 @@ pub mod volumes_server {
                         Responses::stream,
                     )
                 }
+                "/shoal.v1.Volumes/ListVolumeDirectory" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_volume_directory(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Volumes/ReadVolumeFile" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::read_volume_file(s, r),
+                        Responses::stream,
+                    )
+                }
                 "/shoal.v1.Volumes/ImportVolume" => {
                     call.with_stream(
                         inner,
@@ -23223,6 +23429,9 @@ crate::grpc::wire_message!(RemoveVolumeResponse);
 crate::grpc::wire_message!(PruneVolumesRequest);
 crate::grpc::wire_message!(PruneVolumesResponse);
 crate::grpc::wire_message!(ExportVolumeRequest);
+crate::grpc::wire_message!(ListVolumeDirectoryRequest);
+crate::grpc::wire_message!(ListVolumeDirectoryResponse);
+crate::grpc::wire_message!(ReadVolumeFileRequest);
 crate::grpc::wire_message!(ImportVolumeResponse);
 crate::grpc::wire_message!(SyncVolumeRequest);
 crate::grpc::wire_message!(SyncVolumeResponse);
@@ -30116,6 +30325,9 @@ pub struct IngressSettings {
     /// Only set in the settings that managers send to nodes. See UpdateIngressRequest.addresses.
     #[prost(message, repeated, tag = "123")]
     pub address_assignments: ::prost::alloc::vec::Vec<AddressAssignment>,
+    /// Only set in the settings that managers send to nodes. See SetDashboardDomain.
+    #[prost(message, optional, tag = "169")]
+    pub dashboard: ::core::option::Option<DashboardDomain>,
 }
 impl ::prost::Name for IngressSettings {
     const NAME: &'static str = "IngressSettings";
@@ -30125,6 +30337,29 @@ impl ::prost::Name for IngressSettings {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.IngressSettings".into()
+    }
+}
+/// The host whose TLS connections the ingress passes through to the managers.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DashboardDomain {
+    /// Host name.
+    #[prost(string, tag = "1")]
+    pub host: ::prost::alloc::string::String,
+    /// Where the certificate is obtained from: ACME or the internal CA.
+    #[prost(enumeration = "RouteTls", tag = "2")]
+    pub tls: i32,
+    /// Key with which proxies authenticate the addresses of their clients. Never sent to users.
+    #[prost(string, tag = "3")]
+    pub passthrough_key: ::prost::alloc::string::String,
+}
+impl ::prost::Name for DashboardDomain {
+    const NAME: &'static str = "DashboardDomain";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.DashboardDomain".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.DashboardDomain".into()
     }
 }
 /// Settings for ordering certificates with ACME (RFC 8555).
@@ -30202,6 +30437,13 @@ pub struct GetIngressResponse {
     /// Whether a webhook moves the floating addresses.
     #[prost(bool, tag = "124")]
     pub has_address_webhook: bool,
+    /// The domain of the dashboard and the API, as a route without a service. Unset if there is none.
+    #[prost(message, optional, tag = "169")]
+    pub dashboard: ::core::option::Option<RouteStatus>,
+    /// The URL that links to the dashboard start with, without a trailing slash. Empty if the cluster
+    /// has neither a dashboard domain nor a dashboard URL.
+    #[prost(string, tag = "170")]
+    pub public_url: ::prost::alloc::string::String,
 }
 impl ::prost::Name for GetIngressResponse {
     const NAME: &'static str = "GetIngressResponse";
@@ -30308,6 +30550,38 @@ impl ::prost::Name for RenewHostResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.RenewHostResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetDashboardDomainRequest {
+    /// Host name. Empty to remove the domain.
+    #[prost(string, tag = "1")]
+    pub host: ::prost::alloc::string::String,
+    /// ACME or the internal CA. Defaults to the host's current setting, then to the internal CA for a
+    /// private name such as shoal.lan, and otherwise to ACME.
+    #[prost(enumeration = "RouteTls", optional, tag = "2")]
+    pub tls: ::core::option::Option<i32>,
+}
+impl ::prost::Name for SetDashboardDomainRequest {
+    const NAME: &'static str = "SetDashboardDomainRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.SetDashboardDomainRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.SetDashboardDomainRequest".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetDashboardDomainResponse {}
+impl ::prost::Name for SetDashboardDomainResponse {
+    const NAME: &'static str = "SetDashboardDomainResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.SetDashboardDomainResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.SetDashboardDomainResponse".into()
     }
 }
 /// Generated client implementations.
@@ -30542,6 +30816,22 @@ pub mod ingress_client {
             );
             crate::grpc::client::Connection(&mut self.inner).message(call)
         }
+        /// Serves the dashboard and the API on a host name, or stops doing so. The certificate is obtained
+        /// after the call returns; GetIngress reports its state.
+        pub fn set_dashboard_domain(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetDashboardDomainRequest>,
+        ) -> crate::grpc::Reply<'_, super::SetDashboardDomainResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Ingress/SetDashboardDomain",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
     }
 }
 /// Generated server implementations.
@@ -30636,6 +30926,15 @@ pub mod ingress_server {
             request: tonic::Request<super::RenewHostRequest>,
         ) -> std::result::Result<
             tonic::Response<super::RenewHostResponse>,
+            tonic::Status,
+        >;
+        /// Serves the dashboard and the API on a host name, or stops doing so. The certificate is obtained
+        /// after the call returns; GetIngress reports its state.
+        async fn set_dashboard_domain(
+            &self,
+            request: tonic::Request<super::SetDashboardDomainRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetDashboardDomainResponse>,
             tonic::Status,
         >;
     }
@@ -30796,6 +31095,13 @@ pub mod ingress_server {
                         Responses::message,
                     )
                 }
+                "/shoal.v1.Ingress/SetDashboardDomain" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::set_dashboard_domain(s, r),
+                        Responses::message,
+                    )
+                }
                 _ => {
                     Box::pin(async move {
                         let mut response = http::Response::new(
@@ -30856,7 +31162,9 @@ crate::grpc::wire_message!(ShareHostRequest);
 crate::grpc::wire_message!(ShareHostResponse);
 crate::grpc::wire_message!(RenewHostRequest);
 crate::grpc::wire_message!(RenewHostResponse);
-/// Cluster-wide ingress state. Only `settings` is sent to workers.
+crate::grpc::wire_message!(SetDashboardDomainRequest);
+crate::grpc::wire_message!(SetDashboardDomainResponse);
+/// Cluster-wide ingress state. Only `settings` and `dashboard` are sent to workers.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct IngressState {
     #[prost(message, optional, tag = "1")]
@@ -30878,6 +31186,8 @@ pub struct IngressState {
     pub addresses: ::prost::alloc::vec::Vec<FloatingAddress>,
     #[prost(message, optional, tag = "124")]
     pub address_webhook: ::core::option::Option<AddressWebhook>,
+    #[prost(message, optional, tag = "169")]
+    pub dashboard: ::core::option::Option<DashboardDomain>,
 }
 impl ::prost::Name for IngressState {
     const NAME: &'static str = "IngressState";
@@ -31077,6 +31387,9 @@ pub struct ProxyClusterAddresses {
     /// Gateway addresses of the container networks, with the prefix lengths of their subnets.
     #[prost(string, repeated, tag = "2")]
     pub gateways: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Node ports of the managers that serve the dashboard's domain, as IP:PORT in order of preference.
+    #[prost(string, repeated, tag = "169")]
+    pub managers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for ProxyClusterAddresses {
     const NAME: &'static str = "ProxyClusterAddresses";
@@ -33063,6 +33376,9 @@ pub struct Peer {
     /// Whether the node is not an edge node: it opens no ingress-mode port and runs no HTTP ingress.
     #[prost(bool, tag = "70")]
     pub private: bool,
+    /// Whether the node is a manager of a cluster that has a dashboard domain.
+    #[prost(bool, tag = "169")]
+    pub serves_dashboard: bool,
 }
 impl ::prost::Name for Peer {
     const NAME: &'static str = "Peer";

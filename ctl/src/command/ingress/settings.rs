@@ -63,7 +63,7 @@ pub(super) async fn update(client: &mut Client, args: Update) -> anyhow::Result<
         access_log: args.access_log.unwrap_or(settings.access_log),
         proxy_protocol: args.proxy_protocol,
         trusted_proxies,
-        address_assignments: Vec::new(),
+        ..IngressSettings::default()
     };
     let acme = AcmeSettings {
         directory: args.acme_directory.unwrap_or(acme.directory),

@@ -261,9 +261,11 @@ impl Policy<'_> {
             | "CancelVolumeOperation"
             | "ResetVolume"
             | "RemoveClusterVolume" => {}
-            "CompareVolumeFiles" | "ExportVolume" | "RemoveVolume" => {
-                self.check_volume(&target(message)?)?
-            }
+            "CompareVolumeFiles"
+            | "ExportVolume"
+            | "ListVolumeDirectory"
+            | "ReadVolumeFile"
+            | "RemoveVolume" => self.check_volume(&target(message)?)?,
             "BackUpVolume" => {
                 let request = v1::BackUpVolumeRequest::decode(message)?;
                 self.check_repository(request.repository.as_ref())?;

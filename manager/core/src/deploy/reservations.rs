@@ -36,15 +36,7 @@ pub(super) fn check(
 
 /// Returns a reserved port that the ingress would take if `service` had the first route.
 fn ingress_port_conflict(store: &Store, service: &Service) -> Option<Reserved> {
-    if store.has_routes() || service.routes().is_empty() {
-        return None;
-    }
-    let needed = ingress::settings(store).ports().map(u32::from);
-    let (stack, port) = store.reserved_ports(service.stack).find(|(_, port)| {
-        port.protocol() == PortProtocol::Tcp
-            && needed.iter().any(|number| port.published_ports().contains(number))
-    })?;
-    Some(Reserved { name: port.reservation_name(), stack: stack.spec.name.clone() })
+    service.routes().first().and_then(|_| ingress::reserved_port(store, service.stack))
 }
 
 /// Records that `stack` gives up the reservations in `names`. A port without a protocol stands for

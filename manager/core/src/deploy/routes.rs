@@ -31,6 +31,9 @@ pub enum RouteProblem {
         /// Name of the stack, or of a service outside a stack.
         owner: String,
     },
+    /// The route matches the named host.
+    #[error("{0} is the dashboard's domain, which no route may match; choose another host")]
+    DashboardHost(String),
     /// The DNS providers do not allow the route.
     #[error(transparent)]
     Dns(ingress::dns::DnsError),
@@ -130,6 +133,9 @@ pub(super) fn check(store: &Store, changes: &Changes) -> Result<(), DeployError>
     check_shared_certificates(store, &after, &written)?;
     for service in &written {
         for (index, route) in service.routes().iter().enumerate() {
+            if let Some(host) = ingress::dashboard::matched_by(store, &route.host) {
+                return Err(error(service, index, RouteProblem::DashboardHost(host.to_owned())));
+            }
             ingress::dns::wildcard::check_route(store, after.host_owner(service), route)
                 .map_err(|why| error(service, index, RouteProblem::Dns(why)))?;
             check_route(&after, service, route, &mut parsed)

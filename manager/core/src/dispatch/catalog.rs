@@ -16,7 +16,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use prost::Message as _;
 use shoal_proto::v1::assignment_change::Change;
-use shoal_proto::v1::{AssignmentChange, NodeState, PayloadKind, Peer, TaskState};
+use shoal_proto::v1::{AssignmentChange, ClusterState, NodeState, PayloadKind, Peer, TaskState};
 use shoal_proto::{ContainerId, NetworkId, NodeId, PayloadId, ServiceId, TaskId};
 
 use crate::dispatch::standby;
@@ -187,11 +187,12 @@ impl Catalog {
                 {
                     touched.extend(store.stack_services(new.id).map(|one| Key::Service(one.id)));
                 }
-                // Every peer carries the settings for encryption, cloud metadata, isolation and
-                // edge nodes.
+                // Every peer carries the settings for encryption, cloud metadata, isolation, edge
+                // nodes and the dashboard.
                 Event::Put { old: Some(Object::Cluster(old)), new: Object::Cluster(new) }
                     if old.state.encryption != new.state.encryption
                         || old.state.spec != new.state.spec
+                        || has_dashboard(&old.state) != has_dashboard(&new.state)
                         || old.state.edge_constraints != new.state.edge_constraints
                         || old.state.recovery != new.state.recovery =>
                 {
@@ -595,6 +596,10 @@ fn liveness_changed(event: &Event) -> bool {
     }
 }
 
+fn has_dashboard(state: &ClusterState) -> bool {
+    state.ingress.as_ref().is_some_and(|ingress| ingress.dashboard.is_some())
+}
+
 fn is_down(node: &Node) -> bool {
     node.status.state() == NodeState::Down
 }
@@ -611,6 +616,7 @@ fn peer(store: &Store, node: &Node) -> Peer {
         encryption,
         private: !edge::includes(store, node),
         isolated: store.is_isolated(),
+        serves_dashboard: crate::ingress::dashboard::is_served_by(store, node),
         block_cloud_metadata: Settings::from_store(store).block_cloud_metadata,
     }
 }

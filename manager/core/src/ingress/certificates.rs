@@ -10,7 +10,7 @@ use shoal_proto::api::time::{system_time, timestamp};
 use shoal_proto::v1::{CertificateStatus, HttpRoute, KeyPairPem, PayloadReference, RouteTls};
 use shoal_proto::{CertificateId, PayloadId};
 
-use super::{IngressError, acme_settings, dns};
+use super::{IngressError, acme_settings, dashboard, dns};
 use crate::clock_random::Context;
 use crate::store::{Certificate, Changes, Meta, Object, Store};
 
@@ -26,6 +26,8 @@ const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 24 * 3600);
 const MAX_ERROR_CHARS: usize = 1000;
 /// Maximum number of records changed at once, which bounds the size of a Raft entry.
 const MAX_BATCH_SIZE: usize = 100;
+/// Starts the source of a record whose key stays on the managers, even after the domain is removed.
+const DASHBOARD_PREFIX: &str = "dashboard ";
 
 /// Where a certificate is obtained from.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -88,6 +90,8 @@ pub struct Attempt {
     pub source: Source,
     /// Name of the DNS provider that can validate the host.
     pub dns_provider: Option<String>,
+    /// Whether the host is the dashboard's domain.
+    pub is_dashboard: bool,
 }
 
 /// The leader's next actions.
@@ -148,7 +152,7 @@ fn sources(store: &Store) -> BTreeMap<&str, Attempt> {
         for host in &provider.wildcards {
             let source = Source::Acme(directory.clone());
             let dns_provider = Some(provider.name.clone());
-            sources.insert(host.as_str(), Attempt { host: host.clone(), source, dns_provider });
+            sources.insert(host.as_str(), Attempt::new(host, source, dns_provider));
         }
     }
     for (host, (source, owner)) in routed {
@@ -156,10 +160,28 @@ fn sources(store: &Store) -> BTreeMap<&str, Attempt> {
         if !is_acme || !dns::wildcard::is_used_by(store, host, owner) {
             let provider = dns::provider_for(store, host, owner).filter(|_| is_acme);
             let dns_provider = provider.map(|provider| provider.name.clone());
-            sources.insert(host, Attempt { host: host.to_owned(), source, dns_provider });
+            sources.insert(host, Attempt::new(host, source, dns_provider));
         }
     }
+    if let Some(domain) = store.dashboard_domain() {
+        // A deploy and the new domain may have passed their checks at the same time.
+        sources.retain(|host, _| dashboard::matched_by(store, host).is_none());
+        let attempt = match domain.tls() {
+            RouteTls::Internal => Attempt::new(&domain.host, Source::Internal, None),
+            _ => {
+                let provider = dns::any_provider_for(store, &domain.host);
+                let name = provider.map(|provider| provider.name.clone());
+                Attempt::new(&domain.host, Source::Acme(directory), name)
+            }
+        };
+        sources.insert(&domain.host, Attempt { is_dashboard: true, ..attempt });
+    }
     sources
+}
+
+/// Returns whether a record is or was that of the dashboard's domain. Proxies never get its key.
+pub(crate) fn is_for_dashboard(record: &Certificate) -> bool {
+    record.source.starts_with(DASHBOARD_PREFIX)
 }
 
 /// Returns the certificate record that applies to a host: its own, or that of a shared wildcard.
@@ -235,16 +257,28 @@ pub fn renew_now(
 }
 
 impl Attempt {
+    fn new(host: &str, source: Source, dns_provider: Option<String>) -> Self {
+        Self { host: host.to_owned(), source, dns_provider, is_dashboard: false }
+    }
+
+    fn stored_source(&self) -> String {
+        format!("{}{}", if self.is_dashboard { DASHBOARD_PREFIX } else { "" }, self.source)
+    }
+
     /// Returns the host's record, unless it has another source.
     pub(super) fn record<'a>(&self, store: &'a Store) -> Option<&'a Certificate> {
         let record = store.certificate_by_host(&self.host)?;
-        (record.source == self.source.to_string()).then_some(&**record)
+        (record.source == self.stored_source()).then_some(&**record)
     }
 
     /// Returns a record that is due now. It keeps any previous certificate until it is replaced.
     fn new_record(&self, store: &Store, context: &mut Context<'_>) -> Certificate {
         let old = store.certificate_by_host(&self.host).map(|old| (**old).clone());
         let (id, meta, status, pem, dns_challenges) = match old {
+            // A key never passes from the managers to the proxies, or the reverse.
+            Some(old) if is_for_dashboard(&old) != self.is_dashboard => {
+                (old.id, old.meta, CertificateStatus::default(), None, old.dns_challenges)
+            }
             Some(old) => (old.id, old.meta, old.status, old.pem, old.dns_challenges),
             None => {
                 let id = CertificateId::from_random(context.bits());
@@ -259,7 +293,7 @@ impl Attempt {
             failures: 0,
             ..status
         };
-        let (source, challenges) = (self.source.to_string(), BTreeMap::new());
+        let (source, challenges) = (self.stored_source(), BTreeMap::new());
         Certificate {
             id,
             meta,

@@ -63,6 +63,11 @@ pub fn node_error(store: &Store, node: &Node) -> Option<String> {
     if !is_outdated(node) || !edge::includes(store, node) {
         return None;
     }
+    if store.dashboard_domain().is_some() {
+        return Some(
+            "it serves neither the dashboard's domain nor newer routes; upgrade it".to_owned(),
+        );
+    }
     let refused = store.routed_services().find(|one| {
         let pages = super::maintenance::of_service(store, one);
         has_new_options(&one.spec)

@@ -119,6 +119,12 @@ pub fn provider_for<'a>(store: &'a Store, host: &str, owner: &str) -> Option<&'a
     closest(accounts(store), host).into_iter().find(|provider| admits(provider, owner))
 }
 
+/// Returns the provider that validates a host of the cluster itself, whichever stacks it admits.
+#[must_use]
+pub fn any_provider_for<'a>(store: &'a Store, host: &str) -> Option<&'a DnsProvider> {
+    closest(accounts(store), host).first().copied()
+}
+
 /// Returns the account that writes the record `name`, to which a CNAME record may have led from a
 /// zone of `own`. Returns `None` if the name is in a zone that excludes stacks that `own` admits,
 /// because their users may control that CNAME record.
@@ -167,6 +173,9 @@ fn check(store: &Store, provider: &DnsProvider) -> Result<(), RouteError> {
         let is_valid = host.starts_with('*') && check_host(host).is_ok();
         let expected = "*.DOMAIN in one of the provider's zones";
         require(is_valid && zone_len(provider, host).is_some(), "wildcard", host, expected)?;
+        let expected = "a wildcard that does not match the dashboard's domain, because workers \
+                        hold its key";
+        require(super::dashboard::matched_by(store, host).is_none(), "wildcard", host, expected)?;
         let is_free = others.iter().all(|other| !other.wildcards.contains(host));
         require(is_free, "wildcard", host, "a wildcard that no other provider has")?;
     }
@@ -286,5 +295,10 @@ fn hosts_losing_provider<'a>(store: &'a Store, after: &[DnsAccount]) -> BTreeSet
                 && !closest(after, host).iter().any(|provider| admits(provider, owner))
         }));
     }
+    hosts.extend(store.dashboard_domain().map(|domain| domain.host.as_str()).filter(|host| {
+        store.certificate_by_host(host).is_some_and(|one| !one.status.dns_provider.is_empty())
+            && any_provider_for(store, host).is_some()
+            && closest(after, host).is_empty()
+    }));
     hosts
 }

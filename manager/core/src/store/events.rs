@@ -391,6 +391,7 @@ fn cluster(old: &ClusterState, new: &ClusterState) -> Option<EntryBuilder> {
         let ingress = state.ingress.clone().unwrap_or_default();
         (ingress.settings, ingress.acme, ingress.shared_hosts)
     };
+    let domain = |state: &ClusterState| state.ingress.as_ref()?.dashboard.clone();
     let dns = |state: &ClusterState| state.ingress.clone().unwrap_or_default().dns_accounts;
     let addresses = |state: &ClusterState| {
         let ingress = state.ingress.clone().unwrap_or_default();
@@ -402,6 +403,7 @@ fn cluster(old: &ClusterState, new: &ClusterState) -> Option<EntryBuilder> {
         ("floating addresses", addresses(old) != addresses(new)),
         ("name", old.name != new.name),
         ("dashboard URL", old.dashboard_url != new.dashboard_url),
+        ("dashboard domain", domain(old) != domain(new)),
         ("DNS providers", dns(old) != dns(new)),
         ("silences", old.silences != new.silences),
         ("encryption", old.encryption != new.encryption),

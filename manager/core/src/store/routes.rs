@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use shoal_proto::v1::HttpRoute;
+use shoal_proto::v1::{DashboardDomain, HttpRoute};
 
 use super::{Key, Service, Stack, Store};
 
@@ -65,10 +65,16 @@ impl Service {
 }
 
 impl Store {
-    /// Returns whether any service has a route.
+    /// Returns whether the ingress runs, because a service has a route or the dashboard a domain.
     #[must_use]
     pub fn has_routes(&self) -> bool {
-        !self.claims.routes.0.is_empty()
+        !self.claims.routes.0.is_empty() || self.dashboard_domain().is_some()
+    }
+
+    /// Returns the domain of the dashboard and the API.
+    #[must_use]
+    pub fn dashboard_domain(&self) -> Option<&DashboardDomain> {
+        self.cluster()?.state.ingress.as_ref()?.dashboard.as_ref()
     }
 
     /// Returns the services that have routes, in ID order.

@@ -124,6 +124,7 @@ impl Agent {
                     encryption: crate::encryption::peer(store, node),
                     private: !crate::edge::includes(store, node),
                     isolated: store.is_isolated(),
+                    serves_dashboard: crate::ingress::dashboard::is_served_by(store, node),
                     block_cloud_metadata: crate::settings::Settings::from_store(store)
                         .block_cloud_metadata,
                     overlay_address: v1::Node::from(&**node).overlay_address,

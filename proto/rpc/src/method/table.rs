@@ -245,6 +245,7 @@ const INGRESS: &[Method] = &[
     rpc("RemoveDnsProvider", Operator, Leader),
     rpc("ShareHost", Operator, Leader),
     rpc("RenewHost", Operator, Leader),
+    rpc("SetDashboardDomain", Operator, Leader).idempotent(),
 ];
 
 const LOCK: &[Method] = &[rpc("Unlock", LocalOperator, Local)];
@@ -313,6 +314,8 @@ const VOLUMES: &[Method] = &[
     rpc("RemoveVolume", Operator, Node).deployer(),
     rpc("PruneVolumes", Operator, Node),
     rpc("ExportVolume", Operator, Node).deployer().audit(Audit::Always),
+    rpc("ListVolumeDirectory", Operator, Node).idempotent().deployer(),
+    rpc("ReadVolumeFile", Operator, Node).deployer().audit(Audit::Always),
     rpc("SyncVolume", Operator, Node),
     rpc("ImportVolume", Operator, Node).deployer(),
     rpc("GetVolumeProgress", Operator, Node).viewer(),

@@ -27,7 +27,10 @@ impl Scan<'_> {
     pub(super) fn edge_nodes(&mut self) {
         let store = self.store;
         let Some(summary) = edge::summary(store) else { return };
-        let is_in_use = || store.services().any(|one| one.is_published() && !one.is_stopped());
+        let is_in_use = || {
+            store.dashboard_domain().is_some()
+                || store.services().any(|one| one.is_published() && !one.is_stopped())
+        };
         let (text, step) = match edge::unserved(store, edge::nodes(store)).first() {
             Some(port) => (
                 format!("has no edge node that can serve {port}"),

@@ -56,7 +56,7 @@ pub(super) fn http_ingress(object: &Object) -> Option<Change> {
         Object::Certificate(one) if !one.unused => Some(Change::Certificate(ProxyCertificate {
             id: one.id.to_string(),
             host: one.status.host.clone(),
-            pem: one.pem.clone(),
+            pem: one.pem.clone().filter(|_| !crate::ingress::certificates::is_for_dashboard(one)),
             challenges: one.challenges.clone(),
         })),
         _ => None,

@@ -97,6 +97,7 @@ impl Check<'_> {
         };
         let target = match route.target_port() {
             Some(port) => format!("goes to {}:{port}", status.service),
+            None if route.redirect.is_empty() => "goes to the managers' dashboard".to_owned(),
             None => format!("redirects to {}", route.redirect),
         };
         add(Outcome::Ok, &format!("{} {target}", status.url), "");
