@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::ensure;
-use shoal_findings::HostCheck;
+use shoal_findings::{Finding, HostCheck};
 use shoal_proto::v1::{MountType, Task};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -46,11 +46,11 @@ async fn run(node: Node, templates: Arc<[Task]>) {
         let mut findings = Vec::new();
         for task in std::mem::take(&mut pending) {
             if let Err(error) = prepare(&node, &task, &mut pins).await {
-                // The leader recognizes this finding by its check and the leading service name.
-                findings.push(HostCheck::Container.warning(
+                let finding = HostCheck::Container.warning(
                     format!("{} could not start here after a failover: {error}", task.service_name),
                     "make its images and host paths available on this node, the mirror's standby",
-                ));
+                );
+findings.push(Finding { standby_service: task.service_name.clone(), ..finding });
                 pending.push(task);
             }
         }

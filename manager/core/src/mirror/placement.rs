@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::Feature;
-use shoal_proto::v1::{HostCheck, MirrorReport, MirrorStandby, MirrorState, NodeAvailability};
+use shoal_proto::v1::{MirrorReport, MirrorStandby, MirrorState, NodeAvailability};
 
 use super::control::Group;
 use super::pair::Pair;
@@ -120,9 +120,7 @@ pub(crate) fn failover_refusal(
 /// Describes a user whose images or host paths the standby lacks.
 pub(crate) fn unprepared(members: &[Arc<Volume>], standby: &Node) -> Option<String> {
     let finding = standby.status.warnings.as_ref()?.findings.iter().find(|finding| {
-        let service = finding.problem.split(' ').next();
-        finding.check() == HostCheck::Container
-            && members.iter().flat_map(|volume| volume.services()).any(|name| Some(name) == service)
+        members.iter().flat_map(|volume| volume.services()).any(|name| name == finding.standby_service)
     })?;
     Some(format!("reports: {}", finding.problem))
 }

@@ -215,10 +215,10 @@ fn copies_leave_the_nodes_that_a_new_constraint_rules_out() {
 
 #[test]
 fn drain_does_not_switch_to_a_standby_that_lacks_an_image() {
-    use shoal_proto::v1::{Finding, HostCheck};
+    use shoal_proto::v1::Finding;
     let mut world = World::mirrored(3);
-    let problem = format!("{} cannot start here", world.data().services().next().unwrap());
-    let finding = Finding { check: HostCheck::Container.into(), problem, ..Finding::default() };
+    let standby_service = world.data().services().next().unwrap().to_owned();
+    let finding = Finding { standby_service, ..Finding::default() };
     world.edit_node(TARGET, |node| {
         node.status.warnings.get_or_insert_default().findings.push(finding);
     });
