@@ -28,7 +28,7 @@ pub fn sanitize(findings: &[Finding]) -> Vec<Finding> {
         problem: line(&finding.problem),
         fix: line(&finding.fix),
         blocked_ports: finding.blocked_ports.iter().take(MAX_ITEMS).map(port).collect(),
-standby_service: line(&finding.standby_service),
+        standby_service: line(&finding.standby_service),
         ..*finding
     };
     findings.iter().take(MAX_ITEMS).map(sanitize).collect()

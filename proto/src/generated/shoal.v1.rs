@@ -1461,7 +1461,7 @@ pub struct VolumeMirror {
     /// Why the last transition happened, for operators.
     #[prost(string, tag = "7")]
     pub reason: ::prost::alloc::string::String,
-    /// Number of standbys that the device has had. A standby discards a copy from a lower count.
+    /// Grows whenever the standby must start over. A standby discards a copy from a lower count.
     #[prost(uint32, tag = "8")]
     pub standby_count: u32,
     /// Whether an operator has accepted the primary's copy, whatever the other copy has.
@@ -8224,6 +8224,9 @@ pub struct Finding {
     /// The incoming ports that a firewall on the host blocks, such as "443/tcp".
     #[prost(string, repeated, tag = "70")]
     pub blocked_ports: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The service that could not start on this node, the standby of its mirror, after a failover.
+    #[prost(string, tag = "190")]
+    pub standby_service: ::prost::alloc::string::String,
 }
 impl ::prost::Name for Finding {
     const NAME: &'static str = "Finding";

@@ -25,6 +25,7 @@ pub(crate) fn measure(runs: usize) {
     Figure::higher("", name, "transactions/s")
         .shoal(own)
         .peer("plain DRBD", peer)
+        .peer("DRBD over the encrypted overlay", &samples["encrypted"])
         .note("Two QEMU guests with one emulated CPU each. Plain DRBD is not encrypted.")
         .record();
 }

@@ -50,7 +50,7 @@ async fn run(node: Node, templates: Arc<[Task]>) {
                     format!("{} could not start here after a failover: {error}", task.service_name),
                     "make its images and host paths available on this node, the mirror's standby",
                 );
-findings.push(Finding { standby_service: task.service_name.clone(), ..finding });
+                findings.push(Finding { standby_service: task.service_name.clone(), ..finding });
                 pending.push(task);
             }
         }

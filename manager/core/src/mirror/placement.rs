@@ -120,7 +120,10 @@ pub(crate) fn failover_refusal(
 /// Describes a user whose images or host paths the standby lacks.
 pub(crate) fn unprepared(members: &[Arc<Volume>], standby: &Node) -> Option<String> {
     let finding = standby.status.warnings.as_ref()?.findings.iter().find(|finding| {
-        members.iter().flat_map(|volume| volume.services()).any(|name| name == finding.standby_service)
+        members
+            .iter()
+            .flat_map(|volume| volume.services())
+            .any(|name| name == finding.standby_service)
     })?;
     Some(format!("reports: {}", finding.problem))
 }

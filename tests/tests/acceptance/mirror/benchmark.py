@@ -10,7 +10,7 @@ from lab import each, say
 from nodes import until
 from stack import VOLUMES, Stack
 
-# DRBD's defaults on loop files, in plaintext between the nodes' own addresses.
+# DRBD's defaults on loop files.
 PLAIN_DRBD = """set -e
 cd {volumes}; fallocate -l 160M .plain; fallocate -l 4M .plain-metadata
 data=$(losetup --find --show --direct-io=on .plain)
@@ -18,10 +18,20 @@ metadata=$(losetup --find --show --direct-io=on .plain-metadata)
 drbdmeta --force 0 v08 $metadata flex-external create-md
 drbdsetup new-resource plain; drbdsetup new-minor plain 0 0
 drbdsetup attach 0 $data $metadata flexible
-drbdsetup connect plain {local}:7789 {peer}:7789 --protocol=C
 """
-REMOVE_PLAIN_DRBD = f"""umount /plain; drbdsetup down plain
+REMOVE_PLAIN_DRBD = f"""rm /run/plain-link; umount /plain; drbdsetup down plain
 for file in {VOLUMES}/.plain*; do losetup -d $(losetup -nO NAME -j $file); rm $file; done"""
+
+
+def connect(guests, encrypted):
+    """Connects plain DRBD in plaintext, or through the overlay that the mirror uses."""
+    overlay = lambda guest: re.search(r"_this_host {\s*address\s+ipv4 (169[\d.]+)", guest.sh("drbdsetup show all"))[1]
+    ends = [f"{overlay(guest) if encrypted else guest.address}:7789" for guest in guests]
+    for guest in guests:
+        guest.sh("[ ! -e /run/plain-link ] || drbdsetup disconnect $(cat /run/plain-link)")
+    for guest, link in zip(guests, (" ".join(ends), " ".join(ends[::-1]))):
+        guest.sh(f"echo {link} >/run/plain-link; drbdsetup connect plain {link} --protocol=C --connect-int=2")
+    until("DRBD connects", lambda: "Connected" in guests[0].sh("drbdsetup cstate 0"))
 
 
 def transactions_per_second(lab, runs):
@@ -30,9 +40,8 @@ def transactions_per_second(lab, runs):
     mirror.wait_for("PROTECTED")
     primary, standby = mirror.roles()
     try:
-        for local, peer in (primary, standby), (standby, primary):
-            local.sh(PLAIN_DRBD.format(volumes=VOLUMES, local=local.address, peer=peer.address))
-        until("DRBD connects", lambda: "Connected" in primary.sh("drbdsetup cstate 0"))
+        each(lab.guests, lambda guest: guest.sh(PLAIN_DRBD.format(volumes=VOLUMES)))
+        connect((primary, standby), encrypted=False)
         # The cluster remembers the node and the contents of a host path, so each run needs its own.
         path = f"/plain/{os.getpid()}"
         primary.sh(f"""set -e; drbdsetup new-current-uuid 0 --clear-bitmap; drbdsetup primary 0
@@ -45,8 +54,8 @@ def transactions_per_second(lab, runs):
             "volumes": [f"{path}:/plain"],
             "deploy": {"placement": {"constraints": [f"node.hostname == {primary}"]}},
         }}}))
-        rates = {"bench": [], "plain": []}
-        for name in rates:
+        rates = {"mirror": [], "plain": [], "encrypted": []}
+        for name in "bench", "plain":
             say(f"  loading {name}")
             until("pgbench has its tables", lambda: lab.ctl(f"exec {name}_postgres pgbench -h /tmp -i"))
             # Neither the load's writeback nor QEMU's first translation belongs in a sample.
@@ -54,11 +63,14 @@ def transactions_per_second(lab, runs):
             primary.sh("sync")
         for run in range(runs):
             for name in sorted(rates, reverse=run % 2):
-                output = lab.ctl(f"exec {name}_postgres pgbench -h /tmp -c 4 -T 10")
+                if name != "mirror":
+                    connect((primary, standby), encrypted=name == "encrypted")
+                stack = "bench" if name == "mirror" else "plain"
+                output = lab.ctl(f"exec {stack}_postgres pgbench -h /tmp -c 4 -T 10")
                 rates[name].append(float(re.search(r"tps = ([\d.]+)", output)[1]))
             say(f"  transactions per second: {rates}")
         mirror.wait_for("PROTECTED", on=primary, timeout=0)
-        return {"mirror": rates["bench"], "plain": rates["plain"]}
+        return rates
     finally:
         lab.ctl("stack rm --force plain", check=False)
         each(lab.guests, lambda guest: guest.sh(REMOVE_PLAIN_DRBD, check=False))
