@@ -1,12 +1,14 @@
 //! Defines the `ctl stack` subcommands and implements `ls` and `rm`.
 
 mod build;
+mod choices;
 mod clone;
 mod config;
 mod deploy;
 mod export;
 mod exported;
 mod files;
+mod git;
 mod history;
 mod plan;
 mod project_source;
@@ -18,6 +20,7 @@ mod variables;
 mod volumes;
 mod writable_dirs;
 
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use clap::Subcommand;
@@ -42,6 +45,7 @@ use crate::ui::natural_sort::natural_key;
 use crate::ui::output;
 use crate::ui::rollout_progress::wait_for_removal;
 pub(super) use files::{ComposeOrigin, Files, LoadedStack};
+pub(super) use git::print_status as print_git_status;
 pub(super) use project_source::report as deploy_error;
 use volumes::StackVolumes;
 pub(super) use volumes::remove as remove_volume;
@@ -50,7 +54,17 @@ pub(super) use volumes::remove as remove_volume;
 pub(crate) enum Command {
     /// Deploy or update a stack from a compose file and wait for it to converge
     #[command(visible_alias = "up")]
-    Deploy(deploy::Deploy),
+    Deploy {
+        #[command(flatten)]
+        args: deploy::Deploy,
+        #[command(flatten)]
+        source: Box<git::SourceSettings>,
+    },
+    /// Deploy the newest commit of a stack's Git source now, even if it has failed before
+    Sync(git::SyncArgs),
+    /// Manage the Git sources that "ctl stack deploy --git" creates
+    #[command(subcommand)]
+    Source(git::Command),
     /// Show what a deploy would change, without changing anything
     Plan(plan::Plan),
     /// List a stack's revisions, or show the changes or the source of one
@@ -142,7 +156,7 @@ pub(crate) enum Command {
         #[arg(short, long, conflicts_with = "detach")]
         volumes: bool,
         /// Do not prompt before deleting volumes, an auth service that other stacks use, or a stack
-        /// that was last edited in the dashboard
+        /// whose files or variables exist only in the cluster
         #[arg(short, long)]
         force: bool,
     },
@@ -152,7 +166,14 @@ impl Command {
     /// Loads the command's compose files, so that their errors are reported even without an agent.
     pub(super) fn load(&self) -> anyhow::Result<Option<LoadedStack>> {
         match self {
-            Self::Deploy(args) => args.load().map(Some),
+            Self::Deploy { source, .. } if source.git.is_some() => Ok(None),
+            Self::Deploy { source, .. } if **source != git::SourceSettings::default() => {
+                anyhow::bail!(
+                    "options such as --var and --grant need --git URL; to change an existing Git \
+                     source, run \"ctl stack source update STACK\""
+                )
+            }
+            Self::Deploy { args, .. } => args.load().map(Some),
             Self::Plan(args) => args.deploy.load().map(Some),
             Self::Build(args) => args.load().map(Some),
             Self::Push(args) => args.load().map(Some),
@@ -167,7 +188,10 @@ pub(super) async fn run(
     loaded: Option<LoadedStack>,
 ) -> anyhow::Result<ExitCode> {
     match command {
-        Command::Deploy(args) => deploy::run(client, &args, read(loaded)?).await,
+        Command::Deploy { args, source } if source.git.is_some() => args.run_from_git(client, &source).await,
+        Command::Deploy { args, .. } => deploy::run(client, &args, read(loaded)?).await,
+        Command::Sync(args) => args.run(client, false).await,
+        Command::Source(command) => git::run(client, command).await,
         Command::Plan(args) => args.run(client, read(loaded)?).await,
         Command::History(args) => args.run(client).await,
         Command::Restore(args) => args.run(client).await,
@@ -224,14 +248,26 @@ fn read(loaded: Option<LoadedStack>) -> anyhow::Result<LoadedStack> {
 }
 
 async fn ls(client: &mut Client, ids: &ListArgs) -> anyhow::Result<ExitCode> {
-    let mut stacks = client.list(ListStacksRequest::default()).await?;
-    stacks.sort_by_cached_key(|summary| natural_key(&row(summary).cell("Name")));
-    let rows: Vec<Row> = stacks.iter().map(row).collect();
+    let (mut stacks, sources) =
+        tokio::try_join!(client.list(ListStacksRequest::default()), git::list(client))?;
+    stacks.sort_by_cached_key(|summary| natural_key(name_of(summary)));
+    let mut synced: BTreeMap<&str, String> =
+        sources.iter().map(|source| (source.stack.as_str(), git::summary(source))).collect();
+    let rows: Vec<Row> = stacks.iter().map(|one| row(one, synced.remove(name_of(one)))).collect();
     let mut shown = TABLE.shown.to_vec();
     let is_used = |name: &&str| rows.iter().any(|row| !row.cell(name).is_empty());
-    shown.extend(["CloneOf", "Drift", "Reserved"].into_iter().filter(is_used));
+    shown.extend(["Git", "CloneOf", "Drift", "Reserved"].into_iter().filter(is_used));
     ids.print_fitted(Table { shown: &shown, ..TABLE }, &[], &rows, &stacks)?;
+    for (name, state) in synced.iter().filter(|_| !ids.quiet) {
+        output::note(format!(
+            "Stack {name} is not deployed from Git yet ({state}); see \"ctl stack source inspect {name}\""
+        ));
+    }
     Ok(ExitCode::SUCCESS)
+}
+
+fn name_of(summary: &StackSummary) -> &str {
+    summary.stack.as_ref().and_then(|stack| stack.spec.as_ref()).map_or("", |spec| &spec.name)
 }
 
 const TABLE: Table<'_> = Table {
@@ -241,6 +277,7 @@ const TABLE: Table<'_> = Table {
         ("Tasks", "TASKS"),
         ("Revision", "REVISION"),
         ("State", "STATE"),
+        ("Git", "GIT"),
         ("CloneOf", "CLONE OF"),
         ("Drift", "DRIFT"),
         ("Reserved", "RESERVED"),
@@ -248,7 +285,7 @@ const TABLE: Table<'_> = Table {
     shown: &["Name", "Services", "Tasks", "Revision", "State"],
 };
 
-fn row(summary: &StackSummary) -> Row {
+fn row(summary: &StackSummary, sync_state: Option<String>) -> Row {
     let stack = summary.stack.clone().unwrap_or_default();
     let spec = stack.spec.unwrap_or_default();
     let name = spec.name;
@@ -260,6 +297,7 @@ fn row(summary: &StackSummary) -> Row {
         "Tasks": format!("{}/{}", tasks.running, tasks.desired),
         "Revision": stack.revision.to_string(),
         "State": state(summary),
+        "Git": sync_state.unwrap_or_default(),
         "CloneOf": spec.clone_origin.unwrap_or_default().stack,
         "Drift": drift.join("; "),
         "Reserved": stack.reserved.unwrap_or_default().names().join(", "),
@@ -312,8 +350,11 @@ async fn note_missing_stack(client: &mut Client, stack: &str, error: &anyhow::Er
     }
 }
 
-/// Requires consent if the cluster may have the only copy of the stack's compose files.
+/// Requires consent if the cluster may have the only copy of the stack's files or variables.
 async fn confirm_source_loss(client: &mut Client, stack: &str) -> anyhow::Result<()> {
+    if git::warn_of_lost_values(client, stack).await? {
+        return accept(&format!("remove stack {stack}"), false);
+    }
     let request = ListStackRevisionsRequest { stack: stack.to_owned(), limit: 1 };
     let revisions = match client.stacks.list_stack_revisions(request).await {
         Err(status) if status.code() == Code::NotFound => return Ok(()),
@@ -365,6 +406,7 @@ async fn rm(
         let removed = removed.into_inner();
         super::ingress::report_lost_auth(client, &removed.services).await;
         for (kind, names) in [
+            ("Git source", Vec::from_iter(removed.git_source.then(|| stack.clone()))),
             ("service", removed.services),
             ("secret", removed.secrets),
             ("config", removed.configs),

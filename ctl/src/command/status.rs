@@ -24,7 +24,7 @@ pub(super) async fn run(client: &Client, args: &Status) -> anyhow::Result<ExitCo
     let status = alerts.get_cluster_status(GetClusterStatusRequest {}).await?.into_inner();
     match args.format.as_str() {
         "json" => output::document(&output::api(&status))?,
-        _ => print(&status)?,
+        _ => print(client, &status).await?,
     }
     let is_paused = status.recovery.as_ref().is_some_and(|recovery| recovery.is_paused());
     Ok(if status.alerts.is_empty() && !is_paused { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -44,7 +44,7 @@ fn describe_versions(versions: &ClusterVersions) -> String {
     }
 }
 
-fn print(status: &GetClusterStatusResponse) -> anyhow::Result<()> {
+async fn print(client: &Client, status: &GetClusterStatusResponse) -> anyhow::Result<()> {
     let ratio = |count: Option<HealthCount>| {
         let count = count.unwrap_or_default();
         format!("{}/{}", count.healthy, count.total)
@@ -85,6 +85,9 @@ fn print(status: &GetClusterStatusResponse) -> anyhow::Result<()> {
         for (name, mirror) in status.mirrors.iter().filter(|(_, one)| !one.message.is_empty()) {
             output::line(format!("           {name} is {mirror}"))?;
         }
+    }
+    if !status.leader.is_empty() {
+        super::stack::print_git_status(client).await?;
     }
     if let Some(versions) = &status.versions {
         output::line(format!("Version:   {}", describe_versions(versions)))?;

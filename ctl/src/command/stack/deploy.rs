@@ -1,5 +1,7 @@
 //! Implements `ctl stack deploy`.
 
+mod from_git;
+
 use std::io::IsTerminal;
 use std::ops::ControlFlow;
 use std::process::ExitCode;
@@ -16,11 +18,11 @@ use shoal_proto::v1::{
 };
 
 use super::build::{Tagging, before_deploy};
+use super::choices::ConflictChoices;
 use super::files::{Files, LoadedStack};
 use super::project_source::report;
 use super::rollout::{WaitArgs, print_changes};
 use super::variables::is_on;
-use crate::cli::secret_choice;
 use crate::cli::volume_replicas::VolumeReplicasFlag;
 use crate::client::Client;
 use crate::command::ingress::report_routes;
@@ -42,7 +44,7 @@ const MAX_STATE_AGE: Duration = Duration::from_secs(30);
 /// confirm their removal. Services with inactive profiles are always kept.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  ctl stack deploy -f app.yml\n  ctl stack deploy -f app.yml shop\n  cat app.yml | ctl stack deploy -f - shop"
+    after_help = "Examples:\n  ctl stack deploy -f app.yml\n  ctl stack deploy -f app.yml shop\n  cat app.yml | ctl stack deploy -f - shop\n  ctl stack deploy --git https://git.example.com/acme/shop.git#main:deploy shop"
 )]
 pub(crate) struct Deploy {
     #[command(flatten)]
@@ -69,9 +71,9 @@ pub(crate) struct Deploy {
     #[arg(long)]
     with_registry_auth: bool,
 
-    /// When to query the registry to pin images to a digest
-    #[arg(long, value_enum, value_name = "WHEN", default_value = "always")]
-    resolve_image: ResolvePolicy,
+    /// When to query the registry to pin images to a digest [default: always]
+    #[arg(long, value_enum, value_name = "WHEN")]
+    resolve_image: Option<ResolvePolicy>,
 
     /// Build all images regardless of pull_policy [default: build changed images]
     #[arg(long, overrides_with = "no_build")]
@@ -90,14 +92,8 @@ pub(crate) struct Deploy {
     #[arg(long)]
     remove_mirrors: bool,
 
-    /// Leave the cluster's copy of this mounted file or directory as it is, even if the project's
-    /// version has changed; PATH is relative to the project directory
-    #[arg(long, value_name = "PATH")]
-    keep_file: Vec<String>,
-
-    /// Deliver this mounted file or directory even if a task has changed the cluster's copy
-    #[arg(long, value_name = "PATH")]
-    overwrite_file: Vec<String>,
+    #[command(flatten)]
+    choices: ConflictChoices,
 
     #[command(flatten)]
     volume_replicas: VolumeReplicasFlag,
@@ -109,14 +105,6 @@ pub(crate) struct Deploy {
     /// Undo the deploy if it fails to converge or the timeout expires, even if ctl has exited
     #[arg(long)]
     rollback_on_failure: bool,
-
-    /// Keep secrets that were rotated by hand, even if the project's value has changed too
-    #[arg(long, conflicts_with = "overwrite_secrets")]
-    keep_secrets: bool,
-
-    /// Replace secrets that were rotated by hand with the project's values
-    #[arg(long)]
-    overwrite_secrets: bool,
 
     #[command(flatten)]
     wait: WaitArgs,
@@ -169,15 +157,12 @@ impl Deploy {
         let mut options = DeployOptions {
             cutover: None,
             rollout: None,
-            secrets: secret_choice::from_flags(self.keep_secrets, self.overwrite_secrets),
-            resolve: self.resolve_image.into(),
+            secrets: self.choices.secrets(),
+            resolve: self.resolve_image.unwrap_or(ResolvePolicy::Always).into(),
             prune: self.orphan_policy(stack)? == OrphanPolicy::Remove,
             relocate_paths: self.relocate_paths,
             remove_mirrors: self.remove_mirrors,
-            files: shoal_proto::v1::FileChoices {
-                keep: self.keep_file.clone(),
-                overwrite: self.overwrite_file.clone(),
-            },
+            files: self.choices.files(),
             volume_replicas: self.volume_replicas.choice(),
             send_credentials: self.with_registry_auth,
             is_upload: false,

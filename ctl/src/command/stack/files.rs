@@ -13,6 +13,7 @@ use clap::Args;
 use shoal_compose::{Diagnostic, LoadOptions, SourceFile, Stack, is_remote_file};
 
 use super::exported::{Exported, MANIFEST};
+use super::git::ProjectFiles;
 use super::source_id;
 use super::variables::{self, Variables};
 use super::writable_dirs::project;
@@ -60,6 +61,23 @@ impl Files {
     /// Returns whether `-f` was omitted.
     pub(crate) fn is_default(&self) -> bool {
         self.file.is_empty()
+    }
+
+    /// Interprets the options as paths in the project directory of a Git repository.
+    pub(super) fn in_repository(self) -> anyhow::Result<ProjectFiles> {
+        let Self { file, project_directory, env_file, profile } = self;
+        if project_directory.is_some() {
+            bail!("--project-directory cannot be combined with --git: use --git URL#REF:DIR");
+        }
+        if file.iter().chain(&env_file).any(|path| path.is_absolute() || path == Path::new("-")) {
+            bail!(
+                "with --git, -f and --env-file must name files in the repository; to store \
+                 variables from this machine, use --var-file"
+            );
+        }
+        let [file, env_file] = [file, env_file]
+            .map(|paths| Vec::from_iter(paths.iter().map(|path| path.display().to_string())));
+        Ok(ProjectFiles { file, env_file, profile })
     }
 }
 

@@ -22,6 +22,8 @@ const TABLE: Table<'_> = Table {
         ("Created", "CREATED"),
         ("Author", "BY"),
         ("Origin", "ORIGIN"),
+        ("Commit", "COMMIT"),
+        ("Subject", "SUBJECT"),
         ("Changes", "CHANGES"),
     ],
     shown: &["Revision", "Created", "Author", "Origin", "Changes"],
@@ -58,7 +60,11 @@ impl History {
             client.stacks.list_stack_revisions(request).await?.into_inner().revisions;
         revisions.reverse();
         let rows: Vec<Row> = revisions.iter().map(row).collect();
-        self.list.print(TABLE, &rows, &revisions)?;
+        let mut shown = TABLE.shown.to_vec();
+        if revisions.iter().any(|revision| revision.commit.is_some()) {
+            shown.insert(1, "Commit");
+        }
+        self.list.print(Table { shown: &shown, ..TABLE }, &rows, &revisions)?;
         Ok(ExitCode::SUCCESS)
     }
 
@@ -94,6 +100,8 @@ fn row(revision: &StackRevisionSummary) -> Row {
         "Created": time::ago(revision.created_at.as_ref()),
         "Author": revision.author.as_ref().map_or("", |author| author.user.as_str()),
         "Origin": &revision.origin,
+        "Commit": revision.commit.as_ref().map_or("", |commit| commit.short_id()),
+        "Subject": revision.commit.as_ref().map_or("", |commit| commit.subject.as_str()),
         "Changes": &revision.description,
     };
     Row::new(revision.number.to_string(), fields)

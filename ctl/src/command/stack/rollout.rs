@@ -19,6 +19,8 @@ use crate::ui::{output, port_conflicts};
 
 /// Time for the leader to report that a rollout has timed out, including an election.
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(45);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
+const DEFAULT_MONITOR: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 pub(super) struct WaitArgs {
@@ -28,24 +30,32 @@ pub(super) struct WaitArgs {
 
     /// Suppress progress output
     #[arg(short, long)]
-    quiet: bool,
+    pub(super) quiet: bool,
 
-    /// Maximum time to wait; 0 waits indefinitely
-    #[arg(long, default_value = "5m", value_parser = duration::parse)]
-    timeout: Duration,
+    /// Maximum time to wait; 0 waits indefinitely [default: 5m]
+    #[arg(long, value_parser = duration::parse)]
+    pub(super) timeout: Option<Duration>,
 
-    /// Time that all tasks must stay running for the deploy to succeed
-    #[arg(long, default_value = "1s", value_parser = duration::parse)]
-    monitor: Duration,
+    /// Time that all tasks must stay running for the deploy to succeed [default: 1s]
+    #[arg(long, value_parser = duration::parse)]
+    pub(super) monitor: Option<Duration>,
 }
 
 impl WaitArgs {
+    fn timeout(&self) -> Duration {
+        self.timeout.unwrap_or(DEFAULT_TIMEOUT)
+    }
+
+    fn monitor(&self) -> Duration {
+        self.monitor.unwrap_or(DEFAULT_MONITOR)
+    }
+
     /// Returns the options for the leader. Without a rollback, the timeout only ends the wait.
     pub(super) fn rollout_options(&self, rollback_on_failure: bool) -> RolloutOptions {
         RolloutOptions {
-            monitor: Some(proto_duration(self.monitor)),
+            monitor: Some(proto_duration(self.monitor())),
             rollback_on_failure,
-            timeout: rollback_on_failure.then(|| proto_duration(self.timeout)),
+            timeout: rollback_on_failure.then(|| proto_duration(self.timeout())),
         }
     }
 
@@ -58,13 +68,13 @@ impl WaitArgs {
             return Ok(ExitCode::SUCCESS);
         }
         let stack = deployed.stack.as_ref();
-        let mut timeout = (!self.timeout.is_zero()).then_some(self.timeout);
+        let mut timeout = (!self.timeout().is_zero()).then_some(self.timeout());
         if stack.and_then(|stack| stack.rollout.as_ref()?.options?.timeout).is_some() {
             // The leader times the deploy and then its rollback. This limit covers a lost quorum.
-            let extra = self.monitor.saturating_add(VERDICT_TIMEOUT);
+            let extra = self.monitor().saturating_add(VERDICT_TIMEOUT);
             timeout = timeout.map(|limit| limit.saturating_add(extra).saturating_mul(2));
         }
-        let options = WaitOptions { timeout, monitor: self.monitor, quiet: self.quiet };
+        let options = WaitOptions { timeout, monitor: self.monitor(), quiet: self.quiet };
         let code = watch_rollout(client, deployed.awaited.clone(), stack, options).await?;
         // Without a new port, the search for conflicts is not worth a remote round trip.
         let is_unchanged = deployed.created.is_empty() && deployed.updated.is_empty();
@@ -85,7 +95,7 @@ impl WaitArgs {
         let state = state.await?.into_inner();
         request.monitor = Feature::StackRollouts
             .is_in(state.cluster_protocol)
-            .then(|| proto_duration(self.monitor));
+            .then(|| proto_duration(self.monitor()));
         let response = match client.stacks.rollback_stack(request.clone()).await {
             Ok(response) => response.into_inner(),
             Err(status) => {

@@ -1,0 +1,69 @@
+//! Translates the options of `ctl stack deploy` for `--git`. Each one applies or is refused.
+
+use std::process::ExitCode;
+
+use anyhow::{Context, bail};
+use shoal_proto::v1::VolumeReplicas;
+
+use super::{Deploy, ResolvePolicy};
+use crate::client::Client;
+use crate::command::stack::git::{self, FollowArgs, RolloutSettings, SourceSettings};
+use crate::command::stack::rollout::WaitArgs;
+
+impl Deploy {
+    pub(crate) async fn run_from_git(
+        self,
+        client: &mut Client,
+        settings: &SourceSettings,
+    ) -> anyhow::Result<ExitCode> {
+        let Self {
+            files,
+            name,
+            prune,
+            with_registry_auth,
+            resolve_image,
+            build,
+            no_build,
+            relocate_paths,
+            remove_mirrors,
+            choices,
+            volume_replicas,
+            expected_revision,
+            // Every sync rolls back on failure.
+            rollback_on_failure: _,
+            wait: WaitArgs { detach, quiet, timeout, monitor },
+        } = self;
+        let builds = "a sync builds the images that changed; set pull_policy in the compose file";
+        let approval = "a commit with this effect waits for \"ctl stack source approve\"";
+        let unsupported = [
+            (with_registry_auth, "--with-registry-auth", "run \"ctl login --cluster REGISTRY\""),
+            (
+                resolve_image.is_some_and(|policy| policy != ResolvePolicy::Changed),
+                "--resolve-image",
+                "a sync resolves only the image names that changed",
+            ),
+            (build, "--build", builds),
+            (no_build, "--no-build", builds),
+            (relocate_paths, "--relocate-paths", "a repository has no paths on this machine"),
+            (remove_mirrors, "--remove-mirrors", approval),
+            (
+                volume_replicas.choice() != VolumeReplicas::Unspecified,
+                "--volume-replicas",
+                "set x-shoal-replicas on the volume in the compose file",
+            ),
+            (
+                expected_revision.is_some(),
+                "--expected-revision",
+                "use --require-approval to review the changes first",
+            ),
+        ];
+        if let Some((_, flag, advice)) = unsupported.iter().find(|(is_given, ..)| *is_given) {
+            bail!("{flag} cannot be combined with --git: {advice}");
+        }
+        let files = files.in_repository()?;
+        let stack = name.context("--git needs a stack name: ctl stack deploy --git URL NAME")?;
+        let rollout = RolloutSettings { prune, timeout, monitor };
+        let follow = FollowArgs { detach, quiet };
+        git::deploy(client, &stack, settings, files, rollout, choices.for_sync(), follow).await
+    }
+}

@@ -1,0 +1,170 @@
+//! Implements `ctl stack source`, `ctl stack sync` and `ctl stack deploy --git`. The leader fetches,
+//! builds and deploys; these commands configure it and report its results.
+
+mod configure;
+mod follow;
+mod host_keys;
+mod review;
+mod settings;
+mod show;
+
+use std::process::ExitCode;
+
+use clap::{Args, Subcommand};
+use shoal_proto::v1::git_sources_client::GitSourcesClient;
+use shoal_proto::v1::{
+    GetGitSourceRequest, GetGitSourceResponse, GitSource, ListGitSourcesRequest,
+    RemoveGitSourceRequest, SuspendGitSourceRequest, SyncGitSourceRequest,
+};
+use shoal_rpc::client::Transport;
+use tonic::{Code, Status};
+
+pub(super) use self::configure::{ProjectFiles, RolloutSettings, deploy};
+pub(super) use self::follow::FollowArgs;
+pub(super) use self::settings::SourceSettings;
+pub(crate) use self::show::print_status;
+pub(super) use self::show::summary;
+use super::choices::ConflictChoices;
+use crate::client::Client;
+use crate::ui::listing::ListArgs;
+use crate::ui::{confirm, output};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// List Git sources with their state
+    #[command(visible_alias = "list")]
+    Ls(ListArgs),
+    /// Show a source's settings, its latest sync, and any plan that waits for approval
+    Inspect {
+        /// Stack name
+        stack: String,
+        /// Output format
+        #[arg(long, value_parser = ["text", "json"], default_value = "text")]
+        format: String,
+    },
+    /// Print the build log of the latest sync
+    Logs {
+        /// Stack name
+        stack: String,
+        /// Follow the log until the sync ends
+        #[arg(short, long)]
+        follow: bool,
+    },
+    /// Change a source's settings, variables, secret files or grants, and deploy the change
+    Update(Box<configure::Update>),
+    /// Print the public SSH key that needs read access to the repository
+    Key {
+        /// Stack name
+        stack: String,
+    },
+    /// Show the URL and the secret for a webhook from GitHub, GitLab or Gitea
+    Webhook(show::Webhook),
+    /// Deploy the commit that waits for approval
+    Approve(review::Approve),
+    /// Skip the commit that waits for approval
+    Reject(review::WaitingCommit),
+    /// Stop deploying new commits. The stack keeps running
+    Suspend {
+        /// Stack name
+        stack: String,
+    },
+    /// Deploy the newest commit and continue syncing, after a suspension or a rollback
+    Resume(SyncArgs),
+    /// Remove a source with its credentials, variables and secret files. The stack keeps running
+    #[command(visible_alias = "remove")]
+    Rm {
+        /// Stack name
+        stack: String,
+        /// Do not prompt before deleting variables and secret files
+        #[arg(short, long)]
+        force: bool,
+    },
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = follow::EXIT_CODES_HELP)]
+pub(crate) struct SyncArgs {
+    /// Stack name
+    stack: String,
+    #[command(flatten)]
+    choices: ConflictChoices,
+    #[command(flatten)]
+    follow: FollowArgs,
+}
+
+impl SyncArgs {
+    pub(super) async fn run(self, client: &mut Client, resume: bool) -> anyhow::Result<ExitCode> {
+        let choices = Some(self.choices.for_sync());
+        let request = SyncGitSourceRequest { stack: self.stack.clone(), resume, choices };
+        sources(client).sync_git_source(request).await?;
+        self.follow.wait(client, &self.stack).await
+    }
+}
+
+pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result<ExitCode> {
+    match command {
+        Command::Ls(args) => show::ls(client, &args).await?,
+        Command::Inspect { stack, format } => {
+            let found = get(client, &stack).await?;
+            match format.as_str() {
+                "json" => output::document(&output::api(&found.source.unwrap_or_default()))?,
+                _ => show::inspect(found)?,
+            }
+        }
+        Command::Logs { stack, follow } => follow::print_log(client, stack, follow).await?,
+        Command::Update(args) => return args.run(client).await,
+        Command::Key { stack } => {
+            let key = get(client, &stack).await?.source.unwrap_or_default().deploy_key;
+            anyhow::ensure!(!key.is_empty(), "stack {stack} has no deploy key: its URL does not use SSH");
+            output::line(key)?;
+        }
+        Command::Webhook(args) => args.run(client).await?,
+        Command::Approve(args) => return args.run(client).await,
+        Command::Reject(args) => args.reject(client).await?,
+        Command::Suspend { stack } => {
+            let request = SuspendGitSourceRequest { stack: stack.clone() };
+            sources(client).suspend_git_source(request).await?;
+            output::line(stack)?;
+        }
+        Command::Resume(args) => return args.run(client, true).await,
+        Command::Rm { stack, force } => {
+            if !force && warn_of_lost_values(client, &stack).await? {
+                confirm::accept(&format!("remove the Git source of {stack}"), false)?;
+            }
+            let request = RemoveGitSourceRequest { stack: stack.clone() };
+            sources(client).remove_git_source(request).await?;
+            output::line(stack)?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn sources(client: &Client) -> GitSourcesClient<Transport> {
+    // A plan can exceed the default limit.
+    GitSourcesClient::new(client.transport()).max_decoding_message_size(usize::MAX)
+}
+
+async fn get(client: &Client, stack: &str) -> Result<GetGitSourceResponse, Status> {
+    let request = GetGitSourceRequest { stack: stack.to_owned() };
+    Ok(sources(client).get_git_source(request).await?.into_inner())
+}
+
+/// Lists all sources. A manager of release 0.1 has none.
+pub(super) async fn list(client: &Client) -> Result<Vec<GitSource>, Status> {
+    match sources(client).list_git_sources(ListGitSourcesRequest {}).await {
+        Err(status) if status.code() == Code::Unimplemented => Ok(Vec::new()),
+        listed => Ok(listed?.into_inner().sources),
+    }
+}
+
+/// Prints the stored values that are deleted with the source of `stack`. Returns whether it has any.
+pub(super) async fn warn_of_lost_values(client: &Client, stack: &str) -> anyhow::Result<bool> {
+    let source = list(client).await?.into_iter().find(|source| source.stack == stack);
+    let GitSource { variables, secret_files, .. } = source.unwrap_or_default();
+    let names = [variables, secret_files].concat();
+    confirm::list(
+        &format!("This deletes variables and secret files of {stack} that are not in Git"),
+        names.iter().cloned(),
+    );
+    Ok(!names.is_empty())
+}

@@ -1,0 +1,213 @@
+//! Creates and changes Git sources.
+
+use std::io::IsTerminal;
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+use shoal_proto::api::time::proto_duration;
+use shoal_proto::units::duration;
+use shoal_proto::v1::{
+    GitSource, GitSourceSpec, GitSourceState, GitSyncChoices, SetGitSourceRequest,
+    SyncGitSourceRequest,
+};
+use tonic::Code;
+
+use super::follow::FollowArgs;
+use super::settings::SourceSettings;
+use super::{get, host_keys, show, sources};
+use crate::client::Client;
+use crate::ui::output;
+
+#[derive(Debug, Args)]
+#[command(after_help = "Settings that you omit stay as they are.
+
+Examples:
+  ctl stack source update shop --var DB_PASSWORD --var LOG_LEVEL=debug
+  sops decrypt prod.env | ctl stack source update shop --var-file -
+  ctl stack source update shop --grant domain=shop.example.com
+  ctl stack source update shop --ref v2.1")]
+pub(crate) struct Update {
+    /// Stack name
+    stack: String,
+    /// Follow this branch or tag
+    #[arg(long = "ref", value_name = "REF", conflicts_with = "git")]
+    reference: Option<String>,
+    #[command(flatten)]
+    files: ProjectFiles,
+    #[command(flatten)]
+    rollout: RolloutSettings,
+    /// Remove a stored variable
+    #[arg(long, value_name = "VARIABLE")]
+    var_rm: Vec<String>,
+    /// Remove a stored secret file
+    #[arg(long, value_name = "PATH")]
+    secret_file_rm: Vec<String>,
+    /// Remove a grant; services that use it keep running
+    #[arg(long, value_name = "GRANT")]
+    grant_rm: Vec<String>,
+    /// Remove the stored access token
+    #[arg(long, conflicts_with = "git_token_file")]
+    git_token_rm: bool,
+    /// Replace the SSH deploy key
+    #[arg(long)]
+    rotate_deploy_key: bool,
+    #[command(flatten)]
+    follow: FollowArgs,
+    #[command(flatten)]
+    settings: SourceSettings,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ProjectFiles {
+    /// Compose file in the repository's project directory; repeat to merge files, or pass "" for the
+    /// default
+    #[arg(short, long, value_name = "FILE")]
+    pub(crate) file: Vec<String>,
+    /// Environment file in the repository's project directory, or "" for .env
+    #[arg(long, value_name = "FILE")]
+    pub(crate) env_file: Vec<String>,
+    /// Profile to enable, or "" for none
+    #[arg(long)]
+    pub(crate) profile: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RolloutSettings {
+    /// Remove or keep services that came from other compose files, without waiting for approval
+    #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true, value_name = "true|false")]
+    pub(crate) prune: Option<bool>,
+    /// Time after which a commit that has not converged is rolled back
+    #[arg(long, value_parser = duration::parse)]
+    pub(crate) timeout: Option<Duration>,
+    /// Time that all tasks must stay running for a commit to succeed
+    #[arg(long, value_parser = duration::parse)]
+    pub(crate) monitor: Option<Duration>,
+}
+
+impl ProjectFiles {
+    fn apply(self, spec: &mut GitSourceSpec) {
+        for file in self.env_file.iter().filter(|file| Path::new(file).exists()) {
+            output::note(format!(
+                "--env-file {file} is read from the repository. To store this machine's file, use \
+                 --var-file."
+            ));
+        }
+        for (given, stored) in [
+            (self.file, &mut spec.compose_files),
+            (self.env_file, &mut spec.env_files),
+            (self.profile, &mut spec.profiles),
+        ] {
+            if !given.is_empty() {
+                *stored = given.into_iter().filter(|value| !value.is_empty()).collect();
+            }
+        }
+    }
+}
+
+impl RolloutSettings {
+    fn apply(self, spec: &mut GitSourceSpec) {
+        spec.prune = self.prune.or(spec.prune);
+        spec.timeout = self.timeout.map(proto_duration).or(spec.timeout);
+        spec.monitor = self.monitor.map(proto_duration).or(spec.monitor);
+    }
+}
+
+impl Update {
+    pub(super) async fn run(self, client: &mut Client) -> anyhow::Result<ExitCode> {
+        let current = get(client, &self.stack).await?.source.unwrap_or_default();
+        let edit = |spec: &mut GitSourceSpec| {
+            self.files.apply(spec);
+            self.rollout.apply(spec);
+            if let Some(reference) = self.reference {
+                spec.reference = reference;
+            }
+        };
+        let prepared = prepare(client, &current, &self.settings, edit).await?;
+        let request = SetGitSourceRequest {
+            token: prepared.token.clone().or(self.git_token_rm.then(String::new)),
+            remove_variables: self.var_rm,
+            remove_secret_files: self.secret_file_rm,
+            remove_grants: self.grant_rm,
+            rotate_deploy_key: self.rotate_deploy_key,
+            ..prepared
+        };
+        let source = submit(client, request, self.follow).await?;
+        output::line(format!("Updated the Git source of {}", self.stack))?;
+        if matches!(source.state(), GitSourceState::Suspended | GitSourceState::Held) {
+            output::note(format!("The change is not deployed yet: {}", show::explain(&source)));
+        } else if source.generation != current.generation {
+            return self.follow.wait(client, &self.stack).await;
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+/// Creates or changes the source of `stack`, and deploys its newest commit.
+pub(crate) async fn deploy(
+    client: &mut Client,
+    stack: &str,
+    settings: &SourceSettings,
+    files: ProjectFiles,
+    rollout: RolloutSettings,
+    choices: GitSyncChoices,
+    follow: FollowArgs,
+) -> anyhow::Result<ExitCode> {
+    let current = match get(client, stack).await {
+        Err(status) if status.code() == Code::NotFound => {
+            GitSource { stack: stack.to_owned(), ..GitSource::default() }
+        }
+        Err(status) if status.code() == Code::Unimplemented => {
+            anyhow::bail!("cannot deploy from Git until all managers are upgraded")
+        }
+        found => found?.source.unwrap_or_default(),
+    };
+    let edit = |spec: &mut GitSourceSpec| {
+        files.apply(spec);
+        rollout.apply(spec);
+    };
+    let request = prepare(client, &current, settings, edit).await?;
+    submit(client, SetGitSourceRequest { sync: Some(choices), ..request }, follow).await?;
+    follow.wait(client, stack).await
+}
+
+/// Returns the request that applies `settings` and `edit` to the `current` source.
+async fn prepare(
+    client: &Client,
+    current: &GitSource,
+    settings: &SourceSettings,
+    edit: impl FnOnce(&mut GitSourceSpec),
+) -> anyhow::Result<SetGitSourceRequest> {
+    let mut spec = current.spec.clone().unwrap_or_default();
+    settings.apply(&mut spec)?;
+    edit(&mut spec);
+    let request = settings.request()?;
+    host_keys::pin(client, &current.stack, &mut spec, &settings.git_host_key).await?;
+    let spec = Some(spec).filter(|spec| Some(spec) != current.spec.as_ref());
+    let expected_generation = spec.is_some().then_some(current.generation);
+    Ok(SetGitSourceRequest { stack: current.stack.clone(), spec, expected_generation, ..request })
+}
+
+/// Sends `request`. If that creates a deploy key, gives the user time to add it to the repository.
+async fn submit(
+    client: &Client,
+    request: SetGitSourceRequest,
+    follow: FollowArgs,
+) -> anyhow::Result<GitSource> {
+    let choices = request.sync.clone();
+    let response = sources(client).set_git_source(request).await?.into_inner();
+    let source = response.source.unwrap_or_default();
+    if !response.new_deploy_key {
+        return Ok(source);
+    }
+    output::note("Add this deploy key to the repository, with read-only access:");
+    output::line(&source.deploy_key)?;
+    if std::io::stdin().is_terminal() && !follow.detach && source.suspension.is_empty() {
+        output::prompt("Press Enter when you have added it. ")?;
+        std::io::stdin().read_line(&mut String::new())?;
+        let request = SyncGitSourceRequest { stack: source.stack.clone(), resume: false, choices };
+        sources(client).sync_git_source(request).await?;
+    }
+    Ok(source)
+}

@@ -1,0 +1,207 @@
+//! The options that `ctl stack deploy --git` and `ctl stack source update` share.
+
+use std::collections::BTreeMap;
+use std::io::{self, IsTerminal};
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, ensure};
+use clap::Args;
+use shoal_compose::dotenv;
+use shoal_proto::api::time::proto_duration;
+use shoal_proto::git_url::GitUrl;
+use shoal_proto::units::duration;
+use shoal_proto::v1::{GitSourceSpec, SetGitSourceRequest};
+
+use crate::command::login;
+use crate::host::untrusted_path::{UntrustedDirs, read_text};
+use crate::ui::output;
+
+const HEADING: &str = "Git Options";
+
+#[derive(Debug, Default, PartialEq, Args)]
+pub(crate) struct SourceSettings {
+    /// Deploy from this repository, and follow its new commits; REF is a branch or tag, and DIR the
+    /// project directory. -f and --env-file then name files in DIR
+    #[arg(long, value_name = "URL[#REF[:DIR]]", help_heading = HEADING)]
+    pub(crate) git: Option<String>,
+
+    /// Read the access token for HTTPS from this file, or - for STDIN
+    #[arg(long, value_name = "FILE", help_heading = HEADING)]
+    git_token_file: Option<String>,
+
+    /// User name to send with the token
+    #[arg(long, value_name = "USER", help_heading = HEADING)]
+    git_user: Option<String>,
+
+    /// Trust the PEM certificates in this file for HTTPS
+    #[arg(long, value_name = "FILE", help_heading = HEADING)]
+    git_ca: Option<String>,
+
+    /// Trust this SSH host key, given as SHA256:FINGERPRINT or "TYPE BASE64" [default: prompt]
+    #[arg(long, value_name = "KEY", help_heading = HEADING)]
+    pub(super) git_host_key: Vec<String>,
+
+    /// Time between checks for a new commit; 0 leaves only webhooks and "ctl stack sync" [default:
+    /// 1m]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse, help_heading = HEADING)]
+    poll_interval: Option<Duration>,
+
+    /// Make every change wait for "ctl stack source approve"
+    #[arg(
+        long,
+        num_args = 0..=1,
+        default_missing_value = "true",
+        require_equals = true,
+        value_name = "true|false",
+        help_heading = HEADING
+    )]
+    require_approval: Option<bool>,
+
+    /// Store a variable for the compose files; without a value, take it from your environment
+    #[arg(long, value_name = "NAME[=VALUE]", help_heading = HEADING)]
+    var: Vec<String>,
+
+    /// Store the variables of an env file on this machine, or - for STDIN
+    #[arg(long, value_name = "FILE", help_heading = HEADING)]
+    var_file: Vec<String>,
+
+    /// Store a FILE of this machine, or - for STDIN, and add it to the project as PATH
+    #[arg(long, value_name = "PATH[=FILE]", help_heading = HEADING)]
+    secret_file: Vec<String>,
+
+    /// Let the repository exceed a deployer's limits, as with port=8080 or domain=example.com (see
+    /// "ctl token create --help"); only for admins
+    #[arg(long, alias = "grant-add", value_name = "GRANT", help_heading = HEADING)]
+    grant: Vec<String>,
+}
+
+impl SourceSettings {
+    /// Applies the given options to `spec`, except for the host keys.
+    pub(super) fn apply(&self, spec: &mut GitSourceSpec) -> anyhow::Result<()> {
+        let secret_files = self.secret_file.iter().map(|text| split_secret_file(text).1);
+        let others = self.var_file.iter().chain(&self.git_token_file).chain(&self.git_ca);
+        let files = secret_files.chain(others.map(String::as_str));
+        ensure!(files.filter(|file| *file == "-").count() <= 1, "only one option can read STDIN");
+        if let Some(location) = &self.git {
+            relocate(spec, location)?;
+        }
+        if let Some(user) = &self.git_user {
+            spec.username.clone_from(user);
+        }
+        if let Some(file) = &self.git_ca {
+            spec.ca_pem = read_string(file)?;
+        }
+        spec.poll_interval = self.poll_interval.map(proto_duration).or(spec.poll_interval);
+        spec.require_approval = self.require_approval.unwrap_or(spec.require_approval);
+        Ok(())
+    }
+
+    /// Returns a request with the token, variables, secret files and grants.
+    pub(super) fn request(&self) -> anyhow::Result<SetGitSourceRequest> {
+        let mut set_secret_files = BTreeMap::new();
+        for (path, file) in self.secret_file.iter().map(|text| split_secret_file(text)) {
+            set_secret_files.insert(path.trim_start_matches("./").to_owned(), read(file)?);
+        }
+        Ok(SetGitSourceRequest {
+            token: self.git_token_file.as_deref().map(read_token).transpose()?,
+            set_variables: self.variables()?,
+            set_secret_files,
+            add_grants: self.grant.clone(),
+            ..SetGitSourceRequest::default()
+        })
+    }
+
+    fn variables(&self) -> anyhow::Result<BTreeMap<String, String>> {
+        let (mut variables, lookup) = (BTreeMap::new(), |name: &str| std::env::var(name).ok());
+        for file in &self.var_file {
+            let unset = dotenv::parse(&read_string(file)?, &mut variables, &lookup);
+            if let Some(unset) = unset.map_err(|rule| anyhow!("{file}: {rule}"))? {
+                output::note(format!("warning: {file}:{}: {}", unset.line, unset.message));
+            }
+        }
+        for text in &self.var {
+            let unset = || format!("--var {text} has no value, and is not set in your environment");
+            match text.split_once('=') {
+                Some((name, value)) => variables.insert(name.to_owned(), value.to_owned()),
+                None => variables.insert(text.clone(), lookup(text).with_context(unset)?),
+            };
+        }
+        Ok(variables)
+    }
+}
+
+/// Points `spec` to `URL[#REF[:DIR]]`, the notation of Docker's Git build contexts.
+fn relocate(spec: &mut GitSourceSpec, location: &str) -> anyhow::Result<()> {
+    let (url, fragment) = location.split_once('#').unwrap_or((location, ""));
+    let (reference, directory) = fragment.split_once(':').unwrap_or((fragment, ""));
+    let server = |url: GitUrl| (url.scheme, url.host, url.port);
+    if Some(server(url.parse()?)) != spec.url.parse().ok().map(server) {
+        (spec.username, spec.ca_pem, spec.host_keys) = Default::default();
+    }
+    [spec.url, spec.reference, spec.directory] = [url, reference, directory].map(str::to_owned);
+    Ok(())
+}
+
+/// Formats the location of a source as `--git` accepts it.
+pub(super) fn location(GitSourceSpec { url, reference, directory, .. }: &GitSourceSpec) -> String {
+    format!("{url}#{reference}:{directory}").trim_end_matches([':', '#']).to_owned()
+}
+
+fn split_secret_file(text: &str) -> (&str, &str) {
+    text.split_once('=').unwrap_or((text, text))
+}
+
+/// Reads a local file, or stdin for `-`.
+fn read(file: &str) -> anyhow::Result<Vec<u8>> {
+    if file != "-" {
+        let read = UntrustedDirs::default().open_file(file).and_then(read_text);
+        return read.with_context(|| format!("cannot read {file}"));
+    }
+    let bytes = read_text(io::stdin()).context("cannot read STDIN")?;
+    // A secret manager that fails at the start of a pipe must not erase a stored value.
+    ensure!(!bytes.is_empty(), "STDIN is empty; nothing was changed");
+    Ok(bytes)
+}
+
+fn read_string(file: &str) -> anyhow::Result<String> {
+    String::from_utf8(read(file)?).with_context(|| format!("{file} is not a text file"))
+}
+
+fn read_token(file: &str) -> anyhow::Result<String> {
+    let token = match file {
+        "-" if io::stdin().is_terminal() => login::password(None, false)?,
+        _ => read_string(file)?,
+    };
+    ensure!(!token.trim().is_empty(), "the token of --git-token-file is empty");
+    Ok(token.trim().to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn location_has_an_optional_reference_and_directory() {
+        for (text, reference, directory) in [
+            ("https://example.com:8443/shop.git", "", ""),
+            ("git@example.com:acme/shop.git#release/1", "release/1", ""),
+            ("git@example.com:acme/shop.git#main:deploy/prod", "main", "deploy/prod"),
+            ("ssh://git@example.com:2222/shop#:deploy", "", "deploy"),
+        ] {
+            let mut spec = GitSourceSpec::default();
+            relocate(&mut spec, text).unwrap();
+            assert_eq!((&*spec.reference, &*spec.directory), (reference, directory));
+            assert_eq!(location(&spec), text);
+        }
+    }
+
+    #[test]
+    fn host_keys_are_kept_only_for_the_same_server() {
+        let (url, host_keys) = ("git@example.com:a".to_owned(), vec!["key".to_owned()]);
+        let mut spec = GitSourceSpec { url, host_keys, ..GitSourceSpec::default() };
+        relocate(&mut spec, "ssh://git@example.com/b#next").unwrap();
+        assert_eq!(spec.host_keys, ["key"]);
+        relocate(&mut spec, "ssh://git@example.com:2222/b").unwrap();
+        assert!(spec.host_keys.is_empty());
+    }
+}

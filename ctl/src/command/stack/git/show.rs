@@ -1,0 +1,182 @@
+//! Prints Git sources.
+
+use clap::Args;
+use shoal_docker::object;
+use shoal_proto::ProtoDuration;
+use shoal_proto::v1::{
+    GetGitSourceResponse, GetIngressRequest, GitCommit, GitSource, GitSourceState,
+    SetGitSourceRequest,
+};
+
+use super::settings::location;
+use super::{get, host_keys, list, review, sources};
+use crate::client::Client;
+use crate::ui::detail_view::DetailView;
+use crate::ui::listing::{ListArgs, Row, Table};
+use crate::ui::{output, time};
+
+const MAX_SUBJECT_WIDTH: usize = 72;
+
+const TABLE: Table<'_> = Table {
+    headers: &[
+        ("Stack", "STACK"),
+        ("Repository", "REPOSITORY"),
+        ("Deployed", "DEPLOYED"),
+        ("State", "STATE"),
+        ("LastSync", "LAST SYNC"),
+    ],
+    shown: &["Stack", "Repository", "Deployed", "State", "LastSync"],
+};
+
+#[derive(Debug, Args)]
+pub(crate) struct Webhook {
+    /// Stack name
+    stack: String,
+    /// Replace the secret
+    #[arg(long)]
+    rotate: bool,
+    /// Print only the secret
+    #[arg(short, long)]
+    quiet: bool,
+}
+
+impl Webhook {
+    pub(super) async fn run(self, client: &mut Client) -> anyhow::Result<()> {
+        let Self { stack, rotate, quiet } = self;
+        if rotate {
+            let request = SetGitSourceRequest {
+                stack: stack.clone(),
+                rotate_webhook_secret: true,
+                ..SetGitSourceRequest::default()
+            };
+            sources(client).set_git_source(request).await?;
+        }
+        let secret = get(client, &stack).await?.webhook_secret;
+        if quiet {
+            return output::line(secret);
+        }
+        let public = client.ingress.get_ingress(GetIngressRequest {}).await?.into_inner().public_url;
+        let origin = if public.is_empty() { "https://MANAGER:PORT" } else { &public };
+        output::line(format!("URL:    {origin}/hooks/git/{stack}"))?;
+        output::line(format!("Secret: {secret}"))?;
+        if public.is_empty() {
+            output::note(
+                "Use the address of any manager that runs with --api-listen, or give the cluster a \
+                 domain with \"ctl dashboard publish HOST\".",
+            );
+        }
+        Ok(())
+    }
+}
+
+fn short_id(commit: Option<&GitCommit>) -> &str {
+    commit.map_or("", GitCommit::short_id)
+}
+
+/// Formats a commit as `ID (SUBJECT)`.
+pub(super) fn commit(commit: Option<&GitCommit>) -> String {
+    match commit.map_or("", |commit| &commit.subject) {
+        "" => short_id(commit).to_owned(),
+        subject => format!("{} ({})", short_id(commit), output::truncate(subject, MAX_SUBJECT_WIDTH)),
+    }
+}
+
+/// Returns the state of a source, with the commit that the state refers to.
+pub(crate) fn summary(source: &GitSource) -> String {
+    let sync = source.sync.as_ref().filter(|sync| sync.state == source.state);
+    let id = short_id(sync.and_then(|sync| sync.commit.as_ref()));
+    format!("{id} {}", source.state().label()).trim().to_owned()
+}
+
+/// Describes the state of a source, with the next step if the user must act.
+pub(super) fn explain(source: &GitSource) -> String {
+    let (stack, sync) = (&source.stack, source.sync.clone().unwrap_or_default());
+    let (commit, error) = (commit(sync.commit.as_ref()), &sync.error);
+    match source.state() {
+        GitSourceState::Unspecified | GitSourceState::Pending => "a sync is about to start".to_owned(),
+        GitSourceState::Building => format!("building commit {commit}"),
+        GitSourceState::Deploying => format!("deploying commit {commit}"),
+        GitSourceState::Synced => format!("commit {commit} is deployed as revision {}", sync.revision),
+        GitSourceState::AwaitingApproval => {
+            format!("commit {commit} waits for \"ctl stack source approve {stack}\"")
+        }
+        GitSourceState::Failed if sync.rolled_back => {
+            format!("commit {commit} failed and was rolled back: {error}")
+        }
+        GitSourceState::Failed => format!("commit {commit} failed: {error}"),
+        GitSourceState::Rejected => format!("commit {commit} was rejected by {}", sync.reviewed_by),
+        GitSourceState::Retrying => format!("commit {commit} will be tried again: {error}"),
+        GitSourceState::Canceled => format!(
+            "another change canceled the sync of commit {commit}; repeat it with \"ctl stack sync {stack}\""
+        ),
+        GitSourceState::Suspended => format!(
+            "syncing is suspended ({}); continue with \"ctl stack source resume {stack}\"",
+            source.suspension
+        ),
+        GitSourceState::Held => format!("the sync is postponed because {}", source.hold),
+        GitSourceState::Unreachable => source.poll_error.clone(),
+    }
+}
+
+pub(super) async fn ls(client: &Client, args: &ListArgs) -> anyhow::Result<()> {
+    let row = |source: &GitSource| {
+        let synced_at = source.sync.as_ref().map(|sync| time::ago(sync.updated_at.as_ref()));
+        let fields = object! {
+            "Stack": &source.stack,
+            "Repository": source.spec.as_ref().map(location).unwrap_or_default(),
+            "Deployed": short_id(source.deployed.as_ref()),
+            "State": source.state().label(),
+            "LastSync": synced_at.unwrap_or_default(),
+        };
+        Row::new(source.stack.clone(), fields)
+    };
+    let sources = list(client).await?;
+    args.print(TABLE, &sources.iter().map(row).collect::<Vec<_>>(), &sources)
+}
+
+/// Prints the lines of `ctl status`, unless there are no sources or they cannot be listed.
+pub(crate) async fn print_status(client: &Client) -> anyhow::Result<()> {
+    let mut sources = list(client).await.unwrap_or_default();
+    let total = sources.len();
+    sources.retain(|source| source.state() != GitSourceState::Synced);
+    if total > 0 {
+        output::line(format!("Git:       {}/{total} synced", total - sources.len()))?;
+    }
+    sources.iter().try_for_each(|one| output::line(format!("           {}: {}", one.stack, summary(one))))
+}
+
+pub(super) fn inspect(found: GetGitSourceResponse) -> anyhow::Result<()> {
+    let source = found.source.unwrap_or_default();
+    let spec = source.spec.clone().unwrap_or_default();
+    let duration = |value: Option<ProtoDuration>| value.map(|one| one.to_string()).unwrap_or_default();
+    let mut page = DetailView::default();
+    page.field("Stack", &source.stack);
+    page.field("Repository", location(&spec));
+    page.field("State", source.state().label());
+    page.field("Detail", explain(&source));
+    page.field("Deployed", commit(source.deployed.as_ref()));
+    page.field("Last poll", found.polled_at.as_ref().map(time::relative).unwrap_or_default());
+    page.field("Poll interval", duration(spec.poll_interval));
+    page.field("Approval", if spec.require_approval { "every change" } else { "risky changes" });
+    page.field("Prune", spec.prune.map(|prune| prune.to_string()).unwrap_or_default());
+    page.field("Timeout", duration(spec.timeout));
+    page.field("Monitor", duration(spec.monitor));
+    page.field("Configured by", &source.configured_by);
+    page.field("User", &spec.username);
+    page.field("Token", if source.has_token { "stored" } else { "" });
+    page.field("CA", if spec.ca_pem.is_empty() { "" } else { "private" });
+    page.field("Deploy key", &source.deploy_key);
+    page.list("Host keys", spec.host_keys.iter().map(|key| host_keys::describe(key)));
+    page.list("Compose files", spec.compose_files);
+    page.list("Env files", spec.env_files);
+    page.list("Profiles", spec.profiles);
+    page.list("Variables", source.variables);
+    page.list("Secret files", source.secret_files);
+    page.list("Grants", source.grants);
+    output::lines(&page.into_text())?;
+    if let Some(sync) = source.sync.filter(|sync| sync.state() == GitSourceState::AwaitingApproval) {
+        output::line("")?;
+        review::print(&sync, found.plan.as_ref())?;
+    }
+    Ok(())
+}
