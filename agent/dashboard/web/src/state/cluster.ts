@@ -5,6 +5,7 @@ import { computed } from "@preact/signals";
 import {
   type Alert,
   type ClusterVolume,
+  type GitSource,
   type Network,
   type Node,
   NodeAvailability,
@@ -28,6 +29,7 @@ export type LiveStack = Stack & { drift: StackDrift[] };
 export const cluster = {
   alerts: new Collection<Alert>((alert) => alert.summary),
   configs: new Collection<PayloadSummary>(({ payload }) => nameOf(payload)),
+  gitSources: new Collection<GitSource>((source) => source.stack),
   networks: new Collection<Network>(nameOf),
   nodes: new Collection<Node>(nameOf),
   secrets: new Collection<PayloadSummary>(({ payload }) => nameOf(payload)),
@@ -40,6 +42,7 @@ export const cluster = {
 const collectionsByKind: Partial<Record<WatchKind, { remove(id: string): void }>> = {
   [WatchKind.ALERT]: cluster.alerts,
   [WatchKind.CONFIG]: cluster.configs,
+  [WatchKind.GIT_SOURCE]: cluster.gitSources,
   [WatchKind.NETWORK]: cluster.networks,
   [WatchKind.NODE]: cluster.nodes,
   [WatchKind.SECRET]: cluster.secrets,
@@ -56,6 +59,8 @@ export function applyEvent({ kind, id, removed, object }: WatchEvent) {
       return cluster.alerts.put(id, object.value);
     case "config":
       return cluster.configs.put(id, object.value);
+    case "gitSource":
+      return cluster.gitSources.put(id, object.value);
     case "network":
       return cluster.networks.put(id, object.value);
     case "node":
