@@ -8,6 +8,7 @@ mod body;
 mod session;
 mod subject;
 mod token;
+mod webhook;
 
 use http::header::CONTENT_LENGTH;
 use http::{Request, Response};
@@ -36,13 +37,19 @@ use crate::request_stack;
 #[derive(Clone)]
 pub struct Gate {
     raft: Raft,
+    leader: LeaderProxy,
     audit: AuditLog,
     sessions: Sessions,
 }
 
 impl Gate {
     pub(crate) fn new(raft: Raft, leader: LeaderProxy) -> Self {
-        Self { raft, audit: AuditLog::new(leader.clone()), sessions: Sessions::new(leader) }
+        Self {
+            raft,
+            leader: leader.clone(),
+            audit: AuditLog::new(leader.clone()),
+            sessions: Sessions::new(leader),
+        }
     }
 
     /// Serves a call with `next`, within the permissions of `user`.

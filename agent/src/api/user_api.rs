@@ -105,7 +105,8 @@ impl UserApi {
         self.gate().await.is_ok_and(|gate| gate.has_valid_token(headers))
     }
 
-    async fn gate(&self) -> Result<Gate, Status> {
+    /// Returns the gate of the manager on this node, or why it has none.
+    pub(crate) async fn gate(&self) -> Result<Gate, Status> {
         let (reason, message) = match self.role.current().await {
             Role::Manager(manager) => return Ok(manager.gate.clone()),
             Role::Locked => (ErrorReason::ManagerLocked, "this manager is locked"),

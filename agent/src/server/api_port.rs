@@ -6,6 +6,7 @@
 mod admission;
 mod dispatch;
 mod token_limits;
+mod webhook;
 
 use std::sync::Arc;
 use std::time::Duration;

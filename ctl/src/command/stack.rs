@@ -188,7 +188,9 @@ pub(super) async fn run(
     loaded: Option<LoadedStack>,
 ) -> anyhow::Result<ExitCode> {
     match command {
-        Command::Deploy { args, source } if source.git.is_some() => args.run_from_git(client, &source).await,
+        Command::Deploy { args, source } if source.git.is_some() => {
+            args.run_from_git(client, &source).await
+        }
         Command::Deploy { args, .. } => deploy::run(client, &args, read(loaded)?).await,
         Command::Sync(args) => args.run(client, false).await,
         Command::Source(command) => git::run(client, command).await,

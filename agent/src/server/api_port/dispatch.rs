@@ -1,4 +1,4 @@
-//! Sends each request of the API port to the gRPC API or to the dashboard.
+//! Sends each request of the API port to the gRPC API, the Git webhooks or the dashboard.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +22,7 @@ use tower::{Layer as _, ServiceExt as _};
 
 use super::admission::Ticket;
 use super::token_limits::TokenLimits;
+use super::webhook;
 use crate::api::UserApi;
 use crate::server::MAX_HEADER_COUNT;
 
@@ -30,6 +31,7 @@ use crate::server::MAX_HEADER_COUNT;
 pub(super) struct Dispatcher {
     api: Transport,
     dashboard: axum::Router,
+    user_api: UserApi,
 }
 
 impl Dispatcher {
@@ -37,10 +39,11 @@ impl Dispatcher {
     pub(super) fn new(api: UserApi) -> Self {
         let (limits, handlers) = (TokenLimits::new(), Handle::current());
         let access = Access::Token(Arc::new(api.clone()));
+        let user_api = api.clone();
         let api = Transport::from_fn(move |request| {
             call(api.clone(), limits.clone(), handlers.clone(), request)
         });
-        Self { dashboard: shoal_dashboard::router(api.clone(), access), api }
+        Self { dashboard: shoal_dashboard::router(api.clone(), access), api, user_api }
     }
 
     /// Serves a request of the connection that holds `ticket`.
@@ -62,6 +65,8 @@ impl Dispatcher {
             };
             if request.headers().len() > MAX_HEADER_COUNT {
                 Status::invalid_argument("too many headers").into_http()
+            } else if request.uri().path().starts_with(webhook::PATH_PREFIX) {
+                webhook::serve(&self.user_api, request).await
             } else if is_preflight {
                 allow_any_origin(Response::default())
             } else if is_grpc {

@@ -115,7 +115,10 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
         Command::Update(args) => return args.run(client).await,
         Command::Key { stack } => {
             let key = get(client, &stack).await?.source.unwrap_or_default().deploy_key;
-            anyhow::ensure!(!key.is_empty(), "stack {stack} has no deploy key: its URL does not use SSH");
+            anyhow::ensure!(
+                !key.is_empty(),
+                "stack {stack} has no deploy key: its URL does not use SSH"
+            );
             output::line(key)?;
         }
         Command::Webhook(args) => args.run(client).await?,

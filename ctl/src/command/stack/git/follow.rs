@@ -18,8 +18,7 @@ use crate::stream_resume::{should_reconnect, with_retry};
 use crate::ui::output;
 use crate::ui::rollout_progress::{RolloutFailed, WaitOptions, interrupted, watch_rollout};
 
-pub(super) const EXIT_CODES_HELP: &str =
-    "Exits with 0 once the commit is deployed, with 2 if it waits for approval, and otherwise with 1.";
+pub(super) const EXIT_CODES_HELP: &str = "Exits with 0 once the commit is deployed, with 2 if it waits for approval, and otherwise with 1.";
 /// The exit code of `ctl stack plan --exit-code` for changes that are not deployed.
 const EXIT_AWAITING_APPROVAL: u8 = 2;
 /// Delay before reopening a stream that has ended without a result.
@@ -57,11 +56,18 @@ impl FollowArgs {
             let (source, log) = reports.next(client).await?;
             let (state, sync) = (source.state(), source.sync.clone().unwrap_or_default());
             let is_new = previous.replace((state, sync.number)) != Some((state, sync.number));
-            let rollout_error = failed_rollout.as_ref().filter(|(number, _)| *number == sync.number);
+            let rollout_error =
+                failed_rollout.as_ref().filter(|(number, _)| *number == sync.number);
             // In other states, the log belongs to an earlier sync.
             if !self.quiet && state == sync.state() && rollout_error.is_none() {
-                let is_error = |line: &str| !sync.error.is_empty() && sync.error.lines().any(|one| one == line.trim_start_matches("error: "));
-                log.lines().filter(|line| !is_error(line)).map(output::plain).for_each(output::note);
+                let is_error = |line: &str| {
+                    !sync.error.is_empty()
+                        && sync.error.lines().any(|one| one == line.trim_start_matches("error: "))
+                };
+                log.lines()
+                    .filter(|line| !is_error(line))
+                    .map(output::plain)
+                    .for_each(output::note);
             }
             match (state, rollout_error) {
                 (GitSourceState::Deploying, _) if is_new && !self.quiet => {
@@ -109,12 +115,17 @@ async fn show_rollout(client: &mut Client, sync: &GitSync) -> anyhow::Result<Exi
     watch_rollout(client, services.collect(), stack.as_ref(), WaitOptions::default()).await
 }
 
-async fn report(client: &mut Client, source: &GitSource, sync: &GitSync) -> anyhow::Result<ExitCode> {
+async fn report(
+    client: &mut Client,
+    source: &GitSource,
+    sync: &GitSync,
+) -> anyhow::Result<ExitCode> {
     let stack = source.stack.clone();
     match source.state() {
         GitSourceState::Synced => {
             output::line(output::capitalized(&show::explain(source)))?;
-            let listed = client.ingress.list_routes(ListRoutesRequest { stack: stack.clone() }).await;
+            let listed =
+                client.ingress.list_routes(ListRoutesRequest { stack: stack.clone() }).await;
             let routes = listed.map(|listed| listed.into_inner().routes).unwrap_or_default();
             routes.iter().try_for_each(|route| output::line(&route.url))?;
             if !routes.is_empty() {
@@ -182,7 +193,11 @@ impl Reports {
         }
     }
 
-    fn skip_replay(&mut self, response: WatchGitSyncResponse, is_replay: bool) -> (GitSource, String) {
+    fn skip_replay(
+        &mut self,
+        response: WatchGitSyncResponse,
+        is_replay: bool,
+    ) -> (GitSource, String) {
         let (source, mut log) = (response.source.unwrap_or_default(), response.log);
         let attempt = source.sync.as_ref().map_or((0, 0), |sync| (sync.number, sync.attempts));
         if std::mem::replace(&mut self.attempt, attempt) != attempt {

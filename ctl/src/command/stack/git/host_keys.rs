@@ -51,7 +51,10 @@ pub(super) async fn pin(
         "the host key of {host} is not confirmed; compare these fingerprints with the ones that \
          the server's operator publishes, and pass one with --git-host-key"
     );
-    confirm::accept("do these fingerprints match the ones that the server's operator publishes", false)?;
+    confirm::accept(
+        "do these fingerprints match the ones that the server's operator publishes",
+        false,
+    )?;
     spec.host_keys = offered;
     Ok(())
 }

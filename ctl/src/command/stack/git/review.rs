@@ -36,7 +36,10 @@ pub(crate) struct Approve {
 }
 
 fn commit_prefix(text: &str) -> anyhow::Result<String> {
-    ensure!(text.len() >= MIN_COMMIT_PREFIX_LENGTH, "expected at least {MIN_COMMIT_PREFIX_LENGTH} characters of a commit ID");
+    ensure!(
+        text.len() >= MIN_COMMIT_PREFIX_LENGTH,
+        "expected at least {MIN_COMMIT_PREFIX_LENGTH} characters of a commit ID"
+    );
     Ok(text.to_ascii_lowercase())
 }
 
@@ -46,7 +49,8 @@ impl WaitingCommit {
         let source = found.source.unwrap_or_default();
         let state = source.state().label();
         let sync = source.sync.filter(|sync| sync.state() == GitSourceState::AwaitingApproval);
-        let sync = sync.with_context(|| format!("no commit of {stack} waits for approval (state: {state})"))?;
+        let sync = sync
+            .with_context(|| format!("no commit of {stack} waits for approval (state: {state})"))?;
         let id = sync.commit.as_ref().map_or("", |commit| &commit.id);
         let expected = self.commit.as_deref().unwrap_or_default();
         ensure!(
@@ -57,7 +61,8 @@ impl WaitingCommit {
     }
 
     async fn review(&self, client: &Client, sync: &GitSync, approve: bool) -> anyhow::Result<()> {
-        let request = ReviewGitSyncRequest { stack: self.stack.clone(), sync: sync.number, approve };
+        let request =
+            ReviewGitSyncRequest { stack: self.stack.clone(), sync: sync.number, approve };
         sources(client).review_git_sync(request).await?;
         let verb = if approve { "Approved" } else { "Rejected" };
         output::line(format!("{verb} commit {}", show::commit(sync.commit.as_ref())))

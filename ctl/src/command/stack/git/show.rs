@@ -55,7 +55,8 @@ impl Webhook {
         if quiet {
             return output::line(secret);
         }
-        let public = client.ingress.get_ingress(GetIngressRequest {}).await?.into_inner().public_url;
+        let public =
+            client.ingress.get_ingress(GetIngressRequest {}).await?.into_inner().public_url;
         let origin = if public.is_empty() { "https://MANAGER:PORT" } else { &public };
         output::line(format!("URL:    {origin}/hooks/git/{stack}"))?;
         output::line(format!("Secret: {secret}"))?;
@@ -77,7 +78,9 @@ fn short_id(commit: Option<&GitCommit>) -> &str {
 pub(super) fn commit(commit: Option<&GitCommit>) -> String {
     match commit.map_or("", |commit| &commit.subject) {
         "" => short_id(commit).to_owned(),
-        subject => format!("{} ({})", short_id(commit), output::truncate(subject, MAX_SUBJECT_WIDTH)),
+        subject => {
+            format!("{} ({})", short_id(commit), output::truncate(subject, MAX_SUBJECT_WIDTH))
+        }
     }
 }
 
@@ -93,10 +96,14 @@ pub(super) fn explain(source: &GitSource) -> String {
     let (stack, sync) = (&source.stack, source.sync.clone().unwrap_or_default());
     let (commit, error) = (commit(sync.commit.as_ref()), &sync.error);
     match source.state() {
-        GitSourceState::Unspecified | GitSourceState::Pending => "a sync is about to start".to_owned(),
+        GitSourceState::Unspecified | GitSourceState::Pending => {
+            "a sync is about to start".to_owned()
+        }
         GitSourceState::Building => format!("building commit {commit}"),
         GitSourceState::Deploying => format!("deploying commit {commit}"),
-        GitSourceState::Synced => format!("commit {commit} is deployed as revision {}", sync.revision),
+        GitSourceState::Synced => {
+            format!("commit {commit} is deployed as revision {}", sync.revision)
+        }
         GitSourceState::AwaitingApproval => {
             format!("commit {commit} waits for \"ctl stack source approve {stack}\"")
         }
@@ -142,13 +149,16 @@ pub(crate) async fn print_status(client: &Client) -> anyhow::Result<()> {
     if total > 0 {
         output::line(format!("Git:       {}/{total} synced", total - sources.len()))?;
     }
-    sources.iter().try_for_each(|one| output::line(format!("           {}: {}", one.stack, summary(one))))
+    sources
+        .iter()
+        .try_for_each(|one| output::line(format!("           {}: {}", one.stack, summary(one))))
 }
 
 pub(super) fn inspect(found: GetGitSourceResponse) -> anyhow::Result<()> {
     let source = found.source.unwrap_or_default();
     let spec = source.spec.clone().unwrap_or_default();
-    let duration = |value: Option<ProtoDuration>| value.map(|one| one.to_string()).unwrap_or_default();
+    let duration =
+        |value: Option<ProtoDuration>| value.map(|one| one.to_string()).unwrap_or_default();
     let mut page = DetailView::default();
     page.field("Stack", &source.stack);
     page.field("Repository", location(&spec));
@@ -174,7 +184,8 @@ pub(super) fn inspect(found: GetGitSourceResponse) -> anyhow::Result<()> {
     page.list("Secret files", source.secret_files);
     page.list("Grants", source.grants);
     output::lines(&page.into_text())?;
-    if let Some(sync) = source.sync.filter(|sync| sync.state() == GitSourceState::AwaitingApproval) {
+    if let Some(sync) = source.sync.filter(|sync| sync.state() == GitSourceState::AwaitingApproval)
+    {
         output::line("")?;
         review::print(&sync, found.plan.as_ref())?;
     }
