@@ -14,7 +14,7 @@ const SECURITY_HEADERS: [(&str, &str); 6] = [
         "content-security-policy",
         "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; \
          img-src 'self' data:; font-src 'self'; connect-src 'self'; base-uri 'none'; \
-         form-action 'none'; frame-ancestors 'none'",
+         form-action 'self'; frame-ancestors 'none'",
     ),
     ("cache-control", "no-store"),
     ("cross-origin-opener-policy", "same-origin"),

@@ -5,6 +5,7 @@
 //! container can mount, until the managers have committed them.
 
 mod archive;
+mod browse;
 mod capture;
 mod chunks;
 mod convert;

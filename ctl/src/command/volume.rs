@@ -2,6 +2,7 @@
 
 mod archive;
 pub(super) mod backup;
+mod browse;
 mod cluster_ls;
 pub(crate) mod locate;
 pub(super) mod operation;
@@ -79,6 +80,10 @@ pub(crate) enum Command {
     Prune(Prune),
     /// Move a volume and its services to another node
     Move(relocate::Move),
+    /// List a directory in a volume
+    Files(browse::Files),
+    /// Print or download a file in a volume
+    Cat(browse::Cat),
     /// Write the contents of a volume to a tar archive
     Export(archive::Export),
     /// Create or replace a volume from a tar archive
@@ -199,6 +204,8 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
             }
         },
         Command::Move(args) => relocate::run(client, args).await,
+Command::Files(args) => browse::files(client, args).await,
+Command::Cat(args) => browse::cat(client, args).await,
         Command::Export(args) => archive::export(client, args).await,
         Command::Import(args) => archive::import(client, args).await,
         Command::Cancel { name } => operation::cancel(client, &name).await,

@@ -101,6 +101,22 @@ impl Volumes for VolumesApi {
         Ok(respond(self.steps.export(request.into_inner()).await?))
     }
 
+    async fn list_volume_directory(
+        &self,
+        request: Request<v1::ListVolumeDirectoryRequest>,
+    ) -> Reply<v1::ListVolumeDirectoryResponse> {
+        Ok(Response::new(self.steps.list_directory(request.into_inner()).await?))
+    }
+
+    type ReadVolumeFileStream = ResponseStream<v1::VolumeChunk>;
+
+    async fn read_volume_file(
+        &self,
+        request: Request<v1::ReadVolumeFileRequest>,
+    ) -> Reply<Self::ReadVolumeFileStream> {
+        Ok(respond(self.steps.read_file(request.into_inner()).await?))
+    }
+
     async fn import_volume(
         &self,
         request: Request<Streaming<v1::VolumeChunk>>,

@@ -1,7 +1,7 @@
 //! Exports volumes to tar archives and imports them.
 
 use std::io::{self, BufReader};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 use super::chunks::{self, Chunks};
 use super::job::data_dir;
 use super::{Job, StepError, VolumeSteps, run};
+use crate::volume::mirrored::ReadGuard;
 
 /// How long an import waits for its client to connect.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(30);
@@ -26,22 +27,32 @@ pub(super) struct Upload {
 }
 
 impl VolumeSteps {
+    /// Returns the directory of a volume, and the guard that keeps its mirror mounted. An empty
+    /// `copy_id` accepts any copy.
+    pub(super) async fn open_copy(
+        &self,
+        name: String,
+        copy_id: String,
+    ) -> Result<(PathBuf, Option<ReadGuard>), StepError> {
+        let node = self.node().clone();
+        let guard = node.volumes.read_device(&name).await?;
+        let path = shoal_spawn::blocking(move || {
+            let path = data_dir(&node, &name)?;
+            if !copy_id.is_empty() {
+                node.volumes.verify(&name, &copy_id)?;
+            }
+            Ok::<_, StepError>(path)
+        });
+        Ok((path.await??, guard))
+    }
+
     /// Streams a volume as a tar archive.
     ///
     /// # Errors
     ///
     /// Fails if the volume does not exist, is another copy or has driver options.
     pub(crate) async fn export(&self, request: ExportVolumeRequest) -> Result<Chunks, StepError> {
-        let node = self.node().clone();
-        let guard = node.volumes.read_device(&request.name).await?;
-        let path = shoal_spawn::blocking(move || {
-            let path = data_dir(&node, &request.name)?;
-            if !request.copy_id.is_empty() {
-                node.volumes.verify(&request.name, &request.copy_id)?;
-            }
-            Ok::<_, StepError>(path)
-        })
-        .await??;
+let (path, guard) = self.open_copy(request.name, request.copy_id).await?;
         let archive = chunks::produce(move |output| {
             let (root, top) = (SafeDir::from_path(&path)?, Path::new(""));
             let mut packer = Packer::with_policy(output, XattrPolicy::VolumeData);

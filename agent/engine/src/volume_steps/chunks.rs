@@ -12,7 +12,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::volume::mirrored::ReadGuard;
 
-const CHUNK_BYTES: usize = 256 << 10;
+pub(super) const CHUNK_BYTES: usize = 256 << 10;
 const MAX_QUEUED_CHUNKS: usize = 8;
 
 /// A stream of chunks that is complete only if it has a chunk marked as the last.

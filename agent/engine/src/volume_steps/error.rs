@@ -24,6 +24,8 @@ pub(crate) enum StepError {
     Source(String),
     #[error("the agent restarted during the final pass or the upload")]
     Restarted,
+    #[error("cannot read {path:?} in the volume: {cause}")]
+    Unreadable { path: String, cause: io::Error },
     #[error("the client did not send the archive")]
     NoArchive,
     #[error("not enough disk space for the new copy; free some space or choose another node")]

@@ -57,7 +57,7 @@ pub(super) async fn export(client: &mut Client, args: Export) -> anyhow::Result<
     if args.output.is_none() && io::stdout().is_terminal() {
         bail!("refusing to write an archive to a terminal; use -o FILE or redirect the output");
     }
-    let (mut node, request) = locate(client, &args).await?;
+    let (mut node, request) = locate(client, &args.name, args.node).await?;
     let name = &request.name;
     let volume =
         node.volumes.inspect_volume(VolumeRequest { name: name.clone() }).await?.into_inner();
@@ -75,13 +75,12 @@ pub(super) async fn export(client: &mut Client, args: Export) -> anyhow::Result<
 }
 
 /// Returns the node to export from and the request for it.
-async fn locate(
+pub(super) async fn locate(
     client: &mut Client,
-    args: &Export,
+name: &str, node: Option<String>,
 ) -> anyhow::Result<(Client, ExportVolumeRequest)> {
-    let name = &args.name;
-    let any_copy = ExportVolumeRequest { name: name.clone(), copy_id: String::new() };
-    if let Some(node) = args.node.clone() {
+let any_copy = ExportVolumeRequest { name: name.to_owned(), copy_id: String::new() };
+    if let Some(node) = node {
         let node = client.control.get_node(GetNodeRequest { node }).await?.into_inner().node;
         return Ok((client.for_node(&node.unwrap_or_default().id), any_copy));
     }
@@ -89,7 +88,7 @@ async fn locate(
         Ok(found) => found,
         // A worker, or a manager without a quorum, can still export its own copy.
         Err(status) => {
-            let local = client.volumes.inspect_volume(VolumeRequest { name: name.clone() }).await;
+            let local = client.volumes.inspect_volume(VolumeRequest { name: name.to_owned() }).await;
             local.ok().filter(|local| !local.get_ref().stale).ok_or(status)?;
             Vec::new()
         }

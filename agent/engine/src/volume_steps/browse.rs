@@ -1,0 +1,197 @@
+//! Lists and reads the files of a volume while containers may change them. The kernel confines every
+//! lookup to the volume, and only directories and regular files are ever opened.
+
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::path::Path;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use rustix::fs::{Dir, FileType, OFlags, ResolveFlags, fstat};
+use rustix::io::Errno;
+use shoal_files::{SafeDir, kind};
+use shoal_proto::Timestamp;
+use shoal_proto::v1::{
+    ListVolumeDirectoryRequest, ListVolumeDirectoryResponse, ReadVolumeFileRequest, VolumeChunk,
+    VolumeEntry, VolumeEntryKind,
+};
+use tokio::io::AsyncReadExt;
+use tokio::sync::Semaphore;
+use tokio_util::io::ReaderStream;
+
+use super::chunks::{self, CHUNK_BYTES, Chunks};
+use super::{StepError, VolumeSteps};
+
+const MAX_ENTRIES: usize = 500;
+/// The last second of the year 9999, where the range of a protobuf timestamp ends.
+const MAX_SECONDS: i64 = 253_402_300_799;
+const CONFINED: ResolveFlags = ResolveFlags::BENEATH.union(ResolveFlags::NO_MAGICLINKS);
+
+/// Limits the threads that scan directories, which can have millions of entries.
+static SCANS: Semaphore = Semaphore::const_new(8);
+
+impl VolumeSteps {
+    /// Returns one page of a directory.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the volume cannot be exported, or the path is not a directory within it.
+    pub(crate) async fn list_directory(
+        &self,
+        request: ListVolumeDirectoryRequest,
+    ) -> Result<ListVolumeDirectoryResponse, StepError> {
+        let ListVolumeDirectoryRequest { name, copy_id, path, after } = request;
+        let (root, guard) = self.open_copy(name, copy_id).await?;
+        let permit = SCANS.acquire().await;
+        shoal_spawn::blocking(move || {
+            let _held = (guard, permit);
+            list(&root, relative(&path), &after).map_err(|cause| unreadable(&path, cause))
+        })
+        .await?
+    }
+
+    /// Streams a file. A client that stops reading occupies no thread.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the volume cannot be exported, or the path is not a regular file within it.
+    pub(crate) async fn read_file(&self, request: ReadVolumeFileRequest) -> Result<Chunks, StepError> {
+        let ReadVolumeFileRequest { name, copy_id, path } = request;
+        let (root, guard) = self.open_copy(name, copy_id).await?;
+        let (file, size) = shoal_spawn::blocking(move || {
+            open(&root, relative(&path)).map_err(|cause| unreadable(&path, cause))
+        })
+        .await??;
+        let last = VolumeChunk { last: true, ..VolumeChunk::default() };
+        let data = ReaderStream::with_capacity(tokio::fs::File::from(file).take(size), CHUNK_BYTES)
+            .map_ok(|data| VolumeChunk { data, ..VolumeChunk::default() })
+            .chain(stream::iter([Ok(last)]))
+            .boxed();
+        Ok(match guard {
+            Some(guard) => chunks::until_revoked(data, guard),
+            None => data,
+        })
+    }
+}
+
+fn relative(path: &[u8]) -> &Path {
+    let path = Path::new(OsStr::from_bytes(path));
+    path.strip_prefix("/").unwrap_or(path)
+}
+
+fn unreadable(path: &[u8], cause: io::Error) -> StepError {
+    let cause = match Errno::from_io_error(&cause) {
+        Some(Errno::XDEV) => io::Error::other("the path or a symlink in it leaves the volume"),
+        _ => cause,
+    };
+    StepError::Unreadable { path: String::from_utf8_lossy(path).chars().take(256).collect(), cause }
+}
+
+/// Opens a regular file, and returns it with its size.
+fn open(root: &Path, path: &Path) -> io::Result<(File, u64)> {
+    let file = SafeDir::from_path(root)?.resolve_file_checked(path, CONFINED)?;
+    let file = file.ok_or_else(|| io::Error::other("it is not a regular file"))?;
+    let size = file.metadata()?.len();
+    Ok((file, size))
+}
+
+fn list(root: &Path, path: &Path, after: &[u8]) -> io::Result<ListVolumeDirectoryResponse> {
+    let root = SafeDir::from_path(root)?;
+    let dir = SafeDir::from(root.resolve(path, OFlags::RDONLY | OFlags::DIRECTORY, CONFINED)?);
+    let (mut names, mut has_more) = (BTreeSet::new(), false);
+    for entry in Dir::read_from(&dir)? {
+        let name = entry?.file_name().to_bytes().to_vec();
+        if name.as_slice() > after && !matches!(name.as_slice(), b"." | b"..") {
+            names.insert(name);
+        }
+        if names.len() > MAX_ENTRIES {
+            names.pop_last();
+            has_more = true;
+        }
+    }
+    let next = names.last().filter(|_| has_more).cloned().unwrap_or_default();
+    let mut entries = Vec::new();
+    for name in names {
+        match describe(&root, (&dir, path), OsStr::from_bytes(&name)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            entry => entries.push(entry?),
+        }
+    }
+    Ok(ListVolumeDirectoryResponse { entries, next })
+}
+
+/// Describes the entry `name` of `dir`, which is at `path` below `root`.
+fn describe(root: &SafeDir, (dir, path): (&SafeDir, &Path), name: &OsStr) -> io::Result<VolumeEntry> {
+    let (mut stat, mut link_target) = (dir.lstat(name)?, Vec::new());
+    if kind(&stat) == FileType::Symlink {
+        // The symlink may have been replaced in the meantime.
+        link_target = dir.read_link(name).unwrap_or_default().into_os_string().into_vec();
+        if let Ok(target) = root.resolve(&path.join(name), OFlags::PATH, CONFINED) {
+            stat = fstat(target)?;
+        }
+    }
+    let (kind, size) = match kind(&stat) {
+        FileType::RegularFile => (VolumeEntryKind::File, stat.st_size.unsigned_abs()),
+        FileType::Directory => (VolumeEntryKind::Directory, 0),
+        _ => (VolumeEntryKind::Unreadable, 0),
+    };
+    let seconds = stat.st_mtime;
+    Ok(VolumeEntry {
+        name: name.as_bytes().to_vec(),
+        kind: kind.into(),
+        size,
+        mode: stat.st_mode & 0o7777,
+        uid: stat.st_uid,
+        gid: stat.st_gid,
+        modified_at: (0..=MAX_SECONDS).contains(&seconds).then_some(Timestamp { seconds, nanos: 0 }),
+        link_target,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::symlink;
+
+    use rustix::fs::{CWD, Mode, mknodat};
+
+    use super::*;
+
+    #[test]
+    fn reads_only_regular_files_within_the_volume() {
+        let host = tempfile::tempdir().unwrap();
+        let (root, secret) = (host.path().join("volume"), host.path().join("secret"));
+        fs::create_dir_all(root.join("dir")).unwrap();
+        fs::write(&secret, "secret").unwrap();
+        fs::write(root.join("file"), "data").unwrap();
+        symlink(&secret, root.join("dir/absolute")).unwrap();
+        for (name, target) in [("inside", "../file"), ("loop", "loop"), ("up", "../..")] {
+            symlink(target, root.join("dir").join(name)).unwrap();
+        }
+        mknodat(CWD, root.join("dir/fifo"), FileType::Fifo, Mode::RUSR, 0).unwrap();
+        assert_eq!(open(&root, relative(b"/dir/inside")).unwrap().1, 4);
+        for path in ["..", "../secret", "dir/absolute", "dir/up", "dir/up/secret", "dir/fifo"] {
+            let path = Path::new(path);
+            assert!(open(&root, path).is_err() && list(&root, path, b"").is_err(), "{path:?}");
+        }
+        let entries = list(&root, Path::new("dir"), b"").unwrap().entries;
+        assert_eq!(entries.len(), 5);
+        for entry in entries {
+            assert_eq!(entry.kind() == VolumeEntryKind::Unreadable, entry.name != b"inside");
+        }
+    }
+
+    #[test]
+    fn pages_cover_a_large_directory() {
+        let root = tempfile::tempdir().unwrap();
+        for number in 0..=MAX_ENTRIES {
+            fs::write(root.path().join(format!("{number:03}")), "").unwrap();
+        }
+        let first = list(root.path(), relative(b"/"), b"").unwrap();
+        let second = list(root.path(), relative(b""), &first.next).unwrap();
+        assert_eq!((first.entries.len(), second.entries.len()), (MAX_ENTRIES, 1));
+        assert!(second.entries[0].name == b"500" && second.next.is_empty());
+    }
+}
