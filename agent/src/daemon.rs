@@ -143,7 +143,8 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
     }
     shoal_spawn::task(registry::serve_socket(registry.clone(), own_registry, stop.clone()));
     open_registry(&config, &registry, &role, &node, &address, &stop).await?;
-    let _api_port = open_api_port(&config, &api, &role, &node, &address).await?;
+    let (passthrough, _api_port) =
+        open_api_port(&config, &api, &role, &node, &address).await?.serve_domain();
     let keeper = node.clone();
     shoal_spawn::task(async move { keeper.statuses.retry_failed_saves().await });
     tasks.resume().await;
@@ -165,7 +166,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
     // the previous run.
     let local_api = server::serve_local(socket, api.clone(), node.name.clone(), stop.clone());
     let nodes = server::serve_nodes(
-        listener,
+        server::NodePort { listener, passthrough },
         role.clone(),
         handlers,
         registry,
@@ -286,13 +287,15 @@ async fn open_api_port(
     role: &RoleHandle,
     node: &Node,
     address: &str,
-) -> anyhow::Result<Option<ApiPort>> {
-    let Some(listen) = config.api.listen else { return Ok(None) };
+) -> anyhow::Result<ApiPort> {
+    let mut server = ApiPort::new(role.clone(), api.clone());
+    let Some(listen) = config.api.listen else { return Ok(server) };
     let mut names = [server_names(node, address), config.api.names.clone()].concat();
     names.extend(Some(listen.ip()).filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string()));
     let certificate = config.api.cert.clone().zip(config.api.key.clone());
     let port = ListenerConfig { kind: PortKind::Api, listen, certificate, names };
-    ApiPort::start(port, role.clone(), api.clone()).await.map(Some)
+    server.listen(port).await?;
+    Ok(server)
 }
 
 /// Returns the names by which external clients reach a node that advertises `address`.

@@ -40,7 +40,7 @@ use shoal_rpc::auth::PeerAuth;
 use shoal_rpc::client::Transport;
 use shoal_rpc::listener::{Connection, Limits, Protocol, accept, serve};
 use shoal_rpc::method::{Method, Route};
-use tokio::net::{TcpListener, UnixListener};
+use tokio::net::UnixListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -51,6 +51,7 @@ use tonic::transport::server::{Connected as _, TcpConnectInfo, TlsConnectInfo};
 use tower::{Service, ServiceExt};
 
 use self::connection_limits::UnauthenticatedConns;
+pub(crate) use self::handshake::NodePort;
 use crate::api::{DetachedCalls, LockApi, RestoreApi, UserApi, local_user};
 use crate::cluster::managers::Managers;
 use crate::cluster::role::{Role, RoleHandle};
@@ -181,7 +182,7 @@ pub(crate) async fn serve_local(
 /// Serves cluster nodes and joining hosts until `stop` is canceled. Workers serve only the
 /// node-local APIs and images.
 pub(crate) async fn serve_nodes(
-    listener: TcpListener,
+    port: NodePort,
     role: RoleHandle,
     handlers: Routes,
     registry: Registry,
@@ -208,7 +209,7 @@ pub(crate) async fn serve_nodes(
             Ok(response.map(Body::new))
         }
     });
-    let connections = handshake::connections(listener, credentials, unauthenticated);
+    let connections = handshake::connections(port, credentials, unauthenticated);
     serve_until(stop, connections.boxed(), &NODE_LIMITS, service).await;
 }
 

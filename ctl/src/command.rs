@@ -192,7 +192,7 @@ enum Command {
     /// Manage the built-in registry and its users
     #[command(subcommand)]
     Registry(LazyArgs<registry::Command>),
-    /// Serve the web dashboard on this machine and print a login link
+    /// Serve the web dashboard on this machine, or publish it on a domain
     Dashboard(dashboard::Dashboard),
     /// Forward local TCP ports to a service or container
     PortForward(port_forward::PortForward),

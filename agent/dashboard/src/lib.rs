@@ -54,7 +54,10 @@ pub fn router(api: Transport, access: Access) -> Router {
     Router::new()
         .route("/api/login", get(login::describe).post(login::log_in))
         .route("/api/logout", post(login::log_out))
-        .route("/api/download", post(download::serve).layer(DefaultBodyLimit::max(download::MAX_FORM_BYTES)))
+        .route(
+            "/api/download",
+            post(download::serve).layer(DefaultBodyLimit::max(download::MAX_FORM_BYTES)),
+        )
         .route("/api/{service}/{method}", post(gateway::grpc_web).get(gateway::websocket))
         .fallback_service(get(assets::serve))
         .layer(DefaultBodyLimit::max(MAX_LOGIN_BYTES))

@@ -89,6 +89,8 @@ pub struct Shared {
     pub name: String,
     /// The advertised address, as `HOST:PORT`.
     pub advertised: watch::Receiver<String>,
+    /// The address that the node port is bound to.
+    pub(crate) listen: SocketAddr,
     /// The resolved addresses of other nodes.
     pub peer_addresses: PeerAddresses,
     /// The cluster's nodes by ID, including this node.

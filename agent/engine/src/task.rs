@@ -109,7 +109,7 @@ impl Worker {
 impl Tasks {
     /// Creates an empty set of tasks. See [`Self::resume`].
     pub fn new(node: Node) -> Self {
-        let network = NetworkState::new(node.id.to_string());
+        let network = NetworkState::new(node.id.to_string()).with_node_port(node.listen);
         Self {
             node,
             assigned: Assigned::default(),

@@ -53,10 +53,10 @@ impl IngressConfig {
         self.logged_routes -= old.as_deref().map_or(0, logged);
     }
 
-    /// Returns whether any service has a route.
+    /// Returns whether any service has a route, or the dashboard has a domain.
     #[must_use]
     pub fn has_routes(&self) -> bool {
-        !self.services.is_empty()
+        !self.services.is_empty() || self.settings.dashboard.is_some()
     }
 
     pub(crate) fn has_access_log(&self) -> bool {

@@ -1,7 +1,8 @@
 //! The HTTP data path: TLS termination, routing, access checks and load balancing.
 //!
 //! It knows nothing about the cluster. Its owner supplies listeners and a stream of [`Change`]s. A
-//! change affects only requests that start afterward, and closes no client connection.
+//! change affects only requests that start afterward. It closes no client connection, except those
+//! to a former dashboard domain.
 
 mod activity;
 mod backlog;
@@ -24,6 +25,7 @@ mod identity;
 mod listener;
 mod maintenance;
 mod pacing;
+mod passthrough;
 mod password_checks;
 mod path;
 mod proxy_protocol;
@@ -37,7 +39,7 @@ mod tls;
 mod wakeup;
 
 use std::collections::{BTreeMap, HashMap};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use parking_lot::RwLock;
@@ -55,6 +57,7 @@ use self::health_check::HealthCheck;
 pub(crate) use self::health_check::Unhealthy;
 pub use self::identity::IdentityHeaders;
 pub use self::maintenance::Maintenance;
+pub use self::passthrough::DashboardHost;
 use self::password_checks::PasswordChecks;
 use self::proxy_protocol::ProxyHeader;
 pub use self::rate_limit::RateLimit;
@@ -93,12 +96,26 @@ struct State {
     settings: Settings,
     cluster_addresses: ClusterAddresses,
     node_id: String,
+    managers: Vec<SocketAddr>,
+    /// Closes the connections to the current dashboard domain.
+    dashboard_removed: CancellationToken,
     routes: RouteTable,
     services: HashMap<String, Arc<Balancer>>,
     challenges: BTreeMap<String, String>,
 }
 
 impl State {
+    fn set_settings(&mut self, settings: Settings) {
+        if settings.dashboard != self.settings.dashboard {
+            std::mem::take(&mut self.dashboard_removed).cancel();
+        }
+        self.settings = settings;
+    }
+
+    fn is_dashboard(&self, host: &str) -> bool {
+        self.settings.dashboard.as_ref().is_some_and(|domain| domain.matches(host))
+    }
+
     fn is_trusted_proxy(&self, address: IpAddr) -> bool {
         self.cluster_addresses.matches(&self.settings.trusted_proxies, address)
     }
@@ -144,7 +161,8 @@ impl Proxy {
     pub fn apply(&self, change: Change) -> Result<(), ConfigError> {
         let state = &self.0.state;
         match change {
-            Change::Settings(settings) => state.write().settings = settings,
+            Change::Settings(settings) => state.write().set_settings(settings),
+            Change::Managers(managers) => state.write().managers = managers,
             Change::ClusterAddresses(addresses) => state.write().cluster_addresses = addresses,
             Change::NodeId(id) => state.write().node_id = id,
             Change::Routes { host, routes } => state.write().routes.set(host, routes)?,

@@ -96,6 +96,11 @@ impl RoleHandle {
         Self { setup: Arc::new(setup), managers, current }
     }
 
+    /// Returns this node's ID.
+    pub(crate) fn node(&self) -> NodeId {
+        self.setup.node
+    }
+
     /// Returns the current role, waiting until it is known.
     pub(crate) async fn current(&self) -> Role {
         let mut current = self.current.subscribe();

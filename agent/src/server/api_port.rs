@@ -1,27 +1,34 @@
-//! The public API port (`--api-listen`): gRPC, gRPC-Web and the dashboard over TLS.
+//! The public API port (`--api-listen`) and the dashboard's domain: gRPC, gRPC-Web and the dashboard
+//! over TLS.
 //!
 //! TLS and HTTP run on a thread of their own, so that a flood cannot occupy the threads that serve
 //! Raft and heartbeats. Only calls with a valid token move to those threads.
 
 mod admission;
 mod dispatch;
+mod domain;
 mod token_limits;
 mod webhook;
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use rustix::net::sockopt;
 use shoal_rpc::client::Transport;
-use shoal_rpc::listener::{Connection, Limits, Protocol, incoming, serve};
+use shoal_rpc::listener::{
+    Connection, Established, Limits, PassedThrough, Protocol, incoming, serve,
+};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
+use tokio::sync::mpsc;
+use tokio_util::task::AbortOnDropHandle;
 
 use self::admission::Admission;
 use self::dispatch::Dispatcher;
 use super::MAX_STREAMS;
-use super::external_tls::{ExternalTls, ListenerConfig};
+use super::external_tls::ListenerConfig;
 use crate::api::UserApi;
 use crate::cluster::role::RoleHandle;
 
@@ -41,57 +48,90 @@ const LIMITS: Limits = Limits {
     ..Limits::new(Protocol::Any)
 };
 
-/// The running API port. Dropping it closes the listener and all connections.
-pub(crate) struct ApiPort(Option<Runtime>);
+/// The API's server. Dropping it closes the listener and all connections.
+pub(crate) struct ApiPort {
+    role: RoleHandle,
+    api: UserApi,
+    /// The thread and the services, which start with the first source of connections.
+    running: Option<(Runtime, Dispatcher)>,
+}
 
 impl ApiPort {
-    /// Starts serving. Fails if the address is unavailable or the certificate is invalid.
-    pub(crate) async fn start(
-        config: ListenerConfig,
-        role: RoleHandle,
-        api: UserApi,
-    ) -> anyhow::Result<Self> {
-        let (listener, tls) = config.open(role.clone()).await?;
+    pub(crate) fn new(role: RoleHandle, api: UserApi) -> Self {
+        Self { role, api, running: None }
+    }
+
+    /// Opens the port. Fails if the address is unavailable or the certificate is invalid.
+    pub(crate) async fn listen(&mut self, config: ListenerConfig) -> anyhow::Result<()> {
+        let (listener, tls) = config.open(self.role.clone()).await?;
         tracing::info!(address = %listener.local_addr()?, "the API port is listening");
-        let (listener, dispatcher) = (listener.into_std()?, Dispatcher::new(api));
-        let mut builder = tokio::runtime::Builder::new_multi_thread();
-        let runtime = builder.worker_threads(1).thread_name("api-port").enable_all().build()?;
-        let handle = runtime.handle().clone();
-        let port = Self(Some(runtime));
-        let _context = handle.enter();
-        handle.spawn(accept(TcpListener::from_std(listener)?, tls, role, dispatcher));
-        Ok(port)
+        let listener = listener.into_std()?;
+        Ok(self.serve(|| Ok(incoming(TcpListener::from_std(listener)?, tls, HANDSHAKE_TIMEOUT)))?)
+    }
+
+    /// Also serves the dashboard's domain. Returns the queue for its connections, and a handle that
+    /// owns the server.
+    pub(crate) fn serve_domain(mut self) -> (mpsc::Sender<PassedThrough>, AbortOnDropHandle<()>) {
+        let (sender, queue) = mpsc::channel(domain::MAX_QUEUED);
+        let owner = shoal_spawn::task(async move {
+            if let Err(error) = domain::start(&mut self, queue).await {
+                tracing::error!(%error, "cannot serve the dashboard's domain; restart the agent");
+            }
+            std::future::pending::<()>().await;
+        });
+        (sender, AbortOnDropHandle::new(owner))
+    }
+
+    /// Serves the connections of `open`, which is called in the context of the API's thread.
+    fn serve(&mut self, open: impl FnOnce() -> io::Result<Established>) -> io::Result<()> {
+        let running = match self.running.take() {
+            Some(running) => running,
+            None => {
+                let mut builder = tokio::runtime::Builder::new_multi_thread();
+                builder.worker_threads(1).thread_name("api-port").enable_all();
+                (builder.build()?, Dispatcher::new(self.api.clone()))
+            }
+        };
+        let (runtime, dispatcher) = self.running.insert(running);
+        let _context = runtime.enter();
+        runtime.spawn(accept(open()?, self.role.clone(), dispatcher.clone()));
+        Ok(())
     }
 }
 
 impl Drop for ApiPort {
     fn drop(&mut self) {
-        if let Some(runtime) = self.0.take() {
+        if let Some((runtime, _)) = self.running.take() {
             runtime.shutdown_background();
         }
     }
 }
 
-async fn accept(listener: TcpListener, tls: ExternalTls, role: RoleHandle, dispatcher: Dispatcher) {
+async fn accept(mut established: Established, role: RoleHandle, dispatcher: Dispatcher) {
     let mut admission = Admission::new();
-    let mut established = incoming(listener, tls, HANDSHAKE_TIMEOUT);
     while let Some((stream, peer)) = established.recv().await {
         if let Err(error) = detect_stalls(stream.get_ref().0) {
             tracing::warn!(%error, "cannot set the timeouts of an API connection");
             continue;
         }
         let ticket = admission.admit(peer.ip());
-        let (held, role) = (Arc::clone(&ticket), role.clone());
+        let (held, watched) = (Arc::clone(&ticket), role.clone());
         let connection = Connection::new(stream).close_when(async move {
             tokio::select! {
                 () = held.evicted() => {}
                 // Clients then fail over to another manager.
-                () = role.wait_until_not_manager() => {}
+                () = watched.wait_until_not_manager() => {}
             }
         });
-        let (held, dispatcher) = (Arc::clone(&ticket), dispatcher.clone());
+        let (held, role, dispatcher) = (Arc::clone(&ticket), role.clone(), dispatcher.clone());
         let service = Transport::from_fn(move |request| {
-            dispatcher.clone().serve(request, Arc::clone(&held)).map(Ok)
+            let known =
+                domain::well_known(&role, &request).filter(|_| held.begin_request().is_some());
+            let response = match known {
+                Some(response) => std::future::ready(response).boxed(),
+                None => dispatcher.clone().serve(request, Arc::clone(&held)),
+            };
+            response.map(Ok)
         });
         let stays_unauthenticated = Box::pin(async move {
             tokio::time::sleep(PREAUTH_TIMEOUT).await;

@@ -13,9 +13,10 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
+use shoal_core::ingress::dashboard;
 use shoal_findings::HostCheck;
 use shoal_manager::ca::ClusterCa;
-use shoal_proto::v1::{ClusterState, RootCa};
+use shoal_proto::v1::{ClusterState, KeyPairPem, RootCa};
 use shoal_rpc::client::pin_protocol;
 use shoal_rpc::listener::TlsSource;
 use tokio::net::TcpListener;
@@ -34,6 +35,8 @@ pub(crate) enum PortKind {
     Registry,
     /// Accepts connections only while this node is a running manager.
     Api,
+    /// The API on the dashboard's domain, whose connections arrive through the node port.
+    Domain,
 }
 
 /// Configuration of an external listener.
@@ -52,7 +55,7 @@ impl ListenerConfig {
     pub(crate) async fn open(self, role: RoleHandle) -> anyhow::Result<(TcpListener, ExternalTls)> {
         let (name, flag) = match self.kind {
             PortKind::Registry => ("the registry", "--registry"),
-            PortKind::Api => ("the API", "--api-listen"),
+            PortKind::Api | PortKind::Domain => ("the API", "--api-listen"),
         };
         let default = self.certificate.as_ref().map(|(certificate, key)| read(certificate, key));
         let default = default.transpose().with_context(|| format!("{name} has no certificate"))?;
@@ -79,25 +82,41 @@ struct Inputs {
     roots: Option<(Option<RootCa>, Option<RootCa>, bool)>,
     /// Inode, size and change time of the operator's files.
     files: Vec<(u64, u64, i64, i64)>,
+    /// The certificate of the dashboard's domain.
+    issued: Option<KeyPairPem>,
     /// Number of the current [`REISSUE_INTERVAL`].
     period: u64,
 }
 
 impl ExternalTls {
-    fn inputs(&self, state: Option<&ClusterState>) -> Inputs {
+    /// Creates the configuration for the dashboard's domain. Until the domain has a certificate,
+    /// it serves only the clients that pin the cluster CA or verify nothing.
+    pub(crate) fn for_domain(node_port: SocketAddr, role: RoleHandle) -> Self {
+        let (kind, names) = (PortKind::Domain, vec!["fallback.invalid".to_owned()]);
+        let port = ListenerConfig { kind, listen: node_port, certificate: None, names };
+        let certificates = Certificates { default: None, pinned: BTreeMap::new() };
+        Self { port, role, certificates, cached: None }
+    }
+
+    fn inputs(&self, state: Option<&ClusterState>, issued: Option<&KeyPairPem>) -> Inputs {
         let paths = self.port.certificate.iter().flat_map(|(certificate, key)| [certificate, key]);
         let files = paths.filter_map(|path| path.metadata().ok());
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         Inputs {
             roots: state.map(|it| (it.root.clone(), it.next_root.clone(), it.next_root_issues)),
             files: files.map(|it| (it.ino(), it.size(), it.ctime(), it.ctime_nsec())).collect(),
+            issued: issued.cloned(),
             period: now.as_secs() / REISSUE_INTERVAL.as_secs(),
         }
     }
 
-    fn reload(&mut self, state: Option<&ClusterState>) -> anyhow::Result<()> {
+    fn reload(
+        &mut self,
+        state: Option<&ClusterState>,
+        issued: Option<&KeyPairPem>,
+    ) -> anyhow::Result<()> {
         let now = SystemTime::now();
-        if let Some(state) = state.filter(|_| self.port.kind == PortKind::Api) {
+        if let Some(state) = state.filter(|_| self.port.kind != PortKind::Registry) {
             let current = ClusterCa::from_state(state)?.issue_api_cert(now)?;
             self.certificates.pinned.clear();
             for issued in state.former_api_certificates.iter().chain([&current]) {
@@ -106,9 +125,10 @@ impl ExternalTls {
                 self.certificates.pinned.insert(pin, key);
             }
         }
-        self.certificates.default = Some(match &self.port.certificate {
-            Some((certificate, key)) => read(certificate, key)?,
-            None => {
+        self.certificates.default = Some(match (&self.port.certificate, issued) {
+            (Some((certificate, key)), _) => read(certificate, key)?,
+            (None, Some(pem)) => parse(pem.chain.as_bytes(), pem.key.as_bytes())?,
+            (None, None) => {
                 let ca = ClusterCa::from_state(state.context(
                     "only managers can issue certificates from the cluster CA; set \
                      --registry-cert and --registry-key on this node",
@@ -126,7 +146,7 @@ impl ExternalTls {
         let mut config = ServerConfig::builder().with_no_client_auth().with_cert_resolver(resolver);
         config.alpn_protocols = match self.port.kind {
             PortKind::Registry => vec![b"http/1.1".to_vec()],
-            PortKind::Api => vec![b"h2".to_vec(), b"http/1.1".to_vec()],
+            PortKind::Api | PortKind::Domain => vec![b"h2".to_vec(), b"http/1.1".to_vec()],
         };
         Arc::new(config).into()
     }
@@ -134,18 +154,20 @@ impl ExternalTls {
 
 impl TlsSource for ExternalTls {
     async fn current(&mut self) -> Option<TlsAcceptor> {
-        let cluster = match self.role.current().await {
-            Role::Manager(manager) => manager.store().cluster().cloned(),
+        let store = match self.role.current().await {
+            Role::Manager(manager) => Some(manager.store()),
             Role::Worker | Role::Locked | Role::Unknown => None,
         };
-        let state = cluster.as_ref().map(|cluster| &cluster.state);
-        if state.is_none() && self.port.kind == PortKind::Api {
+        let state = store.as_ref().and_then(|store| store.cluster()).map(|cluster| &cluster.state);
+        let is_domain = self.port.kind == PortKind::Domain;
+        let issued = store.as_ref().filter(|_| is_domain).and_then(dashboard::key_pair);
+        if state.is_none() && self.port.kind != PortKind::Registry {
             return None;
         }
-        let inputs = self.inputs(state);
+        let inputs = self.inputs(state, issued);
         if self.cached.as_ref().is_none_or(|(known, _)| *known != inputs) {
             let address = self.port.listen;
-            let finding = self.reload(state).err().map(|error| {
+            let finding = self.reload(state, issued).err().map(|error| {
                 let problem = format!("cannot load a TLS certificate for {address}: {error:#}");
                 HostCheck::Agent.warning(problem, "correct the certificate and key files")
             });

@@ -1,5 +1,7 @@
 //! Implements `ctl dashboard`.
 
+mod domain;
+
 use std::io::IsTerminal;
 use std::net::Ipv4Addr;
 use std::process::ExitCode;
@@ -15,16 +17,24 @@ use crate::ui::output;
 
 /// Options for `ctl dashboard`.
 #[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
 #[command(after_help = "Examples:
   ctl dashboard                         Show the cluster of the current context
-  ctl -H ssh://root@node-1 dashboard    Show a remote cluster")]
+  ctl -H ssh://root@node-1 dashboard    Show a remote cluster
+  ctl dashboard publish shoal.example.com
+                                        Serve the dashboard and the API on a domain")]
 pub(crate) struct Dashboard {
     /// Port to listen on at 127.0.0.1 [default: a free port]
     #[arg(short, long)]
     port: Option<u16>,
+    #[command(subcommand)]
+    command: Option<domain::Command>,
 }
 
 pub(super) async fn run(client: &mut Client, args: Dashboard) -> anyhow::Result<ExitCode> {
+    if let Some(command) = args.command {
+        return domain::run(client, command).await;
+    }
     // Report a worker or a rejected token here rather than in the browser.
     client.control.get_info(GetInfoRequest {}).await?;
     // Another user could serve a fixed port first, and leave a service worker in the browser.

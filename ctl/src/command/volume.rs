@@ -204,8 +204,8 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
             }
         },
         Command::Move(args) => relocate::run(client, args).await,
-Command::Files(args) => browse::files(client, args).await,
-Command::Cat(args) => browse::cat(client, args).await,
+        Command::Files(args) => browse::files(client, args).await,
+        Command::Cat(args) => browse::cat(client, args).await,
         Command::Export(args) => archive::export(client, args).await,
         Command::Import(args) => archive::import(client, args).await,
         Command::Cancel { name } => operation::cancel(client, &name).await,

@@ -104,11 +104,17 @@ impl Ingress for Api {
         request: Request<SetDashboardDomainRequest>,
     ) -> Result<Response<SetDashboardDomainResponse>, Status> {
         let request = request.get_ref();
-        self.change(|store, context, changes| {
+        let changed = self.change(|store, context, changes| {
             let covers = |pem: &KeyPairPem| is_valid_for(pem, &request.host);
-            dashboard::set(store, request, &covers, context, changes).map_err(to_status)
-        })
-        .await?;
+            dashboard::set(store, request, &covers, context, changes).map_err(to_status)?;
+            Ok(store.dashboard_domain().is_none())
+        });
+        // A later change may disconnect its own caller, so the response must not wait for it.
+        if let (true, store) = changed.await? {
+            let applied = self.shared.dispatcher.applied_by_all(store.version());
+            // Slow nodes open their ports later.
+            let _ = tokio::time::timeout(super::maintenance::APPLY_TIMEOUT, applied).await;
+        }
         Ok(Response::new(SetDashboardDomainResponse {}))
     }
 

@@ -10,7 +10,7 @@ use super::Api;
 use super::error::not_found;
 
 /// How long a request waits for the nodes to apply its change.
-const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Api {
     pub(super) async fn change_maintenance(

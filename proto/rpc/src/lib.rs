@@ -14,6 +14,7 @@ pub mod limit;
 pub mod listener;
 pub mod method;
 pub mod newer_client;
+pub mod passthrough;
 pub mod password;
 pub mod trace;
 pub mod unverified_tls;

@@ -20,7 +20,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use tonic::body::Body;
 
-pub use self::accept::{TlsSource, accept, incoming};
+pub use self::accept::{Established, PassedThrough, TlsSource, accept, handshakes, incoming};
 pub use self::connection::Connection;
 use crate::client::Transport;
 

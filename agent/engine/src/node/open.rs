@@ -145,6 +145,7 @@ async fn open(config: NodeConfig) -> anyhow::Result<Node> {
         routed_ports: watch::Sender::default(),
         generic_resources: config.generic_resources,
         labels: config.labels,
+        listen: config.listen,
         metrics_listen: config.metrics_listen,
         userns: UsernsPolicy::from_setting(config.userns_remap.as_deref())
             .map_err(|error| anyhow::anyhow!("userns-remap: {error}"))?,

@@ -52,7 +52,7 @@ impl VolumeSteps {
     ///
     /// Fails if the volume does not exist, is another copy or has driver options.
     pub(crate) async fn export(&self, request: ExportVolumeRequest) -> Result<Chunks, StepError> {
-let (path, guard) = self.open_copy(request.name, request.copy_id).await?;
+        let (path, guard) = self.open_copy(request.name, request.copy_id).await?;
         let archive = chunks::produce(move |output| {
             let (root, top) = (SafeDir::from_path(&path)?, Path::new(""));
             let mut packer = Packer::with_policy(output, XattrPolicy::VolumeData);

@@ -57,7 +57,10 @@ impl VolumeSteps {
     /// # Errors
     ///
     /// Fails if the volume cannot be exported, or the path is not a regular file within it.
-    pub(crate) async fn read_file(&self, request: ReadVolumeFileRequest) -> Result<Chunks, StepError> {
+    pub(crate) async fn read_file(
+        &self,
+        request: ReadVolumeFileRequest,
+    ) -> Result<Chunks, StepError> {
         let ReadVolumeFileRequest { name, copy_id, path } = request;
         let (root, guard) = self.open_copy(name, copy_id).await?;
         let (file, size) = shoal_spawn::blocking(move || {
@@ -123,7 +126,11 @@ fn list(root: &Path, path: &Path, after: &[u8]) -> io::Result<ListVolumeDirector
 }
 
 /// Describes the entry `name` of `dir`, which is at `path` below `root`.
-fn describe(root: &SafeDir, (dir, path): (&SafeDir, &Path), name: &OsStr) -> io::Result<VolumeEntry> {
+fn describe(
+    root: &SafeDir,
+    (dir, path): (&SafeDir, &Path),
+    name: &OsStr,
+) -> io::Result<VolumeEntry> {
     let (mut stat, mut link_target) = (dir.lstat(name)?, Vec::new());
     if kind(&stat) == FileType::Symlink {
         // The symlink may have been replaced in the meantime.
@@ -145,7 +152,9 @@ fn describe(root: &SafeDir, (dir, path): (&SafeDir, &Path), name: &OsStr) -> io:
         mode: stat.st_mode & 0o7777,
         uid: stat.st_uid,
         gid: stat.st_gid,
-        modified_at: (0..=MAX_SECONDS).contains(&seconds).then_some(Timestamp { seconds, nanos: 0 }),
+        modified_at: (0..=MAX_SECONDS)
+            .contains(&seconds)
+            .then_some(Timestamp { seconds, nanos: 0 }),
         link_target,
     })
 }

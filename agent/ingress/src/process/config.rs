@@ -13,8 +13,8 @@ use shoal_proto::v1::{
 use crate::backend_tls::{TlsClient, set_system_roots};
 use crate::control::difference;
 use crate::proxy::{
-    CertificatePem, Change, ClusterAddresses, ForwardAuth, IdentityHeaders, Maintenance, RateLimit,
-    Redirect, Route, Settings,
+    CertificatePem, Change, ClusterAddresses, DashboardHost, ForwardAuth, IdentityHeaders,
+    Maintenance, RateLimit, Redirect, Route, Settings,
 };
 
 /// The configuration that the proxy has applied.
@@ -32,6 +32,7 @@ impl Config {
         set_system_roots(&update.system_roots);
         let update = if update.full { difference(&self.applied, &update) } else { update };
         let mut changes = Vec::from_iter(update.cluster_addresses.as_ref().map(cluster_addresses));
+        changes.extend(update.cluster_addresses.as_ref().map(managers));
         changes.extend(update.cluster_addresses.map(|all| Change::NodeId(all.node_id)));
         changes.extend(update.settings.as_ref().map(settings));
         for (service, endpoints) in update.endpoints {
@@ -106,6 +107,10 @@ fn cluster_addresses(addresses: &ProxyClusterAddresses) -> Change {
     ))
 }
 
+fn managers(addresses: &ProxyClusterAddresses) -> Change {
+    Change::Managers(addresses.managers.iter().flat_map(|text| text.parse()).collect())
+}
+
 fn settings(settings: &IngressSettings) -> Change {
     let [http_port, https_port] = settings.ports();
     Change::Settings(Settings {
@@ -118,6 +123,10 @@ fn settings(settings: &IngressSettings) -> Change {
             .filter_map(|one| parse_range(one))
             .collect(),
         access_log: settings.access_log,
+        dashboard: settings
+            .dashboard
+            .clone()
+            .map(|domain| DashboardHost { host: domain.host, key: domain.passthrough_key }),
     })
 }
 

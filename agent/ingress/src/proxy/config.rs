@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,6 +28,8 @@ pub enum Change {
     ClusterAddresses(ClusterAddresses),
     /// Sets the ID with which the probes of a route check are answered.
     NodeId(String),
+    /// Replaces the node ports that serve the dashboard's domain, in order of preference.
+    Managers(Vec<SocketAddr>),
     /// Replaces all routes of a host.
     Routes {
         /// The host.
@@ -66,6 +68,8 @@ pub struct Settings {
     pub trusted_proxies: Vec<IpNet>,
     /// Whether trusted proxies may start a connection with a PROXY protocol header.
     pub proxy_protocol: bool,
+    /// The host whose TLS connections are passed to the managers.
+    pub dashboard: Option<super::DashboardHost>,
     /// Whether to log the requests of all routes.
     pub access_log: bool,
 }

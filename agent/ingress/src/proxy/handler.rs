@@ -129,6 +129,14 @@ async fn route(
         if let Some(nonce) = head.uri.path().strip_prefix(PROBE_PREFIX) {
             return Ok(Content::text(StatusCode::OK, probe_answer(&state.node_id, nonce)));
         }
+        if state.is_dashboard(authority.host()) {
+            let origin = Origin::of(connection, &head.headers, &state);
+            drop(state);
+            return match origin.is_https {
+                true => Err(Rejection::Misdirected),
+                false => https_redirect::respond(connection, origin, &authority, &head),
+            };
+        }
         let RouteMatch { route, other_limits } =
             state.routes.find(authority.host(), head.uri.path())?;
         if endpoint::idle_connections() > connection.shared.max_idle_connections {

@@ -22,6 +22,7 @@ use super::backlog::{Backlog, MeteredStream};
 use super::budget::Account;
 use super::headers::Origin;
 use super::pacing::Pacing;
+use super::passthrough::{self, Handshake};
 use super::proxy_protocol::ProxyHeader;
 use super::wakeup::poll_when_woken;
 use super::{Scheme, Shared, handler};
@@ -190,11 +191,16 @@ async fn serve(connection: Arc<Connection>, stream: MeteredStream) {
         return serve_http(&connection, stream).await;
     }
     let handshake = tokio::select! {
-        handshake = connection.shared.tls.accept(stream) => handshake,
+        handshake = Box::pin(passthrough::accept(&connection, stream)) => handshake,
         () = connection.activity.stalled() => return,
     };
-    if let Ok(stream) = handshake {
-        serve_http(&connection, Box::new(stream)).await;
+    match handshake {
+        Ok(Handshake::Done(stream)) => serve_http(&connection, stream).await,
+        Ok(Handshake::ForManager(stream, hello)) => {
+            // The client sees an error as a closed connection.
+            let _ = Box::pin(passthrough::relay(&connection, stream, hello)).await;
+        }
+        Err(_) => {}
     }
 }
 

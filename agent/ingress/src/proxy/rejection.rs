@@ -25,6 +25,11 @@ pub(super) enum Rejection {
     UntrustedProxy,
     #[error("No route matches this host and path.")]
     NoRoute,
+    #[error(
+        "This host needs a TLS connection of its own. A load balancer must forward to the HTTPS \
+         port, with this host as the server name (SNI)."
+    )]
+    Misdirected,
     #[error("The request body did not arrive in time.")]
     UploadTimeout,
     #[error("The request body is too large.")]
@@ -66,6 +71,7 @@ impl Rejection {
             Self::Malformed | Self::AmbiguousPath => StatusCode::BAD_REQUEST,
             Self::Unauthenticated => StatusCode::UNAUTHORIZED,
             Self::AddressDenied | Self::UntrustedProxy => StatusCode::FORBIDDEN,
+            Self::Misdirected => StatusCode::MISDIRECTED_REQUEST,
             Self::NoRoute => StatusCode::NOT_FOUND,
             Self::UploadTimeout => StatusCode::REQUEST_TIMEOUT,
             Self::BodyTooLarge => StatusCode::PAYLOAD_TOO_LARGE,

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use shoal_docker::object;
 use shoal_proto::v1::{
-    CertificateStatus, ListRoutesRequest, ListRoutesResponse, RouteFailure, RouteStatus, RouteTls,
+    CertificateStatus, GetIngressRequest, ListRoutesRequest, ListRoutesResponse, RouteFailure,
+    RouteStatus, RouteTls,
 };
 
 use crate::client::Client;
@@ -47,7 +48,12 @@ const TABLE: Table<'_> = Table {
 
 pub(super) async fn run(client: &mut Client, args: List) -> anyhow::Result<()> {
     let request = ListRoutesRequest { stack: args.stack.unwrap_or_default() };
-    let listed = client.ingress.list_routes(request).await?.into_inner();
+    let mut listed = client.ingress.list_routes(request.clone()).await?.into_inner();
+    if request.stack.is_empty() {
+        listed
+            .routes
+            .extend(client.ingress.get_ingress(GetIngressRequest {}).await?.into_inner().dashboard);
+    }
     args.list.print(TABLE, &listed.routes.iter().map(row).collect::<Vec<_>>(), &listed.routes)?;
     print_remarks(&listed);
     Ok(())
@@ -126,13 +132,15 @@ fn row(status: &RouteStatus) -> Row {
         _ => "ready",
     };
     let target = route.target_port().map(|port| format!("{}:{port}", status.service));
+    let target = target.or(status.service.is_empty().then(|| "(dashboard)".to_owned()));
     let tls = status.certificate.as_ref().map_or(route.tls(), CertificateStatus::tls);
+    let tasks = (!status.service.is_empty()).then(|| status.ready_tasks.to_string());
     let fields = object! {
         "URL": &status.url,
         "Stack": &status.stack,
         "Service": &status.service,
         "Target": target.unwrap_or(route.redirect),
-        "Tasks": status.ready_tasks.to_string(),
+        "Tasks": tasks.unwrap_or_default(),
         "TLS": tls.name(),
         "Certificate": &certificate.host,
         "DNSProvider": &certificate.dns_provider,

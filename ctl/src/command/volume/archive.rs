@@ -77,9 +77,10 @@ pub(super) async fn export(client: &mut Client, args: Export) -> anyhow::Result<
 /// Returns the node to export from and the request for it.
 pub(super) async fn locate(
     client: &mut Client,
-name: &str, node: Option<String>,
+    name: &str,
+    node: Option<String>,
 ) -> anyhow::Result<(Client, ExportVolumeRequest)> {
-let any_copy = ExportVolumeRequest { name: name.to_owned(), copy_id: String::new() };
+    let any_copy = ExportVolumeRequest { name: name.to_owned(), copy_id: String::new() };
     if let Some(node) = node {
         let node = client.control.get_node(GetNodeRequest { node }).await?.into_inner().node;
         return Ok((client.for_node(&node.unwrap_or_default().id), any_copy));
@@ -88,7 +89,8 @@ let any_copy = ExportVolumeRequest { name: name.to_owned(), copy_id: String::new
         Ok(found) => found,
         // A worker, or a manager without a quorum, can still export its own copy.
         Err(status) => {
-            let local = client.volumes.inspect_volume(VolumeRequest { name: name.to_owned() }).await;
+            let local =
+                client.volumes.inspect_volume(VolumeRequest { name: name.to_owned() }).await;
             local.ok().filter(|local| !local.get_ref().stale).ok_or(status)?;
             Vec::new()
         }

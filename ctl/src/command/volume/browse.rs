@@ -23,7 +23,13 @@ use crate::ui::{output, time};
 
 const MAX_TERMINAL_BYTES: usize = 16 << 20;
 const TABLE: Table<'_> = Table {
-    headers: &[("Mode", "MODE"), ("Owner", "OWNER"), ("Size", "SIZE"), ("Modified", "MODIFIED"), ("Name", "NAME")],
+    headers: &[
+        ("Mode", "MODE"),
+        ("Owner", "OWNER"),
+        ("Size", "SIZE"),
+        ("Modified", "MODIFIED"),
+        ("Name", "NAME"),
+    ],
     shown: &["Mode", "Owner", "Size", "Modified", "Name"],
 };
 

@@ -1,6 +1,6 @@
 //! Explains conflicts with the host names and ports that other stacks reserve, and releases them.
 
-use shoal_proto::v1::{PortProtocol, PortSpec};
+use shoal_proto::v1::PortSpec;
 
 use super::{DeployError, STACK_LABEL};
 use crate::clock_random::Context;

@@ -3,12 +3,13 @@
 //! Only managers may hold a key that is valid for this host. It therefore excludes every route and
 //! every wildcard certificate that matches it.
 
-use shoal_proto::Feature;
+use shoal_proto::api::route_check::{PROBE_PREFIX, probe_answer};
 use shoal_proto::spec::route::{RouteError, check_host, is_private_host};
 use shoal_proto::v1::{
     DashboardDomain, HttpRoute, KeyPairPem, NodeRole, RouteStatus, RouteTls,
     SetDashboardDomainRequest,
 };
+use shoal_proto::{Feature, NodeId};
 
 use super::{IngressError, certificates, dns, health, settings};
 use crate::clock_random::Context;
@@ -89,6 +90,17 @@ fn record(store: &Store) -> Option<&Certificate> {
 #[must_use]
 pub fn key_pair(store: &Store) -> Option<&KeyPairPem> {
     record(store)?.pem.as_ref()
+}
+
+/// Returns the response of the manager `node` if `path` is the probe of a route check, or an HTTP-01
+/// challenge that a load balancer has redirected to HTTPS.
+#[must_use]
+pub fn well_known(store: &Store, node: NodeId, path: &str) -> Option<String> {
+    let record = record(store)?;
+    match path.strip_prefix(PROBE_PREFIX) {
+        Some(nonce) => Some(probe_answer(&node.to_string(), nonce)),
+        None => record.challenges.get(path.strip_prefix("/.well-known/acme-challenge/")?).cloned(),
+    }
 }
 
 /// Describes the domain as a route without a service.

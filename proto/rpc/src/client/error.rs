@@ -32,7 +32,7 @@ pub enum ConnectError {
     Io { host: String, cause: io::Error },
     #[error(
         "cannot connect to {host}: {cause}; check that it is an unlocked manager whose agent runs \
-         with --api-listen"
+         with --api-listen, or the domain of \"ctl dashboard publish\""
     )]
     PortUnreachable { host: String, cause: io::Error },
     #[error(

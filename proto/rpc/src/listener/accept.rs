@@ -7,6 +7,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use futures_util::stream::{self, BoxStream, StreamExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
@@ -14,6 +15,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use crate::limit::preauth::FairSlots;
+use crate::passthrough::Header;
 
 /// Maximum number of established connections that wait for the server.
 const BACKLOG: usize = 64;
@@ -23,10 +25,20 @@ const MAX_HANDSHAKES: usize = 256;
 /// Delay after `accept(2)` fails.
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The connections that have completed their handshake, with the addresses of their clients.
+pub type Established = mpsc::Receiver<(TlsStream<TcpStream>, SocketAddr)>;
+/// A connection from an ingress proxy, with its unverified header.
+pub type PassedThrough = (TcpStream, Header);
+
 /// Supplies a listener's TLS configuration, which changes when its certificate is renewed.
 pub trait TlsSource: Send + 'static {
     /// Returns the configuration for the next connection, or `None` to close that connection.
     fn current(&mut self) -> impl Future<Output = Option<TlsAcceptor>> + Send;
+
+    /// Returns the queue for connections that start with a [`Header`], if the listener takes them.
+    fn passthrough(&self) -> Option<mpsc::Sender<PassedThrough>> {
+        None
+    }
 }
 
 /// Calls `try_accept` until it yields a connection. A failure usually means that no file descriptor
@@ -43,26 +55,35 @@ pub async fn accept<T, F: Future<Output = io::Result<T>>>(try_accept: impl Fn() 
 
 /// Accepts connections in a background task and yields those that complete their handshake within
 /// `timeout`. Dropping the receiver closes the listener.
-pub fn incoming(
-    listener: TcpListener,
+pub fn incoming(listener: TcpListener, tls: impl TlsSource, timeout: Duration) -> Established {
+    let connections = stream::unfold(listener, |listener| async move {
+        let accepted = accept(|| listener.accept()).await;
+        Some((accepted, listener))
+    });
+    handshakes(connections.boxed(), tls, timeout)
+}
+
+/// Performs the handshakes of `connections` in a background task, and yields the connections that
+/// complete it within `timeout`.
+pub fn handshakes(
+    mut connections: BoxStream<'static, (TcpStream, SocketAddr)>,
     mut tls: impl TlsSource,
     timeout: Duration,
-) -> mpsc::Receiver<(TlsStream<TcpStream>, SocketAddr)> {
+) -> Established {
     let (established, receiver) = mpsc::channel(BACKLOG);
     tokio::spawn(async move {
         let mut handshakes = FairSlots::new(MAX_HANDSHAKES);
         loop {
-            let (stream, peer) = tokio::select! {
-                accepted = accept(|| listener.accept()) => accepted,
-                () = established.closed() => return,
+            let accepted = tokio::select! {
+                accepted = connections.next() => accepted,
+                () = established.closed() => None,
             };
+            let Some((stream, peer)) = accepted else { return };
             let Some(acceptor) = tls.current().await else { continue };
             let established = established.clone();
+            let connected = connect(stream, acceptor, tls.passthrough());
             let handshake = tokio::spawn(async move {
-                // Nagle's algorithm would delay small messages.
-                let _ = stream.set_nodelay(true);
-                if let Ok(Ok(stream)) = tokio::time::timeout(timeout, acceptor.accept(stream)).await
-                {
+                if let Ok(Some(stream)) = tokio::time::timeout(timeout, connected).await {
                     // Fails only if the server has stopped.
                     let _ = established.send((stream, peer)).await;
                 }
@@ -74,4 +95,22 @@ pub fn incoming(
         }
     });
     receiver
+}
+
+/// Performs a handshake. Returns `None` if it fails, or if the connection belongs to `passthrough`.
+async fn connect(
+    mut stream: TcpStream,
+    acceptor: TlsAcceptor,
+    passthrough: Option<mpsc::Sender<PassedThrough>>,
+) -> Option<TlsStream<TcpStream>> {
+    // Nagle's algorithm would delay small messages.
+    let _ = stream.set_nodelay(true);
+    if let Some(queue) = passthrough
+        && let Some(header) = Header::read(&mut stream).await.ok()?
+    {
+        // Waiting for the queue would let a proxy's clients evict the handshakes of its node.
+        let _ = queue.try_send((stream, header));
+        return None;
+    }
+    acceptor.accept(stream).await.ok()
 }

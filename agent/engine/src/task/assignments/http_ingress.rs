@@ -1,5 +1,6 @@
 //! Derives the configuration of the HTTP ingress from a node's assignments.
 
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 use shoal_ingress::RoutedService;
@@ -27,7 +28,33 @@ impl Assigned {
             peer.host_addresses.iter().cloned().chain(advertised)
         });
         let gateways = networks.flat_map(Network::gateways).map(|gateway| gateway.to_string());
-        ProxyClusterAddresses { node_id, nodes: nodes.collect(), gateways: gateways.collect() }
+        ProxyClusterAddresses {
+            node_id,
+            nodes: nodes.collect(),
+            gateways: gateways.collect(),
+            managers: Vec::new(),
+        }
+    }
+
+    /// Returns the node ports that serve the dashboard's domain. All nodes use the same order, so
+    /// that a client's connections reach one manager. `nodes` has the other nodes' addresses by ID.
+    pub(super) fn dashboard_managers(
+        &self,
+        own: &str,
+        own_port: Option<SocketAddrV4>,
+        nodes: &BTreeMap<String, Ipv4Addr>,
+    ) -> Vec<SocketAddrV4> {
+        let managers = self.peers.values().filter(|peer| peer.serves_dashboard);
+        let mut managers = Vec::from_iter(managers.filter(|_| !self.is_private(own)));
+        managers.sort_by_key(|peer| peer.heartbeat_expired);
+        let addresses = managers.into_iter().filter_map(|peer| {
+            if peer.node_id == own {
+                return own_port;
+            }
+            let port = peer.address.rsplit(':').next()?.parse().ok()?;
+            Some(SocketAddrV4::new(*nodes.get(&peer.node_id)?, port))
+        });
+        addresses.collect()
     }
 
     /// Returns a service's routes with its ready tasks.

@@ -8,7 +8,7 @@ mod totals;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 
 use shoal_ingress::IngressConfig;
@@ -40,6 +40,10 @@ pub(crate) struct NetworkState {
     port_tasks: BTreeSet<String>,
     remote_containers: OrdMap<String, Arc<net::Container>>,
     ingress: IngressConfig,
+    /// A local address of this node's node port. The advertised address may be behind NAT.
+    node_port: Option<SocketAddrV4>,
+    /// The node ports to which the proxy passes the dashboard's connections.
+    managers: Vec<SocketAddrV4>,
     view: ClusterView,
 }
 
@@ -47,6 +51,20 @@ impl NetworkState {
     /// Creates the state of the node `own` without assignments.
     pub(crate) fn new(own: String) -> Self {
         Self { own, ..Self::default() }
+    }
+
+    /// Sets the address that this node's node port is bound to.
+    pub(crate) fn with_node_port(self, listen: SocketAddr) -> Self {
+        let address = match listen.ip() {
+            address if address.is_unspecified() => Some(Ipv4Addr::LOCALHOST),
+            IpAddr::V4(address) => Some(address),
+            IpAddr::V6(_) => None,
+        };
+        Self { node_port: address.map(|address| SocketAddrV4::new(address, listen.port())), ..self }
+    }
+
+    fn needs_proxy(&self) -> bool {
+        self.ingress.has_routes() || !self.managers.is_empty()
     }
 
     /// Catches up with `assigned` and returns the desired network state. The callbacks supply
@@ -59,6 +77,11 @@ impl NetworkState {
         find: impl Fn(&str) -> Option<Ipv4Addr>,
     ) -> net::Desired {
         let mut nodes = assigned.node_addresses(&self.own, find);
+        let managers = assigned.dashboard_managers(&self.own, self.node_port, &nodes);
+        if managers != self.managers {
+            let old = mem::replace(&mut self.managers, managers);
+            self.totals.http_backends.replace(old, self.managers.iter().copied());
+        }
         // Containers of another agent on this host are reached through local routes.
         nodes.retain(|_, outer| Some(*outer) != address);
         for source in self.replace_inputs(assigned, nodes) {
@@ -76,7 +99,7 @@ impl NetworkState {
             containers,
             remote_containers: self.remote_containers.clone(),
             allocated: totals.allocated.snapshot(),
-            http_backends: self.ingress.has_routes().then(|| totals.http_backends.snapshot()),
+            http_backends: self.needs_proxy().then(|| totals.http_backends.snapshot()),
             block_cloud_metadata: assigned.blocks_cloud_metadata(),
             overlay: address
                 .map(|address| assigned.overlay(totals.routes.clone(), own, address, nodes)),
@@ -97,13 +120,14 @@ impl NetworkState {
         local: &net::Network,
         find: impl Fn(&str) -> Option<Ipv4Addr>,
     ) -> Option<IngressConfig> {
-        let mut config = self.ingress.has_routes().then(|| self.ingress.clone())?;
+        let mut config = self.needs_proxy().then(|| self.ingress.clone())?;
         config.settings = self.assigned.ingress.clone()?;
         config.settings.address_assignments.clear();
         config.certificates = self.assigned.certificates.clone();
         let networks = self.view.networks.values().chain([local]);
         config.cluster_addresses =
             self.assigned.cluster_addresses(self.own.clone(), networks, find);
+        config.cluster_addresses.managers = self.managers.iter().map(ToString::to_string).collect();
         Some(config)
     }
 

@@ -253,6 +253,7 @@ impl Check<'_> {
 
     fn judge_ports(&self, address: IpAddr, probes: &[&Probe], report: &mut Report) {
         let node = self.node_at(address);
+        let is_dashboard = ingress::dashboard::matched_by(self.store, &self.target.host).is_some();
         let has_https = probes.iter().any(|probe| probe.0.https && is_confirmed(probe));
         for https in [false, true].into_iter().filter(|https| !https || self.ends_in_https()) {
             let rank = |probe: &Probe| (!is_confirmed(probe), !matches!(probe.1, Reply::Status(_)));
@@ -265,6 +266,9 @@ impl Check<'_> {
                 node.and_then(|node| host_firewall::blocking(node, &format!("{port}/tcp")));
             let (outcome, message, advice) = match (&probe.1, blocking) {
                 (_, Some(finding)) => (severity, format!("{address}: {}", finding.summary()), None),
+                (Reply::Node(name), _) if https && is_dashboard => {
+                    (Outcome::Ok, format!("{} reaches manager {name}", probe.0.address), None)
+                }
                 (Reply::Node(_), _) => (Outcome::Ok, found, None),
                 (Reply::Status(300..400), _) if has_https && node.is_none() => {
                     (Outcome::Ok, found, None)

@@ -1,0 +1,138 @@
+//! Implements `ctl dashboard publish` and `ctl dashboard unpublish`.
+
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail, ensure};
+use clap::{Args, Subcommand};
+use shoal_proto::v1::{
+    CertificateStatus, GetIngressRequest, GetIngressResponse, ListRoutesRequest, RouteStatus,
+    RouteTls, SetDashboardDomainRequest,
+};
+
+use crate::client::Client;
+use crate::command::cluster::edge;
+use crate::ui::{confirm, output, time};
+
+const CERTIFICATE_TIMEOUT: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+#[derive(Debug, Subcommand)]
+pub(super) enum Command {
+    /// Serve the dashboard and the API on a domain, with an automatic certificate
+    Publish(Publish),
+    /// Stop serving the dashboard and the API on their domain
+    Unpublish {
+        /// Do not prompt for confirmation
+        #[arg(short, long)]
+        force: bool,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(super) struct Publish {
+    /// Host name whose DNS records point to the cluster
+    #[arg(value_name = "HOST")]
+    name: String,
+    /// Source of the certificate [default: internal for private names such as shoal.lan, else acme]
+    #[arg(long, value_parser = ["acme", "internal"])]
+    tls: Option<String>,
+    /// Do not wait for the certificate
+    #[arg(short, long)]
+    detach: bool,
+    /// Do not prompt before replacing another domain
+    #[arg(short, long)]
+    force: bool,
+}
+
+pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result<ExitCode> {
+    let before = ingress(client).await?;
+    match (command, &before.dashboard) {
+        (Command::Publish(args), _) => publish(client, args, &before).await?,
+        (Command::Unpublish { .. }, None) => output::line("The dashboard has no domain")?,
+        (Command::Unpublish { force }, Some(old)) => {
+            confirm_loss(old, force)?;
+            client.ingress.set_dashboard_domain(SetDashboardDomainRequest::default()).await?;
+            output::line(format!("Removed {}", old.url))?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn ingress(client: &mut Client) -> anyhow::Result<GetIngressResponse> {
+    Ok(client.ingress.get_ingress(GetIngressRequest {}).await?.into_inner())
+}
+
+fn confirm_loss(old: &RouteStatus, force: bool) -> anyhow::Result<()> {
+    output::note(format!(
+        "Browser logins, contexts, invitation links, single sign-on and Git webhooks that use {} \
+         will stop working.",
+        old.url
+    ));
+    confirm::accept("remove this domain", force)
+}
+
+async fn publish(
+    client: &mut Client,
+    args: Publish,
+    before: &GetIngressResponse,
+) -> anyhow::Result<()> {
+    let host = args.name.trim_start_matches("https://").trim_end_matches(['/', '.']).to_lowercase();
+    // The API would take an empty host for a removal.
+    ensure!(!host.is_empty(), "the host is empty; give a name such as shoal.example.com");
+    let is_other = |old: &&RouteStatus| old.route.as_ref().is_some_and(|route| route.host != host);
+    if let Some(old) = before.dashboard.as_ref().filter(is_other) {
+        confirm_loss(old, args.force)?;
+    }
+    let tls = args.tls.map(|name| if name == "acme" { RouteTls::Acme } else { RouteTls::Internal });
+    let request = SetDashboardDomainRequest { host: host.clone(), tls: tls.map(Into::into) };
+    client.ingress.set_dashboard_domain(request).await?;
+    let status = wait(client, args.detach).await.with_context(|| {
+        format!("the domain is set, but may not work yet (see \"ctl ingress check {host}\")")
+    })?;
+    let nodes = client.ingress.list_routes(ListRoutesRequest::default()).await?.into_inner();
+    for (node, error) in &nodes.node_errors {
+        output::note(format!("warning: node {node}: {error}"));
+    }
+    if !status.error.is_empty() {
+        output::note(format!("warning: {}. {}", status.error, status.next_step));
+    }
+    output::line(format!("The dashboard and the API are at {}", status.url))?;
+    if let Some(nodes) = &nodes.edge_nodes {
+        output::note(format!("Served only by the edge nodes: {}", edge::describe(nodes)));
+    }
+    if status.route.is_some_and(|route| route.tls() == RouteTls::Internal) {
+        output::note("Browsers must trust the certificate that \"ctl ingress ca\" prints");
+    }
+    let (old, new) = (&before.public_url, ingress(client).await?.public_url);
+    if !old.is_empty() && *old != new {
+        output::note(format!("Links and single sign-on now use {new} instead of {old}"));
+    }
+    Ok(())
+}
+
+/// Returns the domain's status once it has a certificate, or at once with `detach`.
+async fn wait(client: &mut Client, detach: bool) -> anyhow::Result<RouteStatus> {
+    let (started, mut is_announced) = (Instant::now(), false);
+    let mut earlier_failures = None;
+    loop {
+        let status = ingress(client).await?.dashboard.context("another user has removed it")?;
+        let tls = status.route.as_ref().map(|route| route.tls());
+        let certificate = status.certificate.clone().filter(|one| Some(one.tls()) == tls);
+        let CertificateStatus { next_attempt, not_after, failures, error, .. } =
+            certificate.unwrap_or_default();
+        // The time of a running attempt is in the past.
+        let has_ended = next_attempt.is_some_and(|at| time::is_pending(Some(&at)));
+        if failures > *earlier_failures.get_or_insert(failures) || (failures > 0 && has_ended) {
+            bail!("{error}");
+        }
+        if detach || (has_ended && not_after.is_some()) {
+            return Ok(status);
+        }
+        ensure!(started.elapsed() < CERTIFICATE_TIMEOUT, "the certificate is still pending");
+        if tls == Some(RouteTls::Acme) && !std::mem::replace(&mut is_announced, true) {
+            output::note("Waiting for the certificate");
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
