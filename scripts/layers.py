@@ -18,10 +18,10 @@ from pathlib import Path
 LAYERS = {
     "manager/core/src": "clock_random text store"
     " < name lookup settings upgrade revision placement colocation cron_schedule encryption ingress"
-    " cutover floating_address"
+    " cutover floating_address image_policy"
     " edge host_features host_firewall network_change network_path node_shutdown payload_version raft_membership"
     " < volume allocator scheduler orchestrator mirror volume_operation alert control_loops"
-    " < image secrets_configs network node standalone_container deploy stack_history"
+    " < image image_update secrets_configs network node standalone_container deploy stack_history"
     " restore_point stack_clone view watch"
     " < access dispatch recovery stack_restore stack_rollout",
     "agent/src": "host config < cluster < distribution < session metrics < api < server check < daemon",

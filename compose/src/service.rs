@@ -10,6 +10,7 @@ mod health;
 mod hook;
 mod host_config;
 mod image;
+mod image_update;
 mod ineffective;
 mod ingress;
 mod limits;
@@ -106,6 +107,7 @@ pub(crate) fn read(
     spec.schedule = schedule::read(&mut section, log);
     // The Compose Specification has no such attributes, so they are `x-` extensions.
     spec.sticky = section.flag("x-shoal-sticky").unwrap_or(false);
+    spec.image_update = image_update::read(&mut section, &task.container().image, log);
     spec.routes = ingress::read(names, &mut section, log);
     ingress::forward_auth::warn_of_bypasses(&spec, &section, log);
     task.fenced = section.flag("x-shoal-fencing").unwrap_or(false);

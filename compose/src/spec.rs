@@ -161,6 +161,7 @@ pub(crate) const EXTENSIONS: &[(&str, &str)] = &[
     ("x-shoal-docker-socket", "the service itself"),
     ("x-shoal-env", "an entry of a service's secrets or configs"),
     ("x-shoal-fencing", "the service itself"),
+    ("x-shoal-image-update", "the service itself"),
     ("x-shoal-ingress", "the service itself"),
     ("x-shoal-live", "a bind mount"),
     ("x-shoal-max-concurrent", "deploy"),

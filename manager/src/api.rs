@@ -13,6 +13,7 @@ mod edge;
 pub(crate) mod error;
 mod events;
 mod floating_addresses;
+mod image_updates;
 mod info;
 mod ingress;
 mod lists;

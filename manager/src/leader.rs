@@ -8,13 +8,15 @@ use parking_lot::Mutex;
 use shoal_core::alert::outbox::Batch;
 use shoal_core::dispatch::liveness::Liveness;
 use shoal_core::floating_address::WebhookCall;
+use shoal_core::image_update::CheckOutcome;
 use shoal_core::ingress::certificates::{Attempt, Failure, IssuedCertificate};
 use shoal_core::raft_membership;
 use shoal_core::store::{Change, Notifier, Store};
 use shoal_core::volume_operation::backup::check;
 use shoal_core::volume_operation::backup::run::RunError;
 use shoal_proto::v1::{
-    BackupRun, BackupSource, DnsChallenge, ImagePlatforms, InspectRemoteImageRequest, SavedState,
+    BackupRun, BackupSource, CheckImageTagRequest, DnsChallenge, ImagePlatforms,
+    InspectRemoteImageRequest, SavedState,
 };
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -172,6 +174,10 @@ impl Environment for ManagerEnvironment {
 
     fn liveness(&self) -> &Mutex<Liveness> {
         self.dispatcher.heartbeats()
+    }
+
+    async fn check_image(&self, request: CheckImageTagRequest) -> CheckOutcome {
+        crate::image_updates::check(&self.credentials, &self.raft.store(), request).await
     }
 
     async fn look_up_platforms(&self, request: InspectRemoteImageRequest) -> Vec<ImagePlatforms> {

@@ -15,6 +15,7 @@ mod encryption;
 mod floating_addresses;
 mod gate;
 pub mod git;
+mod image_updates;
 mod join;
 pub mod keys;
 mod leader;

@@ -26,12 +26,14 @@ use shoal_core::alert::outbox::Batch;
 use shoal_core::clock_random::Context;
 use shoal_core::dispatch::liveness::Liveness;
 use shoal_core::floating_address::WebhookCall;
+use shoal_core::image_update::CheckOutcome;
 use shoal_core::ingress::certificates::{Attempt, Failure, IssuedCertificate};
 use shoal_core::store::{Change, Changes, Notifier, Store};
 use shoal_core::volume_operation::backup::check;
 use shoal_core::volume_operation::backup::run::RunError;
 use shoal_proto::v1::{
-    BackupRun, DnsChallenge, ImagePlatforms, InspectRemoteImageRequest, SavedState,
+    BackupRun, CheckImageTagRequest, DnsChallenge, ImagePlatforms, InspectRemoteImageRequest,
+    SavedState,
 };
 
 use crate::raft::{Commit, MemberChange, Members, ProposeError, PublishedState};
@@ -58,6 +60,7 @@ pub fn all(env: &Arc<dyn Environment>, extra_grace: Duration) -> Vec<BoxFuture<'
         run("addresses", Box::new(crate::floating_addresses::AddressLoop::new(env))),
         always("control", Box::new(control::ControlLoop::new())),
         always("platforms", Box::new(platform_lookup::PlatformLoop::new(env))),
+        run("image_updates", Box::new(crate::image_updates::ImageUpdateLoop::new(env))),
         always("restores", Box::<restores::RestoreLoop>::default()),
         run("backups", Box::new(backup_runs::BackupRunLoop::new(env))),
         always("recovery", Box::new(recovery::RecoveryLoop)),
@@ -105,6 +108,8 @@ pub trait Environment: Send + Sync {
 
     /// Returns the heartbeats that the agent sessions record.
     fn liveness(&self) -> &Mutex<Liveness>;
+    /// Resolves a tag that services follow, and vets its image.
+    async fn check_image(&self, request: CheckImageTagRequest) -> CheckOutcome;
     /// Looks up the platforms of an image.
     async fn look_up_platforms(&self, request: InspectRemoteImageRequest) -> Vec<ImagePlatforms>;
     /// Checks the backup repository with this name.

@@ -64,7 +64,7 @@ fn finder(method: &Method) -> Option<Finder> {
         (_, "PlanStack") => |_, message| nested_target(&Wrapper::decode(message).ok()?.inner).ok(),
         (_, "GetStack" | "RemoveStack" | "RollbackStack" | "ReleaseReservations")
         | (_, "ListStackRevisions" | "GetStackRevision" | "GetDeployState")
-        | (_, "StartBackupRun" | "ListBackups")
+        | (_, "StartBackupRun" | "ListBackups" | "ListImageUpdates" | "CheckImageUpdates")
         | (_, "RestoreStack" | "GetStackRestore" | "OpenStack" | "SetMaintenance")
         | (_, "ValidateProject" | "PlanProject" | "DeployProject")
         | (_, "ListServices" | "ListRoutes" | "CloneStack" | "SetStackRunState") => {
@@ -79,7 +79,7 @@ fn finder(method: &Method) -> Option<Finder> {
             ServiceLabels::decode(&*spec).ok()?.labels.remove(STACK_LABEL)
         },
         (_, "GetService" | "UpdateService" | "ScaleService" | "SetServiceRunState")
-        | (_, "RollbackService" | "RemoveService") => {
+        | (_, "RollbackService" | "RemoveService" | "ApplyImageUpdate") => {
             |store, message| of_service(store, &target(message).ok()?)
         }
         // The last of the awaited services stands for all of them.

@@ -63,6 +63,8 @@ pub enum Feature {
     ImageLimits,
     /// Services record [`crate::v1::ImagePlatforms`].
     ImagePlatforms,
+    /// Services can have an [`crate::v1::ImageUpdatePolicy`].
+    ImageUpdates,
     /// Nodes have [`crate::v1::Finding`]s, which raise alerts.
     HostFindings,
     /// Stacks can have a [`crate::v1::StackCutover`].
@@ -115,6 +117,7 @@ impl Feature {
             | Self::OverlayAddresses
             | Self::HostFindings
             | Self::ImagePlatforms
+            | Self::ImageUpdates
             | Self::Cutovers
             | Self::MaintenancePages
             | Self::NewPorts

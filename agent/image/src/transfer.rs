@@ -3,6 +3,7 @@
 //! May depend on every module of this crate except `build`.
 
 mod authorize;
+mod check_tag;
 mod create_index;
 mod inspect;
 pub(crate) mod pull;

@@ -211,12 +211,16 @@ async fn prepare(
         true => credentials_by_service(&stack.spec, &credentials, events),
         false => BTreeMap::new(),
     };
+    // An image update may commit between reading the state and this request.
+    let keep_followed_images = options.resolve != ResolvePolicy::Always
+        && state.services.values().any(|spec| spec.image_update.is_some());
     let request = DeployStackRequest {
         spec: Some(stack.spec.clone()),
         cutover: options.cutover.clone(),
         rollout: options.rollout,
         secrets: options.secrets.into(),
         prune: options.prune,
+        keep_followed_images,
         registry_auths,
         relocate_paths: options.relocate_paths,
         remove_mirrors: options.remove_mirrors,

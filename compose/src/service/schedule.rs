@@ -11,7 +11,7 @@ const CRON_ALIASES: [&str; 6] =
 
 /// A malformed cron expression.
 #[derive(Debug, thiserror::Error)]
-enum CronError {
+pub(super) enum CronError {
     #[error("unknown schedule {0:?}; valid values: {names}", names = CRON_ALIASES.join(", "))]
     UnknownName(String),
     #[error(
@@ -39,7 +39,7 @@ pub(super) fn read(service: &mut Section<'_>, log: &mut Log) -> Option<Schedule>
     Some(schedule)
 }
 
-fn cron(text: &str) -> Result<String, CronError> {
+pub(super) fn cron(text: &str) -> Result<String, CronError> {
     let fields: Vec<&str> = text.split_whitespace().collect();
     match fields[..] {
         [name] if CRON_ALIASES.contains(&name) => Ok(name.to_owned()),

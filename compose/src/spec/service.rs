@@ -133,10 +133,19 @@ pub(super) const SERVICE: &[Attribute] = &[
     attr("working_dir", Kind::Text),
     attr("x-shoal-docker-socket", Kind::Choice(&["admin", "viewer"])),
     attr("x-shoal-fencing", Kind::Bool),
+    print_if_set("x-shoal-image-update", Kind::Named("mode", &Kind::Record(IMAGE_UPDATE))),
     attr("x-shoal-ingress", ROUTES),
     attr("x-shoal-on-unhealthy", Kind::Choice(&["report", "restart"])),
     print_if_set("x-shoal-schedule", Kind::Named("cron", &Kind::Record(SCHEDULE))),
     attr("x-shoal-sticky", Kind::Bool),
+];
+
+const IMAGE_UPDATE: &[Attribute] = &[
+    attr("interval", Kind::Duration),
+    required_with_hint("mode", Kind::Choice(&["notify", "auto", "none"]), "notify, auto or none"),
+    attr("schedule", Kind::Text),
+    attr("time_zone", Kind::Text),
+    attr("window", Kind::Duration),
 ];
 
 const SCHEDULE: &[Attribute] = &[

@@ -4,6 +4,7 @@
 mod compose_names;
 mod conflicts;
 mod error;
+mod followed_images;
 mod host_warnings;
 mod implicit_stack;
 mod isolation;
@@ -29,6 +30,8 @@ mod volume;
 mod writers;
 
 pub use error::DeployError;
+pub use followed_images::keep_followed_images;
+pub(crate) use followed_images::set_image;
 pub use implicit_stack::join_labeled_stack;
 pub(crate) use isolation::CloneNames;
 pub use isolation::isolate_clone;
@@ -39,6 +42,7 @@ pub use mirror::{MirrorProblem, apply_mirrors};
 pub use network_attachments::lan_port_warning;
 pub use protections::{check_secret_rollback, keep_rotated_secrets};
 pub use reservations::release_reservations;
+pub(crate) use restart_dependents::restart_in_stack;
 pub use routes::RouteProblem;
 pub use run_state::{RunStateError, set_run_state, stopped_warning};
 pub use service::{

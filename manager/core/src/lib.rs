@@ -23,6 +23,8 @@ pub mod floating_address;
 pub mod host_features;
 pub mod host_firewall;
 pub mod image;
+mod image_policy;
+pub mod image_update;
 pub mod ingress;
 pub mod lookup;
 pub mod mirror;

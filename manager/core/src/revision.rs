@@ -93,6 +93,7 @@ pub fn initial(
         untrusted_tag: false,
         image_limits: Vec::new(),
         image_platforms: Vec::new(),
+        image_update: Box::default(),
     };
     if service.is_job() && !is_scheduled {
         begin_run(&mut service, context);
@@ -219,6 +220,7 @@ pub fn with_spec(
     new.spec_version = version_of(store, old, &spec);
     new.last_spec_version = old.last_spec_version.max(new.spec_version);
     new.spec = Arc::new(spec);
+    crate::image_policy::track(old, &mut new, context);
     new.job.skipped &= new.spec_version == old.spec_version && new.spec.schedule.is_none();
     if new.spec_version != old.spec_version {
         if !new.is_job() {

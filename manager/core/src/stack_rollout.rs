@@ -60,6 +60,13 @@ pub fn begin(
         started_at: Some(context.stamp()),
         ..requested
     };
+    // The image of an interrupted update is untested, so a rollback must not return to it.
+    if let Some(update) = stack.rollout.as_ref().filter(|last| !last.images.is_empty())
+        && update.state() == StackRolloutState::InProgress
+        && rollout.previous_revision == update.revision
+    {
+        rollout.previous_revision = update.previous_revision;
+    }
     // A repeated request, as after a failover, joins the rollout and does not cancel its rollback.
     if let Some(last) = stack.rollout.take()
         && last.state() == StackRolloutState::InProgress

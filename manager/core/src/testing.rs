@@ -254,6 +254,7 @@ pub(crate) fn service(number: u128, name: &str, replicas: u64) -> Service {
         untrusted_tag: false,
         image_limits: Vec::new(),
         image_platforms: Vec::new(),
+        image_update: Box::default(),
     }
 }
 

@@ -3,7 +3,8 @@
 use serde_json::{Value, json};
 use shoal_core::alert::outbox::Batch;
 use shoal_core::alert::sender::Sender;
-use shoal_proto::v1::{AlertSeverity, DeployNotice, Notification};
+use shoal_proto::spec::image_name::short_digest;
+use shoal_proto::v1::{AlertSeverity, DeployNotice, ImageNotice, Notification};
 
 /// Maximum bytes of alert text. Discord, the strictest receiver, accepts 2,000 characters.
 pub(super) const MAX_CHAT_LEN: usize = 1600;
@@ -16,6 +17,16 @@ fn deploys(batch: &Batch) -> impl Iterator<Item = &DeployNotice> {
     batch.notifications.iter().filter_map(|notification| notification.deploy.as_ref())
 }
 
+fn images(batch: &Batch) -> impl Iterator<Item = &ImageNotice> {
+    batch.notifications.iter().filter_map(|notification| notification.image.as_ref())
+}
+
+/// Returns the stack of a notification about a deploy or a new image.
+fn stack(notification: &Notification) -> Option<&String> {
+    let of_image = notification.image.as_ref().map(|image| &image.stack);
+    notification.deploy.as_ref().map(|deploy| &deploy.stack).or(of_image)
+}
+
 /// Returns an ASCII headline, which is safe in an HTTP header.
 pub(super) fn title(sender: &Sender, batch: &Batch) -> String {
     let counts = [
@@ -23,6 +34,7 @@ pub(super) fn title(sender: &Sender, batch: &Batch) -> String {
         (batch.notifications.iter().filter(|one| one.resolved_at.is_some()).count(), "resolved"),
         (deploys(batch).filter(|deploy| deploy.succeeded).count(), "deployed"),
         (deploys(batch).filter(|deploy| !deploy.succeeded).count(), "failed to deploy"),
+        (images(batch).count(), "to update"),
     ];
     let counts = counts.iter().filter(|(count, _)| *count > 0);
     let parts: Vec<_> = counts.map(|(count, what)| format!("{count} {what}")).collect();
@@ -36,8 +48,8 @@ pub(super) fn title(sender: &Sender, batch: &Batch) -> String {
 
 /// Returns the title, followed by the name of the first alert's subject or deploy's stack.
 pub(super) fn email_subject(sender: &Sender, batch: &Batch) -> String {
-    let name = batch.notifications.first().and_then(|first| match &first.deploy {
-        Some(deploy) => Some(&deploy.stack),
+    let name = batch.notifications.first().and_then(|first| match stack(first) {
+        Some(stack) => Some(stack),
         None => Some(&first.alert.as_ref()?.subject.as_ref()?.name),
     });
     let more = if batch.notifications.len() > 1 { ", ..." } else { "" };
@@ -48,11 +60,21 @@ pub(super) fn email_subject(sender: &Sender, batch: &Batch) -> String {
 /// Returns the dashboard page for a message, if the dashboard's URL is configured.
 pub(super) fn link(sender: &Sender, batch: &Batch) -> Option<String> {
     let path = match batch.notifications.as_slice() {
-        [Notification { deploy: Some(deploy), .. }] => format!("stacks/{}", deploy.stack),
-        all @ [_, ..] if all.iter().all(|one| one.deploy.is_some()) => "stacks".to_owned(),
+        [only] if only.alert.is_none() => format!("stacks/{}", stack(only)?),
+        all @ [_, ..] if all.iter().all(|one| one.alert.is_none()) => "stacks".to_owned(),
         _ => "alerts".to_owned(),
     };
     (!sender.dashboard_url.is_empty()).then(|| format!("{}/{path}", sender.dashboard_url))
+}
+
+fn image_entry(image: &ImageNotice) -> String {
+    format!(
+        "UPDATE: {} has a new image ({}) for {}\nApply it with `ctl image updates apply {}`.\n",
+        image.tag,
+        short_digest(&image.digest),
+        image.services.join(", "),
+        image.services.last().map_or("", String::as_str)
+    )
 }
 
 fn entry(notification: &Notification) -> String {
@@ -64,7 +86,7 @@ fn entry(notification: &Notification) -> String {
             (alert.severity().name(), vec![&alert.summary, &alert.detail, &alert.next_step])
         }
         (None, Some(deploy)) => ("deploy".to_owned(), vec![&deploy.summary, &deploy.detail]),
-        (None, None) => return String::new(),
+        (None, None) => return notification.image.iter().map(image_entry).collect(),
     };
     let lines = lines.into_iter().filter(|line| !line.is_empty());
     lines.fold(label.to_uppercase() + ": ", |entry, line| entry + line + "\n")
@@ -145,6 +167,10 @@ pub(super) fn document(sender: &Sender, batch: &Batch) -> Value {
             "ended_at": deploy.ended_at.map(|time| time.to_string()),
         })
     };
+    let image = |image: &ImageNotice| {
+        let ImageNotice { stack, services, tag, digest } = image;
+        json!({ "stack": stack, "services": services, "tag": tag, "digest": digest })
+    };
     json!({
         "cluster": sender.id,
         "cluster_name": sender.name,
@@ -153,6 +179,7 @@ pub(super) fn document(sender: &Sender, batch: &Batch) -> Value {
         "text": text(sender, batch, MAX_CHAT_LEN),
         "alerts": batch.notifications.iter().filter_map(entry).collect::<Vec<_>>(),
         "deploys": deploys(batch).map(deploy).collect::<Vec<_>>(),
+        "images": images(batch).map(image).collect::<Vec<_>>(),
         "omitted": batch.omitted,
     })
 }

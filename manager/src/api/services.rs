@@ -83,6 +83,9 @@ impl Api {
                 if protocol.is_some_and(|protocol| !Feature::RouteOptions.is_in(protocol)) {
                     ingress::compatibility::restore_options(&service.spec, &mut spec);
                 }
+                if protocol.is_some_and(|protocol| !Feature::ImageUpdates.is_in(protocol)) {
+                    spec.image_update.clone_from(&service.spec.image_update);
+                }
                 deploy::update_service(store, service, version, spec, context, changes)
                     .map_err(deploy_status)?;
                 self.join_labeled_stack(store, context, changes)?;

@@ -9,9 +9,11 @@ use shoal_core::{cutover, deploy, lookup, stack_history};
 use shoal_proto::NodeId;
 use shoal_proto::v1::stacks_server::Stacks;
 use shoal_proto::v1::{
-    CloneStackRequest, CloneStackResponse, ClusterVolume, GetDeployStateRequest,
-    GetDeployStateResponse, GetStackRequest, GetStackResponse, GetStackRestoreRequest,
-    GetStackRestoreResponse, GetStackRevisionRequest, GetStackRevisionResponse,
+    ApplyImageUpdateRequest, ApplyImageUpdateResponse, CheckImageUpdatesRequest,
+    CheckImageUpdatesResponse, CloneStackRequest, CloneStackResponse, ClusterVolume,
+    GetDeployStateRequest, GetDeployStateResponse, GetStackRequest, GetStackResponse,
+    GetStackRestoreRequest, GetStackRestoreResponse, GetStackRevisionRequest,
+    GetStackRevisionResponse, ListImageUpdatesRequest, ListImageUpdatesResponse,
     ListStackRevisionsRequest, ListStackRevisionsResponse, NodeState, OpenStackRequest,
     OpenStackResponse, PlanStackRequest, PlanStackResponse, ReleaseReservationsRequest,
     ReleaseReservationsResponse, RestoreStackRequest, RestoreStackResponse, RollbackStackRequest,
@@ -121,6 +123,31 @@ impl Stacks for Api {
 
     async fn clone_stack(&self, request: Request<CloneStackRequest>) -> Reply<CloneStackResponse> {
         self.handle_clone_stack(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn list_image_updates(
+        &self,
+        request: Request<ListImageUpdatesRequest>,
+    ) -> Reply<ListImageUpdatesResponse> {
+        let store = self.store_for(&request).await?;
+        let updates = super::image_updates::list(&store, &request.get_ref().stack)?;
+        Ok(Response::new(ListImageUpdatesResponse { updates }))
+    }
+
+    async fn check_image_updates(
+        &self,
+        request: Request<CheckImageUpdatesRequest>,
+    ) -> Reply<CheckImageUpdatesResponse> {
+        let updates = self.handle_check_images(&request.get_ref().stack).await?;
+        Ok(Response::new(CheckImageUpdatesResponse { updates }))
+    }
+
+    async fn apply_image_update(
+        &self,
+        request: Request<ApplyImageUpdateRequest>,
+    ) -> Reply<ApplyImageUpdateResponse> {
+        let deployed = self.handle_apply_image(request.into_inner()).await?;
+        Ok(Response::new(ApplyImageUpdateResponse { deployed }))
     }
 
     async fn open_stack(&self, request: Request<OpenStackRequest>) -> Reply<OpenStackResponse> {

@@ -170,6 +170,7 @@ fn decide_deploy(
     merged.clone_origin = None;
     // Rotated secrets are found by name, and a clone has its own names.
     let overrides = deploy::isolate_clone(store, &mut merged);
+    let kept_images = deploy::keep_followed_images(store, request, &mut merged);
     let notes =
         deploy::keep_rotated_secrets(store, &mut merged, request.secrets()).map_err(to_status)?;
     let mut summary =
@@ -178,6 +179,7 @@ fn decide_deploy(
         .map_err(|error| Status::failed_precondition(error.to_string()))?;
     let warnings = deploy::check_writers(store, options, context, changes).map_err(to_status)?;
     summary.warnings.splice(..0, warnings);
+    summary.warnings.extend(kept_images);
     deploy::apply_mirrors(store, &mut summary, context, changes).map_err(to_status)?;
     summary.notes.extend(overrides.into_iter().chain(notes));
     check_revision(store, &spec.name, request.expected_revision).or_else(|mismatch| {

@@ -1,8 +1,8 @@
-//! Lowercase names of the alert enums, for messages, tables and metric labels.
+//! Lowercase names of enum values, for messages, tables and metric labels.
 
 use crate::v1::{
-    AlertCondition, AlertSeverity, FindingSeverity, HostCheck, JobRunState, NotifierKind,
-    RouteFailure,
+    AlertCondition, AlertSeverity, FindingSeverity, HostCheck, ImageUpdateMode, ImageUpdateState,
+    JobRunState, NotifierKind, RouteFailure,
 };
 
 macro_rules! names {
@@ -19,6 +19,8 @@ macro_rules! names {
 
 names! {
     AlertCondition "ALERT_CONDITION_"
+    ImageUpdateMode "IMAGE_UPDATE_MODE_"
+    ImageUpdateState "IMAGE_UPDATE_STATE_"
     AlertSeverity "ALERT_SEVERITY_"
     FindingSeverity "FINDING_SEVERITY_"
     HostCheck "HOST_CHECK_"

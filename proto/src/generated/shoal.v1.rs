@@ -3423,6 +3423,10 @@ pub enum AlertCondition {
     SourceUnreachable = 152,
     /// A commit of a Git source waits for approval.
     ApprovalRequired = 153,
+    /// A service failed with the new image of its tag, and was rolled back.
+    ImageUpdateFailed = 164,
+    /// For an hour, a service's tag cannot be checked, or has an image that must not run.
+    ImageCheckFailed = 165,
 }
 impl AlertCondition {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -3464,6 +3468,8 @@ impl AlertCondition {
             Self::SyncFailed => "ALERT_CONDITION_SYNC_FAILED",
             Self::SourceUnreachable => "ALERT_CONDITION_SOURCE_UNREACHABLE",
             Self::ApprovalRequired => "ALERT_CONDITION_APPROVAL_REQUIRED",
+            Self::ImageUpdateFailed => "ALERT_CONDITION_IMAGE_UPDATE_FAILED",
+            Self::ImageCheckFailed => "ALERT_CONDITION_IMAGE_CHECK_FAILED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -3502,6 +3508,8 @@ impl AlertCondition {
             "ALERT_CONDITION_SYNC_FAILED" => Some(Self::SyncFailed),
             "ALERT_CONDITION_SOURCE_UNREACHABLE" => Some(Self::SourceUnreachable),
             "ALERT_CONDITION_APPROVAL_REQUIRED" => Some(Self::ApprovalRequired),
+            "ALERT_CONDITION_IMAGE_UPDATE_FAILED" => Some(Self::ImageUpdateFailed),
+            "ALERT_CONDITION_IMAGE_CHECK_FAILED" => Some(Self::ImageCheckFailed),
             _ => None,
         }
     }
@@ -10172,6 +10180,58 @@ impl ::prost::Name for VerifyImagesResponse {
         "/shoal.v1.VerifyImagesResponse".into()
     }
 }
+/// Selects a tag, and the images to compare its image with.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CheckImageTagRequest {
+    /// The image's name and tag.
+    #[prost(string, tag = "1")]
+    pub reference: ::prost::alloc::string::String,
+    /// Registry credentials; see PullImageRequest.
+    #[prost(message, optional, tag = "2")]
+    pub registry_auth: ::core::option::Option<RegistryAuth>,
+    /// The platforms whose manifests are compared.
+    #[prost(message, repeated, tag = "3")]
+    pub platforms: ::prost::alloc::vec::Vec<Platform>,
+    /// Digests that were vetted before. If the tag has one of them, no manifest is downloaded.
+    #[prost(string, repeated, tag = "4")]
+    pub vetted: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Digests that services run. The new image must not drop any of their platforms.
+    #[prost(string, repeated, tag = "5")]
+    pub running: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Further digests to compare with.
+    #[prost(string, repeated, tag = "6")]
+    pub others: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for CheckImageTagRequest {
+    const NAME: &'static str = "CheckImageTagRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CheckImageTagRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CheckImageTagRequest".into()
+    }
+}
+/// The image of a tag, which satisfies the node's signature policy.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckImageTagResponse {
+    /// Digest of the manifest or index.
+    #[prost(string, tag = "1")]
+    pub digest: ::prost::alloc::string::String,
+    /// The compared digests that have the same manifest for each platform.
+    #[prost(string, repeated, tag = "2")]
+    pub same_as: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for CheckImageTagResponse {
+    const NAME: &'static str = "CheckImageTagResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CheckImageTagResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CheckImageTagResponse".into()
+    }
+}
 /// Generated client implementations.
 pub mod images_client {
     #![allow(
@@ -10495,6 +10555,21 @@ pub mod images_client {
             );
             crate::grpc::client::Connection(&mut self.inner).message(call)
         }
+        /// Resolves a tag at its registry and vets a new image, without pulling it.
+        pub fn check_image_tag(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CheckImageTagRequest>,
+        ) -> crate::grpc::Reply<'_, super::CheckImageTagResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Images/CheckImageTag",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
     }
 }
 /// Generated server implementations.
@@ -10645,6 +10720,14 @@ pub mod images_server {
             request: tonic::Request<super::VerifyImagesRequest>,
         ) -> std::result::Result<
             tonic::Response<super::VerifyImagesResponse>,
+            tonic::Status,
+        >;
+        /// Resolves a tag at its registry and vets a new image, without pulling it.
+        async fn check_image_tag(
+            &self,
+            request: tonic::Request<super::CheckImageTagRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CheckImageTagResponse>,
             tonic::Status,
         >;
     }
@@ -10847,6 +10930,13 @@ pub mod images_server {
                         Responses::message,
                     )
                 }
+                "/shoal.v1.Images/CheckImageTag" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::check_image_tag(s, r),
+                        Responses::message,
+                    )
+                }
                 _ => {
                     Box::pin(async move {
                         let mut response = http::Response::new(
@@ -10919,6 +11009,8 @@ crate::grpc::wire_message!(ArchivePart);
 crate::grpc::wire_message!(LoadImagesResponse);
 crate::grpc::wire_message!(VerifyImagesRequest);
 crate::grpc::wire_message!(VerifyImagesResponse);
+crate::grpc::wire_message!(CheckImageTagRequest);
+crate::grpc::wire_message!(CheckImageTagResponse);
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BuildRequest {
     #[prost(oneof = "build_request::Request", tags = "1, 2, 3, 4, 78")]
@@ -13769,6 +13861,357 @@ impl ::prost::Name for HistoryAttribute {
         "/shoal.v1.HistoryAttribute".into()
     }
 }
+/// How a service of a stack follows the tag of its image.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImageUpdatePolicy {
+    /// The reaction to a new image.
+    #[prost(enumeration = "ImageUpdateMode", tag = "1")]
+    pub mode: i32,
+    /// Time between checks of the registry, from 5 seconds to 30 days. Defaults to 15 minutes.
+    #[prost(message, optional, tag = "2")]
+    pub interval: ::core::option::Option<::prost_types::Duration>,
+    /// Cron expression for the start of each update window. If empty, updates start at any time.
+    #[prost(string, tag = "3")]
+    pub schedule: ::prost::alloc::string::String,
+    /// IANA time zone of the schedule. Defaults to UTC.
+    #[prost(string, tag = "4")]
+    pub time_zone: ::prost::alloc::string::String,
+    /// Length of a window. Defaults to an hour, or to a minute if the schedule's minute is "*".
+    #[prost(message, optional, tag = "5")]
+    pub window: ::core::option::Option<::prost_types::Duration>,
+}
+impl ::prost::Name for ImageUpdatePolicy {
+    const NAME: &'static str = "ImageUpdatePolicy";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ImageUpdatePolicy".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ImageUpdatePolicy".into()
+    }
+}
+/// A digest that a service has run, and does not return to automatically.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RejectedImage {
+    /// Digest of the manifest or index.
+    #[prost(string, tag = "1")]
+    pub digest: ::prost::alloc::string::String,
+    /// The cause.
+    #[prost(enumeration = "ImageRejection", tag = "2")]
+    pub reason: i32,
+    /// When the service left the digest.
+    #[prost(message, optional, tag = "3")]
+    pub rejected_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Why the update failed. It can quote the output of a health check.
+    #[prost(string, tag = "4")]
+    pub detail: ::prost::alloc::string::String,
+}
+impl ::prost::Name for RejectedImage {
+    const NAME: &'static str = "RejectedImage";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RejectedImage".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RejectedImage".into()
+    }
+}
+/// The stored results of a service's checks and updates.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ImageUpdateStatus {
+    /// The tag's digest, if it differs from the service's.
+    #[prost(string, tag = "1")]
+    pub digest: ::prost::alloc::string::String,
+    /// The running or rejected digest that has the same manifests for the nodes' platforms, if any.
+    #[prost(string, tag = "2")]
+    pub same_as: ::prost::alloc::string::String,
+    /// Why the latest check failed.
+    #[prost(string, tag = "3")]
+    pub error: ::prost::alloc::string::String,
+    /// Up to 20 digests, oldest first.
+    #[prost(message, repeated, tag = "4")]
+    pub rejected: ::prost::alloc::vec::Vec<RejectedImage>,
+}
+impl ::prost::Name for ImageUpdateStatus {
+    const NAME: &'static str = "ImageUpdateStatus";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ImageUpdateStatus".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ImageUpdateStatus".into()
+    }
+}
+/// The new image of one service in a rollout.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImageChange {
+    /// Service ID.
+    #[prost(string, tag = "1")]
+    pub service_id: ::prost::alloc::string::String,
+    /// The new image, with its tag and digest.
+    #[prost(string, tag = "2")]
+    pub image: ::prost::alloc::string::String,
+    /// The image that a rollback restores.
+    #[prost(string, tag = "3")]
+    pub previous_image: ::prost::alloc::string::String,
+    /// Origin of the previous image.
+    #[prost(enumeration = "ImageOrigin", tag = "4")]
+    pub previous_origin: i32,
+}
+impl ::prost::Name for ImageChange {
+    const NAME: &'static str = "ImageChange";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ImageChange".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ImageChange".into()
+    }
+}
+/// A service that follows its tag.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImageUpdate {
+    /// Full service name.
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    /// Stack name.
+    #[prost(string, tag = "2")]
+    pub stack: ::prost::alloc::string::String,
+    /// The image's name and tag.
+    #[prost(string, tag = "3")]
+    pub tag: ::prost::alloc::string::String,
+    /// The digest in the service's spec.
+    #[prost(string, tag = "4")]
+    pub current_digest: ::prost::alloc::string::String,
+    /// The available or rejected digest.
+    #[prost(string, tag = "5")]
+    pub new_digest: ::prost::alloc::string::String,
+    /// The service's policy.
+    #[prost(message, optional, tag = "6")]
+    pub policy: ::core::option::Option<ImageUpdatePolicy>,
+    /// The state.
+    #[prost(enumeration = "ImageUpdateState", tag = "7")]
+    pub state: i32,
+    /// The error, the cause of a rejection, or what an automatic update waits for.
+    #[prost(string, tag = "8")]
+    pub message: ::prost::alloc::string::String,
+    /// Start of the next update window. Unset while updates may start.
+    #[prost(message, optional, tag = "9")]
+    pub next_window: ::core::option::Option<::prost_types::Timestamp>,
+}
+impl ::prost::Name for ImageUpdate {
+    const NAME: &'static str = "ImageUpdate";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ImageUpdate".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ImageUpdate".into()
+    }
+}
+/// Selects the services to list.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListImageUpdatesRequest {
+    /// Stack name. Empty for all stacks.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ListImageUpdatesRequest {
+    const NAME: &'static str = "ListImageUpdatesRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListImageUpdatesRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListImageUpdatesRequest".into()
+    }
+}
+/// Response of Stacks.ListImageUpdates.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListImageUpdatesResponse {
+    /// The services that have a policy, by name.
+    #[prost(message, repeated, tag = "1")]
+    pub updates: ::prost::alloc::vec::Vec<ImageUpdate>,
+}
+impl ::prost::Name for ListImageUpdatesResponse {
+    const NAME: &'static str = "ListImageUpdatesResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListImageUpdatesResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListImageUpdatesResponse".into()
+    }
+}
+/// Selects the services to check.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckImageUpdatesRequest {
+    /// Stack name. Empty for all stacks, which needs the admin role.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+}
+impl ::prost::Name for CheckImageUpdatesRequest {
+    const NAME: &'static str = "CheckImageUpdatesRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CheckImageUpdatesRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CheckImageUpdatesRequest".into()
+    }
+}
+/// Response of Stacks.CheckImageUpdates.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CheckImageUpdatesResponse {
+    /// The services that have a policy, by name.
+    #[prost(message, repeated, tag = "1")]
+    pub updates: ::prost::alloc::vec::Vec<ImageUpdate>,
+}
+impl ::prost::Name for CheckImageUpdatesResponse {
+    const NAME: &'static str = "CheckImageUpdatesResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CheckImageUpdatesResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CheckImageUpdatesResponse".into()
+    }
+}
+/// Selects the service to update.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ApplyImageUpdateRequest {
+    /// Name or ID of the service.
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    /// If set, fail unless the tag still has this digest.
+    #[prost(string, tag = "2")]
+    pub digest: ::prost::alloc::string::String,
+    /// Apply the image even if it was rejected.
+    #[prost(bool, tag = "3")]
+    pub retry: bool,
+}
+impl ::prost::Name for ApplyImageUpdateRequest {
+    const NAME: &'static str = "ApplyImageUpdateRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ApplyImageUpdateRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ApplyImageUpdateRequest".into()
+    }
+}
+/// What the cluster does when a tag has a new image.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ImageUpdateMode {
+    Unspecified = 0,
+    /// Send a notification.
+    Notify = 1,
+    /// Update the service, and roll it back if that fails.
+    Auto = 2,
+}
+impl ImageUpdateMode {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "IMAGE_UPDATE_MODE_UNSPECIFIED",
+            Self::Notify => "IMAGE_UPDATE_MODE_NOTIFY",
+            Self::Auto => "IMAGE_UPDATE_MODE_AUTO",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "IMAGE_UPDATE_MODE_UNSPECIFIED" => Some(Self::Unspecified),
+            "IMAGE_UPDATE_MODE_NOTIFY" => Some(Self::Notify),
+            "IMAGE_UPDATE_MODE_AUTO" => Some(Self::Auto),
+            _ => None,
+        }
+    }
+}
+/// Why a service is not updated to a digest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ImageRejection {
+    Unspecified = 0,
+    /// An image update failed. Deploys also skip the digest.
+    Failed = 1,
+    /// A user rolled the service back. Deploys also skip the digest.
+    RolledBack = 2,
+    /// Another change, such as a restore, replaced the digest. Lasts until the service is up to date.
+    Replaced = 3,
+}
+impl ImageRejection {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "IMAGE_REJECTION_UNSPECIFIED",
+            Self::Failed => "IMAGE_REJECTION_FAILED",
+            Self::RolledBack => "IMAGE_REJECTION_ROLLED_BACK",
+            Self::Replaced => "IMAGE_REJECTION_REPLACED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "IMAGE_REJECTION_UNSPECIFIED" => Some(Self::Unspecified),
+            "IMAGE_REJECTION_FAILED" => Some(Self::Failed),
+            "IMAGE_REJECTION_ROLLED_BACK" => Some(Self::RolledBack),
+            "IMAGE_REJECTION_REPLACED" => Some(Self::Replaced),
+            _ => None,
+        }
+    }
+}
+/// How a service's image relates to its tag.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ImageUpdateState {
+    Unspecified = 0,
+    /// No new image is known.
+    Current = 1,
+    /// The tag has a new image.
+    Available = 2,
+    /// An update or its rollback is in progress.
+    Updating = 3,
+    /// The tag has an image that failed or was rolled back.
+    Rejected = 4,
+    /// The tag cannot be checked, or its image lacks a required signature or platform.
+    Error = 5,
+}
+impl ImageUpdateState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "IMAGE_UPDATE_STATE_UNSPECIFIED",
+            Self::Current => "IMAGE_UPDATE_STATE_CURRENT",
+            Self::Available => "IMAGE_UPDATE_STATE_AVAILABLE",
+            Self::Updating => "IMAGE_UPDATE_STATE_UPDATING",
+            Self::Rejected => "IMAGE_UPDATE_STATE_REJECTED",
+            Self::Error => "IMAGE_UPDATE_STATE_ERROR",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "IMAGE_UPDATE_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "IMAGE_UPDATE_STATE_CURRENT" => Some(Self::Current),
+            "IMAGE_UPDATE_STATE_AVAILABLE" => Some(Self::Available),
+            "IMAGE_UPDATE_STATE_UPDATING" => Some(Self::Updating),
+            "IMAGE_UPDATE_STATE_REJECTED" => Some(Self::Rejected),
+            "IMAGE_UPDATE_STATE_ERROR" => Some(Self::Error),
+            _ => None,
+        }
+    }
+}
 /// The permissions of a user.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Access {
@@ -15219,6 +15662,9 @@ pub struct StackRollout {
     /// Names of the volumes that must be copied onto a mirror, or back into a plain directory.
     #[prost(string, repeated, tag = "147")]
     pub converted_volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The new images, if the rollout is an image update. Its rollback restores only these.
+    #[prost(message, repeated, tag = "164")]
+    pub images: ::prost::alloc::vec::Vec<ImageChange>,
 }
 impl ::prost::Name for StackRollout {
     const NAME: &'static str = "StackRollout";
@@ -16284,6 +16730,9 @@ pub struct ServiceSpec {
     /// Routes of the HTTP(S) ingress. Changing them does not replace tasks.
     #[prost(message, repeated, tag = "12")]
     pub routes: ::prost::alloc::vec::Vec<HttpRoute>,
+    /// Set to follow the tag of the image. Changing it does not replace tasks.
+    #[prost(message, optional, tag = "164")]
+    pub image_update: ::core::option::Option<ImageUpdatePolicy>,
 }
 impl ::prost::Name for ServiceSpec {
     const NAME: &'static str = "ServiceSpec";
@@ -16546,6 +16995,9 @@ pub struct Service {
     /// nodes have different platforms.
     #[prost(message, repeated, tag = "85")]
     pub image_platforms: ::prost::alloc::vec::Vec<ImagePlatforms>,
+    /// What is known about other images under the tag. Stacks.ListImageUpdates interprets it.
+    #[prost(message, optional, tag = "164")]
+    pub image_update: ::core::option::Option<ImageUpdateStatus>,
 }
 impl ::prost::Name for Service {
     const NAME: &'static str = "Service";
@@ -17926,6 +18378,9 @@ pub struct DeployStackRequest {
     /// GitSync.number of the sync that sends the request. Only a Git source may set it.
     #[prost(uint64, tag = "151")]
     pub git_sync: u64,
+    /// Let services with an image update policy keep their current digests, unless their tags change.
+    #[prost(bool, tag = "164")]
+    pub keep_followed_images: bool,
 }
 impl ::prost::Name for DeployStackRequest {
     const NAME: &'static str = "DeployStackRequest";
@@ -28446,6 +28901,23 @@ impl ::prost::Name for CloneStackResponse {
         "/shoal.v1.CloneStackResponse".into()
     }
 }
+/// Response of Stacks.ApplyImageUpdate.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ApplyImageUpdateResponse {
+    /// The changes. Unset if the service is up to date.
+    #[prost(message, optional, tag = "1")]
+    pub deployed: ::core::option::Option<DeployStackResponse>,
+}
+impl ::prost::Name for ApplyImageUpdateResponse {
+    const NAME: &'static str = "ApplyImageUpdateResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ApplyImageUpdateResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ApplyImageUpdateResponse".into()
+    }
+}
 /// What happens to an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -28728,6 +29200,52 @@ pub mod stacks_client {
             );
             crate::grpc::client::Connection(&mut self.inner).message(call)
         }
+        /// Lists the services that follow their image tags, with the results of the latest checks.
+        pub fn list_image_updates(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListImageUpdatesRequest>,
+        ) -> crate::grpc::Reply<'_, super::ListImageUpdatesResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Stacks/ListImageUpdates",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Checks the registries for new images now. Each service's policy then applies as usual.
+        pub fn check_image_updates(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CheckImageUpdatesRequest>,
+        ) -> crate::grpc::Reply<'_, super::CheckImageUpdatesResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Stacks/CheckImageUpdates",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Updates a service, and the others of its stack that follow the same tag, regardless of their
+        /// modes and schedules. Does not wait for the rollout.
+        pub fn apply_image_update(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ApplyImageUpdateRequest>,
+        ) -> crate::grpc::Reply<'_, super::ApplyImageUpdateResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Stacks/ApplyImageUpdate",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
     }
 }
 /// Generated server implementations.
@@ -28832,6 +29350,31 @@ pub mod stacks_server {
             request: tonic::Request<super::OpenStackRequest>,
         ) -> std::result::Result<
             tonic::Response<super::OpenStackResponse>,
+            tonic::Status,
+        >;
+        /// Lists the services that follow their image tags, with the results of the latest checks.
+        async fn list_image_updates(
+            &self,
+            request: tonic::Request<super::ListImageUpdatesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListImageUpdatesResponse>,
+            tonic::Status,
+        >;
+        /// Checks the registries for new images now. Each service's policy then applies as usual.
+        async fn check_image_updates(
+            &self,
+            request: tonic::Request<super::CheckImageUpdatesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CheckImageUpdatesResponse>,
+            tonic::Status,
+        >;
+        /// Updates a service, and the others of its stack that follow the same tag, regardless of their
+        /// modes and schedules. Does not wait for the rollout.
+        async fn apply_image_update(
+            &self,
+            request: tonic::Request<super::ApplyImageUpdateRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ApplyImageUpdateResponse>,
             tonic::Status,
         >;
     }
@@ -28999,6 +29542,27 @@ pub mod stacks_server {
                         Responses::message,
                     )
                 }
+                "/shoal.v1.Stacks/ListImageUpdates" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_image_updates(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Stacks/CheckImageUpdates" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::check_image_updates(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Stacks/ApplyImageUpdate" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::apply_image_update(s, r),
+                        Responses::message,
+                    )
+                }
                 _ => {
                     Box::pin(async move {
                         let mut response = http::Response::new(
@@ -29061,6 +29625,12 @@ crate::grpc::wire_message!(CloneStackRequest);
 crate::grpc::wire_message!(CloneStackResponse);
 crate::grpc::wire_message!(OpenStackRequest);
 crate::grpc::wire_message!(OpenStackResponse);
+crate::grpc::wire_message!(ListImageUpdatesRequest);
+crate::grpc::wire_message!(ListImageUpdatesResponse);
+crate::grpc::wire_message!(CheckImageUpdatesRequest);
+crate::grpc::wire_message!(CheckImageUpdatesResponse);
+crate::grpc::wire_message!(ApplyImageUpdateRequest);
+crate::grpc::wire_message!(ApplyImageUpdateResponse);
 /// Changes to a source. Whatever the request omits stays as it is.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SetGitSourceRequest {
@@ -35997,6 +36567,9 @@ pub struct Notification {
     /// Set instead of `alert` for the result of a deploy.
     #[prost(message, optional, tag = "4")]
     pub deploy: ::core::option::Option<DeployNotice>,
+    /// Set instead of `alert` for a new image that is not applied automatically.
+    #[prost(message, optional, tag = "164")]
+    pub image: ::core::option::Option<ImageNotice>,
 }
 impl ::prost::Name for Notification {
     const NAME: &'static str = "Notification";
@@ -36346,6 +36919,30 @@ impl ::prost::Name for StoreSnapshot {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.StoreSnapshot".into()
+    }
+}
+/// Announces the new image of a tag that services of a stack follow.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImageNotice {
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Full names of the services.
+    #[prost(string, repeated, tag = "2")]
+    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The image's name and tag.
+    #[prost(string, tag = "3")]
+    pub tag: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub digest: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ImageNotice {
+    const NAME: &'static str = "ImageNotice";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ImageNotice".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ImageNotice".into()
     }
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

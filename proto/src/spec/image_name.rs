@@ -97,6 +97,13 @@ pub fn without_tag(name: &str) -> String {
     }
 }
 
+/// Returns the first 12 hexadecimal digits of a digest.
+#[must_use]
+pub fn short_digest(digest: &str) -> &str {
+    let hex = digest.rsplit(':').next().unwrap_or_default();
+    hex.get(..12).unwrap_or(hex)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

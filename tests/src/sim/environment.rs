@@ -13,6 +13,7 @@ use parking_lot::{Mutex, MutexGuard};
 use shoal_core::alert::outbox::Batch;
 use shoal_core::dispatch::liveness::Liveness;
 use shoal_core::floating_address::WebhookCall;
+use shoal_core::image_update::CheckOutcome;
 use shoal_core::ingress::certificates::{Attempt, Failure, IssuedCertificate};
 use shoal_core::store::{Change, Notifier, Origin, Store};
 use shoal_core::volume_operation::backup::check;
@@ -22,7 +23,8 @@ use shoal_manager::raft::{
     Command, Commit, MemberChange, Members, ProposeError, PublishedState, Reply,
 };
 use shoal_proto::v1::{
-    BackupRun, DnsChallenge, ImagePlatforms, InspectRemoteImageRequest, KeyPairPem, SavedState,
+    BackupRun, CheckImageTagRequest, DnsChallenge, ImagePlatforms, InspectRemoteImageRequest,
+    KeyPairPem, SavedState,
 };
 use tokio::sync::oneshot;
 
@@ -177,6 +179,17 @@ impl Environment for SimEnvironment {
             true => check::Outcome::Checked(String::new()),
             false => check::Outcome::Failed("the repository is down".to_owned()),
         }
+    }
+
+    async fn check_image(&self, _: CheckImageTagRequest) -> CheckOutcome {
+        if !self.call_server().await {
+            return CheckOutcome::Failed("the registry is down".to_owned());
+        }
+        let digest = format!("sha256:{:064x}", 1);
+        CheckOutcome::Resolved(shoal_proto::v1::CheckImageTagResponse {
+            digest,
+            same_as: Vec::new(),
+        })
     }
 
     async fn look_up_platforms(&self, request: InspectRemoteImageRequest) -> Vec<ImagePlatforms> {

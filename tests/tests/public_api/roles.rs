@@ -20,6 +20,7 @@ const VIEWER: &str = "
     GetNetwork GetNode GetNodeImpact GetNodeNetwork GetRouteTraffic GetSecret GetService GetStack
     GetUsage GetUsageHistory GetVolumeOperation GetVolumeProgress InspectContainer InspectImage
     InspectVolume ListBuildCache ListClusterVolumes ListConfigs ListContainers ListImages
+    ListImageUpdates
     ListMountChanges ListNetworks ListNodeNetworks ListNodes ListRoutes ListSecrets ListServices ListStackRevisions
     ListStacks ListTasks ListVolumes Logs WaitContainer Watch WatchHistory WatchNode WatchRollout
     WhoAmI";
@@ -33,7 +34,7 @@ const DEPLOYER: &str = "
     PlanStack PullImage PushImage RemoveClusterVolume RemoveConfig RemoveImage RemoveSecret
     RemoveService RemoveStack RemoveVolume ReplicateImage ResetVolume ResolveImage RestartContainer
     RestoreVolume RollbackService RollbackStack ScaleService SetMaintenance SetServiceRunState
-    SetStackRunState
+    SetStackRunState ApplyImageUpdate CheckImageUpdates
     GetStackRestore RestoreStack StartContainer StartVolumeImport StopContainer
     TagImage TopContainer UpdateConfig UpdateSecret UpdateService ValidateProject";
 const NODE_SERVICES: [&str; 7] =

@@ -44,6 +44,13 @@ impl Images for ImagesApi {
         reply(self.ops.inspect_remote_image(request.into_inner()).await)
     }
 
+    async fn check_image_tag(
+        &self,
+        request: Request<v1::CheckImageTagRequest>,
+    ) -> Reply<v1::CheckImageTagResponse> {
+        reply(self.ops.check_image_tag(request.into_inner()).await)
+    }
+
     type PullImageStream = ResponseStream<v1::PullImageProgress>;
 
     async fn pull_image(

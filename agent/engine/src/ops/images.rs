@@ -182,6 +182,15 @@ impl ImageOps {
         Ok(self.images.inspect_digest(&reference, digest, &credentials.for_origin(origin)).await?)
     }
 
+    pub(crate) async fn check_image_tag(
+        &self,
+        mut request: v1::CheckImageTagRequest,
+    ) -> Result<v1::CheckImageTagResponse, OpError> {
+        let reference = Reference::from_str(&request.reference)?;
+        let credentials = self.node.registry_auth(request.registry_auth.take());
+        Ok(self.images.check_tag(&reference, &request, &credentials).await?)
+    }
+
     pub(crate) async fn replicate_image(
         &self,
         request: v1::ReplicateImageRequest,

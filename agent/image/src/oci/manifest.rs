@@ -181,10 +181,14 @@ impl Index {
     /// Returns the manifest for this host. Without a match for the baseline platform, falls back to
     /// the lowest CPU level of the same architecture, and then to its 32-bit mode.
     pub(crate) fn choose_for_host(&self) -> Option<&Blob> {
-        let host = Platform::host();
-        self.choose(&host).or_else(|| {
+        self.choose_for_node(&Platform::host())
+    }
+
+    /// Returns what [`Self::choose_for_host`] returns on a node with the platform `host`.
+    pub(crate) fn choose_for_node(&self, host: &Platform) -> Option<&Blob> {
+        self.choose(host).or_else(|| {
             let offered = self.platforms();
-            let level = offered.iter().find(|one| one.rank(&host).is_some());
+            let level = offered.iter().find(|one| one.rank(host).is_some());
             self.choose(level.or_else(|| offered.iter().find(|one| host.runs(one)))?)
         })
     }

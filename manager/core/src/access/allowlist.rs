@@ -60,6 +60,7 @@ pub(super) const ALLOWED: &[(&str, &str)] = &[
          basic_auth allow max_body response_timeout idle_timeout hold_timeout drain_timeout \
          sticky_cookie access_log compress rate_limit forward_auth",
     ),
+    ("ImageUpdatePolicy", "mode interval schedule time_zone window"),
     ("InterfaceSpec", "name gateway_priority sysctls"),
     ("LogDriver", "name options"),
     (
@@ -91,7 +92,8 @@ pub(super) const ALLOWED: &[(&str, &str)] = &[
     ("ServiceMode", "replicated global replicated_job global_job"),
     (
         "ServiceSpec",
-        "name labels task mode ports endpoint_mode depends_on update rollback schedule sticky routes",
+        "name labels task mode ports endpoint_mode depends_on update rollback schedule sticky routes \
+         image_update",
     ),
     ("StackSpec", "name volumes source inactive project_secrets clone_origin"),
     ("StackVolume", "key name external options backup mirror_bytes"),

@@ -22,12 +22,15 @@ impl Policy<'_> {
         let path = local_path(&repository).filter(|_| repository != "sha256");
         let is_affected = |service: &Arc<Service>| {
             let is_own = self.manages_id(service.stack);
+            // A digest does not protect a service that follows its tag.
+            let is_pinned =
+                |image: &str| image.contains('@') && service.spec.image_update.is_none();
             // The user can make an update fail, which may restore an earlier revision.
             let revisions = self.store.revisions(service.id).take_while(|_| is_own);
             revisions.flat_map(|one| &one.spec.task).chain(&service.spec.task).any(|task| {
                 let is_harmless = |image: &str| {
                     image_name::repository(image) != repository
-                        || is_own && (image.contains('@') || self.check_task(service, task).is_ok())
+                        || is_own && (is_pinned(image) || self.check_task(service, task).is_ok())
                 };
                 !images(task).all(is_harmless)
             })

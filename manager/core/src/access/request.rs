@@ -75,6 +75,14 @@ impl Policy<'_> {
                 self.check_backup_node(&v1::RestoreStackRequest::decode(message)?.node)?;
                 target(message)?
             }
+            "CheckImageUpdates" => {
+                let subject = "checking the images of all stacks".to_owned();
+                let name = Some(target(message)?).filter(|name| !name.is_empty());
+                lookup::stack(self.store, &name.ok_or(Denied::Admin { subject })?)?
+                    .spec
+                    .name
+                    .clone()
+            }
             "GetStackRestore" => target(message)?,
             "StartBackupRun" | "ListBackups" | "GetBackupRun" => {
                 let name = target(message)?;
@@ -105,7 +113,8 @@ impl Policy<'_> {
         message: &mut Vec<u8>,
     ) -> Result<bool, RequestError> {
         match method {
-            "UpdateService" | "RollbackService" | "ScaleService" | "RemoveService" => {
+            "UpdateService" | "RollbackService" | "ScaleService" | "RemoveService"
+            | "ApplyImageUpdate" => {
                 self.require_service(lookup::service(self.store, &target(message)?)?)?;
             }
             // This checks the last name. The change set is checked for the others.

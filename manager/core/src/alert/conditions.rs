@@ -5,6 +5,7 @@
 mod backup;
 mod edge;
 mod host;
+mod image;
 mod mirror;
 mod service;
 mod stack;

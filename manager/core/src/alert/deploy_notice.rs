@@ -28,6 +28,7 @@ pub(crate) fn publish(
         return;
     }
     let action = match rollout.restored_revision {
+        0 if !rollout.images.is_empty() => format!("image update to revision {}", rollout.revision),
         0 => format!("deploy of revision {}", rollout.revision),
         restored => format!("rollback to revision {restored}"),
     };

@@ -7,7 +7,7 @@
 use std::time::SystemTime;
 
 use shoal_proto::api::time::{system_time, timestamp};
-use shoal_proto::v1::{Notification, NotifierKind, Outbox};
+use shoal_proto::v1::{AlertSeverity, Notification, NotifierKind, Outbox};
 
 use crate::clock_random::Context;
 use crate::store::{Alert, Changes, Notifier, Store};
@@ -51,12 +51,15 @@ pub fn is_wanted(notifier: &Notifier, notification: &Notification) -> bool {
                 && alert.subject.as_ref().is_some_and(|subject| has_stack(&subject.stack))
         }
         (None, Some(deploy)) => options.deploys && has_stack(&deploy.stack),
-        (None, None) => false,
+        (None, None) => {
+            options.min_severity() < AlertSeverity::Critical
+                && notification.image.as_ref().is_some_and(|image| has_stack(&image.stack))
+        }
     }
 }
 
 /// Queues notifications for every notifier that wants them. Call it once per change set.
-pub(super) fn publish(
+pub(crate) fn publish(
     store: &Store,
     notifications: &[Notification],
     context: &Context<'_>,
@@ -89,7 +92,7 @@ pub(super) fn enqueue(notifier: &mut Notifier, notifications: &[Notification], n
             None => outbox.pending.push(new),
         }
         if outbox.pending.len() > MAX_PENDING {
-            let deploy = outbox.pending.iter().position(|old| old.deploy.is_some());
+            let deploy = outbox.pending.iter().position(|old| old.alert.is_none());
             outbox.pending.remove(deploy.unwrap_or(0));
             outbox.omitted += 1;
         }

@@ -13,7 +13,7 @@ use crate::store::{Changes, Service, Store};
 
 /// Forces an update of the services in `specs` whose dependencies get new tasks. Services in
 /// `renamed` always get new tasks.
-pub(super) fn restart_in_stack(
+pub(crate) fn restart_in_stack(
     store: &Store,
     specs: &mut [ServiceSpec],
     renamed: &Renamed<'_>,

@@ -66,6 +66,7 @@ pub fn create_service(
     canonicalize(&mut spec.ports);
     validate::service(&spec, context.now)?;
     validate::protocol(store, &spec)?;
+    validate::follower(None, &spec)?;
     if let Some(other) = store.service_by_name(&spec.name) {
         let name = spec.name;
         return Err(match other.removing {
@@ -106,6 +107,7 @@ pub fn update_service(
     canonicalize(&mut spec.ports);
     validate::service(&spec, context.now)?;
     validate::protocol(store, &spec)?;
+    validate::follower(service.stack.and_then(|id| store.stack(id)).map(Arc::as_ref), &spec)?;
     validate::immutable_fields(service, &spec)?;
     resolve_names(store, &mut spec, context, changes)?;
     check_claims(store, &spec)?;
@@ -177,6 +179,7 @@ pub fn roll_back_service(
         restart_dependents::restart_dependents(store, service, context, changes);
     }
     new.put(store, context, changes);
+    crate::image_policy::reject_rolled_back(store, context, changes);
     routes::check(store, changes)?;
     Ok(revision.id.number)
 }

@@ -23,7 +23,7 @@ use shoal_proto::v1::{
 use super::{DeployError, STACK_LABEL};
 use crate::name::{NAME_RULE, is_name};
 use crate::network;
-use crate::store::{Service, Store};
+use crate::store::{Service, Stack, Store};
 use crate::upgrade::cluster_protocol;
 
 /// Maximum number of replicas per service. A generous limit that guards against typos.
@@ -149,6 +149,8 @@ pub(super) fn service(spec: &ServiceSpec, now: SystemTime) -> Result<(), SpecErr
     }
     placement::check(&object, spec, task)?;
     update::check(&object, spec, task, now)?;
+    crate::image_policy::validate(spec, now)
+        .map_err(|error| invalid(&object, format!("x-shoal-image-update: {error}")))?;
     payloads(&object, spec)?;
     volumes(&object, task)?;
     super::routes::validate(&object, spec)?;
@@ -168,6 +170,15 @@ pub(super) fn service(spec: &ServiceSpec, now: SystemTime) -> Result<(), SpecErr
     ports(&object, &spec.ports)
 }
 
+/// Rejects an image update policy for a service whose updates cannot be revisions of a `stack`.
+pub(super) fn follower(stack: Option<&Stack>, spec: &ServiceSpec) -> Result<(), SpecError> {
+    if spec.image_update.is_some() && stack.is_none_or(|stack| stack.revision == 0) {
+        let rule = "image updates need a stack; deploy the service with \"ctl stack deploy\"";
+        return Err(invalid(&format!("service {:?}", spec.name), rule));
+    }
+    Ok(())
+}
+
 /// Rejects settings that an older manager would drop.
 pub(super) fn protocol(store: &Store, spec: &ServiceSpec) -> Result<(), SpecError> {
     if let Some(outdated) = crate::ingress::compatibility::required_upgrade(store, spec) {
@@ -175,6 +186,10 @@ pub(super) fn protocol(store: &Store, spec: &ServiceSpec) -> Result<(), SpecErro
             "upgrade {outdated} to use the route options backend_tls, compress, forward_auth and \
              rate_limit, or routes with network_mode"
         );
+        return Err(invalid(&format!("service {:?}", spec.name), rule));
+    }
+    if spec.image_update.is_some() && !Feature::ImageUpdates.is_in(cluster_protocol(store)) {
+        let rule = "upgrade all managers to use x-shoal-image-update";
         return Err(invalid(&format!("service {:?}", spec.name), rule));
     }
     let relabels = spec.task().container().mounts.iter().any(|mount| !mount.relabel.is_empty());

@@ -141,6 +141,17 @@ pub fn record_deploy(
     Ok(warnings(&old, &before, &after, restored.is_some(), is_upload))
 }
 
+/// Passes the stack's edits on to the revisions in `changes`, which neither add nor undo any.
+pub(crate) fn keep_edits(store: &Store, stack: &Stack, changes: &mut Changes) {
+    let Some(last) = store.stack_revisions(stack.id).next_back() else { return };
+    let entries = in_effect(last.edits.entries.clone(), &snapshot::take(store, &stack.spec.name));
+    for object in changes.objects_mut() {
+        if let Object::StackRevision(revision) = object {
+            Arc::make_mut(revision).edits = StackEdits { entries: entries.clone(), ..last.edits };
+        }
+    }
+}
+
 /// Returns a warning for the `edits` of each user that a change from `before` to `after` undoes.
 pub(super) fn warnings(
     edits: &StackEdits,

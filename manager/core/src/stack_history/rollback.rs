@@ -77,6 +77,9 @@ pub fn roll_back(
             })
         });
     }
+    if !options.after_failure {
+        crate::image_policy::reject_rolled_back(store, context, changes);
+    }
     let writers = WriterOptions { is_rollback: true, ..WriterOptions::default() };
     summary.warnings.extend(check_writers(store, writers, context, changes)?);
     summary.warnings.extend(unrestored_paths(store, revision));

@@ -206,7 +206,7 @@ fn conclude(
             rollout.rollback_reasons = reasons;
             RollbackFailed
         }
-        _ if must_undo => {
+        _ if must_undo || !rollout.images.is_empty() && !stack.removing => {
             rollout.reasons = reasons;
             match undo(store, stack, &rollout, context) {
                 Ok(changes) => return changes,
@@ -233,6 +233,9 @@ fn undo(
     rollout: &StackRollout,
     context: &mut Context<'_>,
 ) -> Result<Changes, UndoError> {
+    if !rollout.images.is_empty() {
+        return Ok(crate::image_update::undo(store, stack, rollout, context)?);
+    }
     let number = rollout.previous_revision;
     let target = store.stack_revisions(stack.id).find(|one| one.id.number == number);
     let target = target.ok_or(UndoError::Missing(number))?;

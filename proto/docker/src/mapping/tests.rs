@@ -29,7 +29,7 @@ const NOT_IN_CONTAINER: &[(&str, &str)] = &[
 
 /// Fields that a Swarm service spec cannot set, by message. An update leaves them unchanged.
 const NOT_IN_SERVICE: &[(&str, &str)] = &[
-    ("ServiceSpec", "depends_on schedule sticky routes"),
+    ("ServiceSpec", "depends_on schedule sticky routes image_update"),
     ("UpdateConfig", "progress_deadline"),
     ("PortSpec", "host_ip published_from published_to proxy_protocol"),
     (

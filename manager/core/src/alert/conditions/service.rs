@@ -68,7 +68,7 @@ impl Scan<'_> {
         }
     }
 
-    fn service_subject(&self, service: &Service) -> AlertSubject {
+    pub(super) fn service_subject(&self, service: &Service) -> AlertSubject {
         let stack = self.stack_name(service);
         AlertSubject { stack, ..subject("service", service.id, &service.spec.name) }
     }

@@ -7,8 +7,11 @@ use crate::store::Stack;
 
 impl Scan<'_> {
     pub(super) fn stack(&mut self, stack: &Stack) {
+        self.followed_images(stack);
         let Some(rollout) = stack.rollout.as_ref().filter(|_| !stack.removing) else { return };
         let text = match rollout.state() {
+            // The rejected image has its own alert.
+            StackRolloutState::RolledBack if !rollout.images.is_empty() => return,
             StackRolloutState::RolledBack if self.is_recent(rollout.ended_at) => {
                 "failed to deploy and was rolled back"
             }

@@ -27,6 +27,9 @@ impl Isolation<'_> {
             schedule.suspended = true;
             notes.push("has its schedule suspended".to_owned());
         }
+        if spec.image_update.take().is_some() {
+            notes.push("does not follow new images".to_owned());
+        }
         spec.depends_on.retain_mut(|one| self.redirect(&mut one.service, &mut notes));
         if let Some(task) = &mut spec.task {
             task.volumes_from.retain_mut(|one| self.redirect(&mut one.service, &mut notes));

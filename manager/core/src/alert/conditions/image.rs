@@ -1,0 +1,57 @@
+//! The alerts of services that follow their image tags. Services that share a tag share an alert.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use shoal_proto::spec::image_name::short_digest;
+use shoal_proto::v1::AlertCondition::{ImageCheckFailed, ImageUpdateFailed};
+use shoal_proto::v1::{ImageRejection, ImageUpdateState};
+
+use super::{Cause, Scan};
+use crate::image_policy;
+use crate::orchestrator::one_shots;
+use crate::store::Stack;
+
+/// How long checks must fail. Registries have outages, and signatures follow their images.
+const CHECK_GRACE_PERIOD: Duration = Duration::from_secs(3600);
+
+impl Scan<'_> {
+    pub(super) fn followed_images(&mut self, stack: &Stack) {
+        let (store, mut reported) = (self.store, BTreeSet::new());
+        let services = store.stack_services(stack.id).filter(|one| image_policy::of(one).is_some());
+        let mut services: Vec<_> = services.filter(|one| !one.is_stopped()).collect();
+        // The application represents its migration.
+        services.sort_by_cached_key(|one| {
+            let name = one.spec.name.clone();
+            (one.is_job() || one_shots(&stack.spec).any(|job| job == name), name)
+        });
+        for service in services {
+            let (status, tag) = (&service.image_update, image_policy::tag(&service.spec));
+            let (name, stack) = (&service.spec.name, &stack.spec.name);
+            if !status.error.is_empty() && reported.insert((ImageCheckFailed, tag.clone())) {
+                let text = format!("cannot follow {tag}: {}", status.error);
+                let step = format!("Fix the cause, then run `ctl image updates check {stack}`.");
+                let subject = self.service_subject(service);
+                self.report(ImageCheckFailed, subject, &text, &step).grace_period =
+                    CHECK_GRACE_PERIOD;
+            }
+            if let Some(failed) = image_policy::rejection(service, &status.digest)
+                && failed.reason() == ImageRejection::Failed
+                && self.is_recent(failed.rejected_at)
+                && image_policy::state(store, service) != ImageUpdateState::Updating
+                && reported.insert((ImageUpdateFailed, tag.clone()))
+            {
+                let digest = short_digest(&failed.digest);
+                let text =
+                    format!("was rolled back, because the new image of {tag} ({digest}) failed");
+                let step = format!(
+                    "Find the cause with `ctl stack logs {stack}`. Then push a fix, or run `ctl \
+                     image updates apply --retry {name}`."
+                );
+                let (subject, cause) =
+                    (self.service_subject(service), Cause::withheld(&failed.detail));
+                self.report_failure(ImageUpdateFailed, subject, &text, &cause, &step);
+            }
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! Reconciles deploys with the image updates of services that follow their tags.
+
+use shoal_proto::spec::image_name::short_digest;
+use shoal_proto::v1::{
+    DependencyCondition, DeployStackRequest, ImageOrigin, ImageRejection, ImageUpdateMode,
+    ServiceSpec, StackSpec,
+};
+
+use crate::image_policy::{self, digest, is_local, tag};
+use crate::store::Store;
+
+/// Keeps the running image of each service in `spec` that follows a tag, if the request asks for it
+/// or has resolved the tag to a rejected digest. Returns warnings for the user.
+pub fn keep_followed_images(
+    store: &Store,
+    request: &DeployStackRequest,
+    spec: &mut StackSpec,
+) -> Vec<String> {
+    let mut warnings = policy_warnings(request, spec);
+    let Some(stack) = store.stack_by_name(&spec.name) else { return warnings };
+    let services = spec.services.iter_mut().flat_map(|one| &mut one.spec);
+    for new in services.filter(|new| new.image_update.is_some() && !is_local(new)) {
+        let followed = tag(new);
+        // A new or renamed service takes the image of another that follows the tag.
+        let peers = store.stack_services(stack.id).filter(|old| {
+            image_policy::of(old).is_some() && !is_local(&old.spec) && tag(&old.spec) == followed
+        });
+        let Some(old) = peers.max_by_key(|old| old.spec.name == new.name) else { continue };
+        let is_rejected = image_policy::rejection(old, digest(new))
+            .is_some_and(|one| one.reason() != ImageRejection::Replaced);
+        if is_rejected {
+            warnings.push(format!(
+                "service {0} keeps its image, because the latest image of {followed} ({1}) was \
+                 rolled back; to use it anyway, run \"ctl image updates apply --retry {0}\"",
+                new.name,
+                short_digest(digest(new))
+            ));
+        }
+        if is_rejected || request.keep_followed_images {
+            set_image(new, old.image(), old.spec.task().image_origin());
+        }
+    }
+    warnings
+}
+
+/// Replaces the image in `spec`.
+pub(crate) fn set_image(spec: &mut ServiceSpec, image: &str, origin: ImageOrigin) {
+    let task = spec.task.get_or_insert_default();
+    task.set_image_origin(origin);
+    image.clone_into(&mut task.container.get_or_insert_default().image);
+}
+
+/// Warns of policies that cannot work as the user expects.
+fn policy_warnings(request: &DeployStackRequest, stack: &StackSpec) -> Vec<String> {
+    let services = || stack.services.iter().flat_map(|one| &one.spec);
+    let warning = |spec: &ServiceSpec| {
+        let policy = spec.image_update.as_ref()?;
+        let (name, followed) = (&spec.name, tag(spec));
+        if is_local(spec) {
+            return Some(format!(
+                "service {name} does not follow {followed}, because its image does not come from \
+                 a registry; push the image, or remove x-shoal-image-update"
+            ));
+        }
+        if spec.task().image_origin() == ImageOrigin::Private
+            && !request.registry_auths.contains_key(name)
+        {
+            return Some(format!(
+                "the cluster needs registry credentials to check {followed} for service {name}; \
+                 unless it has them, deploy with --with-registry-auth"
+            ));
+        }
+        let awaited =
+            spec.depends_on.iter().filter(|one| one.condition() == DependencyCondition::Completed);
+        let mut jobs = awaited.filter_map(|one| services().find(|job| job.name == one.service));
+        let job = jobs.find(|job| {
+            let is_auto = policy.mode() == ImageUpdateMode::Auto;
+            tag(job) == followed
+                && job.image_update.as_ref().is_none_or(|own| is_auto && own != policy)
+        })?;
+        Some(format!(
+            "service {name} can get a new image of {followed} that {} has not run; give both the \
+             same x-shoal-image-update",
+            job.name
+        ))
+    };
+    services().filter_map(warning).collect()
+}

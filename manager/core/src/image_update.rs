@@ -1,0 +1,114 @@
+//! Image updates: checks the tags that services follow, and rolls new images out.
+//!
+//! An update is a stack revision with a rollout. It changes one tag's digest in all services of the
+//! stack that follow the tag, so that a migration and its application stay in step. The rules for a
+//! single service are in `image_policy`. See decision 0129.
+
+mod check;
+mod hold;
+mod poller;
+mod rollout;
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use shoal_proto::StackId;
+use shoal_proto::api::time::timestamp;
+use shoal_proto::v1::{ImageRejection, ImageUpdate, ImageUpdateMode, ImageUpdateState};
+
+pub use check::{Check, CheckOutcome, checks, record};
+pub use hold::Hold;
+pub use poller::{MAX_CONCURRENT_CHECKS, Poller};
+pub(crate) use rollout::undo;
+pub use rollout::{ApplyError, apply};
+
+use crate::image_policy::{self, digest, tag};
+use crate::store::{Service, Stack, Store};
+
+const LOCAL_IMAGE: &str = "the deployed image does not come from a registry";
+
+/// Lists the services that have a policy, in one stack or in all.
+#[must_use]
+pub fn list(store: &Store, stack: Option<StackId>, now: SystemTime) -> Vec<ImageUpdate> {
+    let services = store.services().filter(|one| stack.is_none() || one.stack == stack);
+    let mut all: Vec<_> = services.filter_map(|one| describe(store, one, now)).collect();
+    all.sort_by(|one, other| one.service.cmp(&other.service));
+    all
+}
+
+/// Returns the note for the cluster's status, if any service lags behind its tag.
+#[must_use]
+pub fn status_notes(store: &Store) -> Vec<String> {
+    use ImageUpdateState::{Available, Rejected};
+    let followers = store.services().filter(|one| image_policy::of(one).is_some());
+    let behind =
+        followers.filter(|one| matches!(image_policy::state(store, one), Available | Rejected));
+    let subject = match behind.collect::<Vec<_>>().as_slice() {
+        [] => return Vec::new(),
+        [only] => format!("service {} does not run its", only.spec.name),
+        all => format!("{} services do not run their", all.len()),
+    };
+    vec![format!("{subject} tag's latest image; see `ctl image updates ls`")]
+}
+
+fn describe(store: &Store, service: &Service, now: SystemTime) -> Option<ImageUpdate> {
+    use ImageUpdateState::{Available, Error, Rejected};
+    let (policy, stack) = (image_policy::of(service)?, store.stack(service.stack?)?);
+    let (state, status) = (image_policy::state(store, service), &service.image_update);
+    let message = match state {
+        Error => error(service).to_owned(),
+        Rejected => match image_policy::rejection(service, &status.digest)?.reason() {
+            ImageRejection::Failed => "the update failed and was rolled back".to_owned(),
+            ImageRejection::RolledBack => "a user rolled it back".to_owned(),
+            _ => "a later change replaced it".to_owned(),
+        },
+        Available if is_due(store, service, now) => {
+            let group = group(store, stack, service, |one| is_due(store, one, now));
+            hold::automatic(store, stack, &group)
+                .err()
+                .map(|hold| hold.to_string())
+                .unwrap_or_default()
+        }
+        _ => String::new(),
+    };
+    let is_behind = matches!(state, Available | Rejected);
+    Some(ImageUpdate {
+        service: service.spec.name.clone(),
+        stack: stack.spec.name.clone(),
+        tag: tag(&service.spec),
+        current_digest: digest(&service.spec).to_owned(),
+        new_digest: if is_behind { status.digest.clone() } else { String::new() },
+        policy: Some(policy.clone()),
+        state: state.into(),
+        message,
+        next_window: image_policy::next_window(policy, now).map(timestamp),
+    })
+}
+
+fn error(service: &Service) -> &str {
+    if image_policy::is_local(&service.spec) { LOCAL_IMAGE } else { &service.image_update.error }
+}
+
+/// Returns whether the service's policy asks for an update `now`.
+fn is_due(store: &Store, service: &Service, now: SystemTime) -> bool {
+    image_policy::of(service).is_some_and(|policy| {
+        policy.mode() == ImageUpdateMode::Auto
+            && image_policy::state(store, service) == ImageUpdateState::Available
+            && image_policy::next_window(policy, now).is_none()
+    })
+}
+
+/// Returns the eligible services of `stack` for which the same image is waiting as for `service`.
+fn group<'a>(
+    store: &'a Store,
+    stack: &Stack,
+    service: &Service,
+    is_eligible: impl Fn(&Service) -> bool,
+) -> Vec<&'a Arc<Service>> {
+    let same = store.stack_services(stack.id).filter(|other| {
+        image_policy::of(other).is_some()
+            && other.image_update.digest == service.image_update.digest
+            && tag(&other.spec) == tag(&service.spec)
+    });
+    same.filter(|other| is_eligible(other)).collect()
+}

@@ -1,0 +1,180 @@
+//! Groups services into one registry request per tag and login, and stores what has changed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use prost::Message as _;
+use shoal_proto::StackId;
+use shoal_proto::spec::image_name;
+use shoal_proto::spec::platform::Platform;
+use shoal_proto::v1::{
+    AlertCondition, CheckImageTagRequest, CheckImageTagResponse, ImageNotice, ImageRejection,
+    ImageUpdateMode, ImageUpdateState, Notification, RegistryAuth,
+};
+
+use crate::alert::{outbox, silence};
+use crate::clock_random::Context;
+use crate::image_policy::{self, digest, tag};
+use crate::store::{Changes, Service, Store};
+use crate::text::truncate;
+
+/// Maximum length of a stored error in bytes. It quotes the registry.
+const MAX_ERROR_LEN: usize = 400;
+
+/// A fully qualified tag, and the encoded credentials of the services. Services never learn what
+/// another login can see.
+pub(super) type CheckKey = (String, Option<Vec<u8>>);
+
+/// One request to a registry.
+#[derive(Clone)]
+pub struct Check {
+    pub(super) key: CheckKey,
+    /// The services that follow the tag, as they were when the check was planned.
+    pub(super) services: Vec<Arc<Service>>,
+}
+
+/// The result of a [`Check`].
+#[derive(Debug, Clone)]
+pub enum CheckOutcome {
+    /// The tag has an image that may run.
+    Resolved(CheckImageTagResponse),
+    /// The tag cannot be resolved, or its image must not run.
+    Failed(String),
+}
+
+/// Returns the checks for the services of one stack, or of all.
+#[must_use]
+pub fn checks(store: &Store, stack: Option<StackId>) -> Vec<Check> {
+    let mut all: BTreeMap<CheckKey, Vec<Arc<Service>>> = BTreeMap::new();
+    let followers = store.services().filter(|one| {
+        image_policy::of(one).is_some()
+            && !image_policy::is_local(&one.spec)
+            && (stack.is_none() || one.stack == stack)
+    });
+    for service in followers {
+        all.entry(key(store, service)).or_default().push(Arc::clone(service));
+    }
+    all.into_iter().map(|(key, services)| Check { key, services }).collect()
+}
+
+pub(super) fn key(store: &Store, service: &Service) -> CheckKey {
+    let login = service.registry_auth.and_then(|id| store.payload(id));
+    (image_name::fully_qualified(&tag(&service.spec)), login.map(|login| login.data.to_vec()))
+}
+
+impl Check {
+    /// Returns whether this check resolves the tag that `service` follows.
+    #[must_use]
+    pub fn has_tag_of(&self, service: &Service) -> bool {
+        image_policy::of(service).is_some()
+            && self.key.0 == image_name::fully_qualified(&tag(&service.spec))
+    }
+
+    /// Returns the request for the leader's node.
+    #[must_use]
+    pub fn request(&self, store: &Store) -> CheckImageTagRequest {
+        let nodes = store.nodes().filter_map(|node| node.description.platform.as_ref());
+        let nodes: BTreeSet<Platform> = nodes.map(Platform::from).collect();
+        let services = || self.services.iter();
+        let platforms: BTreeSet<Platform> =
+            services().flat_map(|one| one.spec.task().image_platforms(&nodes)).collect();
+        let running = distinct(services().map(|one| digest(&one.spec)));
+        let seen = services().map(|one| one.image_update.digest.as_str());
+        let rejected = services().filter_map(|one| one.image_update.rejected.last());
+        let others = distinct(seen.chain(rejected.map(|one| one.digest.as_str())));
+        let mut vetted = [running.as_slice(), others.as_slice()].concat();
+        vetted.retain(|known| {
+            services().all(|one| known == digest(&one.spec) || *known == one.image_update.digest)
+        });
+        CheckImageTagRequest {
+            reference: self.key.0.clone(),
+            registry_auth: self.key.1.as_deref().and_then(|data| RegistryAuth::decode(data).ok()),
+            platforms: platforms.into_iter().map(Into::into).collect(),
+            vetted,
+            running,
+            others,
+        }
+    }
+}
+
+fn distinct<'a>(digests: impl Iterator<Item = &'a str>) -> Vec<String> {
+    let digests: BTreeSet<&str> = digests.filter(|one| !one.is_empty()).collect();
+    digests.into_iter().map(str::to_owned).collect()
+}
+
+/// Stores the outcome of `check`, and announces a new image. Changes nothing if it is already known.
+pub fn record(
+    store: &Store,
+    check: &Check,
+    outcome: &CheckOutcome,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
+    let mut notices: BTreeMap<StackId, ImageNotice> = BTreeMap::new();
+    for checked in &check.services {
+        // A deploy or a faster check has made the outcome obsolete.
+        let old = store.service(checked.id).filter(|old| {
+            old.image() == checked.image() && old.image_update.digest == checked.image_update.digest
+        });
+        let Some(old) = old else { continue };
+        let stack = old.stack.and_then(|id| store.stack(id));
+        let Some((policy, stack)) = image_policy::of(old).zip(stack) else { continue };
+        let new = with_outcome(old, outcome);
+        let (known, name) = (&old.image_update.digest, &old.spec.name);
+        if let CheckOutcome::Resolved(found) = outcome
+            && policy.mode() == ImageUpdateMode::Notify
+            && found.digest != *known
+            && !found.same_as.contains(known)
+            && !image_policy::is_current(&new)
+            && image_policy::state(store, &new) != ImageUpdateState::Rejected
+            && !silence::applies(
+                store,
+                &stack.spec.name,
+                name,
+                AlertCondition::Unspecified,
+                context.now,
+            )
+        {
+            let notice = notices.entry(stack.id).or_insert_with(|| ImageNotice {
+                stack: stack.spec.name.clone(),
+                services: Vec::new(),
+                tag: tag(&old.spec),
+                digest: found.digest.clone(),
+            });
+            notice.services.push(name.clone());
+            notice.services.sort();
+        }
+        if new.image_update != old.image_update {
+            changes.update(context, new);
+        }
+    }
+    let notification = |notice| Notification { image: Some(notice), ..Notification::default() };
+    let notifications: Vec<_> = notices.into_values().map(notification).collect();
+    outbox::publish(store, &notifications, context, changes);
+}
+
+fn with_outcome(old: &Service, outcome: &CheckOutcome) -> Service {
+    let mut new = old.clone();
+    let (status, running) = (&mut *new.image_update, digest(&old.spec));
+    let found = match outcome {
+        CheckOutcome::Resolved(found) => found,
+        CheckOutcome::Failed(error) => {
+            status.error = truncate(error, MAX_ERROR_LEN).replace(char::is_control, " ");
+            return new;
+        }
+    };
+    status.error.clear();
+    if found.digest == running {
+        (status.digest, status.same_as) = (String::new(), String::new());
+    } else if found.digest != status.digest {
+        let rejected = old.image_update.rejected.iter().map(|one| one.digest.as_str());
+        let mut known = std::iter::once(running).chain(rejected);
+        let same = known.find(|known| found.same_as.iter().any(|one| one == known));
+        (status.digest, status.same_as) = (found.digest.clone(), same.unwrap_or("").to_owned());
+    }
+    // The tag has left these digests too. If it returns to one, that is the publisher's rollback.
+    if image_policy::is_current(&new) {
+        new.image_update.rejected.retain(|one| one.reason() != ImageRejection::Replaced);
+    }
+    new
+}

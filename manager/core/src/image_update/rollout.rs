@@ -1,0 +1,291 @@
+//! Starts and undoes an image update. Unlike a deploy, both write only the services that get another
+//! image, and those that restart with them. They grant nothing that the specs did not have.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use shoal_proto::api::time::{proto_duration, std_duration};
+use shoal_proto::v1::{
+    ApplyImageUpdateRequest, Author, ImageChange, ImageLimit, ImageOrigin, ImageRejection,
+    ImageUpdateState, RolloutOptions, RolloutService, StackRollout, StackRolloutState, UpdateState,
+};
+
+use super::{Hold, group, hold};
+use crate::clock_random::Context;
+use crate::deploy::{DeploySummary, restart_in_stack, set_image};
+use crate::image_policy::{self, tag};
+use crate::orchestrator::{counts, finished_work, one_shots};
+use crate::revision::{self, ROLLBACK_ORIGIN};
+use crate::stack_history::{self, Cause, drift};
+use crate::store::{Changes, Conflict, Service, Stack, Store};
+use crate::text::truncate;
+
+/// The origin of the revisions that an update creates.
+const ORIGIN: &str = "image update";
+/// How long the new tasks must stay healthy, unless `update_config.monitor` is set.
+const DEFAULT_MONITOR: Duration = Duration::from_secs(10);
+/// Time limit of a rollout, in addition to the time that its services' settings allow.
+const BASE_TIMEOUT: Duration = Duration::from_secs(1800);
+const TIMEOUT_PER_TASK: Duration = Duration::from_secs(120);
+/// Maximum length in bytes of the stored cause of a failure.
+const MAX_DETAIL_LEN: usize = 400;
+
+/// The reason why a requested update does not start.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs)] // the messages describe the variants
+pub enum ApplyError {
+    #[error("it does not follow its tag; set x-shoal-image-update in its compose file")]
+    NoPolicy,
+    #[error("{0}")]
+    Check(String),
+    #[error("its tag has moved again; review the new image and try again")]
+    Moved,
+    #[error("the tag's image was rolled back before; add --retry to use it anyway")]
+    Rejected,
+    #[error("{0}; try again when that has changed")]
+    Held(#[from] Hold),
+    #[error(transparent)]
+    Conflict(#[from] Conflict),
+}
+
+/// Starts the update that a user has requested. Returns `None` if the service is up to date.
+///
+/// # Errors
+/// Fails if the latest check has found no usable image, or if the update must wait.
+pub fn apply(
+    store: &Store,
+    service: &Service,
+    request: &ApplyImageUpdateRequest,
+    author: Option<&Author>,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) -> Result<Option<DeploySummary>, ApplyError> {
+    use ImageUpdateState::{Available, Current, Error, Rejected, Updating};
+    let stack = image_policy::of(service).and(service.stack).and_then(|id| store.stack(id));
+    let stack = stack.ok_or(ApplyError::NoPolicy)?;
+    match image_policy::state(store, service) {
+        Current => return Ok(None),
+        // The request's own check can have started an automatic update.
+        Updating => return Ok(Some(DeploySummary::default())),
+        Error => return Err(ApplyError::Check(super::error(service).to_owned())),
+        Rejected if !request.retry => return Err(ApplyError::Rejected),
+        _ if !request.digest.is_empty() && request.digest != service.image_update.digest => {
+            return Err(ApplyError::Moved);
+        }
+        _ => {}
+    }
+    let group = group(store, stack, service, |other| match image_policy::state(store, other) {
+        Rejected => request.retry,
+        state => state == Available,
+    });
+    hold::requested(store, stack, &group)?;
+    Ok(Some(start(store, stack, &group, author, context, changes)?))
+}
+
+/// Gives the services of `group` their new image, as a revision with a rollout.
+pub(super) fn start(
+    store: &Store,
+    stack: &Stack,
+    group: &[&Arc<Service>],
+    author: Option<&Author>,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) -> Result<DeploySummary, Conflict> {
+    let change = |service: &&Arc<Service>| ImageChange {
+        service_id: service.id.to_string(),
+        image: format!("{}@{}", tag(&service.spec), service.image_update.digest),
+        previous_image: service.image().to_owned(),
+        previous_origin: service.spec.task().image_origin,
+    };
+    let images: Vec<ImageChange> = group.iter().map(change).collect();
+    let wanted = group.iter().zip(&images).map(|(service, change)| {
+        (service.spec.name.as_str(), (change.image.as_str(), ImageOrigin::Registry))
+    });
+    let updated = replace_images(store, stack, &wanted.collect(), ORIGIN, context, changes);
+    let cause = Cause { origin: ORIGIN, author, source: None, after_failure: false };
+    let previous = record(store, stack, cause, context, changes)?;
+    let services = awaited(&updated, changes);
+    if let Some(stack) = changes.stack_mut() {
+        stack.rollout = Some(StackRollout {
+            number: stack.rollout.as_ref().map_or(0, |last| last.number) + 1,
+            state: StackRolloutState::InProgress.into(),
+            revision: stack.revision,
+            previous_revision: previous.unwrap_or(0),
+            changed: true,
+            author: author.cloned(),
+            options: Some(options(store, &updated)),
+            services,
+            started_at: Some(context.stamp()),
+            images,
+            ..StackRollout::default()
+        });
+    }
+    Ok(DeploySummary { stack: Some(stack.id), updated, ..DeploySummary::default() })
+}
+
+/// Returns the changes that restore the images from before a failed update, and reject the new image.
+pub(crate) fn undo(
+    store: &Store,
+    stack: &Stack,
+    rollout: &StackRollout,
+    context: &Context<'_>,
+) -> Result<Changes, Conflict> {
+    let find = |id: &str| store.service(id.parse().ok()?).filter(|one| !one.removing);
+    let members = || rollout.images.iter().filter_map(|one| Some((find(&one.service_id)?, one)));
+    // A service with `failure_action: rollback` already has its previous image.
+    let wanted = members()
+        .filter(|(service, one)| {
+            service.image() == one.image || service.image() == one.previous_image
+        })
+        .map(|(service, one)| {
+            (service.spec.name.as_str(), (one.previous_image.as_str(), one.previous_origin()))
+        });
+    let origin = format!("{ROLLBACK_ORIGIN} {}", rollout.previous_revision);
+    let mut changes = Changes::default();
+    let own_origin = "rolled back after an image update";
+    let mut updated =
+        replace_images(store, stack, &wanted.collect(), own_origin, context, &mut changes);
+    // A user who stops or removes a service fails the rollout, which is not the image's fault.
+    let is_interrupted =
+        rollout.services.iter().any(|one| find(&one.id).is_none_or(|one| one.is_stopped()));
+    let detail = truncate(rollout.reasons.first().map_or("", String::as_str), MAX_DETAIL_LEN);
+    for (old, change) in members() {
+        let name = &old.spec.name;
+        if !updated.contains(name) {
+            updated.push(name.clone());
+            changes.update(context, Service::clone(old));
+        }
+        let Some(new) = changes.service_mut(name) else { continue };
+        if new.spec_version != old.spec_version {
+            mark_rollback(stack, new, context);
+        }
+        // The rejection raises the alert.
+        new.update.after_failure = false;
+        let digest = change.image.rsplit('@').next().unwrap_or_default();
+        let is_manual = image_policy::rejection(old, digest)
+            .is_some_and(|one| one.reason() == ImageRejection::RolledBack);
+        if is_interrupted && !is_manual {
+            new.image_update.rejected.retain(|one| one.digest != digest);
+        } else if !is_manual {
+            image_policy::reject(new, digest, ImageRejection::Failed, &detail, context);
+        }
+    }
+    let author = rollout.author.as_ref();
+    let cause = Cause { origin: &origin, author, source: None, after_failure: true };
+    record(store, stack, cause, context, &mut changes)?;
+    let services = awaited(&updated, &mut changes);
+    if let Some(stack) = changes.stack_mut() {
+        let (state, started_at) = (StackRolloutState::RollingBack.into(), Some(context.stamp()));
+        stack.rollout = Some(StackRollout { state, services, started_at, ..rollout.clone() });
+    }
+    Ok(changes)
+}
+
+/// Turns the pending update of `service` into a rollback, in which a migration does not run again.
+fn mark_rollback(stack: &Stack, service: &mut Service, context: &Context<'_>) {
+    let runs_once = service.is_job() || one_shots(&stack.spec).any(|one| one == service.spec.name);
+    if runs_once && service.spec.schedule.is_none() {
+        finished_work::skip(service, context);
+    } else if service.update.state() == UpdateState::Updating {
+        service.update.set_state(UpdateState::RollingBack);
+        "the image update failed".clone_into(&mut service.update.message);
+    }
+}
+
+/// Writes the stack and its services with `images`, which are keyed by full service name. Returns the
+/// names of the changed services.
+fn replace_images(
+    store: &Store,
+    stack: &Stack,
+    images: &BTreeMap<&str, (&str, ImageOrigin)>,
+    origin: &str,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) -> Vec<String> {
+    let services: Vec<_> = store.stack_services(stack.id).filter(|one| !one.removing).collect();
+    let mut specs: Vec<_> = services.iter().map(|one| (*one.spec).clone()).collect();
+    let mut stack = stack.clone();
+    let declared = Arc::make_mut(&mut stack.spec).services.iter_mut().flat_map(|one| &mut one.spec);
+    for spec in specs.iter_mut().chain(declared) {
+        if let Some((image, origin)) = images.get(spec.name.as_str()) {
+            set_image(spec, image, *origin);
+        }
+    }
+    changes.update(context, stack);
+    restart_in_stack(store, &mut specs, &BTreeMap::new(), context);
+    let mut updated = Vec::new();
+    for (old, spec) in services.into_iter().zip(specs).filter(|(old, spec)| *old.spec != *spec) {
+        updated.push(spec.name.clone());
+        let mut new = revision::with_spec(store, old, spec, origin, context);
+        inherit_limit(store, old, &mut new.service);
+        new.put(store, context, changes);
+    }
+    updated.sort();
+    updated
+}
+
+/// Passes on the limit of an image that a deployer chose. The deployer's registry could otherwise
+/// point the tag at the digest of another stack's private image.
+fn inherit_limit(store: &Store, old: &Service, new: &mut Service) {
+    let limit = |image: &str| old.image_limits.iter().find(|one| one.image == image);
+    let Some(inherited) = limit(old.image()).filter(|_| limit(new.image()).is_none()) else {
+        return;
+    };
+    let revisions = store.revisions(old.id).map(|one| one.spec.task());
+    let mut used: BTreeSet<&String> = BTreeSet::new();
+    for task in revisions.chain(store.service_tasks(old.id).map(|task| &*task.spec)) {
+        let container = task.container();
+        used.extend(container.mounts.iter().map(|mount| &mount.source).chain([&container.image]));
+    }
+    new.image_limits.retain(|one| used.contains(&one.image));
+    let image = new.image().to_owned();
+    new.image_limits.push(ImageLimit { image, ..inherited.clone() });
+}
+
+/// Adds a stack revision with the source and the edits of its predecessor. Returns the revision that
+/// undoes it.
+fn record(
+    store: &Store,
+    stack: &Stack,
+    cause: Cause<'_>,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) -> Result<Option<u64>, Conflict> {
+    let last = store.stack_revisions(stack.id).next_back();
+    let cause = Cause { source: last.and_then(|last| last.source.as_ref()), ..cause };
+    let previous = stack_history::record(store, &stack.spec.name, cause, context, changes)?;
+    drift::keep_edits(store, stack, changes);
+    Ok(previous)
+}
+
+fn awaited(names: &[String], changes: &mut Changes) -> Vec<RolloutService> {
+    let services = names.iter().filter_map(|name| {
+        let service = changes.service_mut(name).filter(|one| !one.is_stopped())?;
+        Some(RolloutService {
+            id: service.id.to_string(),
+            name: name.clone(),
+            spec_version: service.spec_version,
+            job_iteration: service.job.iteration,
+        })
+    });
+    services.collect()
+}
+
+fn options(store: &Store, names: &[String]) -> RolloutOptions {
+    let length = |duration: Option<_>| duration.as_ref().map(std_duration);
+    let (mut monitor, mut timeout) = (None, BASE_TIMEOUT);
+    for service in names.iter().filter_map(|name| store.service_by_name(name)) {
+        let update = service.spec.update.unwrap_or_default();
+        monitor = monitor.max(length(update.monitor));
+        let settings = [update.delay, update.monitor, update.progress_deadline];
+        let per_task = TIMEOUT_PER_TASK + settings.into_iter().filter_map(length).sum::<Duration>();
+        let tasks = u32::try_from(counts(store, service).desired).unwrap_or(u32::MAX);
+        timeout = timeout.saturating_add(per_task.saturating_mul(tasks.max(1)));
+    }
+    RolloutOptions {
+        monitor: Some(proto_duration(monitor.unwrap_or(DEFAULT_MONITOR))),
+        rollback_on_failure: true,
+        timeout: Some(proto_duration(timeout)),
+    }
+}
