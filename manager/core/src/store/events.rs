@@ -1,8 +1,8 @@
 //! The cluster's event history, including the user behind each change. It is replicated and
 //! included in snapshots, but no decision depends on it.
 //!
-//! Events are kept for one hour, and the latest user changes are kept longer. Each category is
-//! capped at [`MAX_ENTRIES`] entries, because every manager holds the history in memory.
+//! Events are kept for one hour, and the latest user changes and failures are kept longer. Each
+//! category is capped at [`MAX_ENTRIES`] entries, because every manager holds the history in memory.
 
 mod volume;
 
@@ -30,6 +30,10 @@ const RETENTION: Duration = Duration::from_secs(3600);
 const MAX_ENTRIES: usize = 50_000;
 /// Number of user changes that are kept regardless of age.
 const MIN_USER_ENTRIES: usize = 1000;
+/// Retention period for the latest failures. It matches that of past alerts and of logs.
+const FAILURE_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
+/// Number of task failures, and of incidents, that are kept for [`FAILURE_RETENTION`].
+const MAX_OLD_FAILURES: usize = 5000;
 
 /// Event kind of the image events that nodes report.
 const IMAGE: &str = "image";
@@ -59,6 +63,10 @@ pub struct Origin {
 pub(super) struct History {
     user: Vector<Arc<HistoryEntry>>,
     others: Vector<Arc<HistoryEntry>>,
+    /// See [`is_incident`].
+    incidents: Vector<Arc<HistoryEntry>>,
+    /// Stored separately so that a crash loop cannot evict the incidents.
+    task_failures: Vector<Arc<HistoryEntry>>,
     /// Image events from nodes. Stored separately so that a noisy node cannot evict other events.
     images: Vector<Arc<HistoryEntry>>,
     /// Audit events. Stored separately so that a flood of calls or denials evicts no other events.
@@ -77,6 +85,8 @@ impl History {
             _ if entry.kind == API => &mut self.calls,
             Some(_) => &mut self.user,
             None if entry.kind == IMAGE => &mut self.images,
+            None if is_task_failure(&entry) => &mut self.task_failures,
+            None if is_incident(&entry) => &mut self.incidents,
             None => &mut self.others,
         };
         queue.push_back(Arc::new(entry));
@@ -89,23 +99,25 @@ impl History {
 
     fn expire(&mut self, now: &Timestamp) {
         let now = system_time(now);
-        for (queue, min_len, max_len) in [
-            (&mut self.user, MIN_USER_ENTRIES, MAX_ENTRIES),
-            (&mut self.others, 0, MAX_ENTRIES),
-            (&mut self.images, 0, MAX_ENTRIES),
-            (&mut self.calls, MIN_USER_ENTRIES, MAX_API_ENTRIES),
-            (&mut self.denials, MIN_USER_ENTRIES, MAX_API_ENTRIES),
+        // The newest `min_len` entries are kept for `max_age`, and the rest for `RETENTION`.
+        for (queue, min_len, max_age, max_len) in [
+            (&mut self.user, MIN_USER_ENTRIES, Duration::MAX, MAX_ENTRIES),
+            (&mut self.others, 0, RETENTION, MAX_ENTRIES),
+            (&mut self.incidents, MAX_OLD_FAILURES, FAILURE_RETENTION, MAX_ENTRIES),
+            (&mut self.task_failures, MAX_OLD_FAILURES, FAILURE_RETENTION, MAX_ENTRIES),
+            (&mut self.images, 0, RETENTION, MAX_ENTRIES),
+            (&mut self.calls, MIN_USER_ENTRIES, Duration::MAX, MAX_API_ENTRIES),
+            (&mut self.denials, MIN_USER_ENTRIES, Duration::MAX, MAX_API_ENTRIES),
         ] {
-            let is_old = |entry: &Arc<HistoryEntry>| {
-                let time = entry.time.as_ref().map(system_time);
+            while let Some(oldest) = queue.front() {
+                let age = oldest.time.as_ref().map_or(Duration::MAX, |time| {
+                    now.duration_since(system_time(time)).unwrap_or_default()
+                });
+                let retention = if queue.len() > min_len { RETENTION } else { max_age };
                 // The newest entry stays, because the numbering continues from it after a restore.
-                entry.number != self.last
-                    && time
-                        .is_none_or(|time| now.duration_since(time).unwrap_or_default() > RETENTION)
-            };
-            while queue.len() > max_len
-                || (queue.len() > min_len && queue.front().is_some_and(is_old))
-            {
+                if oldest.number == self.last || (queue.len() <= max_len && age <= retention) {
+                    break;
+                }
                 queue.pop_front();
             }
         }
@@ -114,7 +126,8 @@ impl History {
     /// Returns all entries after `number`, in order.
     fn after(&self, number: u64) -> Vec<Arc<HistoryEntry>> {
         let mut entries = Vec::new();
-        for queue in [&self.user, &self.others, &self.images, &self.calls, &self.denials] {
+        let Self { user, others, incidents, task_failures, images, calls, denials, last: _ } = self;
+        for queue in [user, others, incidents, task_failures, images, calls, denials] {
             let is_after = |entry: &Arc<HistoryEntry>| match entry.number > number {
                 true => Ordering::Greater,
                 false => Ordering::Less,
@@ -125,6 +138,20 @@ impl History {
         entries.sort_by_key(|entry| entry.number);
         entries
     }
+}
+
+fn is_task_failure(entry: &HistoryEntry) -> bool {
+    let has_failed = |attribute: &HistoryAttribute| {
+        attribute.name == "state" && matches!(attribute.value.as_str(), "failed" | "rejected")
+    };
+    entry.kind == "task"
+        && (entry.action == "health_status: unhealthy" || entry.attributes.iter().any(has_failed))
+}
+
+/// Returns whether an automatic event can explain an outage, such as an alert, a node that went
+/// down or a rollback.
+fn is_incident(entry: &HistoryEntry) -> bool {
+    entry.kind != "task" && entry.action != "create"
 }
 
 impl Store {

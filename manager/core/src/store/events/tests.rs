@@ -127,3 +127,35 @@ fn image_events_do_not_evict_other_events() {
     let kept = cluster.store.history(0);
     assert_eq!((kept.len(), kept[0].name.as_str()), (MAX_ENTRIES + 1, "web"));
 }
+
+#[test]
+fn failures_are_kept_for_a_week_and_a_crash_loop_evicts_no_incident() {
+    let mut cluster = Cluster::default();
+    let web = service(1, "web", 1);
+    put(&mut cluster, None, node(1));
+    put(&mut cluster, None, web.clone());
+    let mut down = node(1);
+    down.status.set_state(shoal_proto::v1::NodeState::Down);
+    put(&mut cluster, None, down);
+    for (id, state) in [(1, TaskState::Complete), (2, TaskState::Failed)] {
+        put(&mut cluster, None, placed(task(id, &web, 1), 1, TaskState::Running));
+        put(&mut cluster, None, placed(task(id, &web, 1), 1, state));
+    }
+    let failure = cluster.store.history(0).pop().unwrap();
+    for _ in 0..MAX_OLD_FAILURES {
+        cluster.store.history.add((*failure).clone());
+    }
+
+    let mut store = Store::restore(cluster.store.snapshot()).unwrap();
+    store.history.expire(&timestamp(cluster.now + FAILURE_RETENTION));
+    let mut kept = rendered(&store, 0);
+    assert_eq!(kept.len(), 1 + MAX_OLD_FAILURES);
+    kept.dedup();
+    let expected = [
+        "node update node-1 state.old=ready state.new=down",
+        "task die web.1 service=web node=node-1 state=failed",
+    ];
+    assert_eq!(kept, expected);
+    store.history.expire(&timestamp(cluster.now + FAILURE_RETENTION + RETENTION));
+    assert_eq!(store.history(0).len(), 1);
+}
