@@ -101,7 +101,7 @@ async function measureOverview(ui: Dashboard, tasks: number) {
     await running(tasks + run);
   });
   report("first load, kB", bytes / 1000, "<= 250");
-  report(`overview with ${tasks} tasks, empty cache, s`, load, "<= 2");
+  report(`overview with ${tasks} tasks, empty cache, s`, load, "<= 1");
   report("ctl service scale -> new task shown as running, s", change, "<= 1");
 }
 

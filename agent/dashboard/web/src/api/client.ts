@@ -5,6 +5,7 @@ import { createClient } from "@connectrpc/connect";
 import { createGrpcWebTransport } from "@connectrpc/connect-web";
 import {
   Alerts,
+  Builds,
   Configs,
   Containers,
   Control,
@@ -41,6 +42,7 @@ const transport = createGrpcWebTransport({
 
 export const api = {
   alerts: createClient(Alerts, transport),
+  builds: createClient(Builds, transport),
   configs: createClient(Configs, transport),
   containers: createClient(Containers, transport),
   control: createClient(Control, transport),

@@ -37,7 +37,8 @@ const volume = detail("Volumes", paths.volume);
  * pattern, NAME is the object's name. Commands that only a terminal can run have no entry.
  */
 const COMMANDS: [pattern: string, view: (name?: string) => View, button?: string][] = [
-  ["status|alerts", page("Alerts")],
+  ["status", page("Alerts")],
+  ["alerts", page("Alerts", "/alerts/history")],
   ["events", page("Events")],
   ["stats|node ls", page("Nodes")],
   ["notify rm NAME", page("Alerts"), "Remove"],
@@ -90,6 +91,11 @@ const RULES = COMMANDS.map(([pattern, view, button]) => ({
   view,
   button,
 }));
+/** Phrases that apply only to a terminal, each around the command that stays. */
+const TERMINAL_PHRASES = [
+  /.ctl system df. and (.ctl system prune.)(?: on that node)?/g,
+  /("ctl login \S+"), with --cluster [^(]*\(Docker clients: [^)]*\)/g,
+];
 const QUOTED = /(`[^`]+`|"ctl [^"]+")/;
 
 /** Adapts the word before a command to the view or button that replaces the command. */
@@ -102,7 +108,7 @@ function leadIn(text: string, isButton: boolean): string {
 
 /** Splits a message into parts. A command stays as it is unless `canOpen` accepts its view. */
 export function parseAdvice(message: string, canOpen: (href: string) => boolean): AdvicePart[] {
-  const parts: AdvicePart[] = message
+  const parts: AdvicePart[] = TERMINAL_PHRASES.reduce((text, phrase) => text.replace(phrase, "$1"), message)
     .split(QUOTED)
     .map((text, index) => (index % 2 ? { code: text.slice(1, -1) } : { text }));
   for (const [index, part] of parts.entries()) {

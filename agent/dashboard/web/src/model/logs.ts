@@ -3,33 +3,78 @@ import { shortId } from "./format";
 
 /** Longer lines are shortened on screen, but not in downloads. */
 const MAX_DISPLAYED_CHARACTERS = 4000;
-// biome-ignore lint/suspicious/noControlCharactersInRegex: ANSI escape sequences start with ESC.
-const TERMINAL_CODES = /\x1b\[[0-?]*[ -/]*[@-~]|\r/g;
+/** A line with more characters, including its color codes, is shown without colors. */
+const MAX_COLORED_CHARACTERS = 2 * MAX_DISPLAYED_CHARACTERS;
+// biome-ignore-start lint/suspicious/noControlCharactersInRegex: escape sequences start with ESC.
+const COLOR_CODES = /\x1b\[[\d;]*m/g;
+/** Other CSI sequences, OSC sequences, character set selections and carriage returns (ECMA-48). */
+const OTHER_CODES = /\x1b\[(?![\d;]*m)[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b]*(?:\x07|\x1b\\)|\x1b\(.|\r/g;
+// biome-ignore-end lint/suspicious/noControlCharactersInRegex: end of the escape sequences.
+/** Tabs and East Asian characters, which take about two columns. */
+const WIDE_CHARACTERS = /[\t\u2e80-\ud7a3\uff01-\uff60]/g;
 const decoder = new TextDecoder();
 
 export interface LogLine {
   /** Milliseconds since the epoch, with a fraction. */
   time: number;
   source: string;
+  /** Identifies the replica, whose tasks replace each other. */
+  slot: string;
+  taskId: string;
+  nodeId: string;
+  /** The line without escape sequences. */
   text: string;
+  /** The line with its color codes, if it has any. */
+  colored?: string;
   stderr: boolean;
+  /** Set if the dashboard has inserted the line. */
+  marker?: boolean;
 }
 
-export function toLogLine({
-  time,
-  serviceName,
-  slot,
-  taskId,
-  stream,
-  line,
-  error,
-}: LogEntry): LogLine {
+/** Converts an entry of a task's log, or of the log of the named standalone container. */
+export function toLogLine(entry: LogEntry, container?: string): LogLine {
+  const { time, serviceName, slot, taskId, nodeId, stream, line, error } = entry;
+  const colored = error || decoder.decode(line).replace(OTHER_CODES, "");
+  const text = colored.replace(COLOR_CODES, "");
+  const fits = text.length <= MAX_DISPLAYED_CHARACTERS && colored.length <= MAX_COLORED_CHARACTERS;
   return {
     time: time ? Number(time.seconds) * 1000 + time.nanos / 1e6 : Date.now(),
-    source: error ? "shoal" : `${serviceName}.${slot || shortId(taskId)}`,
-    text: error || decoder.decode(line).replace(TERMINAL_CODES, ""),
+    source: error ? "shoal" : (container ?? `${serviceName}.${slot || shortId(taskId)}`),
+    slot: `${serviceName}.${slot || nodeId}`,
+    taskId: error ? "" : taskId,
+    nodeId,
+    text,
+    colored: fits && colored !== text ? colored : undefined,
     stderr: error !== "" || stream === LogStream.STDERR,
   };
+}
+
+/** Inserts a marker before the first line of each task that follows another task in its slot. */
+export function withMarkers(
+  lines: readonly LogLine[],
+  describe: (previous: LogLine, next: LogLine) => string,
+): LogLine[] {
+  const seen = new Set([""]);
+  const latest = new Map<string, LogLine>();
+  return lines.flatMap((line) => {
+    if (seen.has(line.taskId)) return line;
+    const previous = latest.get(line.slot);
+    seen.add(line.taskId);
+    latest.set(line.slot, line);
+    if (!previous) return line;
+    const text = describe(previous, line);
+    return [{ ...line, text, colored: undefined, stderr: false, marker: true }, line];
+  });
+}
+
+/** Estimates the number of columns that a line takes on screen. */
+export function displayWidth(text: string): number {
+  const shown = shortenLine(text);
+  return shown.length + (shown.match(WIDE_CHARACTERS)?.length ?? 0);
+}
+
+function sizeOf({ text, colored = "" }: LogLine): number {
+  return text.length + colored.length;
 }
 
 export function shortenLine(text: string): string {
@@ -62,7 +107,7 @@ export class LogBuffer {
 
   push(line: LogLine) {
     this.#lines.push(line);
-    this.#characters += line.text.length;
+    this.#characters += sizeOf(line);
     if (
       this.#lines.length >= 2 * this.#limits.lines ||
       this.#characters >= 2 * this.#limits.characters
@@ -84,7 +129,7 @@ export class LogBuffer {
         this.#characters <= this.#limits.characters
       )
         break;
-      this.#characters -= line.text.length;
+      this.#characters -= sizeOf(line);
       excess++;
     }
     this.#lines.splice(0, excess);

@@ -6,6 +6,7 @@ export const paths = {
   editor: under("/deploy"),
   service: under("/services"),
   task: under("/tasks"),
+  container: (node: string, name: string) => under(under("/containers")(node))(name),
   node: under("/nodes"),
   volume: under("/volumes"),
   network: under("/networks"),

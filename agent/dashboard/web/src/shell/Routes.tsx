@@ -1,15 +1,12 @@
+import { lazy } from "@/ui/lazy";
 import { Route, Switch } from "wouter-preact";
 import { isAdmin } from "@/state/user";
 import { NotFound } from "@/ui/Page";
-import { AlertsPage } from "@/views/alerts/AlertsPage";
 import { DeployPage } from "@/views/deploy/DeployPage";
 import { EventsPage } from "@/views/events/EventsPage";
-import { ImagesPage } from "@/views/images/ImagesPage";
 import { IngressPage } from "@/views/ingress/IngressPage";
 import { NetworkPage } from "@/views/networks/NetworkPage";
 import { NetworksPage } from "@/views/networks/NetworksPage";
-import { NodePage } from "@/views/nodes/NodePage";
-import { NodesPage } from "@/views/nodes/NodesPage";
 import { OverviewPage } from "@/views/overview/OverviewPage";
 import { ConfigsPage, SecretsPage } from "@/views/payloads/pages";
 import { ServicePage } from "@/views/services/ServicePage";
@@ -21,11 +18,19 @@ import { TokensPage } from "@/views/tokens/TokensPage";
 import { VolumePage } from "@/views/volumes/VolumePage";
 import { VolumesPage } from "@/views/volumes/VolumesPage";
 
+const AlertsPage = lazy(async () => (await import("@/views/alerts/AlertsPage")).AlertsPage);
+const ContainerPage = lazy(async () => (await import("@/views/containers/pages")).ContainerPage);
+const ContainersPage = lazy(async () => (await import("@/views/containers/pages")).ContainersPage);
+const ImagesPage = lazy(async () => (await import("@/views/images/ImagesPage")).ImagesPage);
+const NodePage = lazy(async () => (await import("@/views/nodes/NodePage")).NodePage);
+const NodesPage = lazy(async () => (await import("@/views/nodes/NodesPage")).NodesPage);
+const RegistriesPage = lazy(async () => (await import("@/views/registries/RegistriesPage")).RegistriesPage);
+
 export function Routes() {
   return (
     <Switch>
       <Route path="/" component={OverviewPage} />
-      <Route path="/alerts" component={AlertsPage} />
+      <Route path="/alerts/:tab?">{(params) => <AlertsPage {...params} />}</Route>
       <Route path="/events" component={EventsPage} />
       <Route path="/stacks" component={StacksPage} />
       <Route path="/stacks/:name/:tab?">
@@ -39,6 +44,8 @@ export function Routes() {
         {(params) => <ServicePage key={params.name} {...params} />}
       </Route>
       <Route path="/tasks/:id/:tab?">{(params) => <TaskPage key={params.id} {...params} />}</Route>
+      <Route path="/containers" component={ContainersPage} />
+      <Route path="/containers/:node/:name/:tab?">{(params) => <ContainerPage {...params} />}</Route>
       <Route path="/ingress" component={IngressPage} />
       <Route path="/nodes" component={NodesPage} />
       <Route path="/nodes/:name/:tab?">
@@ -51,6 +58,7 @@ export function Routes() {
         {(params) => <NetworkPage key={params.name} {...params} />}
       </Route>
       <Route path="/images" component={ImagesPage} />
+      {isAdmin() && <Route path="/registries" component={RegistriesPage} />}
       <Route path="/secrets" component={SecretsPage} />
       <Route path="/configs" component={ConfigsPage} />
       {isAdmin() && <Route path="/tokens" component={TokensPage} />}

@@ -1,8 +1,10 @@
+import { useStandaloneContainers } from "@/views/containers/query";
 import {
   BoxIcon,
   ContainerIcon,
   DatabaseIcon,
   FileTextIcon,
+  GlobeIcon,
   LayersIcon,
   LockIcon,
   type LucideIcon,
@@ -16,7 +18,7 @@ import { useState } from "preact/hooks";
 import { Link } from "wouter-preact";
 import { navigate } from "wouter-preact/use-browser-location";
 import { useAbortableEffect } from "@/api/hooks";
-import type { PayloadSummary } from "@/generated";
+import type { ContainerSummary, PayloadSummary } from "@/generated";
 import { matchesQuery, nameOf, taskName } from "@/model/objects";
 import { paths } from "@/model/paths";
 import { cluster } from "@/state/cluster";
@@ -28,9 +30,20 @@ import { type Destination, navigationSections } from "./navigation";
 
 const MAX_RESULTS = 12;
 
+/** Further words that find a page. */
+const KEYWORDS: Record<string, string> = {
+  "/alerts": "notifiers notifications silences history",
+  "/events": "audit",
+  "/images": "prune",
+  "/ingress": "domains certificates routes maintenance",
+  "/nodes": "add join servers",
+  "/registries": "registry logins",
+  "/volumes": "backups snapshots restore",
+};
+
 type Result = Destination & { kind: string };
 
-function search(query: string): Result[] {
+function search(query: string, containers: ContainerSummary[]): Result[] {
   const pages = Object.values(navigationSections())
     .flat()
     .map((page) => ({ ...page, kind: "Page" }));
@@ -42,6 +55,11 @@ function search(query: string): Result[] {
     ...pages,
     ...named("Stack", LayersIcon, paths.stack, cluster.stacks.list.map(nameOf)),
     ...named("Service", BoxIcon, paths.service, cluster.services.list.map(nameOf)),
+    ...cluster.services.list.flatMap((service) =>
+      named("Domain", GlobeIcon, () => paths.service(nameOf(service)), [
+        ...new Set(service.spec?.routes.map(({ host }) => host)),
+      ]),
+    ),
     ...named("Node", ServerIcon, paths.node, cluster.nodes.list.map(nameOf)),
     ...cluster.volumes.list.map(({ id, name }) => ({
       kind: "Volume",
@@ -58,16 +76,24 @@ function search(query: string): Result[] {
       label: taskName(task),
       href: paths.task(task.id),
     })),
+    ...containers.map(({ name, nodeName }) => ({
+      kind: `Container on ${nodeName}`,
+      icon: ContainerIcon,
+      label: name,
+      href: paths.container(nodeName, name),
+    })),
   ];
   return candidates
-    .filter(({ kind, label }) => matchesQuery(`${kind} ${label}`, query))
+    .filter(({ kind, label, href }) => matchesQuery(`${kind} ${label} ${KEYWORDS[href] ?? ""}`, query))
+.sort((a, b) => Number(matchesQuery(b.label, query)) - Number(matchesQuery(a.label, query)))
     .slice(0, MAX_RESULTS);
 }
 
 function SearchDialog() {
   const [query, setQuery] = useState("");
   const [selected, setSelected] = useState(0);
-  const results = search(query.trim());
+  const { data } = useStandaloneContainers();
+  const results = search(query.trim(), data?.containers ?? []);
 
   const onKeyDown = (event: KeyboardEvent) => {
     const result = results[selected];
@@ -90,7 +116,7 @@ function SearchDialog() {
           aria-controls="search-results"
           aria-expanded={results.length > 0}
           aria-activedescendant={results[selected] && `search-result-${selected}`}
-          placeholder="Search stacks, services, nodes…"
+          placeholder="Search stacks, services, domains, nodes…"
           value={query}
           onKeyDown={onKeyDown}
           onInput={(event) => {
@@ -112,7 +138,7 @@ function SearchDialog() {
             onClick={closeDialog}
           >
             <Icon />
-            {label}
+            <span>{label}</span>
             <small class="push-right">{kind}</small>
           </Link>
         ))}

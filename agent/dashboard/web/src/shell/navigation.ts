@@ -2,6 +2,7 @@ import {
   ActivityIcon,
   BellIcon,
   BoxIcon,
+  ContainerIcon,
   DatabaseIcon,
   FileTextIcon,
   GlobeIcon,
@@ -13,6 +14,7 @@ import {
   NetworkIcon,
   PackageIcon,
   ServerIcon,
+  WarehouseIcon,
 } from "lucide-preact";
 import { isAdmin } from "@/state/user";
 
@@ -33,6 +35,7 @@ export function navigationSections(): Record<string, Destination[]> {
     Workloads: [
       { label: "Stacks", href: "/stacks", icon: LayersIcon },
       { label: "Services", href: "/services", icon: BoxIcon },
+      { label: "Containers", href: "/containers", icon: ContainerIcon },
       { label: "Ingress", href: "/ingress", icon: GlobeIcon },
     ],
     Infrastructure: [
@@ -40,6 +43,7 @@ export function navigationSections(): Record<string, Destination[]> {
       { label: "Volumes", href: "/volumes", icon: DatabaseIcon },
       { label: "Networks", href: "/networks", icon: NetworkIcon },
       { label: "Images", href: "/images", icon: PackageIcon },
+      ...(isAdmin() ? [{ label: "Registries", href: "/registries", icon: WarehouseIcon }] : []),
     ],
     Configuration: [
       { label: "Secrets", href: "/secrets", icon: LockIcon },

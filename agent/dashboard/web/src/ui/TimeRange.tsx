@@ -1,25 +1,61 @@
+import { timestampFromMs } from "@bufbuild/protobuf/wkt";
 import { useMemo } from "preact/hooks";
-import { Select, useUrlState } from "@/ui/fields";
+import { Select, useUrlState } from "./fields";
 
+const MINUTE_MS = 60_000;
 const PRESET_MINUTES = { 5: "Last 5 minutes", 60: "Last hour", 1440: "Last 24 hours" };
 
-/** Returns the time range in the URL, in milliseconds since the epoch, and its controls. */
-export function useTimeRange() {
-  const [range, setRange] = useUrlState("range", "latest");
-  const [from, setFrom] = useUrlState("from");
-  const [to, setTo] = useUrlState("to");
+/** Bounds in milliseconds since the epoch. */
+export interface TimeBounds {
+  since?: number;
+  until?: number;
+}
 
-  const bounds = useMemo(() => {
+export function toTimestamps({ since, until }: TimeBounds) {
+  const convert = (time?: number) => (time === undefined ? undefined : timestampFromMs(time));
+  return { since: convert(since), until: convert(until) };
+}
+
+/** Returns the query string that selects a period, widened to whole minutes. */
+export function rangeQuery(since: number, until: number): string {
+  const from = new Date(Math.floor(since / MINUTE_MS) * MINUTE_MS).toISOString();
+  const to = new Date(Math.ceil(until / MINUTE_MS) * MINUTE_MS).toISOString();
+  return `?range=custom&from=${from}&to=${to}`;
+}
+
+/** Edits a time in the local time zone. The URL has it in UTC, so that links can be shared. */
+function TimeInput({ label }: { label: "From" | "To" }) {
+  const [value, setValue] = useUrlState(label.toLowerCase());
+  const date = new Date(value);
+  const local = new Date(date.getTime() - date.getTimezoneOffset() * MINUTE_MS);
+  return (
+    <input
+      type="datetime-local"
+      aria-label={label}
+      // `toJSON` returns null for an invalid date.
+      value={local.toJSON()?.slice(0, 16) ?? ""}
+      onChange={(event) => setValue(new Date(event.currentTarget.value).toJSON() ?? "")}
+    />
+  );
+}
+
+/** Returns the time range in the URL, and its controls. Only logs offer the range "latest". */
+export function useTimeRange(initial: "latest" | "all") {
+  const [range, setRange] = useUrlState("range", initial);
+  const [from] = useUrlState("from");
+  const [to] = useUrlState("to");
+
+  const bounds = useMemo((): TimeBounds => {
     if (range === "custom")
       return { since: Date.parse(from) || 0, until: Date.parse(to) || undefined };
     if (range === "all") return { since: 0 };
-    return Number(range) > 0 ? { since: Date.now() - Number(range) * 60_000 } : {};
+    return Number(range) > 0 ? { since: Date.now() - Number(range) * MINUTE_MS } : {};
   }, [range, from, to]);
 
   const controls = (
     <>
       <Select label="Time range" value={range} onChange={setRange}>
-        <option value="latest">Latest lines</option>
+        {initial === "latest" && <option value="latest">Latest lines</option>}
         {Object.entries(PRESET_MINUTES).map(([minutes, label]) => (
           <option key={minutes} value={minutes}>
             {label}
@@ -30,18 +66,8 @@ export function useTimeRange() {
       </Select>
       {range === "custom" && (
         <>
-          <input
-            type="datetime-local"
-            aria-label="From"
-            value={from}
-            onChange={(event) => setFrom(event.currentTarget.value)}
-          />
-          <input
-            type="datetime-local"
-            aria-label="To"
-            value={to}
-            onChange={(event) => setTo(event.currentTarget.value)}
-          />
+          <TimeInput label="From" />
+          <TimeInput label="To" />
         </>
       )}
     </>

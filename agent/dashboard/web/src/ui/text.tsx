@@ -2,20 +2,20 @@ import { type Timestamp, timestampDate } from "@bufbuild/protobuf/wkt";
 import { Link } from "wouter-preact";
 import { sessionKey } from "@/api/session";
 import { parseAdvice } from "@/model/advice";
-import { formatRelative, shortId } from "@/model/format";
+import { formatRelative, formatTime, shortId } from "@/model/format";
 import { nameOf } from "@/model/objects";
 import { paths } from "@/model/paths";
 import { cluster } from "@/state/cluster";
 import { now } from "@/state/page";
 import { isAdmin } from "@/state/user";
 
-/** A relative time, with the exact time as its tooltip. */
-export function Time({ value }: { value?: Timestamp }) {
+/** A relative time, unless it is `exact`. The tooltip has the full date. */
+export function Time({ value, exact }: { value?: Timestamp; exact?: boolean }) {
   if (!value) return null;
   const date = timestampDate(value);
   return (
     <time dateTime={date.toISOString()} title={date.toLocaleString()}>
-      {formatRelative(date.getTime() - now.value)}
+      {exact ? formatTime(date.getTime()) : formatRelative(date.getTime() - now.value)}
     </time>
   );
 }

@@ -1,4 +1,5 @@
 import { CircleAlertIcon, CircleCheckIcon, TriangleAlertIcon } from "lucide-preact";
+import type { ComponentChildren } from "preact";
 import { Link } from "wouter-preact";
 import { type Alert, AlertSeverity, type AlertSubject } from "@/generated";
 import { capitalize } from "@/model/format";
@@ -27,8 +28,14 @@ function subjectPath(subject?: AlertSubject): string {
   }
 }
 
+interface AlertListProps {
+  alerts: readonly Alert[];
+  limit?: number;
+  actions?: (alert: Alert) => ComponentChildren;
+}
+
 /** Lists alerts, the most severe first. */
-export function AlertList({ alerts, limit }: { alerts: readonly Alert[]; limit?: number }) {
+export function AlertList({ alerts, limit, actions }: AlertListProps) {
   return (
     <ul class="list">
       {alerts
@@ -50,9 +57,10 @@ export function AlertList({ alerts, limit }: { alerts: readonly Alert[]; limit?:
                 <small class="push-right">
                   <Time value={alert.meta?.createdAt} />
                 </small>
+{actions?.(alert)}
               </div>
-              <p>{capitalize(alert.summary)}</p>
-              {alert.detail && <p>{alert.detail}</p>}
+              <p><Message text={capitalize(alert.summary)} /></p>
+              {alert.detail && <p><Message text={alert.detail} /></p>}
               <p class="muted">
                 <Message text={alert.nextStep} />
               </p>
@@ -73,7 +81,7 @@ export function AlertList({ alerts, limit }: { alerts: readonly Alert[]; limit?:
 export function AlertNotices({ id }: { id: string }) {
   return alertsAbout(id).map((alert) => (
     <Notice key={alert.id} tone={alertStatus(alert).tone} title={capitalize(alert.summary)}>
-      {alert.detail && <p>{alert.detail}</p>}
+      {alert.detail && <p><Message text={alert.detail} /></p>}
       <p>
         <Message text={alert.nextStep} />
       </p>

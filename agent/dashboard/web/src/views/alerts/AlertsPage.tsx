@@ -2,21 +2,28 @@ import { cluster } from "@/state/cluster";
 import { isAdmin } from "@/state/user";
 import { Card } from "@/ui/Card";
 import { Page } from "@/ui/Page";
+import { Tabs } from "@/ui/Tabs";
 import { AlertList } from "./AlertList";
-import { JobRuns, PastAlerts } from "./archive";
+import { AlertHistory } from "./archive";
 import { Notifiers } from "./Notifiers";
-import { Silences } from "./Silences";
+import { SilenceButton, Silences } from "./Silences";
 
-export function AlertsPage() {
-  return (
-    <Page title="Alerts" description="An alert clears by itself when its problem ends.">
+export function AlertsPage({ tab }: { tab?: string }) {
+  const current = (
+    <>
       <Card title="Active alerts">
-        <AlertList alerts={cluster.alerts.list} />
+        <AlertList
+          alerts={cluster.alerts.list}
+          actions={(alert) => isAdmin() && !alert.silenced && <SilenceButton alert={alert} />}
+        />
       </Card>
       <Silences />
       {isAdmin() && <Notifiers />}
-      <PastAlerts />
-      <JobRuns />
+    </>
+  );
+  return (
+    <Page title="Alerts" description="An alert clears by itself when its problem ends.">
+      <Tabs base="/alerts" selected={tab} tabs={{ Current: current, History: <AlertHistory /> }} />
     </Page>
   );
 }

@@ -1,3 +1,4 @@
+import { useState } from "preact/hooks";
 import { BellIcon, PlusIcon } from "lucide-preact";
 import { api } from "@/api/client";
 import { useQuery } from "@/api/hooks";
@@ -21,13 +22,14 @@ const FORMATS: Record<NotifierKind, string> = {
   [NotifierKind.HEARTBEAT]: "Heartbeat",
 };
 
-function sends({ options }: Notifier): string {
+function sends({ options, includeOutput }: Notifier): string {
   if (options?.heartbeatInterval) return `A request every ${options.heartbeatInterval.seconds} s`;
   return [
     options?.minSeverity === AlertSeverity.CRITICAL ? "Critical alerts" : "All alerts",
     options?.deploys && "and deploys",
     options?.stacks.length && `of ${options.stacks.join(", ")}`,
     options?.emailTo.length && `to ${options.emailTo.join(", ")}`,
+includeOutput && "with command output",
   ]
     .filter(Boolean)
     .join(" ");
@@ -50,10 +52,8 @@ const COLUMNS: Column<Notifier>[] = [
         <Badge tone="good" label="Active" />
       ),
   },
-  { title: "Format", cell: ({ kind }) => FORMATS[kind] },
-  { title: "Destination", cell: ({ origin }) => origin },
+  { title: "Destination", kind: "text", cell: ({ kind, origin }) => <>{FORMATS[kind]}<small>{origin}</small></> },
   { title: "Sends", kind: "text", cell: sends },
-  { title: "Output", cell: ({ includeOutput }) => (includeOutput ? "Included" : "Omitted") },
   { title: "Last delivery", cell: ({ deliveredAt }) => <Time value={deliveredAt} /> },
   { title: "Pending", kind: "number", cell: ({ pending }) => pending },
   {
@@ -100,11 +100,15 @@ export function Notifiers() {
 }
 
 function AddDialog() {
+  const [url, setUrl] = useState("");
+  const [kind, setKind] = useState(NotifierKind.UNSPECIFIED);
+  const isEmail = kind === NotifierKind.EMAIL || (!kind && /^smtps?:/i.test(url));
+  const isHeartbeat = kind === NotifierKind.HEARTBEAT;
   const add: SubmitHandler = async (field) => {
     const { unknownStacks } = await api.alerts.createNotifier({
       name: field("name"),
-      url: field("url"),
-      kind: Number(field("kind")),
+      url,
+      kind,
       includeOutput: field("includeOutput") !== "",
       options: {
         stacks: split(field("stacks")),
@@ -112,6 +116,7 @@ function AddDialog() {
         deploys: field("deploys") !== "",
         emailTo: split(field("to")),
         emailFrom: field("from"),
+heartbeatInterval: isHeartbeat ? { seconds: BigInt(field("interval")) } : undefined,
       },
     });
     const warning = unknownStacks.length ? `; no such stack yet: ${unknownStacks.join(", ")}` : "";
@@ -122,20 +127,23 @@ function AddDialog() {
       <InputField label="Name" name="name" required />
       <InputField
         label="URL"
-        name="url"
+        value={url} onInput={(event) => setUrl(event.currentTarget.value)}
         type="url"
         required
         hint="The URL is stored as a secret and is not shown again. For email: smtp://USER:PASSWORD@HOST"
       />
-      <SelectField label="Format" name="kind">
-        {Object.entries(FORMATS).map(([kind, label]) => (
-          <option key={kind} value={kind}>
+      <SelectField label="Format" value={kind} onChange={(event) => setKind(Number(event.currentTarget.value))}>
+        {Object.entries(FORMATS).map(([value, label]) => (
+          <option key={value} value={value}>
             {label}
           </option>
         ))}
       </SelectField>
-      <InputField label="Email recipients" name="to" type="email" multiple />
+{isEmail && <>
+<InputField label="Email recipients" name="to" type="email" multiple required />
       <InputField label="Email sender" name="from" />
+</>}
+{isHeartbeat ? <InputField label="Seconds between requests" name="interval" type="number" min={1} defaultValue="60" required /> : <>
       <InputField
         label="Stacks"
         name="stacks"
@@ -147,6 +155,7 @@ function AddDialog() {
         label="Include the output of health checks, hooks and dump commands"
         name="includeOutput"
       />
+</>}
     </FormDialog>
   );
 }

@@ -1,12 +1,13 @@
+import { useState } from "preact/hooks";
 import { BellOffIcon } from "lucide-preact";
 import { api } from "@/api/client";
 import { useQuery } from "@/api/hooks";
-import { AlertCondition, type Silence } from "@/generated";
+import { type Alert, AlertCondition, AlertConditionSchema, type Silence } from "@/generated";
 import { sentenceCase } from "@/model/format";
 import { isAdmin } from "@/state/user";
 import { Card } from "@/ui/Card";
 import { DialogButton, FormDialog, type SubmitHandler } from "@/ui/Dialog";
-import { InputField } from "@/ui/fields";
+import { InputField, SelectField } from "@/ui/fields";
 import { Empty, Loaded } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
 import { Time } from "@/ui/text";
@@ -69,24 +70,40 @@ export function Silences() {
   );
 }
 
-function AddDialog() {
+export function SilenceButton({ alert }: { alert: Alert }) {
+  return (
+    <DialogButton variant="quiet" icon={BellOffIcon} dialog={<AddDialog alert={alert} />}>
+      Silence
+    </DialogButton>
+  );
+}
+
+function AddDialog({ alert }: { alert?: Alert }) {
+  const [condition, setCondition] = useState(alert?.condition ?? AlertCondition.UNSPECIFIED);
   const add: SubmitHandler = async (field) => {
     await api.alerts.createSilence({
       duration: { seconds: BigInt(Number(field("minutes")) * 60) },
-      scope: { stack: field("stack"), subject: field("subject") },
+      scope: { stack: field("stack"), subject: field("subject"), condition },
       comment: field("comment"),
     });
     return "Added the silence";
   };
   return (
     <FormDialog title="Add a silence" submitLabel="Add" onSubmit={add}>
+      <p>Notifiers are not told about new matching alerts until the silence ends.</p>
       <InputField label="Minutes" name="minutes" type="number" min={1} defaultValue="60" required />
       <InputField label="Stack" name="stack" hint="Leave empty for the whole cluster." />
       <InputField
         label="Subject"
         name="subject"
+defaultValue={alert?.subject?.name}
         hint="Optional. A service, node, volume or host."
       />
+      <SelectField label="Problem" value={condition} onChange={(event) => setCondition(Number(event.currentTarget.value))}>
+        {AlertConditionSchema.values.map(({ number, localName }) => (
+          <option key={number} value={number}>{number ? sentenceCase(localName) : "All problems"}</option>
+        ))}
+      </SelectField>
       <InputField label="Comment" name="comment" />
     </FormDialog>
   );

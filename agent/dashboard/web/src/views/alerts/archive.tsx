@@ -1,5 +1,8 @@
 // The alerts and job results of the last seven days.
 
+import { LinkButton } from "@/ui/Button";
+import { rangeQuery, type TimeBounds, toTimestamps, useTimeRange } from "@/ui/TimeRange";
+import { LEAD_TIME_MS, LogsButton } from "@/views/logs/LogsButton";
 import { type Timestamp, timestampMs } from "@bufbuild/protobuf/wkt";
 import { HistoryIcon } from "lucide-preact";
 import { api } from "@/api/client";
@@ -21,21 +24,35 @@ const TONES: Partial<Record<JobRunState, Tone>> = {
   [JobRunState.FAILED]: "bad",
 };
 
+const timeOrNow = (time?: Timestamp) => (time ? timestampMs(time) : Date.now());
+const elapsedMs = (start?: Timestamp, end?: Timestamp) => timeOrNow(end) - timeOrNow(start);
+
 function duration(start?: Timestamp, end?: Timestamp): string {
-  if (!start || !end) return "";
-  const seconds = Math.max(0, Math.round((timestampMs(end) - timestampMs(start)) / 1000));
+  if (!end) return "Ongoing";
+  const seconds = Math.max(0, Math.round(elapsedMs(start, end) / 1000));
   if (seconds < 120) return plural(seconds, "second");
   return seconds < 7200
     ? plural(Math.round(seconds / 60), "minute")
     : plural(Math.round(seconds / 3600), "hour");
 }
 
-function Omitted({ count, command }: { count?: bigint; command: string }) {
-  return count ? (
-    <small>
-      {String(count)} more in <code>{command}</code>
-    </small>
-  ) : null;
+function Omitted({ count }: { count?: bigint }) {
+  return count ? <small>Select a time range to see {String(count)} more</small> : null;
+}
+
+/** Links to the logs and events that led up to an alert. */
+function Evidence({ alert: { meta, subject, resolvedAt } }: { alert: Alert }) {
+  const raised = timeOrNow(meta?.createdAt);
+  const since = raised - LEAD_TIME_MS;
+  const service = subject?.kind === "service" ? subject.name : undefined;
+  return (
+    <>
+      <LogsButton service={service} stack={subject?.stack} since={since} until={raised} />
+      <LinkButton variant="quiet" href={`/events${rangeQuery(since, timeOrNow(resolvedAt ?? meta?.createdAt))}`}>
+        Events
+      </LinkButton>
+    </>
+  );
 }
 
 const ALERT_COLUMNS: Column<Alert>[] = [
@@ -50,29 +67,51 @@ const ALERT_COLUMNS: Column<Alert>[] = [
       </>
     ),
   },
-  { title: "Started", cell: ({ meta }) => <Time value={meta?.createdAt} /> },
-  { title: "Duration", cell: ({ meta, resolvedAt }) => duration(meta?.createdAt, resolvedAt) },
+  { title: "Started", cell: ({ meta }) => <Time value={meta?.createdAt} exact /> },
+  { title: "Duration", cell: ({ meta, resolvedAt }) => duration(meta?.createdAt, resolvedAt), sortKey: ({ meta, resolvedAt }) => elapsedMs(meta?.createdAt, resolvedAt) },
+  { title: "Actions", kind: "actions", cell: (alert) => <Evidence alert={alert} /> },
 ];
 
-export function PastAlerts() {
-  const query = useQuery((options) => api.alerts.listAlerts({}, options), [], POLLING);
+export function AlertHistory() {
+  const { bounds, controls } = useTimeRange("all");
+  return (
+    <>
+      <div class="row">{controls}</div>
+      <PastAlerts bounds={bounds} />
+      <RunTable bounds={bounds} />
+    </>
+  );
+}
+
+export function JobRuns({ name }: { name: string }) {
+  const { bounds, controls } = useTimeRange("all");
+  return (
+    <>
+      <div class="row">{controls}</div>
+      <RunTable name={name} bounds={bounds} />
+    </>
+  );
+}
+
+function PastAlerts({ bounds }: { bounds: TimeBounds }) {
+  const query = useQuery((options) => api.alerts.listAlerts({ filter: toTimestamps(bounds) }, options), [bounds.since, bounds.until], POLLING);
   const empty = (
-    <Empty icon={HistoryIcon} title="No past alerts">
+    <Empty icon={HistoryIcon} title="No alerts in this period">
       Resolved alerts are kept for seven days.
     </Empty>
   );
   return (
     <Card
-      title="Past alerts"
-      actions={<Omitted count={query.data?.omitted} command="ctl alerts" />}
+      title="Alerts"
+      actions={<Omitted count={query.data?.omitted} />}
     >
       <Loaded query={query}>
         {({ alerts }) => (
           <Table
-            rows={alerts.filter(({ resolvedAt }) => resolvedAt)}
+            rows={alerts}
             columns={ALERT_COLUMNS}
             rowKey={({ id }) => id}
-            searchText={({ summary }) => summary}
+            searchText={(alert) => `${alertStatus(alert).label} ${alert.summary} ${alert.detail}`}
             empty={empty}
           />
         )}
@@ -93,15 +132,16 @@ const RUN_COLUMNS: Column<JobRun>[] = [
       </>
     ),
   },
-  { title: "Started", cell: ({ startedAt }) => <Time value={startedAt} /> },
-  { title: "Duration", cell: ({ startedAt, endedAt }) => duration(startedAt, endedAt) },
+  { title: "Started", cell: ({ startedAt }) => <Time value={startedAt} exact /> },
+  { title: "Duration", cell: ({ startedAt, endedAt }) => duration(startedAt, endedAt), sortKey: ({ startedAt, endedAt }) => elapsedMs(startedAt, endedAt) },
+  { title: "Actions", kind: "actions", cell: ({ serviceName, stack, startedAt, endedAt }) => <LogsButton service={serviceName} stack={stack} since={timeOrNow(startedAt)} until={timeOrNow(endedAt)} /> },
 ];
 
 /** Lists the runs of the named job, or else the failed runs of all jobs. */
-export function JobRuns({ name }: { name?: string }) {
+function RunTable({ name, bounds }: { name?: string; bounds: TimeBounds }) {
   const query = useQuery(
-    (options) => api.alerts.listJobRuns({ filter: { name }, failed: !name }, options),
-    [name],
+    (options) => api.alerts.listJobRuns({ filter: { name, ...toTimestamps(bounds) }, failed: !name }, options),
+    [name, bounds.since, bounds.until],
     POLLING,
   );
   const title = name ? "Runs" : "Failed job runs";
@@ -113,7 +153,7 @@ export function JobRuns({ name }: { name?: string }) {
   return (
     <Card
       title={title}
-      actions={<Omitted count={query.data?.omitted} command="ctl service runs" />}
+      actions={<Omitted count={query.data?.omitted} />}
     >
       <Loaded query={query}>
         {({ runs }) => (

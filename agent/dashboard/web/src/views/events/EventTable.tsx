@@ -1,11 +1,35 @@
+import { useDebounced } from "@/api/hooks";
+import { matchesQuery } from "@/model/objects";
+import { Badge } from "@/ui/Badge";
+import { Checkbox, SearchInput, useUrlState } from "@/ui/fields";
+import { useTimeRange } from "@/ui/TimeRange";
+import { Message, Time } from "@/ui/text";
+import { LEAD_TIME_MS, LogsButton } from "@/views/logs/LogsButton";
 import { timestampMs } from "@bufbuild/protobuf/wkt";
 import { ActivityIcon } from "lucide-preact";
 import type { HistoryEntry } from "@/generated";
-import { formatTime, shortId, shortImage } from "@/model/format";
+import { formatNumber, shortenDigests, shortId, shortImage } from "@/model/format";
 import { Card } from "@/ui/Card";
 import { Empty, Loaded } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
-import { useEvents } from "./useEvents";
+import { MAX_EVENTS, useEvents } from "./useEvents";
+
+const SEARCH_DELAY_MS = 300;
+const FAILURE_ACTIONS = ["raise", "fail", "health_status: unhealthy"];
+const FAILURE_STATES = ["failed", "rejected", "down"];
+
+function attribute({ attributes }: HistoryEntry, wanted: string): string {
+  return attributes.find(({ name }) => name === wanted)?.value ?? "";
+}
+
+function isFailure(entry: HistoryEntry): boolean {
+  return (
+    FAILURE_ACTIONS.includes(entry.action) ||
+    FAILURE_STATES.includes(attribute(entry, "state") || attribute(entry, "state.new")) ||
+    // For a task, this attribute may hold the reason of a planned stop.
+    (entry.kind !== "task" && attribute(entry, "error") !== "")
+  );
+}
 
 /** Formats an event's attributes, and joins NAME.old and NAME.new into one change. */
 function details({ attributes }: HistoryEntry): string {
@@ -17,15 +41,35 @@ function details({ attributes }: HistoryEntry): string {
 }
 
 const COLUMNS: Column<HistoryEntry>[] = [
-  { title: "Object", cell: ({ name, id }) => name || shortId(id) },
-  { title: "Event", cell: ({ kind, action }) => `${kind} ${action}` },
-  { title: "Time", cell: ({ time }) => time && <time>{formatTime(timestampMs(time))}</time> },
-  { title: "User", cell: ({ author }) => author?.user || null },
-  { title: "Address", cell: ({ author }) => author?.address || null },
+  {
+    title: "Object",
+    cell: ({ name, id }) => <span title={name}>{shortenDigests(name) || shortId(id)}</span>,
+  },
+  {
+    title: "Event",
+    cell: (entry) => {
+      const label = `${entry.kind} ${entry.action}`;
+      return isFailure(entry) ? <Badge tone="bad" label={label} /> : label;
+    },
+  },
+  { title: "Time", cell: ({ time }) => <Time value={time} exact /> },
+  {
+    title: "User",
+    cell: ({ author }) => author && <>{author.user}<small>{author.address}</small></>,
+  },
   {
     title: "Details",
     kind: "text",
-    cell: (entry) => entry.attributes.length > 0 && <small>{details(entry)}</small>,
+    cell: (entry) => entry.attributes.length > 0 && <small><Message text={shortenDigests(details(entry))} /></small>,
+  },
+  {
+    title: "Actions",
+    kind: "actions",
+    cell: (entry) => {
+      if (!entry.time || !isFailure(entry)) return null;
+      const time = timestampMs(entry.time);
+      return <LogsButton service={attribute(entry, "service")} since={time - LEAD_TIME_MS} until={time} />;
+    },
   },
 ];
 
@@ -38,6 +82,8 @@ function searchText(entry: HistoryEntry): string {
 type Subjects = Record<string, string[]>;
 
 function concerns(entry: HistoryEntry, subjects: Subjects): boolean {
+  const [kind = "", subject = ""] = attribute(entry, "subject").split(" ");
+  if (subjects[kind]?.includes(subject)) return true;
   return [{ name: entry.kind, value: entry.name }, ...entry.attributes].some(({ name, value }) =>
     subjects[name]?.includes(value),
   );
@@ -45,20 +91,38 @@ function concerns(entry: HistoryEntry, subjects: Subjects): boolean {
 
 /** Lists the events that concern the objects in `about`, or all events. */
 export function EventTable({ about }: { about?: Subjects }) {
-  const query = useEvents((entry) => !about || concerns(entry, about), JSON.stringify(about));
+  const [filterInput, setFilterInput] = useUrlState("filter");
+  const filter = useDebounced(filterInput, SEARCH_DELAY_MS);
+  const [failures, setFailures] = useUrlState("failures");
+  const { bounds, controls } = useTimeRange("all");
+  // Filtering precedes the limit, so that recent events cannot hide an older match.
+  const include = (entry: HistoryEntry) =>
+    (!about || concerns(entry, about)) &&
+    (!failures || isFailure(entry)) &&
+    (!filter || matchesQuery(searchText(entry), filter));
+  const query = useEvents(include, JSON.stringify([about, failures, filter]), bounds);
   return (
     <Card>
+      <div class="toolbar">
+        <SearchInput label="Filter" value={filterInput} onChange={setFilterInput} />
+        {controls}
+        <Checkbox label="Only failures" checked={failures !== ""} onChange={() => setFailures(failures ? "" : "only")} />
+      </div>
       <Loaded query={query}>
         {(entries) => (
           <Table
             rows={entries}
             columns={COLUMNS}
             rowKey={({ number }) => String(number)}
-            searchText={searchText}
-            empty={<Empty icon={ActivityIcon} title="No recent events" />}
+            empty={<Empty icon={ActivityIcon} title="No matching events" />}
           />
         )}
       </Loaded>
+      <p class="footnote">
+        {query.data?.length === MAX_EVENTS &&
+          `These are the newest ${formatNumber(MAX_EVENTS)} matches. Select a time range to see older events. `}
+        Failures are kept for up to seven days, and routine task events for an hour.
+      </p>
     </Card>
   );
 }

@@ -1,4 +1,7 @@
-import { PackageIcon } from "lucide-preact";
+import { isAdmin } from "@/state/user";
+import { DialogButton } from "@/ui/Dialog";
+import { PruneDialog } from "./PruneDialog";
+import { PackageIcon, Trash2Icon } from "lucide-preact";
 import { api } from "@/api/client";
 import { useQuery } from "@/api/hooks";
 import type { ImageSummary } from "@/generated";
@@ -46,7 +49,7 @@ const COLUMNS: Column<ClusterImage>[] = [
       nodes.length > MAX_NODE_NAMES ? plural(nodes.length, "node") : nodes.join(", "),
   },
   { title: "Created", cell: ({ created }) => <Time value={created} /> },
-  { title: "Size", kind: "number", cell: ({ size }) => formatBytes(size) },
+  { title: "Size", kind: "number", cell: ({ size }) => formatBytes(size), sortKey: ({ size }) => size },
 ];
 
 export function ImagesPage() {
@@ -59,7 +62,7 @@ export function ImagesPage() {
     </Empty>
   );
   return (
-    <Page title="Images" description="The images that are stored on the nodes.">
+    <Page title="Images" description="The images that are stored on the nodes." actions={isAdmin() && <DialogButton icon={Trash2Icon} dialog={<PruneDialog />}>Prune</DialogButton>}>
       <Card>
         <Loaded query={query}>
           {({ images, nodeErrors }) => (

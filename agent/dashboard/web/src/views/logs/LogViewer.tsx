@@ -1,29 +1,33 @@
-import { ArrowDownToLineIcon, DownloadIcon } from "lucide-preact";
+import { ArrowDownToLineIcon, DownloadIcon, TextWrapIcon } from "lucide-preact";
 import { useEffect, useState } from "preact/hooks";
 import { useAction, useDebounced } from "@/api/hooks";
 import { formatNumber, plural } from "@/model/format";
 import type { LogSnapshot } from "@/model/logs";
 import { Button } from "@/ui/Button";
 import { Card } from "@/ui/Card";
-import { SearchInput, useUrlState } from "@/ui/fields";
+import { SearchInput, Select, useUrlState } from "@/ui/fields";
 import { Loaded, Notice } from "@/ui/states";
-import { LogLines } from "./LogLines";
+import { lazy } from "@/ui/lazy";
 import { downloadLogs, type LogSource, useLogs } from "./query";
-import { useTimeRange } from "./TimeRange";
+import { useTimeRange } from "@/ui/TimeRange";
 
 const SEARCH_DELAY_MS = 300;
+
+const LogLines = lazy(async () => (await import("./LogLines")).LogLines);
 
 export function LogViewer({ name, source }: { name: string; source: LogSource }) {
   const [searchInput, setSearchInput] = useUrlState("search");
   const search = useDebounced(searchInput, SEARCH_DELAY_MS);
-  const { bounds, controls } = useTimeRange();
-  const query = { source, search, ...bounds };
+  const { bounds, controls } = useTimeRange("latest");
+  const [stream, setStream] = useUrlState("stream");
+  const [wrap, setWrap] = useUrlState("wrap", "on");
+  const query = { source, search, stream, ...bounds };
   const live = useLogs(query);
   const download = useAction();
 
   // While the user reads older lines, the view keeps a snapshot so that they do not move.
   const [paused, setPaused] = useState<LogSnapshot>();
-  useEffect(() => setPaused(undefined), [search, bounds]);
+  useEffect(() => setPaused(undefined), [search, stream, bounds]);
   const setFollowing = (follow: boolean) => setPaused(follow ? undefined : live.data);
 
   return (
@@ -31,7 +35,15 @@ export function LogViewer({ name, source }: { name: string; source: LogSource })
       <div class="toolbar">
         <SearchInput label="Search logs" value={searchInput} onChange={setSearchInput} />
         {controls}
+        <Select label="Stream" value={stream} onChange={setStream}>
+          <option value="">Both streams</option>
+          <option>stdout</option>
+          <option>stderr</option>
+        </Select>
         <span class="row push-right">
+          <Button icon={TextWrapIcon} aria-pressed={wrap === "on"} onClick={() => setWrap(wrap === "on" ? "off" : "on")}>
+            Wrap
+          </Button>
           <Button
             icon={ArrowDownToLineIcon}
             aria-pressed={!paused}
@@ -59,6 +71,7 @@ export function LogViewer({ name, source }: { name: string; source: LogSource })
             <LogLines
               lines={lines}
               search={search}
+wrap={wrap === "on"}
               following={!paused}
               onFollowingChange={setFollowing}
             />

@@ -1,11 +1,11 @@
 // Reads logs for the viewer and for downloads.
 
-import { timestampFromMs } from "@bufbuild/protobuf/wkt";
+import { type TimeBounds, toTimestamps } from "@/ui/TimeRange";
 import { useState } from "preact/hooks";
 import { errorMessage, withRetries } from "@/api/errors";
 import { type Query, useAbortableEffect } from "@/api/hooks";
 import { openStream } from "@/api/stream";
-import { Control, type LogEntry } from "@/generated";
+import { Containers, Control, type LogEntry } from "@/generated";
 import { plural } from "@/model/format";
 import { LogBuffer, type LogLimits, type LogLine, type LogSnapshot, toLogLine } from "@/model/logs";
 import { connection } from "@/state/watch";
@@ -13,36 +13,40 @@ import { showToast } from "@/ui/Toasts";
 
 const VIEW_LIMITS: LogLimits = { lines: 20_000, characters: 8_000_000 };
 const DOWNLOAD_LIMITS: LogLimits = { lines: 1_000_000, characters: 100_000_000 };
-/** Lines per task that the viewer starts with, if it has no time range and no search. */
+/** Lines per task that the viewer starts with, if it has no time range and no filter. */
 const INITIAL_TAIL = 1000n;
 const RENDER_DELAY_MS = 150;
 /** How long to wait for a first line before showing the log as empty. */
 const EMPTY_TIMEOUT_MS = 1000;
 
-export type LogSource = { stack: string } | { service: string } | { task: string };
+export type LogSource = { stack: string } | { service: string } | { task: string } | { container: string; node: string };
 
-export interface LogQuery {
+export interface LogQuery extends TimeBounds {
   source: LogSource;
   search: string;
-  /** Bounds in milliseconds since the epoch. */
-  since?: number;
-  until?: number;
+  /** "stdout" or "stderr". Empty for both. */
+  stream: string;
 }
 
 /** Streams the matching lines. The API has no search, so lines are filtered as they arrive. */
 function readLogs(
-  { source, search, since, until }: LogQuery,
+  { source, search, stream, ...bounds }: LogQuery,
   mode: { follow?: boolean; tail?: bigint },
   abort: AbortSignal,
   onLine: (line: LogLine) => void,
 ) {
-  const bound = (time?: number) => (time === undefined ? undefined : timestampFromMs(time));
+  const container = "container" in source ? source.container : undefined;
   const needle = search.toLowerCase();
   const onMessage = (entry: LogEntry) => {
-    const line = toLogLine(entry);
+    const line = toLogLine(entry, container);
+    if (stream && !entry.error && line.stderr !== (stream === "stderr")) return;
     if (!needle || entry.error || line.text.toLowerCase().includes(needle)) onLine(line);
   };
-  const options = { ...mode, since: bound(since), until: bound(until) };
+  const options = { ...mode, ...toTimestamps(bounds) };
+  if ("container" in source) {
+    const call = { abort, onMessage, node: source.node };
+    return openStream(Containers.method.containerLogs, { container, ...options }, call).done;
+  }
   return openStream(Control.method.logs, { ...source, options }, { abort, onMessage }).done;
 }
 
@@ -53,7 +57,8 @@ export function useLogs(query: LogQuery): Query<LogSnapshot> {
   useAbortableEffect(
     (abort) => {
       const follow = query.until === undefined;
-      const tail = follow && !query.search && query.since === undefined ? INITIAL_TAIL : undefined;
+      const isFiltered = query.search || query.stream;
+      const tail = follow && !isFiltered && query.since === undefined ? INITIAL_TAIL : undefined;
       const attempt = async () => {
         const buffer = new LogBuffer(VIEW_LIMITS);
         let renderTimer: number | undefined;

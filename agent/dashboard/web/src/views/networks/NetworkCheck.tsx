@@ -30,6 +30,7 @@ const COLUMNS: Column<NetworkPath>[] = [
   {
     title: "Latency",
     kind: "number",
+    sortKey: ({ latency }) => latency && Number(latency.seconds) + latency.nanos / 1e9,
     cell: ({ latency }) => latency && formatLatency(Number(latency.seconds) + latency.nanos / 1e9),
   },
   { title: "MTU", kind: "number", cell: ({ mtu }) => mtu || null },

@@ -1,3 +1,4 @@
+import { Message } from "@/ui/text";
 import { StethoscopeIcon } from "lucide-preact";
 import { useState } from "preact/hooks";
 import { api } from "@/api/client";
@@ -14,6 +15,7 @@ import { type Column, Table } from "@/ui/Table";
 const COLUMNS: Column<Finding>[] = [
   {
     title: "Severity",
+sortKey: ({ severity }) => severity,
     cell: ({ severity }) => {
       if (severity === FindingSeverity.ERROR) return <Badge tone="bad" label="Error" />;
       if (severity === FindingSeverity.WARNING) return <Badge tone="warning" label="Warning" />;
@@ -21,7 +23,7 @@ const COLUMNS: Column<Finding>[] = [
     },
   },
   { title: "Problem", kind: "text", cell: ({ problem }) => capitalize(problem) },
-  { title: "Fix", kind: "text", cell: ({ fix }) => capitalize(fix) },
+  { title: "Fix", kind: "text", cell: ({ fix }) => <Message text={capitalize(fix)} /> },
 ];
 
 /** Lists the findings that a node reports, or those of a full check once an admin has run it. */

@@ -1,3 +1,4 @@
+import { ContainerTable } from "@/views/containers/ContainerTable";
 import { type Node, NodeState } from "@/generated";
 import { formatResources } from "@/model/format";
 import { paths } from "@/model/paths";
@@ -57,6 +58,7 @@ export function NodePage({ name, tab }: { name: string; tab?: string }) {
         tabs={{
           Overview: overview,
           Checks: <NodeFindings key={node.id} node={node} />,
+          Containers: <ContainerTable node={node.id} />,
           Volumes: <NodeVolumes node={node.id} />,
           Events: <EventTable about={{ node: [name] }} />,
         }}

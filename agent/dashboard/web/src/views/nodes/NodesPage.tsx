@@ -1,3 +1,7 @@
+import { PlusIcon } from "lucide-preact";
+import { isAdmin } from "@/state/user";
+import { DialogButton } from "@/ui/Dialog";
+import { AddNodeDialog } from "./AddNodeDialog";
 import type { Node } from "@/generated";
 import { formatResources } from "@/model/format";
 import { nameOf } from "@/model/objects";
@@ -40,7 +44,7 @@ function UpgradeNotice() {
 
 export function NodesPage() {
   return (
-    <Page title="Nodes" description="The hosts of the cluster.">
+    <Page title="Nodes" description="The hosts of the cluster." actions={isAdmin() && <DialogButton variant="primary" icon={PlusIcon} dialog={<AddNodeDialog />}>Add node</DialogButton>}>
       <UpgradeNotice />
       <Card>
         <Table
@@ -48,7 +52,7 @@ export function NodesPage() {
           columns={COLUMNS}
           rowKey={({ id }) => id}
           searchText={(node) =>
-            [nameOf(node), nodeStatus(node).label, roles(node), node.status?.address].join(" ")
+            [nameOf(node), nodeStatus(node).label, roles(node), node.status?.address, ...Object.entries(node.spec?.labels ?? {}).map((label) => label.join("="))].join(" ")
           }
         />
       </Card>

@@ -52,7 +52,7 @@ export function OverviewPage() {
           <Card
             title="Active alerts"
             actions={
-              alerts.length > MAX_ALERTS && <Link href="/alerts">Show all {alerts.length}</Link>
+              alerts.length > MAX_ALERTS ? <Link href="/alerts">Show all {alerts.length}</Link> : <Link href="/alerts/history">Past alerts</Link>
             }
           >
             <AlertList alerts={alerts} limit={MAX_ALERTS} />

@@ -8,7 +8,7 @@ import { Card } from "@/ui/Card";
 import { Meter } from "@/ui/Meter";
 import { NotFound, Page } from "@/ui/Page";
 import { Tabs } from "@/ui/Tabs";
-import { Time } from "@/ui/text";
+import { Message, Time } from "@/ui/text";
 import { AlertNotices } from "@/views/alerts/AlertList";
 import { JobRuns } from "@/views/alerts/archive";
 import { EventTable } from "@/views/events/EventTable";
@@ -89,7 +89,7 @@ function UpdateProgress({ service: { update, counts } }: { service: LiveService 
         max={Number(counts.desired)}
         tone={paused ? "warning" : "busy"}
       />
-      {update.message && <p>{update.message}</p>}
+      {update.message && <p><Message text={update.message} /></p>}
     </Card>
   );
 }

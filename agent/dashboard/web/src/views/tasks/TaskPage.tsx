@@ -9,7 +9,7 @@ import { Tags } from "@/ui/Badge";
 import { Properties, Property } from "@/ui/Card";
 import { NotFound, Page } from "@/ui/Page";
 import { Tabs } from "@/ui/Tabs";
-import { NodeLink, Time } from "@/ui/text";
+import { Message, NodeLink, Time } from "@/ui/text";
 import { LogViewer } from "@/views/logs/LogViewer";
 import { TerminalPanel } from "@/views/terminal/TerminalPanel";
 import { TaskProblems } from "./TaskProblems";
@@ -61,7 +61,7 @@ function TaskProperties({ task }: { task: Task }) {
       <Property name="Desired state">{sentenceCase(TaskState[task.desiredState])}</Property>
       <Property name="Health check">{sentenceCase(Health[status?.health ?? Health.NONE])}</Property>
       <Property name="Exit code">{status?.exitCode}</Property>
-      <Property name="Details">{taskReason(task)}</Property>
+      <Property name="Details"><Message text={taskReason(task)} /></Property>
     </Properties>
   );
 }

@@ -13,14 +13,14 @@ import { Card } from "@/ui/Card";
 import { Checkbox } from "@/ui/fields";
 import { Empty } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
-import { NodeLink, Time } from "@/ui/text";
+import { Message, NodeLink, Time } from "@/ui/text";
 
 const COLUMNS: Column<Task>[] = [
   { title: "Task", cell: (task) => <Link href={paths.task(task.id)}>{taskName(task)}</Link> },
   { title: "Status", cell: (task) => <Badge {...taskStatus(task)} /> },
   { title: "Node", cell: ({ nodeId }) => (nodeId ? <NodeLink id={nodeId} /> : null) },
   { title: "Since", cell: ({ status }) => <Time value={status?.since} /> },
-  { title: "Details", kind: "text", cell: (task) => taskReason(task) || null },
+  { title: "Details", kind: "text", cell: (task) => taskReason(task) ? <Message text={taskReason(task)} /> : null },
   {
     title: "Actions",
     kind: "actions",
