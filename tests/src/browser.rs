@@ -50,6 +50,7 @@ impl BrowserLab {
         command.env("SHOAL_HOST", format!("unix://{}", manager.socket().display()));
         command.env("HOME", &dir).env("TEST_DIR", &dir).env("TEST_URL", manager.api_url());
         command.env("TEST_CTL", binary("ctl")).env("TEST_CHROMIUM", &self.chromium);
+        command.env("TEST_ADDRESS", self.host.address());
         command.envs(env.iter().copied());
         for (index, worker) in self.cluster.workers.iter().enumerate() {
             command.env(format!("TEST_PID_w{}", index + 1), worker.pid().to_string());

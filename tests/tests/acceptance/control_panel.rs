@@ -1,7 +1,10 @@
 //! Routine administration in Chromium, on three nodes. Each test runs the steps of one file in
 //! agent/dashboard/web/browser/steps.
 
-use shoal_tests::{BrowserLab, serial_guard, skip};
+use std::fs;
+use std::process::Command;
+
+use shoal_tests::{Agent, Registry, busybox_root, until, BrowserLab, serial_guard, skip};
 
 const SCRIPT: &str = "control_panel.ts";
 
@@ -36,7 +39,31 @@ fn data_tasks_need_no_terminal() {
 #[test]
 #[ignore = "make acceptance"]
 fn cluster_tasks_need_no_terminal() {
-    with_lab(|lab| lab.run(SCRIPT, &["cluster"]));
+    with_lab(|lab| {
+        let manager = &lab.cluster.managers[0];
+        let registry = private_registry(manager);
+        let env = [("TEST_REGISTRY", registry.address())];
+        let mut spare = Agent::on(lab.cluster.switch.host(4), &["--name", "w3"]);
+        std::thread::scope(|scope| {
+            scope.spawn(|| lab.run_with(SCRIPT, &["cluster"], &env));
+            let path = manager.dir().join("browser/agent.toml");
+            let read = || fs::read_to_string(&path).unwrap_or_default();
+            spare.write_config(&until("the join settings", read, |text| !text.is_empty()));
+            spare.restart_worker();
+        });
+    });
+}
+
+/// Starts a registry that requires a login and has busybox as `private:1`.
+fn private_registry(agent: &Agent) -> Registry {
+    let mut registry = Registry::new();
+    let (root, layer) = (registry.scratch().join("root"), registry.scratch().join("layer.tar"));
+    busybox_root(&root);
+    let packed = Command::new("tar").arg("-cf").arg(&layer).arg("-C").arg(&root).arg(".").status();
+    assert!(packed.unwrap().success());
+    let _digest = registry.put("private", "1", &[layer], &serde_json::json!({}));
+    registry.serve_with_auth(&agent.host);
+    registry
 }
 
 #[test]

@@ -3,6 +3,8 @@ import { AxeBuilder } from "@axe-core/playwright";
 import { type Browser, chromium, type Page } from "playwright-core";
 import { setting } from "./cluster.ts";
 
+export const SCREENSHOT_DIR =
+  process.env.SHOAL_SCREENSHOTS ?? `${import.meta.dirname}/../../../../target/screenshots`;
 const TIMEOUT_MS = Number(process.env.TEST_TIMEOUT_MS ?? 60_000);
 const AUDIT_ATTEMPTS = 3;
 const VARIANTS = [
@@ -121,10 +123,9 @@ export class Dashboard {
 
   /**
    * Checks that the view fits and is accessible in both themes and at phone width, and records
-   * problems in `errors`. Saves screenshots if SHOAL_SCREENSHOTS names a directory.
+   * problems in `errors`. Saves a screenshot of each variant.
    */
   async capture(view: string) {
-    const directory = process.env.SHOAL_SCREENSHOTS;
     for (const { name, colorScheme, ...size } of VARIANTS) {
       await this.page.setViewportSize(size);
       await this.page.emulateMedia({ colorScheme });
@@ -133,9 +134,8 @@ export class Dashboard {
         .locator("html, dialog, .card:has(> table)")
         .evaluateAll((boxes) => boxes.some((box) => box.scrollWidth > box.clientWidth));
       if (overflows) this.errors.push(`${view}-${name} scrolls horizontally`);
-      if (!directory) continue;
       const fullPage = !(await this.dialog.isVisible());
-      await this.page.screenshot({ path: `${directory}/${view}-${name}.png`, fullPage });
+      await this.page.screenshot({ path: `${SCREENSHOT_DIR}/${view}-${name}.png`, fullPage });
     }
   }
 

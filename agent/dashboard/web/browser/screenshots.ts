@@ -1,9 +1,8 @@
 // Saves every view in both themes and at phone width, and checks each with axe.
-// Usage: screenshots.ts OUTPUT_DIR
 
 import assert from "node:assert/strict";
 import { createToken } from "./cluster.ts";
-import { Dashboard, launchBrowser } from "./dashboard.ts";
+import { Dashboard, launchBrowser, SCREENSHOT_DIR } from "./dashboard.ts";
 import { deployShowcase, shop } from "./showcase.ts";
 
 const PATHS = [
@@ -68,10 +67,9 @@ async function captureReadme(ui: Dashboard) {
   await ui.visit("/stacks/shop");
   await ui.sees(/ ms$/, ui.card("Routes"));
   await ui.page.locator("canvas").first().waitFor();
-  await ui.page.screenshot({ path: `${process.argv[2]}/readme.png` });
+  await ui.page.screenshot({ path: `${SCREENSHOT_DIR}/readme.png` });
 }
 
-process.env.SHOAL_SCREENSHOTS = process.argv[2];
 const browser = await launchBrowser();
 try {
   const ui = await Dashboard.open(browser);

@@ -67,7 +67,8 @@ async function findPastFailure(ui: Dashboard) {
   await ctl("service", "scale", "night_api=0");
   await ui.visit("/alerts/history");
   await ui.field("Time range").selectOption("Last 24 hours");
-  const open = (row: string, name: string) => ui.row(row).getByRole("link", { name }).first().click();
+  const open = (row: string, name: string) =>
+    ui.row(row).getByRole("link", { name }).first().click();
   await ui.sees(/^\d+ (second|minute)s?$/, ui.row("Crash loop"));
   await ui.capture("alerts-history");
 
@@ -90,7 +91,13 @@ async function readLogs(ui: Dashboard) {
   const log = ui.page.getByRole("log");
   const scrolls = () => log.evaluate((box) => box.scrollWidth > box.clientWidth);
   await ui.sees(/^New task \w+ on \w+ after/, log);
-  assert.match((await log.getByText(/^FATAL$/).first().getAttribute("style")) ?? "", /color/);
+  assert.match(
+    (await log
+      .getByText(/^FATAL$/)
+      .first()
+      .getAttribute("style")) ?? "",
+    /color/,
+  );
   await ui.capture("logs");
   assert.equal(await scrolls(), false);
   await ui.button("Wrap").click();

@@ -108,7 +108,10 @@ function leadIn(text: string, isButton: boolean): string {
 
 /** Splits a message into parts. A command stays as it is unless `canOpen` accepts its view. */
 export function parseAdvice(message: string, canOpen: (href: string) => boolean): AdvicePart[] {
-  const parts: AdvicePart[] = TERMINAL_PHRASES.reduce((text, phrase) => text.replace(phrase, "$1"), message)
+  const parts: AdvicePart[] = TERMINAL_PHRASES.reduce(
+    (text, phrase) => text.replace(phrase, "$1"),
+    message,
+  )
     .split(QUOTED)
     .map((text, index) => (index % 2 ? { code: text.slice(1, -1) } : { text }));
   for (const [index, part] of parts.entries()) {

@@ -2,8 +2,8 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { create } from "@bufbuild/protobuf";
 import { LogEntrySchema } from "@/generated";
-import { LogBuffer, type LogLimits, toLogLine, withMarkers } from "./logs";
 import { parseColors } from "./ansi";
+import { LogBuffer, type LogLimits, toLogLine, withMarkers } from "./logs";
 
 function logLine(text: string, taskId = "", slot = 0n) {
   return toLogLine(create(LogEntrySchema, { line: new TextEncoder().encode(text), taskId, slot }));

@@ -8,7 +8,8 @@ const MAX_COLORED_CHARACTERS = 2 * MAX_DISPLAYED_CHARACTERS;
 // biome-ignore-start lint/suspicious/noControlCharactersInRegex: escape sequences start with ESC.
 const COLOR_CODES = /\x1b\[[\d;]*m/g;
 /** Other CSI sequences, OSC sequences, character set selections and carriage returns (ECMA-48). */
-const OTHER_CODES = /\x1b\[(?![\d;]*m)[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b]*(?:\x07|\x1b\\)|\x1b\(.|\r/g;
+const OTHER_CODES =
+  /\x1b\[(?![\d;]*m)[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b]*(?:\x07|\x1b\\)|\x1b\(.|\r/g;
 // biome-ignore-end lint/suspicious/noControlCharactersInRegex: end of the escape sequences.
 /** Tabs and East Asian characters, which take about two columns. */
 const WIDE_CHARACTERS = /[\t\u2e80-\ud7a3\uff01-\uff60]/g;

@@ -14,7 +14,8 @@ export function sortRows<T>(rows: readonly T[], keyOf: (row: T) => SortKey, desc
     .map((row) => ({ row, key: keyOf(row) ?? "" }))
     .sort(
       (a, b) =>
-        Number(a.key === "") - Number(b.key === "") || compare(a.key, b.key) * (descending ? -1 : 1),
+        Number(a.key === "") - Number(b.key === "") ||
+        compare(a.key, b.key) * (descending ? -1 : 1),
     )
     .map(({ row }) => row);
 }

@@ -1,6 +1,6 @@
-import { lazy } from "@/ui/lazy";
 import { Route, Switch } from "wouter-preact";
 import { isAdmin } from "@/state/user";
+import { lazy } from "@/ui/lazy";
 import { NotFound } from "@/ui/Page";
 import { DeployPage } from "@/views/deploy/DeployPage";
 import { EventsPage } from "@/views/events/EventsPage";
@@ -24,7 +24,9 @@ const ContainersPage = lazy(async () => (await import("@/views/containers/pages"
 const ImagesPage = lazy(async () => (await import("@/views/images/ImagesPage")).ImagesPage);
 const NodePage = lazy(async () => (await import("@/views/nodes/NodePage")).NodePage);
 const NodesPage = lazy(async () => (await import("@/views/nodes/NodesPage")).NodesPage);
-const RegistriesPage = lazy(async () => (await import("@/views/registries/RegistriesPage")).RegistriesPage);
+const RegistriesPage = lazy(
+  async () => (await import("@/views/registries/RegistriesPage")).RegistriesPage,
+);
 
 export function Routes() {
   return (
@@ -45,7 +47,9 @@ export function Routes() {
       </Route>
       <Route path="/tasks/:id/:tab?">{(params) => <TaskPage key={params.id} {...params} />}</Route>
       <Route path="/containers" component={ContainersPage} />
-      <Route path="/containers/:node/:name/:tab?">{(params) => <ContainerPage {...params} />}</Route>
+      <Route path="/containers/:node/:name/:tab?">
+        {(params) => <ContainerPage {...params} />}
+      </Route>
       <Route path="/ingress" component={IngressPage} />
       <Route path="/nodes" component={NodesPage} />
       <Route path="/nodes/:name/:tab?">

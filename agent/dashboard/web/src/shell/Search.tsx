@@ -1,4 +1,3 @@
-import { useStandaloneContainers } from "@/views/containers/query";
 import {
   BoxIcon,
   ContainerIcon,
@@ -26,6 +25,7 @@ import { isCurrent } from "@/state/status";
 import { IconButton } from "@/ui/Button";
 import { closeDialog, Dialog, openDialog } from "@/ui/Dialog";
 import { Empty } from "@/ui/states";
+import { useStandaloneContainers } from "@/views/containers/query";
 import { type Destination, navigationSections } from "./navigation";
 
 const MAX_RESULTS = 12;
@@ -84,16 +84,20 @@ function search(query: string, containers: ContainerSummary[]): Result[] {
     })),
   ];
   return candidates
-    .filter(({ kind, label, href }) => matchesQuery(`${kind} ${label} ${KEYWORDS[href] ?? ""}`, query))
-.sort((a, b) => Number(matchesQuery(b.label, query)) - Number(matchesQuery(a.label, query)))
+    .filter(({ kind, label, href }) =>
+      matchesQuery(`${kind} ${label} ${KEYWORDS[href] ?? ""}`, query),
+    )
+    .sort((a, b) => Number(matchesQuery(b.label, query)) - Number(matchesQuery(a.label, query)))
     .slice(0, MAX_RESULTS);
 }
 
 function SearchDialog() {
   const [query, setQuery] = useState("");
   const [selected, setSelected] = useState(0);
-  const { data } = useStandaloneContainers();
-  const results = search(query.trim(), data?.containers ?? []);
+  // Listing containers queries every node, so it waits until the results have room for them.
+  const watched = search(query.trim(), []);
+  const { data } = useStandaloneContainers("*", query !== "" && watched.length < MAX_RESULTS);
+  const results = data?.containers.length ? search(query.trim(), data.containers) : watched;
 
   const onKeyDown = (event: KeyboardEvent) => {
     const result = results[selected];

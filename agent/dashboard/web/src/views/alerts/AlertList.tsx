@@ -57,10 +57,16 @@ export function AlertList({ alerts, limit, actions }: AlertListProps) {
                 <small class="push-right">
                   <Time value={alert.meta?.createdAt} />
                 </small>
-{actions?.(alert)}
+                {actions?.(alert)}
               </div>
-              <p><Message text={capitalize(alert.summary)} /></p>
-              {alert.detail && <p><Message text={alert.detail} /></p>}
+              <p>
+                <Message text={capitalize(alert.summary)} />
+              </p>
+              {alert.detail && (
+                <p>
+                  <Message text={alert.detail} />
+                </p>
+              )}
               <p class="muted">
                 <Message text={alert.nextStep} />
               </p>
@@ -81,7 +87,11 @@ export function AlertList({ alerts, limit, actions }: AlertListProps) {
 export function AlertNotices({ id }: { id: string }) {
   return alertsAbout(id).map((alert) => (
     <Notice key={alert.id} tone={alertStatus(alert).tone} title={capitalize(alert.summary)}>
-      {alert.detail && <p><Message text={alert.detail} /></p>}
+      {alert.detail && (
+        <p>
+          <Message text={alert.detail} />
+        </p>
+      )}
       <p>
         <Message text={alert.nextStep} />
       </p>

@@ -1,5 +1,5 @@
-import { useState } from "preact/hooks";
 import { BellIcon, PlusIcon } from "lucide-preact";
+import { useState } from "preact/hooks";
 import { api } from "@/api/client";
 import { useQuery } from "@/api/hooks";
 import { AlertSeverity, type Notifier, NotifierKind } from "@/generated";
@@ -29,7 +29,7 @@ function sends({ options, includeOutput }: Notifier): string {
     options?.deploys && "and deploys",
     options?.stacks.length && `of ${options.stacks.join(", ")}`,
     options?.emailTo.length && `to ${options.emailTo.join(", ")}`,
-includeOutput && "with command output",
+    includeOutput && "with command output",
   ]
     .filter(Boolean)
     .join(" ");
@@ -52,7 +52,16 @@ const COLUMNS: Column<Notifier>[] = [
         <Badge tone="good" label="Active" />
       ),
   },
-  { title: "Destination", kind: "text", cell: ({ kind, origin }) => <>{FORMATS[kind]}<small>{origin}</small></> },
+  {
+    title: "Destination",
+    kind: "text",
+    cell: ({ kind, origin }) => (
+      <>
+        {FORMATS[kind]}
+        <small>{origin}</small>
+      </>
+    ),
+  },
   { title: "Sends", kind: "text", cell: sends },
   { title: "Last delivery", cell: ({ deliveredAt }) => <Time value={deliveredAt} /> },
   { title: "Pending", kind: "number", cell: ({ pending }) => pending },
@@ -116,7 +125,7 @@ function AddDialog() {
         deploys: field("deploys") !== "",
         emailTo: split(field("to")),
         emailFrom: field("from"),
-heartbeatInterval: isHeartbeat ? { seconds: BigInt(field("interval")) } : undefined,
+        heartbeatInterval: isHeartbeat ? { seconds: BigInt(field("interval")) } : undefined,
       },
     });
     const warning = unknownStacks.length ? `; no such stack yet: ${unknownStacks.join(", ")}` : "";
@@ -127,35 +136,53 @@ heartbeatInterval: isHeartbeat ? { seconds: BigInt(field("interval")) } : undefi
       <InputField label="Name" name="name" required />
       <InputField
         label="URL"
-        value={url} onInput={(event) => setUrl(event.currentTarget.value)}
+        value={url}
+        onInput={(event) => setUrl(event.currentTarget.value)}
         type="url"
         required
         hint="The URL is stored as a secret and is not shown again. For email: smtp://USER:PASSWORD@HOST"
       />
-      <SelectField label="Format" value={kind} onChange={(event) => setKind(Number(event.currentTarget.value))}>
+      <SelectField
+        label="Format"
+        value={kind}
+        onChange={(event) => setKind(Number(event.currentTarget.value))}
+      >
         {Object.entries(FORMATS).map(([value, label]) => (
           <option key={value} value={value}>
             {label}
           </option>
         ))}
       </SelectField>
-{isEmail && <>
-<InputField label="Email recipients" name="to" type="email" multiple required />
-      <InputField label="Email sender" name="from" />
-</>}
-{isHeartbeat ? <InputField label="Seconds between requests" name="interval" type="number" min={1} defaultValue="60" required /> : <>
-      <InputField
-        label="Stacks"
-        name="stacks"
-        hint="Separated by commas. Leave empty for all stacks and nodes."
-      />
-      <Checkbox label="Send only critical alerts" name="critical" />
-      <Checkbox label="Also send the results of deploys" name="deploys" />
-      <Checkbox
-        label="Include the output of health checks, hooks and dump commands"
-        name="includeOutput"
-      />
-</>}
+      {isEmail && (
+        <>
+          <InputField label="Email recipients" name="to" type="email" multiple required />
+          <InputField label="Email sender" name="from" />
+        </>
+      )}
+      {isHeartbeat ? (
+        <InputField
+          label="Seconds between requests"
+          name="interval"
+          type="number"
+          min={1}
+          defaultValue="60"
+          required
+        />
+      ) : (
+        <>
+          <InputField
+            label="Stacks"
+            name="stacks"
+            hint="Separated by commas. Leave empty for all stacks and nodes."
+          />
+          <Checkbox label="Send only critical alerts" name="critical" />
+          <Checkbox label="Also send the results of deploys" name="deploys" />
+          <Checkbox
+            label="Include the output of health checks, hooks and dump commands"
+            name="includeOutput"
+          />
+        </>
+      )}
     </FormDialog>
   );
 }

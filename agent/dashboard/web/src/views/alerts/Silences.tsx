@@ -1,5 +1,5 @@
-import { useState } from "preact/hooks";
 import { BellOffIcon } from "lucide-preact";
+import { useState } from "preact/hooks";
 import { api } from "@/api/client";
 import { useQuery } from "@/api/hooks";
 import { type Alert, AlertCondition, AlertConditionSchema, type Silence } from "@/generated";
@@ -96,12 +96,18 @@ function AddDialog({ alert }: { alert?: Alert }) {
       <InputField
         label="Subject"
         name="subject"
-defaultValue={alert?.subject?.name}
+        defaultValue={alert?.subject?.name}
         hint="Optional. A service, node, volume or host."
       />
-      <SelectField label="Problem" value={condition} onChange={(event) => setCondition(Number(event.currentTarget.value))}>
+      <SelectField
+        label="Problem"
+        value={condition}
+        onChange={(event) => setCondition(Number(event.currentTarget.value))}
+      >
         {AlertConditionSchema.values.map(({ number, localName }) => (
-          <option key={number} value={number}>{number ? sentenceCase(localName) : "All problems"}</option>
+          <option key={number} value={number}>
+            {number ? sentenceCase(localName) : "All problems"}
+          </option>
         ))}
       </SelectField>
       <InputField label="Comment" name="comment" />

@@ -1,8 +1,5 @@
 // The alerts and job results of the last seven days.
 
-import { LinkButton } from "@/ui/Button";
-import { rangeQuery, type TimeBounds, toTimestamps, useTimeRange } from "@/ui/TimeRange";
-import { LEAD_TIME_MS, LogsButton } from "@/views/logs/LogsButton";
 import { type Timestamp, timestampMs } from "@bufbuild/protobuf/wkt";
 import { HistoryIcon } from "lucide-preact";
 import { api } from "@/api/client";
@@ -11,10 +8,13 @@ import { type Alert, type JobRun, JobRunState } from "@/generated";
 import { capitalize, plural, sentenceCase } from "@/model/format";
 import { alertStatus, type Tone } from "@/state/status";
 import { Badge } from "@/ui/Badge";
+import { LinkButton } from "@/ui/Button";
 import { Card } from "@/ui/Card";
 import { Empty, Loaded } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
+import { rangeQuery, type TimeBounds, toTimestamps, useTimeRange } from "@/ui/TimeRange";
 import { Time } from "@/ui/text";
+import { LEAD_TIME_MS, LogsButton } from "@/views/logs/LogsButton";
 
 const POLLING = { intervalMs: 10_000 };
 
@@ -48,7 +48,10 @@ function Evidence({ alert: { meta, subject, resolvedAt } }: { alert: Alert }) {
   return (
     <>
       <LogsButton service={service} stack={subject?.stack} since={since} until={raised} />
-      <LinkButton variant="quiet" href={`/events${rangeQuery(since, timeOrNow(resolvedAt ?? meta?.createdAt))}`}>
+      <LinkButton
+        variant="quiet"
+        href={`/events${rangeQuery(since, timeOrNow(resolvedAt ?? meta?.createdAt))}`}
+      >
         Events
       </LinkButton>
     </>
@@ -68,7 +71,11 @@ const ALERT_COLUMNS: Column<Alert>[] = [
     ),
   },
   { title: "Started", cell: ({ meta }) => <Time value={meta?.createdAt} exact /> },
-  { title: "Duration", cell: ({ meta, resolvedAt }) => duration(meta?.createdAt, resolvedAt), sortKey: ({ meta, resolvedAt }) => elapsedMs(meta?.createdAt, resolvedAt) },
+  {
+    title: "Duration",
+    cell: ({ meta, resolvedAt }) => duration(meta?.createdAt, resolvedAt),
+    sortKey: ({ meta, resolvedAt }) => elapsedMs(meta?.createdAt, resolvedAt),
+  },
   { title: "Actions", kind: "actions", cell: (alert) => <Evidence alert={alert} /> },
 ];
 
@@ -94,17 +101,18 @@ export function JobRuns({ name }: { name: string }) {
 }
 
 function PastAlerts({ bounds }: { bounds: TimeBounds }) {
-  const query = useQuery((options) => api.alerts.listAlerts({ filter: toTimestamps(bounds) }, options), [bounds.since, bounds.until], POLLING);
+  const query = useQuery(
+    (options) => api.alerts.listAlerts({ filter: toTimestamps(bounds) }, options),
+    [bounds.since, bounds.until],
+    POLLING,
+  );
   const empty = (
     <Empty icon={HistoryIcon} title="No alerts in this period">
       Resolved alerts are kept for seven days.
     </Empty>
   );
   return (
-    <Card
-      title="Alerts"
-      actions={<Omitted count={query.data?.omitted} />}
-    >
+    <Card title="Alerts" actions={<Omitted count={query.data?.omitted} />}>
       <Loaded query={query}>
         {({ alerts }) => (
           <Table
@@ -133,14 +141,30 @@ const RUN_COLUMNS: Column<JobRun>[] = [
     ),
   },
   { title: "Started", cell: ({ startedAt }) => <Time value={startedAt} exact /> },
-  { title: "Duration", cell: ({ startedAt, endedAt }) => duration(startedAt, endedAt), sortKey: ({ startedAt, endedAt }) => elapsedMs(startedAt, endedAt) },
-  { title: "Actions", kind: "actions", cell: ({ serviceName, stack, startedAt, endedAt }) => <LogsButton service={serviceName} stack={stack} since={timeOrNow(startedAt)} until={timeOrNow(endedAt)} /> },
+  {
+    title: "Duration",
+    cell: ({ startedAt, endedAt }) => duration(startedAt, endedAt),
+    sortKey: ({ startedAt, endedAt }) => elapsedMs(startedAt, endedAt),
+  },
+  {
+    title: "Actions",
+    kind: "actions",
+    cell: ({ serviceName, stack, startedAt, endedAt }) => (
+      <LogsButton
+        service={serviceName}
+        stack={stack}
+        since={timeOrNow(startedAt)}
+        until={timeOrNow(endedAt)}
+      />
+    ),
+  },
 ];
 
 /** Lists the runs of the named job, or else the failed runs of all jobs. */
 function RunTable({ name, bounds }: { name?: string; bounds: TimeBounds }) {
   const query = useQuery(
-    (options) => api.alerts.listJobRuns({ filter: { name, ...toTimestamps(bounds) }, failed: !name }, options),
+    (options) =>
+      api.alerts.listJobRuns({ filter: { name, ...toTimestamps(bounds) }, failed: !name }, options),
     [name, bounds.since, bounds.until],
     POLLING,
   );
@@ -151,10 +175,7 @@ function RunTable({ name, bounds }: { name?: string; bounds: TimeBounds }) {
     </Empty>
   );
   return (
-    <Card
-      title={title}
-      actions={<Omitted count={query.data?.omitted} />}
-    >
+    <Card title={title} actions={<Omitted count={query.data?.omitted} />}>
       <Loaded query={query}>
         {({ runs }) => (
           <Table

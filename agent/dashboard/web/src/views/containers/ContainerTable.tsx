@@ -52,7 +52,9 @@ export function ContainerTable({ node }: { node?: string }) {
               rows={containers}
               columns={COLUMNS}
               rowKey={({ id }) => id}
-              searchText={(row) => [row.name, row.image, row.nodeName, containerStatus(row).label].join(" ")}
+              searchText={(row) =>
+                [row.name, row.image, row.nodeName, containerStatus(row).label].join(" ")
+              }
               empty={<Empty icon={ContainerIcon} title="No standalone containers" />}
             />
             <MissingNodes errors={nodeErrors} />

@@ -14,7 +14,10 @@ import { useStandaloneContainers } from "./query";
 
 export function ContainersPage() {
   return (
-    <Page title="Containers" description="Standalone containers, which belong to no service and stay on their node.">
+    <Page
+      title="Containers"
+      description="Standalone containers, which belong to no service and stay on their node."
+    >
       <ContainerTable />
     </Page>
   );
@@ -59,18 +62,36 @@ function ContainerProperties({ container }: { container: ContainerSummary }) {
     <>
       <Notices tone="bad" messages={[state?.error]} />
       <Properties stacked>
-        <Property name="ID"><code>{shortId(container.id)}</code></Property>
-        <Property name="Node"><NodeLink id={container.nodeId} /></Property>
-        <Property name="Image">{shortImage(container.image)}</Property>
-        <Property name="Command"><Tags values={container.command.length ? [container.command.join(" ")] : []} /></Property>
-        <Property name="Started"><Time value={state?.startedAt} /></Property>
-        <Property name="Restarts">{state?.restartCount}</Property>
-        <Property name="Ports"><Tags values={container.ports.map(formatPort)} /></Property>
-        <Property name="Networks"><Tags values={container.networks} /></Property>
-        <Property name="Mounts">
-          <Tags values={mounts.map(({ name, source, type, target }) => `${name || source || type}:${target}`)} />
+        <Property name="ID">
+          <code>{shortId(container.id)}</code>
         </Property>
-        <Property name="Labels"><Labels labels={container.labels} /></Property>
+        <Property name="Node">
+          <NodeLink id={container.nodeId} />
+        </Property>
+        <Property name="Image">{shortImage(container.image)}</Property>
+        <Property name="Command">
+          <Tags values={container.command.length ? [container.command.join(" ")] : []} />
+        </Property>
+        <Property name="Started">
+          <Time value={state?.startedAt} />
+        </Property>
+        <Property name="Restarts">{state?.restartCount}</Property>
+        <Property name="Ports">
+          <Tags values={container.ports.map(formatPort)} />
+        </Property>
+        <Property name="Networks">
+          <Tags values={container.networks} />
+        </Property>
+        <Property name="Mounts">
+          <Tags
+            values={mounts.map(
+              ({ name, source, type, target }) => `${name || source || type}:${target}`,
+            )}
+          />
+        </Property>
+        <Property name="Labels">
+          <Labels labels={container.labels} />
+        </Property>
       </Properties>
     </>
   );

@@ -1,17 +1,17 @@
+import { timestampMs } from "@bufbuild/protobuf/wkt";
+import { ActivityIcon } from "lucide-preact";
 import { useDebounced } from "@/api/hooks";
+import type { HistoryEntry } from "@/generated";
+import { formatNumber, shortenDigests, shortId, shortImage } from "@/model/format";
 import { matchesQuery } from "@/model/objects";
 import { Badge } from "@/ui/Badge";
+import { Card } from "@/ui/Card";
 import { Checkbox, SearchInput, useUrlState } from "@/ui/fields";
+import { Empty, Loaded } from "@/ui/states";
+import { type Column, Table } from "@/ui/Table";
 import { useTimeRange } from "@/ui/TimeRange";
 import { Message, Time } from "@/ui/text";
 import { LEAD_TIME_MS, LogsButton } from "@/views/logs/LogsButton";
-import { timestampMs } from "@bufbuild/protobuf/wkt";
-import { ActivityIcon } from "lucide-preact";
-import type { HistoryEntry } from "@/generated";
-import { formatNumber, shortenDigests, shortId, shortImage } from "@/model/format";
-import { Card } from "@/ui/Card";
-import { Empty, Loaded } from "@/ui/states";
-import { type Column, Table } from "@/ui/Table";
 import { MAX_EVENTS, useEvents } from "./useEvents";
 
 const SEARCH_DELAY_MS = 300;
@@ -55,12 +55,23 @@ const COLUMNS: Column<HistoryEntry>[] = [
   { title: "Time", cell: ({ time }) => <Time value={time} exact /> },
   {
     title: "User",
-    cell: ({ author }) => author && <>{author.user}<small>{author.address}</small></>,
+    cell: ({ author }) =>
+      author && (
+        <>
+          {author.user}
+          <small>{author.address}</small>
+        </>
+      ),
   },
   {
     title: "Details",
     kind: "text",
-    cell: (entry) => entry.attributes.length > 0 && <small><Message text={shortenDigests(details(entry))} /></small>,
+    cell: (entry) =>
+      entry.attributes.length > 0 && (
+        <small>
+          <Message text={shortenDigests(details(entry))} />
+        </small>
+      ),
   },
   {
     title: "Actions",
@@ -68,7 +79,13 @@ const COLUMNS: Column<HistoryEntry>[] = [
     cell: (entry) => {
       if (!entry.time || !isFailure(entry)) return null;
       const time = timestampMs(entry.time);
-      return <LogsButton service={attribute(entry, "service")} since={time - LEAD_TIME_MS} until={time} />;
+      return (
+        <LogsButton
+          service={attribute(entry, "service")}
+          since={time - LEAD_TIME_MS}
+          until={time}
+        />
+      );
     },
   },
 ];
@@ -106,7 +123,11 @@ export function EventTable({ about }: { about?: Subjects }) {
       <div class="toolbar">
         <SearchInput label="Filter" value={filterInput} onChange={setFilterInput} />
         {controls}
-        <Checkbox label="Only failures" checked={failures !== ""} onChange={() => setFailures(failures ? "" : "only")} />
+        <Checkbox
+          label="Only failures"
+          checked={failures !== ""}
+          onChange={() => setFailures(failures ? "" : "only")}
+        />
       </div>
       <Loaded query={query}>
         {(entries) => (

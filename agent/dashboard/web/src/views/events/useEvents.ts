@@ -1,10 +1,10 @@
-import { type TimeBounds, toTimestamps } from "@/ui/TimeRange";
 import { useState } from "preact/hooks";
 import { errorMessage, withRetries } from "@/api/errors";
 import { type Query, useAbortableEffect } from "@/api/hooks";
 import { openStream } from "@/api/stream";
 import { Control, type HistoryEntry } from "@/generated";
 import { connection } from "@/state/watch";
+import { type TimeBounds, toTimestamps } from "@/ui/TimeRange";
 
 export const MAX_EVENTS = 2000;
 const RENDER_DELAY_MS = 200;

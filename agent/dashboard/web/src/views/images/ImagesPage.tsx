@@ -1,18 +1,18 @@
-import { isAdmin } from "@/state/user";
-import { DialogButton } from "@/ui/Dialog";
-import { PruneDialog } from "./PruneDialog";
 import { PackageIcon, Trash2Icon } from "lucide-preact";
 import { api } from "@/api/client";
 import { useQuery } from "@/api/hooks";
 import type { ImageSummary } from "@/generated";
 import { formatBytes, plural, shortId, shortImage } from "@/model/format";
 import { sortedBy } from "@/model/objects";
+import { isAdmin } from "@/state/user";
 import { Card } from "@/ui/Card";
+import { DialogButton } from "@/ui/Dialog";
 import { Page } from "@/ui/Page";
 import { Empty, Loaded, MissingNodes } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
 import { Time } from "@/ui/text";
 import { usageInterval } from "@/views/usage/polling";
+import { PruneDialog } from "./PruneDialog";
 
 const MAX_NODE_NAMES = 4;
 
@@ -49,7 +49,12 @@ const COLUMNS: Column<ClusterImage>[] = [
       nodes.length > MAX_NODE_NAMES ? plural(nodes.length, "node") : nodes.join(", "),
   },
   { title: "Created", cell: ({ created }) => <Time value={created} /> },
-  { title: "Size", kind: "number", cell: ({ size }) => formatBytes(size), sortKey: ({ size }) => size },
+  {
+    title: "Size",
+    kind: "number",
+    cell: ({ size }) => formatBytes(size),
+    sortKey: ({ size }) => size,
+  },
 ];
 
 export function ImagesPage() {
@@ -62,7 +67,17 @@ export function ImagesPage() {
     </Empty>
   );
   return (
-    <Page title="Images" description="The images that are stored on the nodes." actions={isAdmin() && <DialogButton icon={Trash2Icon} dialog={<PruneDialog />}>Prune</DialogButton>}>
+    <Page
+      title="Images"
+      description="The images that are stored on the nodes."
+      actions={
+        isAdmin() && (
+          <DialogButton icon={Trash2Icon} dialog={<PruneDialog />}>
+            Prune
+          </DialogButton>
+        )
+      }
+    >
       <Card>
         <Loaded query={query}>
           {({ images, nodeErrors }) => (

@@ -79,13 +79,21 @@ export function PruneDialog() {
         This deletes the images below, which no container uses. A node keeps an image if a service
         needs it, now or for a rollback, and too few other nodes have it.
       </p>
-      <SelectField label="Node" value={node} onChange={(event) => setNode(event.currentTarget.value)}>
+      <SelectField
+        label="Node"
+        value={node}
+        onChange={(event) => setNode(event.currentTarget.value)}
+      >
         <option value={ALL_NODES}>All nodes</option>
         {ready.map((name) => (
           <option key={name}>{name}</option>
         ))}
       </SelectField>
-      <Checkbox label="Include images that have a tag" checked={all} onChange={() => setAll(!all)} />
+      <Checkbox
+        label="Include images that have a tag"
+        checked={all}
+        onChange={() => setAll(!all)}
+      />
       <Checkbox label="Also delete the build cache" name="cache" />
       {all && (
         <Notice tone="warning">

@@ -53,11 +53,16 @@ function routeOptions({ route }: RouteStatus): string {
 }
 
 /** A column that is empty for a route without recent requests. */
-function trafficColumn(title: string, format: (traffic: RouteTraffic) => string): Column<RouteRow> {
+function trafficColumn(
+  title: string,
+  format: (value: number) => string,
+  value: (traffic: RouteTraffic) => number,
+): Column<RouteRow> {
   return {
     title,
     kind: "number",
-    cell: ({ traffic }) => (traffic?.requestsPerSecond ? format(traffic) : null),
+    cell: ({ traffic }) => (traffic?.requestsPerSecond ? format(value(traffic)) : null),
+    sortKey: ({ traffic }) => (traffic?.requestsPerSecond ? value(traffic) : undefined),
   };
 }
 
@@ -85,15 +90,19 @@ const COLUMNS: Column<RouteRow>[] = [
       ),
   },
   { title: "Options", kind: "text", cell: routeOptions },
-  trafficColumn("Requests/s", (traffic) => formatNumber(traffic.requestsPerSecond)),
-  trafficColumn("4xx", (traffic) =>
-    formatPercent(traffic.clientErrorsPerSecond / traffic.requestsPerSecond),
+  trafficColumn("Requests/s", formatNumber, (traffic) => traffic.requestsPerSecond),
+  trafficColumn(
+    "4xx",
+    formatPercent,
+    (traffic) => traffic.clientErrorsPerSecond / traffic.requestsPerSecond,
   ),
-  trafficColumn("5xx", (traffic) =>
-    formatPercent(traffic.serverErrorsPerSecond / traffic.requestsPerSecond),
+  trafficColumn(
+    "5xx",
+    formatPercent,
+    (traffic) => traffic.serverErrorsPerSecond / traffic.requestsPerSecond,
   ),
-  trafficColumn("Median", (traffic) => formatLatency(traffic.latencyP50Seconds)),
-  trafficColumn("p99", (traffic) => formatLatency(traffic.latencyP99Seconds)),
+  trafficColumn("Median", formatLatency, (traffic) => traffic.latencyP50Seconds),
+  trafficColumn("p99", formatLatency, (traffic) => traffic.latencyP99Seconds),
 ];
 
 export function RouteTable({ routes }: { routes: RouteStatus[] }) {

@@ -6,10 +6,10 @@ import type { LogSnapshot } from "@/model/logs";
 import { Button } from "@/ui/Button";
 import { Card } from "@/ui/Card";
 import { SearchInput, Select, useUrlState } from "@/ui/fields";
-import { Loaded, Notice } from "@/ui/states";
 import { lazy } from "@/ui/lazy";
-import { downloadLogs, type LogSource, useLogs } from "./query";
+import { Loaded, Notice } from "@/ui/states";
 import { useTimeRange } from "@/ui/TimeRange";
+import { downloadLogs, type LogSource, useLogs } from "./query";
 
 const SEARCH_DELAY_MS = 300;
 
@@ -41,7 +41,11 @@ export function LogViewer({ name, source }: { name: string; source: LogSource })
           <option>stderr</option>
         </Select>
         <span class="row push-right">
-          <Button icon={TextWrapIcon} aria-pressed={wrap === "on"} onClick={() => setWrap(wrap === "on" ? "off" : "on")}>
+          <Button
+            icon={TextWrapIcon}
+            aria-pressed={wrap === "on"}
+            onClick={() => setWrap(wrap === "on" ? "off" : "on")}
+          >
             Wrap
           </Button>
           <Button
@@ -71,7 +75,7 @@ export function LogViewer({ name, source }: { name: string; source: LogSource })
             <LogLines
               lines={lines}
               search={search}
-wrap={wrap === "on"}
+              wrap={wrap === "on"}
               following={!paused}
               onFollowingChange={setFollowing}
             />

@@ -1,6 +1,5 @@
 // Reads logs for the viewer and for downloads.
 
-import { type TimeBounds, toTimestamps } from "@/ui/TimeRange";
 import { useState } from "preact/hooks";
 import { errorMessage, withRetries } from "@/api/errors";
 import { type Query, useAbortableEffect } from "@/api/hooks";
@@ -9,6 +8,7 @@ import { Containers, Control, type LogEntry } from "@/generated";
 import { plural } from "@/model/format";
 import { LogBuffer, type LogLimits, type LogLine, type LogSnapshot, toLogLine } from "@/model/logs";
 import { connection } from "@/state/watch";
+import { type TimeBounds, toTimestamps } from "@/ui/TimeRange";
 import { showToast } from "@/ui/Toasts";
 
 const VIEW_LIMITS: LogLimits = { lines: 20_000, characters: 8_000_000 };
@@ -19,7 +19,8 @@ const RENDER_DELAY_MS = 150;
 /** How long to wait for a first line before showing the log as empty. */
 const EMPTY_TIMEOUT_MS = 1000;
 
-export type LogSource = { stack: string } | { service: string } | { task: string } | { container: string; node: string };
+export type LogSource =
+  { stack: string } | { service: string } | { task: string } | { container: string; node: string };
 
 export interface LogQuery extends TimeBounds {
   source: LogSource;

@@ -1,4 +1,3 @@
-import { Message } from "@/ui/text";
 import { StethoscopeIcon } from "lucide-preact";
 import { useState } from "preact/hooks";
 import { api } from "@/api/client";
@@ -11,11 +10,12 @@ import { Button } from "@/ui/Button";
 import { Card } from "@/ui/Card";
 import { Empty, MissingNodes, Notices } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
+import { Message } from "@/ui/text";
 
 const COLUMNS: Column<Finding>[] = [
   {
     title: "Severity",
-sortKey: ({ severity }) => severity,
+    sortKey: ({ severity }) => severity,
     cell: ({ severity }) => {
       if (severity === FindingSeverity.ERROR) return <Badge tone="bad" label="Error" />;
       if (severity === FindingSeverity.WARNING) return <Badge tone="warning" label="Warning" />;

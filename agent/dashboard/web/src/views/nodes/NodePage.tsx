@@ -1,4 +1,3 @@
-import { ContainerTable } from "@/views/containers/ContainerTable";
 import { type Node, NodeState } from "@/generated";
 import { formatResources } from "@/model/format";
 import { paths } from "@/model/paths";
@@ -11,6 +10,7 @@ import { NotFound, Page } from "@/ui/Page";
 import { Notices } from "@/ui/states";
 import { Tabs } from "@/ui/Tabs";
 import { AlertNotices } from "@/views/alerts/AlertList";
+import { ContainerTable } from "@/views/containers/ContainerTable";
 import { EventTable } from "@/views/events/EventTable";
 import { TaskTable } from "@/views/tasks/TaskTable";
 import { Capacity } from "@/views/usage/Capacity";

@@ -1,19 +1,19 @@
 import { PlusIcon } from "lucide-preact";
-import { isAdmin } from "@/state/user";
-import { DialogButton } from "@/ui/Dialog";
-import { AddNodeDialog } from "./AddNodeDialog";
 import type { Node } from "@/generated";
 import { formatResources } from "@/model/format";
 import { nameOf } from "@/model/objects";
 import { cluster, tasksOfNode } from "@/state/cluster";
 import { isRunning, nodeRole, nodeStatus } from "@/state/status";
+import { isAdmin } from "@/state/user";
 import { Badge } from "@/ui/Badge";
 import { Card } from "@/ui/Card";
+import { DialogButton } from "@/ui/Dialog";
 import { Page } from "@/ui/Page";
 import { Notice } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
 import { NodeLink } from "@/ui/text";
 import { UsageCharts } from "@/views/usage/UsageCharts";
+import { AddNodeDialog } from "./AddNodeDialog";
 
 const roles = (node: Node) => (node.edge ? `${nodeRole(node)}, edge` : nodeRole(node));
 
@@ -44,7 +44,17 @@ function UpgradeNotice() {
 
 export function NodesPage() {
   return (
-    <Page title="Nodes" description="The hosts of the cluster." actions={isAdmin() && <DialogButton variant="primary" icon={PlusIcon} dialog={<AddNodeDialog />}>Add node</DialogButton>}>
+    <Page
+      title="Nodes"
+      description="The hosts of the cluster."
+      actions={
+        isAdmin() && (
+          <DialogButton variant="primary" icon={PlusIcon} dialog={<AddNodeDialog />}>
+            Add node
+          </DialogButton>
+        )
+      }
+    >
       <UpgradeNotice />
       <Card>
         <Table
@@ -52,7 +62,13 @@ export function NodesPage() {
           columns={COLUMNS}
           rowKey={({ id }) => id}
           searchText={(node) =>
-            [nameOf(node), nodeStatus(node).label, roles(node), node.status?.address, ...Object.entries(node.spec?.labels ?? {}).map((label) => label.join("="))].join(" ")
+            [
+              nameOf(node),
+              nodeStatus(node).label,
+              roles(node),
+              node.status?.address,
+              ...Object.entries(node.spec?.labels ?? {}).map((label) => label.join("=")),
+            ].join(" ")
           }
         />
       </Card>

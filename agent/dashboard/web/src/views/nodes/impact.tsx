@@ -110,7 +110,11 @@ export function RemoveDialog(props: { node: Node }) {
   const isManager = node.spec?.role === NodeRole.MANAGER;
   const remove: SubmitHandler = async (field) => {
     if (field("name") !== name) throw new Error(`Type ${name} to remove this node.`);
-    await api.control.removeNode({ node: node.id, force: field("force") !== "", acceptImpact: true });
+    await api.control.removeNode({
+      node: node.id,
+      force: field("force") !== "",
+      acceptImpact: true,
+    });
     navigate("/nodes");
     return `Removed ${name}`;
   };

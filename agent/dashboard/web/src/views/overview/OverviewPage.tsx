@@ -52,7 +52,11 @@ export function OverviewPage() {
           <Card
             title="Active alerts"
             actions={
-              alerts.length > MAX_ALERTS ? <Link href="/alerts">Show all {alerts.length}</Link> : <Link href="/alerts/history">Past alerts</Link>
+              alerts.length > MAX_ALERTS ? (
+                <Link href="/alerts">Show all {alerts.length}</Link>
+              ) : (
+                <Link href="/alerts/history">Past alerts</Link>
+              )
             }
           >
             <AlertList alerts={alerts} limit={MAX_ALERTS} />

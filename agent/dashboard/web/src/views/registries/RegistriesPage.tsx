@@ -19,7 +19,10 @@ const kind = PayloadKind.LOGIN;
 
 /** Returns the host of a registry's address or URL, as image names have it. */
 function registryHost(address: string): string {
-  const [host = ""] = address.trim().replace(/^\w+:\/\//, "").split("/");
+  const [host = ""] = address
+    .trim()
+    .replace(/^\w+:\/\//, "")
+    .split("/");
   return DOCKER_HUB_ALIASES.includes(host) ? "docker.io" : host;
 }
 
@@ -125,7 +128,12 @@ function RemoveDialog({ registry }: { registry: string }) {
     return `Removed the login for ${registry}`;
   };
   return (
-    <FormDialog title={`Remove the login for ${registry}?`} submitLabel="Remove" destructive onSubmit={remove}>
+    <FormDialog
+      title={`Remove the login for ${registry}?`}
+      submitLabel="Remove"
+      destructive
+      onSubmit={remove}
+    >
       <p>
         Running tasks continue. Nodes can no longer pull private images from this registry, except
         for services that were deployed with their own credentials.

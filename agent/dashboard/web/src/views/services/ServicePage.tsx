@@ -89,7 +89,11 @@ function UpdateProgress({ service: { update, counts } }: { service: LiveService 
         max={Number(counts.desired)}
         tone={paused ? "warning" : "busy"}
       />
-      {update.message && <p><Message text={update.message} /></p>}
+      {update.message && (
+        <p>
+          <Message text={update.message} />
+        </p>
+      )}
     </Card>
   );
 }

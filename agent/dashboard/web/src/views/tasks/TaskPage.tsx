@@ -61,7 +61,9 @@ function TaskProperties({ task }: { task: Task }) {
       <Property name="Desired state">{sentenceCase(TaskState[task.desiredState])}</Property>
       <Property name="Health check">{sentenceCase(Health[status?.health ?? Health.NONE])}</Property>
       <Property name="Exit code">{status?.exitCode}</Property>
-      <Property name="Details"><Message text={taskReason(task)} /></Property>
+      <Property name="Details">
+        <Message text={taskReason(task)} />
+      </Property>
     </Properties>
   );
 }

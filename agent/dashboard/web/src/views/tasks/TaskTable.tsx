@@ -20,7 +20,11 @@ const COLUMNS: Column<Task>[] = [
   { title: "Status", cell: (task) => <Badge {...taskStatus(task)} /> },
   { title: "Node", cell: ({ nodeId }) => (nodeId ? <NodeLink id={nodeId} /> : null) },
   { title: "Since", cell: ({ status }) => <Time value={status?.since} /> },
-  { title: "Details", kind: "text", cell: (task) => taskReason(task) ? <Message text={taskReason(task)} /> : null },
+  {
+    title: "Details",
+    kind: "text",
+    cell: (task) => (taskReason(task) ? <Message text={taskReason(task)} /> : null),
+  },
   {
     title: "Actions",
     kind: "actions",
