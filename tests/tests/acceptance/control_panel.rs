@@ -4,7 +4,7 @@
 use std::fs;
 use std::process::Command;
 
-use shoal_tests::{Agent, Registry, busybox_root, until, BrowserLab, serial_guard, skip};
+use shoal_tests::{Agent, BrowserLab, Registry, busybox_root, serial_guard, skip, until};
 
 const SCRIPT: &str = "control_panel.ts";
 

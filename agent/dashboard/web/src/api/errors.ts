@@ -1,3 +1,5 @@
+import { BinaryReader } from "@bufbuild/protobuf/wire";
+import { ErrorReason } from "@/generated";
 import { Code, ConnectError } from "@connectrpc/connect";
 
 const RETRY_INTERVAL_MS = 1000;
@@ -6,6 +8,27 @@ const RETRY_INTERVAL_MS = 1000;
 export function errorMessage(error: unknown): string {
   const { rawMessage, code } = ConnectError.from(error);
   return rawMessage || Code[code];
+}
+
+/** Returns the values of a length-delimited field of an encoded message. */
+function fieldValues(message: Uint8Array, field: number): Uint8Array[] {
+  const [reader, values] = [new BinaryReader(message), [] as Uint8Array[]];
+  while (reader.pos < reader.len) {
+    const [number, type] = reader.tag();
+    if (number === field) values.push(reader.bytes());
+    else reader.skip(type);
+  }
+  return values;
+}
+
+/** Returns the reason and the object name from the google.rpc.ErrorInfo of a failed unary call. */
+export function errorInfo(error: unknown): { reason?: ErrorReason; name?: string } {
+  const info = ConnectError.from(error).details.find((one) => "type" in one && one.type === "google.rpc.ErrorInfo");
+  if (!(info?.value instanceof Uint8Array)) return {};
+  const text = (message: Uint8Array, field: number) => new TextDecoder().decode(fieldValues(message, field)[0]);
+  // ErrorInfo has `reason = 1` and `metadata = 3`. A map entry has `key = 1` and `value = 2`.
+  const name = fieldValues(info.value, 3).find((entry) => text(entry, 1) === "name");
+  return { reason: ErrorReason[text(info.value, 1) as keyof typeof ErrorReason], name: name && text(name, 2) };
 }
 
 /** Returns whether repeating the failed call may succeed. */
