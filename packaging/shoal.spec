@@ -15,7 +15,7 @@ License: Apache-2.0
 AutoReqProv: no
 Requires: glibc >= %{shoal_glibc}
 Requires: (nftables or iptables)
-Recommends: restic
+Recommends: restic, git-core, openssh-clients
 Suggests: drbd-utils
 
 %description

@@ -24,10 +24,10 @@ LAYERS = {
     " < image image_update secrets_configs network node standalone_container deploy stack_history"
     " restore_point stack_clone view watch"
     " < access dispatch recovery stack_restore stack_rollout",
-    "agent/src": "host config < cluster < distribution < session metrics < api < server check < daemon",
+    "agent/src": "host config < cluster < distribution < session metrics < api < server check git_runner < daemon",
     "agent/engine/src": "host client_disconnect directory_size log_driver span"
     " < volume log_shipper task_logs < node"
-    " < container mirrors < task < standalone < helper < build backup check volume_steps < ops < grpc",
+    " < container mirrors < task < standalone < helper < build backup check git volume_steps < ops < grpc",
     "agent/image/src": "concurrency < oci < progress layer registry error < store < peers < signature"
     " < archive < local_images < transfer < build",
     "agent/network/src": "model < error journal < kernel < endpoint < floating overlay tunnel < firewall"

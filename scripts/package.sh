@@ -51,7 +51,7 @@ Section: admin
 Priority: optional
 Installed-Size: $(du -sk --exclude=DEBIAN "$root" | cut -f1)
 Depends: libc6 (>= $(required_glibc "$root")), nftables (>= 1.0.2) | iptables
-Recommends: restic
+Recommends: restic, git, openssh-client
 Suggests: wireguard-go, drbd-utils
 Description: runs containers on one host or many
  Replaces Docker Engine, Swarm and Compose: "agent" is the daemon of each node, with its own container

@@ -32,6 +32,7 @@ use crate::cluster::role::{ManagerSetup, RoleHandle};
 use crate::config::Config;
 use crate::distribution::image_p2p;
 use crate::distribution::registry::Registry;
+use crate::git_runner::LocalGitRunner;
 use crate::host::identity::Identity;
 use crate::host::{data_version, dir_lock, private_dirs, systemd};
 use crate::metrics::{self, Exporter};
@@ -83,7 +84,9 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
     let node = open_node(&config, &identity, listen, advertised.clone(), docker_sockets).await?;
     shoal_engine::check::spawn_monitor(node.clone());
     let managers = Managers::new(advertised.clone());
+    let git = LocalGitRunner::new(node.clone());
     let setup = ManagerSetup {
+        git: git.clone(),
         data_dir: config.data_dir.clone(),
         node: identity.node,
         info: node_info(&config, &node, listen),
@@ -131,6 +134,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
         credentials.clone(),
     );
     let api = UserApi::new(router, managers.clone(), role.clone(), node.name.clone());
+    git.connect(api.clone());
 
     let mirrors = Mirrors::spawn(node.clone());
     let mut tasks = Tasks::new(node.clone());

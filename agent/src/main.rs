@@ -6,6 +6,7 @@ mod cluster;
 mod config;
 mod daemon;
 mod distribution;
+mod git_runner;
 mod host;
 mod metrics;
 mod server;

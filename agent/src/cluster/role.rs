@@ -33,6 +33,7 @@ pub(crate) struct ManagerSetup {
     pub(crate) address: watch::Receiver<String>,
     /// Time without a leader before an election starts.
     pub(crate) election_timeout: Option<Duration>,
+    pub(crate) git: Arc<dyn shoal_manager::git::GitRunner>,
 }
 
 /// The node's current role.
@@ -259,6 +260,7 @@ impl RoleHandle {
             credentials: credentials.clone(),
             key: part.key.clone(),
             election_timeout: self.setup.election_timeout,
+            git: Some(Arc::clone(&self.setup.git)),
         })
         .await?;
         let manager = Arc::new(manager);

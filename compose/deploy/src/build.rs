@@ -1,6 +1,7 @@
 //! Selects the images that a project builds, and makes its services use the results.
 
 mod base_image_order;
+mod context_writer;
 mod job;
 mod schedule;
 
@@ -17,7 +18,8 @@ use shoal_rpc::client::Client;
 
 use crate::stored_source::fingerprint;
 use crate::{DeployError, ProjectSource};
-pub use job::{BuildContext, Job, SshSocket, jobs};
+pub use context_writer::{ContextWriter, is_cached};
+pub use job::{BuildContext, Job, MAX_SECRET_BYTES, SshSocket, is_supported_cache, is_url, jobs};
 pub use schedule::{BuildError, ProgressSender, run};
 
 /// The policy for building images during a deploy.

@@ -7,13 +7,16 @@
 //! 3. [`deploy`] distributes mounted project files, resolves image tags to digests and submits the
 //!    stack. [`plan`] only reports what that would change.
 //!
-//! [`upload`] takes these steps for a project that arrives through the API.
+//! [`upload`] takes these steps for a project that arrives through the API, and [`checkout`] for a
+//! commit of a Git source.
 //!
 //! Files, variables, credentials and build contexts come only from a [`ProjectSource`], never from
 //! this process's disk or environment. The crate neither prints nor prompts: it emits [`Event`]s
 //! and returns [`DeployError`]s.
 
 pub mod build;
+pub mod checkout;
+pub mod default_files;
 mod error;
 mod event;
 pub mod pin_images;
@@ -32,7 +35,7 @@ pub use project::{load, read_files};
 pub use project_mounts::tree_digest;
 pub use project_source::{
     ArchiveWriter, CredentialLookup, FileVisitor, MAX_TREE_SIZE, ProjectSource, SourceError,
-    TreeError,
+    TREE_ENTRY_OVERHEAD, TreeError,
 };
 pub use stored_source::{absolute, relative, shorten_paths};
 pub use submit::{DeployOptions, DeployState, credentials_to_send, deploy, plan};

@@ -36,6 +36,7 @@ use changes::MountChanges;
 pub(crate) use changes::list_changes;
 pub(crate) use merge::Merges;
 use plan::{Delivery, Location};
+pub(crate) use remote::HashWriter;
 use seed::Seed;
 
 /// Maximum total size in bytes of the project files copied for a stack, bounded by the request size

@@ -5,13 +5,15 @@ use std::io;
 use std::time::SystemTime;
 
 use shoal_compose::{LoadOptions, ServiceBuild, SourceFile, Stack};
-use shoal_proto::v1::{FileTree, RegistryAuth, StackSource};
+use shoal_proto::v1::{FileTree, GitCommit, RegistryAuth, StackSource};
 
 use crate::build::{BuildContext, Job};
 
 /// Maximum size in bytes of a file tree that is copied to the nodes. It is slightly below the
 /// managers' payload limit.
 pub const MAX_TREE_SIZE: usize = 1000 * 1024;
+/// Upper bound in bytes on the encoded metadata of an entry in such a tree, excluding its path.
+pub const TREE_ENTRY_OVERHEAD: usize = 48;
 
 /// An error whose type depends on the [`ProjectSource`].
 pub type SourceError = Box<dyn std::error::Error + Send + Sync>;
@@ -50,6 +52,11 @@ pub trait ProjectSource: Sync {
 
     /// Returns the digest of the image to use instead of running the build with this fingerprint.
     fn pinned_image(&self, _build: &ServiceBuild, _fingerprint: &str) -> Option<&str> {
+        None
+    }
+
+    /// Returns the number of the sync and its commit, if a Git source deploys the project.
+    fn git_sync(&self) -> Option<(u64, GitCommit)> {
         None
     }
 

@@ -51,6 +51,7 @@ pub(crate) fn capture(
         payload_files: payload_files.collect(),
         mounts: Vec::new(),
         uploaded: false,
+        commit: source.git_sync().map(|(_, commit)| commit),
         builds: builds.collect(),
     }
 }

@@ -227,6 +227,7 @@ async fn prepare(
         volume_replicas: options.volume_replicas.into(),
         expected_revision: options.expected_revision,
         source: Some(stored),
+        git_sync: source.git_sync().map_or(0, |(number, _)| number),
     };
     Ok(Prepared { request, mounts, private })
 }

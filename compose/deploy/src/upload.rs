@@ -3,7 +3,8 @@
 //! It calls the API with the caller's permissions, as `ctl` would. An upload is untrusted: its paths
 //! only select among its own files, and `limits` and [`trial`] bound what it may cost.
 
-mod limits;
+mod environment;
+pub(crate) mod limits;
 mod load;
 mod source;
 pub mod trial;
@@ -23,8 +24,10 @@ use crate::pin_images::ResolvePolicy;
 use crate::stored_source::relative;
 use crate::stored_source::variables::hidden_values;
 use crate::{DeployError, DeployOptions, DeployState, Event};
+pub(crate) use environment::Environment;
 use limits::Admission;
 use load::{Loaded, Loader};
+pub(crate) use load::{PARSER, PARSER_STACK_BYTES};
 
 type Reply<T> = Result<Response<T>, Status>;
 
@@ -104,7 +107,10 @@ impl Projects for ProjectService {
     }
 }
 
-fn deploy_options(options: Option<ProjectOptions>, state: &DeployState) -> DeployOptions {
+pub(crate) fn deploy_options(
+    options: Option<ProjectOptions>,
+    state: &DeployState,
+) -> DeployOptions {
     let options = options.unwrap_or_default();
     DeployOptions {
         cutover: None,

@@ -93,7 +93,7 @@ impl StateRepository {
         Box::pin(async move {
             let Self { node, location, secrets } = self;
             let scratch = Scratch::new(&node.data_dir);
-            let dir = scratch.subdir("state")?;
+            let dir = scratch.subdir("state").map_err(BackupError::from)?;
             super::extract(node, location, secrets, snapshot, &[STATE_FILE], &dir).await?;
             Ok(tokio::fs::read(dir.join(STATE_FILE)).await?)
         })
@@ -118,7 +118,7 @@ impl StateRepository {
             }
             let paths: Vec<&str> = paths.iter().map(String::as_str).collect();
             let scratch = Scratch::new(&node.data_dir);
-            let dir = scratch.subdir("state")?;
+            let dir = scratch.subdir("state").map_err(BackupError::from)?;
             super::extract(node, location, secrets, snapshot, &paths, &dir).await?;
             images::restore(node, &dir).await
         })
@@ -160,7 +160,7 @@ impl StateRepository {
         let mut earlier = labels::backups(backup.snapshots().await?);
 
         let scratch = Scratch::new(&self.node.data_dir);
-        let dir = scratch.subdir("state")?;
+        let dir = scratch.subdir("state").map_err(BackupError::from)?;
         let mut saved = images::write(&self.node, &job, &dir).await?;
         tokio::fs::write(dir.join(STATE_FILE), state).await?;
         let missing = job.images.iter().filter(|one| saved.missing_images.contains_key(&one.name));

@@ -145,5 +145,12 @@ fn programs() -> Vec<Finding> {
         let fix = format!("run \"apt install {name}\" or \"dnf install {name}\"");
         Programs.note(problem, fix).lacking(feature)
     };
-    missing.map(finding).collect()
+    let lacks_ssh = ["ssh", "ssh-keyscan"].into_iter().any(|name| find_program(name).is_none());
+    let ssh = lacks_ssh.then(|| {
+        Programs.note(
+            "the OpenSSH client is not installed, which Git repositories with SSH URLs need",
+            "run \"apt install openssh-client\" or \"dnf install openssh-clients\"",
+        )
+    });
+    missing.map(finding).chain(ssh).collect()
 }

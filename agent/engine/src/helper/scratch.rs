@@ -40,7 +40,10 @@ impl Scratch {
 impl Drop for Scratch {
     fn drop(&mut self) {
         let path = std::mem::take(&mut self.0);
-        shoal_spawn::blocking(move || remove(&path));
+        // Without a runtime, the agent is stopping, and its successor cleans up.
+        if tokio::runtime::Handle::try_current().is_ok() {
+            shoal_spawn::blocking(move || remove(&path));
+        }
     }
 }
 

@@ -10,6 +10,24 @@ use shoal_proto::v1::BuildSpec;
 use super::{base_image_order, image_of};
 use crate::{DeployError, ProjectSource};
 
+/// Maximum size of a build secret, as in BuildKit.
+pub const MAX_SECRET_BYTES: usize = 500 << 10;
+
+/// Returns whether Docker treats `text` as a remote context (moby,
+/// `builder/remotecontext/urlutil`).
+#[must_use]
+pub fn is_url(text: &str) -> bool {
+    const PREFIXES: [&str; 6] = ["http://", "https://", "git://", "ssh://", "git@", "github.com/"];
+    PREFIXES.iter().any(|prefix| text.starts_with(prefix))
+}
+
+/// Returns whether the builder supports the type of an entry in `cache_from` or `cache_to`.
+#[must_use]
+pub fn is_supported_cache(text: &str) -> bool {
+    let kind = text.split(',').find_map(|field| field.strip_prefix("type="));
+    matches!(kind, None | Some("registry" | "inline"))
+}
+
 /// A build context as a [`ProjectSource`] represents it.
 pub trait BuildContext: Clone {
     /// Returns a context that consists of an image's files.

@@ -263,7 +263,7 @@ impl<S: ProjectSource> Finder<'_, S> {
     }
 }
 
-pub(super) struct HashWriter(pub(super) Sha256);
+pub(crate) struct HashWriter(pub(crate) Sha256);
 
 impl Write for HashWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {

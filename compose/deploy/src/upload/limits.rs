@@ -60,7 +60,7 @@ pub(super) fn check_path(path: &str) -> Result<(), Status> {
 }
 
 /// Checks a project before it is parsed.
-pub(super) fn check_project(project: &ComposeProject) -> Result<(), Status> {
+pub(crate) fn check_project(project: &ComposeProject) -> Result<(), Status> {
     check("files", project.files.len(), MAX_ITEMS)?;
     check("variables", project.variables.len(), MAX_ITEMS)?;
     check("compose files", project.compose_files.len(), MAX_SELECTED)?;
@@ -81,7 +81,7 @@ pub(super) fn check_profiles(count: usize) -> Result<(), Status> {
 }
 
 /// Checks a parsed project. Later steps compare its objects in pairs.
-pub(super) fn check_stack(stack: &Stack) -> Result<(), Status> {
+pub(crate) fn check_stack(stack: &Stack) -> Result<(), Status> {
     let spec = &stack.spec;
     let services = || spec.services.iter().filter_map(|service| service.spec.as_ref());
     let containers = services().filter_map(|service| service.task.as_ref()?.container.as_ref());

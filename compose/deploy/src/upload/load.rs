@@ -17,10 +17,10 @@ const DIRECTORY: &str = "/uploaded-project";
 /// `StackSpec::source` of a stack that has no other.
 const SOURCE_ID: &str = "upload";
 /// Stack size of the parser's thread. It must exceed the stack size of the trial.
-const PARSER_STACK_BYTES: usize = 32 << 20;
+pub(crate) const PARSER_STACK_BYTES: usize = 32 << 20;
 
 /// Keeps parsing to one core.
-static PARSER: Semaphore = Semaphore::const_new(1);
+pub(crate) static PARSER: Semaphore = Semaphore::const_new(1);
 
 /// A project that is ready to be planned or deployed.
 pub(super) struct Loaded {
@@ -97,7 +97,7 @@ impl Loader {
         let (sender, result) = oneshot::channel();
         let thread = std::thread::Builder::new().name("compose".to_owned());
         let started = thread.stack_size(PARSER_STACK_BYTES).spawn(move || {
-            let tried = trial::check(&name, &source).map_err(DeployError::from);
+            let tried = trial::check(&name, &source, None).map_err(DeployError::from);
             drop(sender.send(tried.and_then(|()| Upload::parse(&name, source))));
             drop(permit);
         });

@@ -6,16 +6,17 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use prost::Message;
-use shoal_compose::{Diagnostic, LoadOptions, ServiceBuild, SourceFile, Stack, clean_path, dotenv};
+use shoal_compose::{LoadOptions, ServiceBuild, SourceFile, Stack, clean_path};
 use shoal_proto::v1::file_entry::Content;
 use shoal_proto::v1::{
     ComposeProject, FileEntry, FileTree, ProjectFile, RegistryAuth, SourceMount, StackSource,
 };
 use tonic::Status;
 
+use super::environment::{Environment, invalid};
 use super::limits::{self, MAX_READ_BYTES};
 use crate::build::{BuildContext, Job};
-use crate::stored_source::{DISABLE_ENV_FILE, ENV_FILE, absolute, relative};
+use crate::stored_source::{absolute, relative};
 use crate::{
     ArchiveWriter, DeployError, FileVisitor, MAX_TREE_SIZE, ProjectSource, SourceError, TreeError,
 };
@@ -27,11 +28,9 @@ pub(super) struct Upload {
     /// The files by absolute path.
     files: BTreeMap<String, ProjectFile>,
     compose_files: Vec<SourceFile>,
-    variables: BTreeMap<String, String>,
+    environment: Environment,
     /// The request's variables, without those of the env files.
     overrides: BTreeMap<String, String>,
-    env_files: Vec<SourceFile>,
-    profiles: Vec<String>,
     /// Paths of the files that the parser has read.
     texts: BTreeSet<String>,
     bytes_read: AtomicUsize,
@@ -43,10 +42,9 @@ impl Upload {
         let mut upload = Self::new(&source.project.take().unwrap_or_default(), source)?;
         let stack = crate::load(&upload, Some(name).filter(|name| !name.is_empty()))?;
         limits::check_stack(&stack)?;
-        let read = stack
-            .texts
-            .keys()
-            .chain(upload.compose_files.iter().chain(&upload.env_files).map(|file| &file.path));
+        let read = stack.texts.keys().chain(
+            upload.compose_files.iter().chain(&upload.environment.files).map(|file| &file.path),
+        );
         upload.texts = read.map(|path| clean_path(path)).collect();
         Ok((upload, stack))
     }
@@ -57,10 +55,8 @@ impl Upload {
             deployed,
             files: BTreeMap::new(),
             compose_files: Vec::new(),
-            variables: project.variables.clone(),
+            environment: Environment::default(),
             overrides: project.variables.clone(),
-            env_files: Vec::new(),
-            profiles: project.profiles.clone(),
             texts: BTreeSet::new(),
             bytes_read: AtomicUsize::new(0),
         };
@@ -77,35 +73,8 @@ impl Upload {
             let text = upload.read_text(&path).map_err(|error| invalid(&path, 1, error))?;
             upload.compose_files.push(SourceFile::new(path, text));
         }
-        upload.read_env_files(&project.env_files)?;
-        if let (true, Some(list)) =
-            (upload.profiles.is_empty(), upload.variables.get("COMPOSE_PROFILES"))
-        {
-            let names = list.split(',').map(str::trim).filter(|name| !name.is_empty());
-            limits::check_profiles(names.clone().count())?;
-            upload.profiles = names.map(str::to_owned).collect();
-        }
+        upload.environment = Environment::read(&dir, project, &|path| upload.read_text(path))?;
         Ok(upload)
-    }
-
-    fn read_env_files(&mut self, names: &[String]) -> Result<(), DeployError> {
-        let dir = &self.deployed.directory;
-        let mut paths: Vec<String> = names.iter().map(|name| absolute(dir, name)).collect();
-        let switch = self.variables.get(DISABLE_ENV_FILE).map(String::as_str);
-        if paths.is_empty() && !matches!(switch, Some("1" | "true")) {
-            paths
-                .extend(Some(absolute(dir, ENV_FILE)).filter(|path| self.files.contains_key(path)));
-        }
-        let mut all = BTreeMap::new();
-        for path in paths {
-            let text = self.read_text(&path).map_err(|error| invalid(&path, 1, error))?;
-            dotenv::parse(&text, &mut all, &|name| self.variables.get(name).cloned())
-                .map_err(|error| invalid(&path, error.line, error.source))?;
-            self.env_files.push(SourceFile::new(path, text));
-        }
-        all.append(&mut self.variables);
-        self.variables = all;
-        Ok(())
     }
 
     fn deployed_mount(&self, path: &str) -> Option<&SourceMount> {
@@ -168,12 +137,6 @@ fn not_uploaded() -> io::Error {
     io::Error::new(ErrorKind::NotFound, "the file is not part of the upload")
 }
 
-fn invalid(path: &str, line: usize, problem: impl ToString) -> DeployError {
-    let (file, message) = (path.to_owned(), problem.to_string());
-    let error = Diagnostic { file, line, column: 1, message, source_line: String::new() };
-    DeployError::InvalidProject { errors: error.into() }
-}
-
 /// Uploads have no build contexts.
 impl BuildContext for () {
     fn image(_: String) {}
@@ -187,17 +150,11 @@ impl ProjectSource for Upload {
     }
 
     fn load_options<'a>(&'a self, name: Option<&'a str>) -> LoadOptions<'a> {
-        LoadOptions {
-            project_name: name,
-            default_name: "",
-            working_dir: &self.deployed.directory,
-            environment: &self.variables,
-            profiles: &self.profiles,
-        }
+        self.environment.load_options(name, &self.deployed.directory)
     }
 
     fn env_files(&self) -> Vec<SourceFile> {
-        self.env_files.clone()
+        self.environment.files.clone()
     }
 
     fn overrides(&self) -> Option<&BTreeMap<String, String>> {
@@ -206,11 +163,6 @@ impl ProjectSource for Upload {
 
     fn pinned_image(&self, _: &ServiceBuild, fingerprint: &str) -> Option<&str> {
         Some(&self.deployed.builds.iter().find(|old| old.fingerprint == fingerprint)?.digest)
-    }
-
-    fn build_inputs(&self, build: &ServiceBuild) -> Option<&str> {
-        let own = crate::stored_source::fingerprint(build);
-        Some(&self.deployed.builds.iter().find(|old| old.fingerprint == own)?.inputs)
     }
 
     fn read_text(&self, path: &str) -> io::Result<String> {

@@ -1,9 +1,10 @@
-//! Parses an upload in a child process with resource limits, before the agent parses it itself.
+//! Parses an upload or a commit in a child process with resource limits, before the agent does.
 //!
 //! Compose has many ways to multiply its input, and a panic or stack overflow would abort the
 //! manager. Parsing is deterministic, so a project that passes the trial is safe to parse again.
 
 use std::io::{self, Read, Write};
+use std::os::fd::{AsFd, OwnedFd};
 use std::process::{Command, Stdio};
 
 use prost::Message;
@@ -12,6 +13,7 @@ use shoal_proto::v1::StackSource;
 use tonic::Status;
 
 use super::source::Upload;
+use crate::checkout::Checkout;
 
 /// The argument with which the current executable must call [`run`].
 pub const SUBCOMMAND: &str = "compose-trial";
@@ -20,7 +22,8 @@ const MAX_MEMORY_BYTES: u64 = 192 << 20;
 const MAX_CPU_SECONDS: u64 = 5;
 const STACK_BYTES: usize = 8 << 20;
 
-/// Parses the upload on stdin, and discards the result.
+/// Parses the project on stdin, and discards the result. The archive of a commit takes the place of
+/// stdout, because a child process inherits no other descriptors.
 ///
 /// # Errors
 /// Fails if the limits cannot be set or the input cannot be read.
@@ -34,25 +37,42 @@ pub fn run() -> io::Result<()> {
     io::stdin().read_to_end(&mut input)?;
     let mut rest = input.as_slice();
     let name = String::decode_length_delimited(&mut rest)?;
+    let is_commit = bool::decode_length_delimited(&mut rest)?;
+    let archive = is_commit.then(|| io::stdout().as_fd().try_clone_to_owned()).transpose()?;
     let source = StackSource::decode(rest)?;
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
-    let parser = thread.spawn(move || drop(Upload::parse(&name, source)))?;
+    let parser = thread.spawn(move || match archive {
+        Some(archive) => {
+            // Choosing the variables to store parses the env files many times.
+            if let Ok((checkout, stack)) = Checkout::parse(&name, source, archive, None) {
+                crate::stored_source::capture(&checkout, &stack, true);
+            }
+        }
+        None => drop(Upload::parse(&name, source)),
+    })?;
     parser.join().map_err(|_| io::Error::other("the parser panicked"))
 }
 
-/// Blocks until a child process has parsed the upload within the limits.
-pub(super) fn check(name: &str, source: &StackSource) -> Result<(), Status> {
+/// Blocks until a child process has parsed the upload, or the commit in `archive`, within the limits.
+pub(crate) fn check(
+    name: &str,
+    source: &StackSource,
+    archive: Option<OwnedFd>,
+) -> Result<(), Status> {
     let failed =
         |error: io::Error| Status::resource_exhausted(format!("cannot run the parser: {error}"));
+    let is_commit = archive.is_some().encode_length_delimited_to_vec();
     let mut command = Command::new("/proc/self/exe");
     command
         .arg(SUBCOMMAND)
         .env_clear()
         .stdin(Stdio::piped())
-        .stdout(Stdio::null())
+        .stdout(archive.map_or_else(Stdio::null, Stdio::from))
         .stderr(Stdio::null());
     let mut child = command.spawn().map_err(failed)?;
-    let input = [name.to_owned().encode_length_delimited_to_vec(), source.encode_to_vec()].concat();
+    let input =
+        [name.to_owned().encode_length_delimited_to_vec(), is_commit, source.encode_to_vec()]
+            .concat();
     let is_sent = child.stdin.take().is_some_and(|mut stdin| stdin.write_all(&input).is_ok());
     match child.wait().map_err(failed)?.success() && is_sent {
         true => Ok(()),

@@ -10,6 +10,8 @@ use std::sync::Arc;
 
 use anyhow::{Context, anyhow, bail};
 use parking_lot::Mutex;
+pub(in crate::command) use shoal_deploy::build::is_url;
+use shoal_deploy::default_files::DOCKERFILES;
 use shoal_files::platform::file_id;
 use shoal_files::{SafeDir, split};
 use shoal_proto::v1::build_context::Source as Wire;
@@ -17,8 +19,6 @@ use shoal_proto::v1::{BuildContext, ClientFile};
 
 use crate::host::untrusted_path::{UntrustedDirs, is_symlink_escape, read_all};
 
-/// Default Dockerfile names, in lookup order.
-const DEFAULT_DOCKERFILES: [&str; 3] = ["Dockerfile", "dockerfile", "Containerfile"];
 /// Maximum Dockerfile size in bytes.
 const MAX_DOCKERFILE_BYTES: u64 = 4 << 20;
 /// Number of bytes needed to detect an archive (tar(5), "Header").
@@ -149,13 +149,6 @@ impl Source {
     }
 }
 
-/// Returns whether Docker treats `text` as a remote context (moby,
-/// `builder/remotecontext/urlutil`).
-pub(in crate::command) fn is_url(text: &str) -> bool {
-    const PREFIXES: [&str; 6] = ["http://", "https://", "git://", "ssh://", "git@", "github.com/"];
-    PREFIXES.iter().any(|prefix| text.starts_with(prefix))
-}
-
 /// The Dockerfile of a build.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(in crate::command) struct Dockerfile {
@@ -181,7 +174,7 @@ impl Dockerfile {
         let file = match file {
             Some(file) => file,
             None => {
-                let found = DEFAULT_DOCKERFILES.into_iter().find(|name| dir.join(name).exists());
+                let found = DOCKERFILES.into_iter().find(|name| dir.join(name).exists());
                 found.map(Path::new).ok_or_else(|| {
                     anyhow!("there is no Dockerfile in {}; specify one with -f", dir.display())
                 })?

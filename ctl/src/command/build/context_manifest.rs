@@ -7,6 +7,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::time::{Duration, SystemTime};
 
 use rustix::fs::FileType;
+use shoal_deploy::build::is_cached;
 use shoal_files::{Entry, has_reliable_ctime, kind};
 use shoal_proto::v1::{CachedFiles, ListedFile};
 
@@ -44,11 +45,8 @@ pub(super) struct CachedVersions(HashMap<Vec<u8>, (Vec<u8>, bool)>);
 
 impl CachedVersions {
     pub(super) fn new(list: &[ListedFile], response: &CachedFiles) -> Self {
-        let is_cached = |number: usize| {
-            response.bits.get(number / 8).is_some_and(|bits| bits & (1 << (number % 8)) != 0)
-        };
         // Send all hard links of a file together, or the agent would create separate files.
-        let missing = list.iter().enumerate().filter(|(number, _)| !is_cached(*number));
+        let missing = list.iter().enumerate().filter(|(number, _)| !is_cached(response, *number));
         let missing: HashSet<_> = missing.map(|(_, file)| &file.version).collect();
         let known = list.iter().filter(|file| !file.version.is_empty()).map(|file| {
             (file.path.clone(), (file.version.clone(), !missing.contains(&file.version)))

@@ -358,8 +358,7 @@ fn host(text: &str) -> anyhow::Result<String> {
 /// is always used.
 pub(in crate::command) fn caches(option: &str, given: &[String]) -> Vec<String> {
     let is_known = |text: &&String| {
-        let kind = text.split(',').find_map(|field| field.strip_prefix("type="));
-        let is_known = matches!(kind, None | Some("registry" | "inline"));
+        let is_known = shoal_deploy::build::is_supported_cache(text);
         if !is_known {
             output::note(format!(
                 "warning: {option} {text} has no effect: the node's cache is always used; for an \

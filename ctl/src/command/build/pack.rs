@@ -1,25 +1,20 @@
 //! Uploads context directories as tar archives to an agent that cannot read them in place. Files
 //! excluded by `.dockerignore` or cached by the agent are omitted.
 
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 use std::sync::mpsc::Receiver;
 
 use anyhow::{anyhow, bail};
 use rustix::fs::FileType;
+use shoal_deploy::build::ContextWriter;
 use shoal_dockerfile::{Ignore, Matches};
 use shoal_files::{Entry, Packer, Walk, kind};
-use shoal_proto::v1::build_request::Request;
-use shoal_proto::v1::{BuildRequest, CachedFiles, ContextArchive, ContextList, ListedFile};
+use shoal_proto::v1::{BuildRequest, CachedFiles};
 use tokio::sync::mpsc::Sender;
 
 use super::context::{ContextDir, Contexts, Source};
 use super::context_manifest::{CachedVersions, manifest_entry};
-
-/// Target size in bytes of an archive message.
-const CHUNK_SIZE: usize = 128 << 10;
-/// Maximum number of manifest entries per message. A path can be up to 4 KiB.
-const MAX_MANIFEST_BATCH: usize = 500;
 
 /// Uploads the local contexts in sequence, blocking the calling thread. `responses` receives the
 /// agent's responses to manifests. `no_cache` disregards the agent's cached files.
@@ -35,8 +30,7 @@ pub(super) fn send(
     no_cache: bool,
 ) -> anyhow::Result<()> {
     for (name, source) in contexts {
-        let mut messages =
-            ContextWriter { context: name, requests, buffer: Vec::with_capacity(CHUNK_SIZE) };
+        let mut messages = ContextWriter::new(name, requests);
         let sent = match source {
             Source::Dir(context_dir) => send_dir(context_dir, &mut messages, responses, no_cache),
             Source::Archive(archive) => match archive.take() {
@@ -144,57 +138,12 @@ fn with_path(path: &Path, error: io::Error) -> io::Error {
     }
 }
 
-/// A writer that streams one context as build request messages.
-struct ContextWriter<'a> {
-    context: &'a str,
-    requests: &'a Sender<BuildRequest>,
-    buffer: Vec<u8>,
-}
-
-impl ContextWriter<'_> {
-    fn send(&mut self) -> io::Result<()> {
-        let data = std::mem::take(&mut self.buffer).into();
-        let archive = ContextArchive { context: self.context.to_owned(), data };
-        self.request(Request::Archive(archive))
-    }
-
-    fn list(&self, files: &[ListedFile]) -> io::Result<()> {
-        files.chunks(MAX_MANIFEST_BATCH).chain([&[][..]]).try_for_each(|files| {
-            let (context, files) = (self.context.to_owned(), files.to_vec());
-            self.request(Request::List(ContextList { context, files }))
-        })
-    }
-
-    fn request(&self, request: Request) -> io::Result<()> {
-        let message = BuildRequest { request: Some(request) };
-        self.requests.blocking_send(message).map_err(|_| ErrorKind::BrokenPipe.into())
-    }
-
-    /// Flushes the buffer and sends the empty message that terminates the context.
-    fn finish(mut self) -> io::Result<()> {
-        self.flush()?;
-        self.send()
-    }
-}
-
-impl Write for ContextWriter<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.buffer.extend_from_slice(bytes);
-        if self.buffer.len() >= CHUNK_SIZE {
-            self.flush()?;
-        }
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        if self.buffer.is_empty() { Ok(()) } else { self.send() }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::fs;
     use std::os::unix::fs::symlink;
+
+    use shoal_proto::v1::build_request::Request;
 
     use super::*;
 

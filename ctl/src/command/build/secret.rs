@@ -8,6 +8,7 @@ use std::path::Path;
 
 use anyhow::{Context, anyhow, bail};
 use rustix::fs::FileType;
+use shoal_deploy::build::MAX_SECRET_BYTES;
 use shoal_deploy::build::SshSocket;
 use shoal_files::kind;
 use shoal_proto::v1::BuildSecret;
@@ -15,8 +16,6 @@ use shoal_proto::v1::BuildSecret;
 use crate::command::container::mount::fields;
 use crate::host::untrusted_path::{ResolveMode, UntrustedDirs};
 
-/// Maximum size of a build secret in bytes, as in Docker.
-const MAX_SECRET_BYTES: usize = 500 << 10;
 /// Environment variable that holds the SSH agent's socket path (ssh-agent(1)).
 const SSH_AUTH_SOCK: &str = "SSH_AUTH_SOCK";
 

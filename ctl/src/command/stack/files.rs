@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use clap::Args;
 use shoal_compose::{Diagnostic, LoadOptions, SourceFile, Stack, is_remote_file};
+use shoal_deploy::default_files::{COMPOSE_FILES, OVERRIDE_FILES, files_from_env};
 
 use super::exported::{Exported, MANIFEST};
 use super::git::ProjectFiles;
@@ -21,20 +22,6 @@ use crate::host::untrusted_path::{UntrustedDirs, read_text};
 use crate::host::working_dir::WorkingDir;
 use crate::ui::output;
 pub(crate) use compose_origin::ComposeOrigin;
-
-/// Default file names, tried in order in the working directory and its ancestors (Compose
-/// Specification, "Compose file").
-const DEFAULT_FILES: [&str; 4] =
-    ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
-
-/// Override file names. The first that exists is merged over the default file (Compose
-/// Specification, "Merge").
-const OVERRIDES: [&str; 4] = [
-    "compose.override.yml",
-    "compose.override.yaml",
-    "docker-compose.override.yml",
-    "docker-compose.override.yaml",
-];
 
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct Files {
@@ -207,7 +194,7 @@ impl Files {
                 .dir
                 .ancestors()
                 .find(|dir| {
-                    DEFAULT_FILES.iter().chain([&MANIFEST]).any(|name| dir.join(name).exists())
+                    COMPOSE_FILES.iter().chain([&MANIFEST]).any(|name| dir.join(name).exists())
                 })
                 .map(Path::to_path_buf),
             false => self.dir_of(&cwd, &self.file).ok(),
@@ -347,23 +334,15 @@ pub(super) fn open_discovered(path: &Path) -> io::Result<File> {
     project(path).open_implicit_file(path)
 }
 
-/// Returns the files listed in `COMPOSE_FILE`, if it is set.
-fn files_from_env(environment: &Variables) -> Option<Vec<PathBuf>> {
-    let non_empty = |name: &str| environment.get(name).filter(|text| !text.is_empty());
-    let separator = non_empty("COMPOSE_PATH_SEPARATOR").map_or(":", String::as_str);
-    let files = non_empty("COMPOSE_FILE")?.split(separator).filter(|file| !file.is_empty());
-    Some(files.map(PathBuf::from).collect())
-}
-
 /// Finds the compose files to use when `-f` is omitted.
 fn discover_files(cwd: &Path, environment: &Variables) -> anyhow::Result<Vec<PathBuf>> {
     if let Some(files) = files_from_env(environment) {
-        return Ok(files);
+        return Ok(files.into_iter().map(PathBuf::from).collect());
     }
     for dir in cwd.ancestors() {
-        let Some(file) = first_existing(dir, &DEFAULT_FILES) else { continue };
+        let Some(file) = first_existing(dir, &COMPOSE_FILES) else { continue };
         let short = |path: PathBuf| path.strip_prefix(cwd).map(Path::to_path_buf).unwrap_or(path);
-        let files = [Some(file), first_existing(dir, &OVERRIDES)];
+        let files = [Some(file), first_existing(dir, &OVERRIDE_FILES)];
         return Ok(files.into_iter().flatten().map(short).collect());
     }
     Err(NoComposeFile.into())

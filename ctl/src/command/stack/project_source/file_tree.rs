@@ -7,16 +7,13 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use rustix::fs::{Dir, FileType, Stat, fstat};
-use shoal_deploy::{MAX_TREE_SIZE, TreeError};
+use shoal_deploy::{MAX_TREE_SIZE, TREE_ENTRY_OVERHEAD, TreeError};
 use shoal_files::{SafeDir, kind, regular_at};
 use shoal_proto::Timestamp;
 use shoal_proto::v1::file_entry::Content;
 use shoal_proto::v1::{FileEntry, FileTree};
 
 use crate::host::untrusted_path::ResolvedPath;
-
-/// Upper bound in bytes on an entry's encoded metadata, excluding its path.
-const ENTRY_OVERHEAD: usize = 48;
 
 /// Reads a file or directory, preserving the symlinks inside it.
 ///
@@ -123,7 +120,7 @@ impl Reader {
         let name_size = name.as_os_str().len();
         self.remaining = self
             .remaining
-            .checked_sub(size + name_size + ENTRY_OVERHEAD)
+            .checked_sub(size + name_size + TREE_ENTRY_OVERHEAD)
             .ok_or(TreeError::TooLarge)?;
         let (seconds, nanos) = (found.st_mtime as i64, found.st_mtime_nsec as i32);
         self.entries.push(FileEntry {
@@ -183,7 +180,7 @@ mod tests {
     fn rejects_oversized_trees_and_special_files() {
         let dir = tempfile::tempdir().unwrap();
         let path = |name: &str| dir.path().join(name);
-        fs::write(path("most"), vec![0; MAX_TREE_SIZE - ENTRY_OVERHEAD]).unwrap();
+        fs::write(path("most"), vec![0; MAX_TREE_SIZE - TREE_ENTRY_OVERHEAD]).unwrap();
         assert!(read(&path("most")).is_ok());
         assert_eq!(read(dir.path()), Err(TreeError::TooLarge));
         fs::remove_file(path("most")).unwrap();

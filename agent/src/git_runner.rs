@@ -1,0 +1,111 @@
+//! Connects the leader's Git sources to the engine, which fetches, and to the deploy of a checkout.
+
+mod deploy_key;
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use shoal_deploy::checkout::{self, CommitDeploy};
+use shoal_engine::{FetchError, GitClient, Node, RemoteRepository};
+use shoal_manager::git::{DeployKey, GitError, GitRefs, GitRemote, GitRunner, SyncJob};
+use shoal_proto::git_url::GitUrl;
+use shoal_proto::v1::{ComposeProject, ProjectFile};
+use shoal_rpc::auth::Principal;
+use shoal_rpc::client::Client;
+
+use crate::api::UserApi;
+
+/// How long the builds and the submission of a commit may take.
+const DEPLOY_TIMEOUT: Duration = Duration::from_secs(3600);
+/// GitHub, GitLab and Gitea accept a token with this user name.
+const DEFAULT_USER: &str = "x-access-token";
+
+/// The [`GitRunner`] of this node.
+pub(crate) struct LocalGitRunner {
+    git: GitClient,
+    api: OnceLock<UserApi>,
+}
+
+impl LocalGitRunner {
+    pub(crate) fn new(node: Node) -> Arc<Self> {
+        Arc::new(Self { git: GitClient::new(node), api: OnceLock::new() })
+    }
+
+    /// Sets the API that syncs call, which is created after the manager's settings.
+    pub(crate) fn connect(&self, api: UserApi) {
+        self.api.get_or_init(|| api);
+    }
+}
+
+#[tonic::async_trait]
+impl GitRunner for LocalGitRunner {
+    async fn list_refs(&self, remote: &GitRemote) -> Result<GitRefs, GitError> {
+        self.git.list_refs(&repository(remote)?).await.map_err(|error| convert(remote, &error))
+    }
+
+    async fn sync(&self, job: SyncJob) -> Result<(), GitError> {
+        let api =
+            self.api.get().ok_or_else(|| GitError::Transient("the agent is starting".into()))?;
+        let (spec, log, remote) = (job.spec, job.log, repository(&job.remote)?);
+        log.line(&format!("Fetching {}", remote.url));
+        let fetched = self.git.fetch(&job.stack, &remote, &spec.reference, &job.commit).await;
+        let (commit, archive) = fetched.map_err(|error| convert(&job.remote, &error))?;
+        log.set_commit(commit.clone());
+        let secret_file = |(path, content)| ProjectFile { path, content, executable: false };
+        let request = CommitDeploy {
+            stack: job.stack,
+            sync: job.number,
+            commit,
+            archive: archive.into(),
+            directory: spec.directory,
+            project: ComposeProject {
+                files: job.secret_files.into_iter().map(secret_file).collect(),
+                compose_files: spec.compose_files,
+                env_files: spec.env_files,
+                profiles: spec.profiles,
+                variables: job.variables,
+            },
+            choices: job.files,
+            log: Arc::new(move |line: &str| log.line(line)),
+        };
+        let client = Client::new(api.transport(Principal::User(job.user)));
+        match tokio::time::timeout(DEPLOY_TIMEOUT, checkout::deploy(client, request)).await {
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(error)) if error.is_transient => Err(GitError::Transient(error.message)),
+            Ok(Err(error)) => Err(GitError::Permanent(error.message)),
+            Err(_) => Err(GitError::Permanent(format!(
+                "the build timed out after {} minutes",
+                DEPLOY_TIMEOUT.as_secs() / 60
+            ))),
+        }
+    }
+
+    async fn scan_host_keys(&self, remote: &GitRemote) -> Result<Vec<String>, GitError> {
+        self.git.scan_host_keys(&repository(remote)?).await.map_err(|error| convert(remote, &error))
+    }
+
+    async fn generate_key(&self, comment: &str) -> Result<DeployKey, GitError> {
+        deploy_key::generate(comment)
+            .map_err(|_| GitError::Transient("cannot generate random bytes".into()))
+    }
+}
+
+fn repository(remote: &GitRemote) -> Result<RemoteRepository, GitError> {
+    let GitRemote { url, username, token, ca_pem, private_key, host_keys, is_trusted } =
+        remote.clone();
+    let parts = url.parse::<GitUrl>().map_err(|error| GitError::Permanent(error.to_string()))?;
+    let user = [username.as_str(), parts.user.as_str()].into_iter().find(|name| !name.is_empty());
+    let credentials = format!("{}:{token}", user.unwrap_or(DEFAULT_USER));
+    let basic_auth = (!token.is_empty()).then(|| STANDARD.encode(credentials));
+    Ok(RemoteRepository { url, parts, basic_auth, ca_pem, private_key, host_keys, is_trusted })
+}
+
+fn convert(remote: &GitRemote, error: &FetchError) -> GitError {
+    let message = match remote.token.as_str() {
+        "" => error.to_string(),
+        token => error.to_string().replace(token, "***"),
+    };
+    if error.is_permanent() { GitError::Permanent(message) } else { GitError::Transient(message) }
+}

@@ -1,0 +1,67 @@
+//! Formats the progress of concurrent builds as lines, each with the number of its step.
+
+use std::collections::BTreeMap;
+
+use shoal_proto::v1::build_progress::Progress;
+use shoal_proto::v1::build_step::State;
+
+use super::LogSink;
+
+/// The length in bytes at which a line of output is cut off.
+const MAX_LINE_BYTES: usize = 8 << 10;
+
+pub(super) struct BuildLog {
+    log: LogSink,
+    /// The unterminated lines of stdout and stderr, by the label of each running step. Only whole
+    /// lines are logged, because the log could not mask a secret that is split.
+    running: BTreeMap<String, [Vec<u8>; 2]>,
+}
+
+impl BuildLog {
+    pub(super) fn new(log: LogSink) -> Self {
+        Self { log, running: BTreeMap::new() }
+    }
+
+    /// Logs an event of the build `job`, whose name is empty if it is the only build.
+    pub(super) fn add(&mut self, job: &str, progress: Progress) {
+        let write = |label: &str, line: &[u8]| {
+            (self.log)(&format!("{label} {}", String::from_utf8_lossy(line).trim_end()));
+        };
+        match progress {
+            Progress::Step(step) => {
+                let label = format!("{job}#{}", step.number);
+                self.running.entry(label.clone()).or_insert_with(|| {
+                    write(&label, step.name.as_bytes());
+                    Default::default()
+                });
+                let result = match step.state() {
+                    State::Unspecified | State::Running => return,
+                    State::Done => "DONE",
+                    State::Cached => "CACHED",
+                    State::Failed => "ERROR",
+                    State::Canceled => "CANCELED",
+                };
+                let rest = self.running.remove(&label).unwrap_or_default();
+                rest.iter().filter(|line| !line.is_empty()).for_each(|line| write(&label, line));
+                write(&label, result.as_bytes());
+            }
+            Progress::Log(output) => {
+                let label = format!("{job}#{}", output.step);
+                let lines = self.running.entry(label.clone()).or_default();
+                let line = &mut lines[usize::from(output.is_stderr)];
+                for part in output.data.split_inclusive(|byte| *byte == b'\n') {
+                    line.extend(part.iter().take(MAX_LINE_BYTES - line.len()));
+                    if part.ends_with(b"\n") {
+                        write(&label, &std::mem::take(line));
+                    }
+                }
+            }
+            Progress::Warning(warning) => write("warning:", warning.message.as_bytes()),
+            Progress::Archive(_)
+            | Progress::CachedFiles(_)
+            | Progress::Ssh(_)
+            | Progress::Input(_)
+            | Progress::Done(_) => {}
+        }
+    }
+}

@@ -1,0 +1,229 @@
+//! Builds the images of a commit, except those whose inputs equal the deployed revision's.
+//!
+//! The build cache cannot give that guarantee: a new leader has none, and rebuilding an image changes
+//! its digest, which would restart its services.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, RandomState};
+use std::io;
+use std::num::NonZeroUsize;
+use std::os::unix::ffi::OsStrExt;
+use std::sync::mpsc::Receiver;
+use std::sync::{Arc, LazyLock};
+
+use parking_lot::Mutex;
+use prost::Message;
+use sha2::{Digest, Sha256};
+use shoal_compose::Stack;
+use shoal_proto::text::hex;
+use shoal_proto::v1::build_context::Source;
+use shoal_proto::v1::build_progress::Progress;
+use shoal_proto::v1::build_request::Request;
+use shoal_proto::v1::{
+    BuildContext, BuildDone, BuildRequest, BuildSpec, CachedFiles, InspectImageRequest, ListedFile,
+    SourceBuild,
+};
+use shoal_rpc::client::Client;
+use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+
+use super::build_log::BuildLog;
+use super::context::{self, Context};
+use super::tree::Tree;
+use super::{Checkout, LogSink};
+use crate::build::{self, BuildError, BuildPolicy, ContextWriter, Job, ProgressSender};
+use crate::{DeployError, DeployState};
+
+/// Maximum number of concurrent builds of one commit. They run on the leader.
+const MAX_PARALLEL: NonZeroUsize = NonZeroUsize::new(4).expect("4 is not zero");
+/// Maximum total size of the file lists of one build.
+const MAX_LIST_BYTES: usize = 32 << 20;
+const MAX_QUEUED_REQUESTS: usize = 8;
+
+/// Makes file versions unpredictable. The stack's other deployers share the node's cached contexts,
+/// and could otherwise plant contents for a version.
+static VERSION_KEY: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+
+/// The state that the builds of a commit share.
+struct Builder {
+    client: Client,
+    tree: Arc<Tree>,
+    deployed: Vec<SourceBuild>,
+    /// See [`Checkout::build_inputs`].
+    inputs: Mutex<BTreeMap<String, String>>,
+    log: LogSink,
+}
+
+/// A job with the files of its directory contexts, by context name.
+pub(super) struct ListedJob {
+    job: Job<Context>,
+    files: BTreeMap<String, Vec<ListedFile>>,
+    /// A hash of the settings and the files. Like the build cache, it ignores secrets.
+    pub(super) inputs: String,
+}
+
+/// Builds the images of `stack`, and pins its services to them.
+pub(super) async fn run(
+    client: &mut Client,
+    checkout: &mut Checkout,
+    stack: &mut Stack,
+    log: &LogSink,
+) -> Result<(), DeployError> {
+    let jobs = build::plan(client, checkout, stack, BuildPolicy::Changed).await?;
+    let state = DeployState::fetch(client.clone(), stack.spec.name.clone()).await?;
+    // Only a Git source can record a commit. Any other deployer could claim false inputs.
+    let deployed = state.stack.source.filter(|source| source.commit.is_some());
+    let builder = Arc::new(Builder {
+        client: client.clone(),
+        tree: Arc::clone(&checkout.tree),
+        deployed: deployed.map(|source| source.builds).unwrap_or_default(),
+        inputs: Mutex::default(),
+        log: Arc::clone(log),
+    });
+    let mut output = BuildLog::new(Arc::clone(log));
+    let start = |index, job, progress| Arc::clone(&builder).build(index, job, progress);
+    let show = |index: usize, progress| output.add(&jobs[index].name, progress);
+    let built = build::run(&jobs, build::max_parallel(stack)?.min(MAX_PARALLEL), start, show).await;
+    let tags: Vec<String> = jobs.iter().map(tag).collect();
+    let built = built.map_err(|error| match error {
+        BuildError::Failed { job, error } => {
+            Status::new(error.code(), format!("cannot build {}: {}", tags[job], error.message()))
+        }
+        other => Status::invalid_argument(other.to_string()),
+    })?;
+    build::pin(stack, &tags, &built);
+    checkout.build_inputs = std::mem::take(&mut builder.inputs.lock());
+    // Different builds of one tag leave it unclear which inputs the image has.
+    checkout.build_inputs.retain(|tag, _| tags.iter().filter(|other| *other == tag).count() == 1);
+    Ok(())
+}
+
+fn tag(job: &Job<Context>) -> String {
+    job.spec.tags.first().cloned().unwrap_or_default()
+}
+
+fn invalid(error: impl ToString) -> Status {
+    Status::invalid_argument(error.to_string())
+}
+
+impl Builder {
+    async fn build(
+        self: Arc<Self>,
+        index: usize,
+        job: Job<Context>,
+        progress: ProgressSender,
+    ) -> Result<BuildDone, Status> {
+        let (tag, tree) = (tag(&job), Arc::clone(&self.tree));
+        let listed = spawn_blocking(move || ListedJob::new(&tree, job)).await;
+        let listed = listed.map_err(invalid)?.map_err(invalid)?;
+        self.inputs.lock().insert(tag.clone(), listed.inputs.clone());
+        if let Some(digest) = self.deployed_image(&tag, &listed).await {
+            (self.log)(&format!("Image {tag} is up to date"));
+            return Ok(BuildDone { digest, ..BuildDone::default() });
+        }
+        (self.log)(&format!("Building {tag}"));
+        let (requests, stream) = mpsc::channel(MAX_QUEUED_REQUESTS);
+        let (cached, responses) = std::sync::mpsc::channel();
+        // The stream must stay open until the build has finished.
+        let (tree, sender) = (Arc::clone(&self.tree), requests.clone());
+        let upload = async {
+            match spawn_blocking(move || listed.send(&tree, &sender, &responses)).await {
+                Ok(Err(error)) if error.kind() != io::ErrorKind::BrokenPipe => invalid(error),
+                // The builder reports why it has closed the stream.
+                _ => std::future::pending().await,
+            }
+        };
+        let mut builds = self.client.builds.clone();
+        let follow = async move {
+            let mut updates = builds.build(ReceiverStream::new(stream)).await?.into_inner();
+            while let Some(update) = updates.message().await? {
+                match update.progress {
+                    Some(Progress::Done(done)) => return Ok(done),
+                    Some(Progress::CachedFiles(files)) => drop(cached.send(files)),
+                    Some(other) => drop(progress.send((index, other)).await),
+                    None => {}
+                }
+            }
+            Err(Status::unavailable("the build ended without a result"))
+        };
+        tokio::select! {
+            error = upload => Err(error),
+            built = follow => built,
+        }
+    }
+
+    /// Returns the digest of the deployed image with the same inputs, unless it has been lost.
+    async fn deployed_image(&self, tag: &str, listed: &ListedJob) -> Option<String> {
+        let Job { spec, contexts, .. } = &listed.job;
+        let is_remote = contexts.values().any(|context| matches!(context, Context::Url(_)));
+        if is_remote || spec.pull || spec.no_cache || !spec.no_cache_filter.is_empty() {
+            return None;
+        }
+        let old = self.deployed.iter().find(|old| old.inputs == listed.inputs)?;
+        let request = InspectImageRequest { image: format!("{tag}@{}", old.digest) };
+        let found = self.client.images.clone().inspect_image(request).await;
+        found.is_ok().then(|| old.digest.clone())
+    }
+}
+
+impl ListedJob {
+    pub(super) fn new(tree: &Tree, mut job: Job<Context>) -> io::Result<Self> {
+        let (mut files, mut hasher, mut list_bytes) = (BTreeMap::new(), Sha256::new(), 0);
+        let tag = tag(&job);
+        for (name, context) in &job.contexts {
+            let source = match context {
+                Context::Url(url) => Source::Url(url.clone()),
+                Context::Image(image) => Source::Image(image.clone()),
+                Context::Dir { path, ignore } => {
+                    let mut list = context::list(tree, path, ignore)?;
+                    hasher.update(list.len().to_be_bytes());
+                    for file in &mut list {
+                        hasher.update(file.encode_length_delimited_to_vec());
+                        file.version.extend(VERSION_KEY.hash_one(&file.version).to_be_bytes());
+                        list_bytes += size_of::<ListedFile>() + file.encoded_len();
+                    }
+                    files.insert(name.clone(), list);
+                    let repository = shoal_proto::spec::image_name::repository(&tag);
+                    Source::Listed(format!("{repository}:{}", path.display()))
+                }
+            };
+            if list_bytes > MAX_LIST_BYTES {
+                return Err(io::Error::other("the build contexts have too many files"));
+            }
+            let context = BuildContext { source: Some(source) };
+            match name.as_str() {
+                "" => job.spec.context = Some(context),
+                _ => drop(job.spec.additional_contexts.insert(name.clone(), context)),
+            }
+        }
+        hasher.update(BuildSpec { secrets: Vec::new(), ..job.spec.clone() }.encode_to_vec());
+        Ok(Self { job, files, inputs: hex(&hasher.finalize()) })
+    }
+
+    /// Sends the spec, and then each directory's list and the files that the builder lacks.
+    fn send(
+        self,
+        tree: &Tree,
+        requests: &mpsc::Sender<BuildRequest>,
+        responses: &Receiver<CachedFiles>,
+    ) -> io::Result<()> {
+        let spec = BuildRequest { request: Some(Request::Spec(self.job.spec)) };
+        requests.blocking_send(spec).map_err(|_| io::ErrorKind::BrokenPipe)?;
+        for (name, files) in &self.files {
+            let Some(Context::Dir { path, .. }) = self.job.contexts.get(name) else { continue };
+            let mut writer = ContextWriter::new(name, requests);
+            writer.list(files)?;
+            let cached = responses.recv().map_err(|_| io::ErrorKind::BrokenPipe)?;
+            let missing =
+                files.iter().enumerate().filter(|(index, _)| !build::is_cached(&cached, *index));
+            let missing: BTreeSet<&[u8]> = missing.map(|(_, file)| file.path.as_slice()).collect();
+            let mut entries =
+                tree.walk(path).filter(|(name, _)| missing.contains(name.as_os_str().as_bytes()));
+            tree.pack(&mut entries, tree.mtime, &mut writer)?;
+            writer.finish()?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,152 @@
+//! Opens the Dockerfile, contexts and secrets of a build in a commit.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use sha2::{Digest, Sha256};
+use shoal_compose::ServiceBuild;
+use shoal_dockerfile::{Ignore, Matches};
+use shoal_proto::v1::{BuildSecret, ListedFile};
+
+use super::source::{MAX_TEXT_BYTES, first_existing};
+use super::tree::{Node, ROOT, Tree};
+use crate::build::{BuildContext, Job, MAX_SECRET_BYTES, is_supported_cache, is_url};
+use crate::default_files::DOCKERFILES;
+use crate::project_mounts::HashWriter;
+use crate::{absolute, relative};
+
+/// Maximum size of ignore rules, each of which is matched against every path.
+const MAX_IGNORE_BYTES: usize = 64 << 10;
+
+/// The source of a build context.
+#[derive(Debug, Clone)]
+pub(crate) enum Context {
+    /// A real path in the repository, with rules in `.dockerignore` syntax.
+    Dir {
+        path: PathBuf,
+        ignore: String,
+    },
+    Url(String),
+    Image(String),
+}
+
+impl BuildContext for Context {
+    fn image(reference: String) -> Self {
+        Self::Image(reference)
+    }
+}
+
+pub(super) fn open_job(tree: &Tree, build: &ServiceBuild) -> io::Result<Job<Context>> {
+    if !build.ssh.is_empty() {
+        return Err(io::Error::other(
+            "a Git source has no SSH agent; pass a key as a build secret",
+        ));
+    }
+    let mut spec = build.spec.clone();
+    // The default name also allows the fallbacks, such as `Containerfile`.
+    let named = build.dockerfile.as_deref().filter(|name| *name != DOCKERFILES[0]);
+    let mut main = open_context(tree, &build.context)?;
+    if spec.dockerfile.is_some() {
+        spec.dockerfile_name = format!("{}.dockerfile_inline", build.name);
+    } else if let Context::Dir { ignore, .. } = &mut main {
+        let name = named.or_else(|| first_existing(tree, &build.context, &DOCKERFILES));
+        let path = absolute(&build.context, name.unwrap_or(DOCKERFILES[0]));
+        spec.dockerfile = Some(String::from_utf8_lossy(&read(tree, &path, MAX_TEXT_BYTES)?).into());
+        spec.dockerfile_name = relative(ROOT, &path);
+        if let Some(own) = ignore_rules(tree, &format!("{path}.dockerignore"))? {
+            *ignore = own;
+        }
+    } else {
+        spec.dockerfile_name = named.unwrap_or_default().to_owned();
+    }
+    if let Context::Dir { ignore, .. } = &main {
+        spec.ignore = Some(ignore.clone());
+    }
+    for (id, path) in &build.secret_files {
+        spec.secrets
+            .push(BuildSecret { id: id.clone(), data: read(tree, path, MAX_SECRET_BYTES)? });
+    }
+    spec.cache_from.retain(|cache| is_supported_cache(cache));
+    spec.cache_to.retain(|cache| is_supported_cache(cache));
+    let epoch = spec.args.get("SOURCE_DATE_EPOCH").filter(|text| !text.is_empty());
+    spec.source_date_epoch = epoch.map(|text| text.parse()).transpose().map_err(|_| {
+        io::Error::other("invalid SOURCE_DATE_EPOCH: expected a Unix timestamp in seconds")
+    })?;
+    let mut contexts = BTreeMap::from([(String::new(), main)]);
+    for (name, context) in &build.additional_contexts {
+        if !context.starts_with("service:") {
+            contexts.insert(name.clone(), open_context(tree, context)?);
+        }
+    }
+    Ok(Job::new(build.name.clone(), spec, contexts))
+}
+
+fn open_context(tree: &Tree, text: &str) -> io::Result<Context> {
+    if let Some(image) = text.strip_prefix("docker-image://") {
+        return Ok(Context::Image(image.to_owned()));
+    }
+    if is_url(text) {
+        return Ok(Context::Url(text.to_owned()));
+    }
+    let (path, Node::Dir) = tree.find(text).map_err(with_path(text))? else {
+        return Err(with_path(text)(ErrorKind::NotADirectory.into()));
+    };
+    let ignore = ignore_rules(tree, &absolute(text, ".dockerignore"))?.unwrap_or_default();
+    Ok(Context::Dir { path: path.to_owned(), ignore })
+}
+
+fn with_path(path: &str) -> impl Fn(io::Error) -> io::Error {
+    move |error| io::Error::new(error.kind(), format!("cannot read {path}: {error}"))
+}
+
+fn read(tree: &Tree, path: &str, limit: usize) -> io::Result<Vec<u8>> {
+    tree.find(path).and_then(|(_, node)| tree.load(node, limit)).map_err(with_path(path))
+}
+
+fn ignore_rules(tree: &Tree, path: &str) -> io::Result<Option<String>> {
+    match read(tree, path, MAX_IGNORE_BYTES) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        data => Ok(Some(String::from_utf8_lossy(&data?).into())),
+    }
+}
+
+/// Lists the entries of the context `dir` in the order of [`Tree::walk`]. Each version is a hash of
+/// the mode and the contents. Secret files are left out, so that `COPY .` puts none in an image.
+pub(super) fn list(tree: &Tree, dir: &Path, rules: &str) -> io::Result<Vec<ListedFile>> {
+    let ignore = Ignore::parse(".dockerignore", rules).map_err(io::Error::other)?;
+    let mut files = Vec::new();
+    // An ignored directory is listed only when one of its entries is.
+    let mut ancestors: Vec<(Matches, Option<(&Path, &Node)>)> = vec![(Matches::default(), None)];
+    for (name, node) in tree.walk(dir).skip(1) {
+        tree.visit()?;
+        ancestors.truncate(name.components().count());
+        let Some((of_parent, _)) = ancestors.last() else { break };
+        let matches = ignore.matches(&name.to_string_lossy(), of_parent);
+        let is_included = !matches.is_ignored() && !matches!(node, Node::Secret(_));
+        ancestors.push((matches, Some((name, node))));
+        if is_included {
+            for (name, node) in ancestors.iter_mut().filter_map(|(_, entry)| entry.take()) {
+                files.push(describe(tree, dir, name, node)?);
+            }
+        }
+    }
+    Ok(files)
+}
+
+fn describe(tree: &Tree, dir: &Path, name: &Path, node: &Node) -> io::Result<ListedFile> {
+    tree.check_fetched(&dir.join(name), node).map_err(|error| match error.kind() {
+        ErrorKind::Unsupported => {
+            io::Error::other(format!("{error}; commit its contents, or list it in .dockerignore"))
+        }
+        _ => error,
+    })?;
+    let mut hasher = HashWriter(Sha256::new_with_prefix(node.mode().to_be_bytes()));
+    io::copy(&mut tree.reader(node)?, &mut hasher)?;
+    if let Node::Symlink(target) = node {
+        hasher.0.update(target.as_os_str().as_bytes());
+    }
+    let (path, version) = (name.as_os_str().as_bytes().to_vec(), hasher.0.finalize().to_vec());
+    Ok(ListedFile { path, version, is_dir: matches!(node, Node::Dir) })
+}

@@ -1,0 +1,201 @@
+//! Tests of commits as archives in memory.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use parking_lot::Mutex;
+use shoal_compose::Stack;
+use shoal_proto::v1::ProjectFile;
+use shoal_proto::v1::build_progress::Progress;
+
+use super::builds::ListedJob;
+use super::*;
+use crate::ProjectSource;
+
+const LFS_POINTER: &str = "version https://git-lfs.github.com/spec/v1\noid sha256:0\nsize 1\n";
+const BUILT: (&str, &str) = ("deploy/compose.yaml", "services: {web: {build: ../app}}");
+const DOCKERFILE: (&str, &str) = ("app/Dockerfile", "FROM scratch\nCOPY . /");
+
+/// Packs files as Git does. The text `-> TARGET` is a symlink, and `submodule` is a submodule.
+fn archive(files: &[(&str, &str)]) -> OwnedFd {
+    let (mut archive, mut seen) = (tar::Builder::new(Vec::new()), BTreeSet::new());
+    for &(path, text) in files {
+        let parents = path.match_indices('/').map(|(end, _)| (&path[..end], "submodule"));
+        for (path, text) in parents.chain([(path, text)]).filter(|(path, _)| seen.insert(*path)) {
+            let mut header = tar::Header::new_gnu();
+            header.set_mode(0o664);
+            header.set_size(0);
+            if let Some(target) = text.strip_prefix("-> ") {
+                header.set_entry_type(tar::EntryType::Symlink);
+                archive.append_link(&mut header, path, target).unwrap();
+            } else if text == "submodule" {
+                header.set_entry_type(tar::EntryType::Directory);
+                archive.append_data(&mut header, format!("{path}/"), &[][..]).unwrap();
+            } else {
+                header.set_size(text.len() as u64);
+                archive.append_data(&mut header, path, text.as_bytes()).unwrap();
+            }
+        }
+    }
+    let file = rustix::fs::memfd_create("archive", rustix::fs::MemfdFlags::CLOEXEC).unwrap();
+    rustix::io::write(&file, &archive.into_inner().unwrap()).unwrap();
+    file
+}
+
+/// Takes every step that needs no agent, and also returns the hashes of the builds' inputs.
+fn load_with(
+    project: ComposeProject,
+    files: &[(&str, &str)],
+) -> Result<(Checkout, Stack, Vec<String>), crate::SourceError> {
+    let directory = absolute(ROOT, "deploy");
+    let settings = StackSource { directory, project: Some(project), ..StackSource::default() };
+    let (checkout, mut stack) = Checkout::parse("shop", settings, archive(files), None)?;
+    checkout.check_mounts(&stack)?;
+    crate::read_files(&checkout, &mut stack)?;
+    let mut inputs = Vec::new();
+    for job in crate::build::jobs(&checkout, &stack, &Vec::from_iter(&stack.builds))? {
+        inputs.push(ListedJob::new(&checkout.tree, job)?.inputs);
+    }
+    Ok((checkout, stack, inputs))
+}
+
+fn refusal(files: &[(&str, &str)]) -> String {
+    load_with(ComposeProject::default(), files)
+        .err()
+        .map(|error| error.to_string())
+        .unwrap_or_default()
+}
+
+fn secret(path: &str, text: &str) -> ProjectFile {
+    ProjectFile { path: path.into(), content: text.into(), executable: false }
+}
+
+#[test]
+fn no_compose_key_reads_outside_the_commit() {
+    for compose in [
+        "include: [PATH]",
+        "services: {a: {extends: {file: PATH, service: a}}}",
+        "services: {a: {image: a, env_file: PATH}}",
+        "services: {a: {image: a, label_file: PATH}}",
+        "services: {a: {image: a, volumes: ['PATH:/data']}}",
+        "services: {a: {image: a, secrets: [s]}}\nsecrets: {s: {file: PATH}}",
+        "services: {a: {build: PATH}}",
+        "services: {a: {build: {context: ../app, dockerfile: PATH}}}",
+        "services: {a: {build: {context: ../app, additional_contexts: {b: PATH}}}}",
+        "services: {a: {build: {context: ../app, secrets: [s]}}}\nsecrets: {s: {file: PATH}}",
+    ] {
+        for (path, expected) in [
+            ("../../etc/passwd", "the path is outside the repository"),
+            ("../absolute/passwd", "a symlink points outside the repository"),
+            ("../relative/etc/passwd", "a symlink points outside the repository"),
+            ("../cycle", "too many levels of symlinks"),
+            ("../module/file", "/module is a submodule"),
+            ("../large", "/large is a Git LFS file"),
+        ] {
+            let compose = compose.replace("PATH", path);
+            let error = refusal(&[
+                ("deploy/compose.yaml", &compose),
+                DOCKERFILE,
+                ("absolute", "-> /etc"),
+                ("relative", "-> deploy/../.."),
+                ("cycle", "-> cycle"),
+                ("module", "submodule"),
+                ("large", LFS_POINTER),
+            ]);
+            assert!(error.contains(expected), "{compose}: {error}");
+        }
+    }
+}
+
+#[test]
+fn implicit_files_cannot_be_symlinks_to_the_host() {
+    for name in ["deploy/.env", "deploy/compose.override.yml", "app/.dockerignore"] {
+        let error = refusal(&[BUILT, DOCKERFILE, (name, "-> /etc/passwd")]);
+        assert!(error.contains("outside the repository"), "{name}: {error}");
+    }
+}
+
+#[test]
+fn malformed_archives_are_refused() {
+    assert!(refusal(&[("link", "-> /etc"), ("link/file", "")]).contains("invalid path"));
+    assert!(refusal(&[("link", &format!("-> {}", "a".repeat(1 << 20)))]).contains("too long"));
+}
+
+#[test]
+fn unfetched_contents_must_be_excluded_from_a_context() {
+    for entry in [("app/vendor/a", "submodule"), ("app/vendor/a", LFS_POINTER)] {
+        assert!(refusal(&[BUILT, DOCKERFILE, entry]).contains("list it in .dockerignore"));
+        assert_eq!(refusal(&[BUILT, DOCKERFILE, entry, ("app/.dockerignore", "vendor")]), "");
+    }
+}
+
+#[test]
+fn build_inputs_change_only_with_the_included_files() {
+    let inputs = |file| {
+        let files = [file, BUILT, DOCKERFILE, ("app/.dockerignore", "*.md"), ("app/main", "1")];
+        load_with(ComposeProject::default(), &files).unwrap().2
+    };
+    let original = inputs(("README", ""));
+    assert_eq!(inputs(("app/notes.md", "new")), original);
+    let with_argument = "services: {web: {build: {context: ../app, args: [A=1]}}}";
+    for change in
+        [("app/main", "2"), ("app/main", "-> 1"), ("app/new", ""), (BUILT.0, with_argument)]
+    {
+        assert_ne!(inputs(change), original, "{change:?}");
+    }
+}
+
+#[test]
+fn context_has_the_parents_of_included_files_and_no_secret_files() {
+    let project = ComposeProject { files: vec![secret("../app/key", "1")], ..Default::default() };
+    let files = [BUILT, DOCKERFILE, ("app/out/a/keep", ""), ("app/out/b", ""), ("app.txt", "")];
+    let (checkout, ..) = load_with(project, &files).unwrap();
+    let listed = context::list(&checkout.tree, Path::new("/repository/app"), "out\n!out/a/keep");
+    let names = listed.unwrap().into_iter().map(|file| String::from_utf8(file.path).unwrap());
+    assert_eq!(names.collect::<Vec<_>>(), ["Dockerfile", "out", "out/a", "out/a/keep"]);
+}
+
+#[test]
+fn stored_values_override_the_commit_and_unused_values_are_not_recorded() {
+    let project = ComposeProject {
+        files: vec![secret(".env", "NAME=secret\nTAG=secret\nUNUSED=hidden")],
+        variables: [("TAG".into(), "variable".into())].into(),
+        ..ComposeProject::default()
+    };
+    let compose = ("deploy/compose.yaml", "services: {a: {image: '$NAME:$TAG${PATH:-}'}}");
+    let (checkout, stack, _) = load_with(project, &[compose, ("deploy/.env", "NAME=a")]).unwrap();
+    let service = stack.spec.services[0].spec.as_ref().unwrap();
+    assert_eq!(service.task().container().image, "secret:variable");
+    let stored = crate::stored_source::capture(&checkout, &stack, true).project.unwrap();
+    assert_eq!(stored.files.len(), 1);
+    assert_eq!(Vec::from_iter(stored.variables.into_keys()), ["NAME", "TAG"]);
+}
+
+#[test]
+fn paths_are_relative_to_the_first_compose_file() {
+    let project =
+        ComposeProject { compose_files: vec!["prod/app.yml".into()], ..Default::default() };
+    let files = [
+        ("deploy/prod/app.yml", "services: {a: {image: a, volumes: ['./www:/www:ro']}}"),
+        ("deploy/prod/www", "-> ../../site"),
+        ("site/index.html", "hello"),
+    ];
+    let (checkout, stack, _) = load_with(project, &files).unwrap();
+    let tree = checkout.read_tree(&stack, &stack.paths[0].path).unwrap();
+    assert_eq!((&tree.entries[1].path[..], tree.entries[1].mode), (&b"index.html"[..], 0o644));
+}
+
+#[test]
+fn build_output_is_logged_in_whole_bounded_lines() {
+    let lines = Arc::new(Mutex::new(Vec::new()));
+    let sink = Arc::clone(&lines);
+    let mut log =
+        build_log::BuildLog::new(Arc::new(move |line: &str| sink.lock().push(line.to_owned())));
+    for data in ["sec", "ret\n", &"x".repeat(1 << 20), "\n"] {
+        let output = shoal_proto::v1::BuildLog { step: 2, data: data.into(), is_stderr: false };
+        log.add("web", Progress::Log(output));
+    }
+    let lines = lines.lock();
+    assert_eq!(lines[0], "web#2 secret");
+    assert!(lines[1].len() < 10_000);
+}

@@ -1,0 +1,95 @@
+//! Lists the entries in the output of `git archive`, without trusting it to be well formed.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
+use std::os::fd::OwnedFd;
+use std::path::{Component, Path, PathBuf};
+
+use tar::EntryType;
+
+use super::{Node, ROOT};
+
+const MAX_ENTRIES: usize = 100_000;
+/// Maximum total size of all paths and symlink targets.
+const MAX_NAME_BYTES: usize = 16 << 20;
+/// Maximum size of the headers of one entry, which the parser holds in memory.
+const MAX_HEADER_BYTES: usize = 8 << 10;
+
+/// Reads the archive without using the descriptor's shared offset.
+pub(super) struct Cursor<'a> {
+    pub(super) archive: &'a OwnedFd,
+    pub(super) position: u64,
+}
+
+impl Read for Cursor<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = rustix::io::pread(self.archive, buffer, self.position)?;
+        self.position += count as u64;
+        Ok(count)
+    }
+}
+
+/// Reads at most `remaining` bytes of headers, and skips file contents.
+struct HeaderReader<'a> {
+    cursor: Cursor<'a>,
+    remaining: &'a Cell<usize>,
+}
+
+impl Read for HeaderReader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.cursor.read(buffer)?;
+        let remaining = self.remaining.get().checked_sub(count);
+        self.remaining
+            .set(remaining.ok_or_else(|| io::Error::other("a path or symlink is too long"))?);
+        Ok(count)
+    }
+}
+
+impl Seek for HeaderReader<'_> {
+    fn seek(&mut self, target: SeekFrom) -> io::Result<u64> {
+        let SeekFrom::Current(distance) = target else { return Err(ErrorKind::Unsupported.into()) };
+        self.cursor.position = self.cursor.position.saturating_add_signed(distance);
+        Ok(self.cursor.position)
+    }
+}
+
+pub(super) fn read(archive: &OwnedFd) -> io::Result<BTreeMap<PathBuf, Node>> {
+    let (cursor, remaining) = (Cursor { archive, position: 0 }, &Cell::new(MAX_HEADER_BYTES));
+    let (mut nodes, mut name_bytes) = (BTreeMap::from([(PathBuf::from(ROOT), Node::Dir)]), 0);
+    for entry in tar::Archive::new(HeaderReader { cursor, remaining }).entries_with_seek()? {
+        let entry = entry?;
+        let (name, target) = (entry.path()?, entry.link_name()?.unwrap_or_default());
+        let invalid = || io::Error::other(format!("invalid path {name:?}"));
+        name_bytes += name.as_os_str().len() + target.as_os_str().len();
+        if nodes.len() > MAX_ENTRIES || name_bytes > MAX_NAME_BYTES {
+            return Err(io::Error::other(format!(
+                "it has more than {MAX_ENTRIES} files or {} MiB of paths",
+                MAX_NAME_BYTES >> 20
+            )));
+        }
+        let node = match entry.header().entry_type() {
+            EntryType::XGlobalHeader => continue,
+            // Git has no empty directories, except for submodules.
+            EntryType::Directory => Node::Submodule,
+            EntryType::Symlink => Node::Symlink(target.into_owned()),
+            EntryType::Regular => Node::File {
+                offset: entry.raw_file_position(),
+                size: entry.size(),
+                is_executable: entry.header().mode()? & 0o100 != 0,
+            },
+            _ => return Err(invalid()),
+        };
+        let is_plain = name.components().all(|part| matches!(part, Component::Normal(_)));
+        let path = Path::new(ROOT).join(name.components().as_path());
+        match path.parent().and_then(|parent| nodes.get_mut(parent)) {
+            Some(parent @ (Node::Dir | Node::Submodule)) if is_plain => *parent = Node::Dir,
+            _ => return Err(invalid()),
+        }
+        if nodes.insert(path, node).is_some() {
+            return Err(invalid());
+        }
+        remaining.set(MAX_HEADER_BYTES);
+    }
+    Ok(nodes)
+}

@@ -1,0 +1,80 @@
+//! Collects the variables and profiles of a project that is deployed without a process environment.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+
+use shoal_compose::{Diagnostic, LoadOptions, ReadFile, SourceFile, dotenv};
+use shoal_proto::v1::ComposeProject;
+
+use super::limits;
+use crate::DeployError;
+use crate::stored_source::{DISABLE_ENV_FILE, ENV_FILE, absolute};
+
+#[derive(Default)]
+pub(crate) struct Environment {
+    /// The project's own variables, over those of the env files.
+    pub(crate) variables: BTreeMap<String, String>,
+    pub(crate) files: Vec<SourceFile>,
+    profiles: Vec<String>,
+}
+
+impl Environment {
+    /// Reads the env files of `project`, whose directory is `dir`.
+    pub(crate) fn read(
+        dir: &str,
+        project: &ComposeProject,
+        read: ReadFile<'_>,
+    ) -> Result<Self, DeployError> {
+        let switch = project.variables.get(DISABLE_ENV_FILE).map(String::as_str);
+        let is_default = project.env_files.is_empty() && !matches!(switch, Some("1" | "true"));
+        let names =
+            project.env_files.iter().map(String::as_str).chain(is_default.then_some(ENV_FILE));
+        let (mut variables, mut files) = (BTreeMap::new(), Vec::new());
+        for path in names.map(|name| absolute(dir, name)) {
+            let text = match read(&path) {
+                Err(error)
+                    if is_default
+                        && matches!(
+                            error.kind(),
+                            ErrorKind::NotFound | ErrorKind::IsADirectory
+                        ) =>
+                {
+                    continue;
+                }
+                text => text.map_err(|error| invalid(&path, 1, error))?,
+            };
+            dotenv::parse(&text, &mut variables, &|name| project.variables.get(name).cloned())
+                .map_err(|error| invalid(&path, error.line, error.source))?;
+            files.push(SourceFile::new(path, text));
+        }
+        variables.extend(project.variables.clone());
+        let mut profiles = project.profiles.clone();
+        if let Some(list) = variables.get("COMPOSE_PROFILES").filter(|_| profiles.is_empty()) {
+            let names = list.split(',').map(str::trim).filter(|name| !name.is_empty());
+            limits::check_profiles(names.clone().count())?;
+            profiles = names.map(str::to_owned).collect();
+        }
+        Ok(Self { variables, files, profiles })
+    }
+
+    pub(crate) fn load_options<'a>(
+        &'a self,
+        name: Option<&'a str>,
+        dir: &'a str,
+    ) -> LoadOptions<'a> {
+        LoadOptions {
+            project_name: name,
+            default_name: "",
+            working_dir: dir,
+            environment: &self.variables,
+            profiles: &self.profiles,
+        }
+    }
+}
+
+/// Returns an error about a line of the file `path`.
+pub(super) fn invalid(path: &str, line: usize, problem: impl ToString) -> DeployError {
+    let (file, message) = (path.to_owned(), problem.to_string());
+    let error = Diagnostic { file, line, column: 1, message, source_line: String::new() };
+    DeployError::InvalidProject { errors: error.into() }
+}
