@@ -31,6 +31,7 @@ cluster/ingress HTTP ingress
 cluster/hostile HTTP ingress
 cluster/address HTTP ingress
 cluster/retry HTTP ingress
+cluster/git Deploys from Git
 cluster/move Volume moves
 cluster/mirror Mirrored volumes
 cluster/migrate Migration from Docker

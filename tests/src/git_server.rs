@@ -55,6 +55,8 @@ impl GitServer {
     pub const TOKEN: &str = "git-token-5f2c81";
     /// The number of the server's host on the switch.
     pub const HOST_NUMBER: u8 = 40;
+    /// The body of each webhook.
+    pub const WEBHOOK_PAYLOAD: &str = r#"{"ref": "refs/heads/main"}"#;
 
     /// Starts serving HTTP and HTTPS on their default ports.
     #[must_use]
@@ -106,6 +108,15 @@ impl GitServer {
     /// Returns the SSH server, which starts with the first call.
     pub fn sshd(&self) -> &Sshd {
         self.sshd.get_or_init(|| Sshd::start(&self.host))
+    }
+
+    /// Sends a webhook with `header` to the API port of `agent`, and returns the HTTP status.
+    #[must_use]
+    pub fn send_webhook(&self, agent: &Agent, stack: &str, header: &str) -> u16 {
+        let mut curl = self.host.command("curl");
+        curl.args(["-sSk", "-o", "/dev/null", "-w", "%{http_code}", "-H", header]);
+        curl.args(["-H", "Content-Type: application/json", "-d", Self::WEBHOOK_PAYLOAD]);
+        must(curl.arg(format!("{}/hooks/git/{stack}", agent.api_url()))).parse().unwrap()
     }
 
     /// Creates a repository without commits.

@@ -17,6 +17,7 @@ mod drills;
 mod encryption_faults;
 mod floating_address;
 mod gateways;
+mod git;
 mod grpcurl;
 mod host_path_backups;
 mod hosts;

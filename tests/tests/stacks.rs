@@ -5,5 +5,6 @@ pub(crate) mod compose_attributes;
 mod cutover;
 pub(crate) mod deploy_progress;
 pub(crate) mod examples;
+pub(crate) mod git_commands;
 mod mirror;
 pub(crate) mod project_files;

@@ -10,6 +10,7 @@
 //! - `retry`: how long requests through the HTTP ingress stall when a node is lost.
 //! - `address`: the failover of a floating address, compared with keepalived.
 //! - `dashboard`: the first load, a million log lines, and 500 nodes with 10,000 tasks.
+//! - `git`: a deploy through a webhook, and the polling of 100 unchanged stacks.
 //! - `move`: moving a 1 GB volume, compared with rsync.
 //! - `mirror`: the failover of a mirrored volume, and pgbench compared with plain DRBD. Emulated.
 //! - `migrate`: the downtime of moving a project with a 1 GB volume from Docker.
@@ -24,6 +25,7 @@ mod agents;
 mod concurrent_pulls;
 mod dashboard;
 mod floating_address;
+mod git;
 mod ingress;
 mod ingress_failover;
 mod migration;
@@ -71,6 +73,9 @@ fn main() {
     }
     if is_selected("dashboard") {
         dashboard::measure();
+    }
+    if is_selected("git") {
+        git::measure(runs);
     }
     if is_selected("move") {
         volume_move::measure(runs);
