@@ -51,6 +51,7 @@ pub use load::ReadFile;
 pub use name::normalize_project_name;
 pub use path::{clean as clean_path, is_remote_file};
 pub use project::Project;
+pub use spec::json_schema;
 pub use stack::{PayloadFile, ProjectPath, ServiceBuild, Stack};
 pub use variable::Variable;
 

@@ -4,12 +4,14 @@
 mod build;
 mod deploy;
 mod ingress;
+mod json_schema;
 mod service;
 mod top_level;
 
 use crate::short_syntax::{self, Expand};
 use crate::syntax_tree::{Node, Value};
 use crate::value_error::ValueError;
+pub use json_schema::json_schema;
 use service::SERVICE;
 use top_level::{CONFIG, MODEL, NETWORK, SECRET, VOLUME};
 

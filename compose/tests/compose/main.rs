@@ -6,6 +6,7 @@ mod archive;
 mod corpus;
 mod fuzz;
 mod golden;
+mod json_schema;
 mod properties;
 mod schema;
 mod several_files;
