@@ -76,19 +76,36 @@ fn convert(name: &str, kind: &Kind) -> Value {
     match *kind {
         Kind::Any => json!({}),
         // The mapping is the legacy form `external: {name: NAME}`.
-        Kind::Bool if name == "external" => json!({"type": ["boolean", "string", "object", "null"]}),
+        Kind::Bool if name == "external" => {
+            json!({"type": ["boolean", "string", "object", "null"]})
+        }
         Kind::Bool => json!({"$ref": "#/definitions/flag"}),
-        Kind::Choice(known) => json!({"anyOf": [{"enum": known}, {"type": ["string", "null"], "pattern": "\\$"}]}),
+        Kind::Choice(known) => {
+            json!({"anyOf": [{"enum": known}, {"type": ["string", "null"], "pattern": "\\$"}]})
+        }
         Kind::Command | Kind::List(Kind::Text | Kind::Value | Kind::Path, _) => {
             union(scalar(), list(&convert(name, &Kind::Text)))
         }
         Kind::List(item, _) => list(&convert(name, item)),
-        Kind::Map(value) => json!({"type": ["object", "null"], "additionalProperties": convert(name, value)}),
+        Kind::Map(value) => {
+            json!({"type": ["object", "null"], "additionalProperties": convert(name, value)})
+        }
         Kind::Record(attributes) | Kind::TaggedRecord(_, attributes) => record(attributes),
         Kind::Named(_, long) | Kind::Either(_, long) => union(scalar(), convert(name, long)),
         Kind::Short(_, long) => with_short_syntax(name, long),
-        Kind::Text | Kind::Content | Kind::Value | Kind::Variable | Kind::Checked(_) | Kind::Integer | Kind::Count
-        | Kind::Float | Kind::Bytes | Kind::Duration | Kind::Mode | Kind::Path | Kind::Context => {
+        Kind::Text
+        | Kind::Content
+        | Kind::Value
+        | Kind::Variable
+        | Kind::Checked(_)
+        | Kind::Integer
+        | Kind::Count
+        | Kind::Float
+        | Kind::Bytes
+        | Kind::Duration
+        | Kind::Mode
+        | Kind::Path
+        | Kind::Context => {
             json!({"$ref": "#/definitions/scalar"})
         }
     }

@@ -1,6 +1,6 @@
 import { BinaryReader } from "@bufbuild/protobuf/wire";
-import { ErrorReason } from "@/generated";
 import { Code, ConnectError } from "@connectrpc/connect";
+import { ErrorReason } from "@/generated";
 
 const RETRY_INTERVAL_MS = 1000;
 
@@ -23,12 +23,18 @@ function fieldValues(message: Uint8Array, field: number): Uint8Array[] {
 
 /** Returns the reason and the object name from the google.rpc.ErrorInfo of a failed unary call. */
 export function errorInfo(error: unknown): { reason?: ErrorReason; name?: string } {
-  const info = ConnectError.from(error).details.find((one) => "type" in one && one.type === "google.rpc.ErrorInfo");
+  const info = ConnectError.from(error).details.find(
+    (one) => "type" in one && one.type === "google.rpc.ErrorInfo",
+  );
   if (!(info?.value instanceof Uint8Array)) return {};
-  const text = (message: Uint8Array, field: number) => new TextDecoder().decode(fieldValues(message, field)[0]);
+  const text = (message: Uint8Array, field: number) =>
+    new TextDecoder().decode(fieldValues(message, field)[0]);
   // ErrorInfo has `reason = 1` and `metadata = 3`. A map entry has `key = 1` and `value = 2`.
   const name = fieldValues(info.value, 3).find((entry) => text(entry, 1) === "name");
-  return { reason: ErrorReason[text(info.value, 1) as keyof typeof ErrorReason], name: name && text(name, 2) };
+  return {
+    reason: ErrorReason[text(info.value, 1) as keyof typeof ErrorReason],
+    name: name && text(name, 2),
+  };
 }
 
 /** Returns whether repeating the failed call may succeed. */

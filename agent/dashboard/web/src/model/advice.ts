@@ -71,7 +71,12 @@ const COMMANDS: [pattern: string, view: (name?: string) => View, button?: string
   ["(?:system|image) prune", page("Images"), "Prune"],
   ["login(?: --cluster)? \\S+", page("Registries"), "Add login"],
   ["ingress (?:ls|inspect|ca)", page("Ingress")],
-  ["ingress maintenance off.*", page("Ingress")],
+  ["ingress maintenance .*", page("Ingress"), "Maintenance"],
+  [
+    "ingress check NAME",
+    detail("Ingress", (url) => `/ingress?check=${encodeURIComponent(url)}`)("check"),
+  ],
+  ["ingress renew NAME", page("Ingress"), "Renew"],
   ["volume ls(?: --all-nodes)?", page("Volumes")],
   ["volume (?:inspect|snapshots) NAME", volume("page")],
   ["volume backup NAME", volume("page"), "Back up"],

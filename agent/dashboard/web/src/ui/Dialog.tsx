@@ -54,8 +54,8 @@ export function DialogButton({
   return <Button aria-haspopup="dialog" onClick={() => openDialog(dialog)} {...props} />;
 }
 
-/** Performs the action with the values of the named fields, and returns a confirmation. */
-export type SubmitHandler = (field: (name: string) => string) => Promise<string>;
+/** Performs the action with the named fields. Returns a confirmation, or the dialog to show next. */
+export type SubmitHandler = (field: (name: string) => string) => Promise<string | JSX.Element>;
 
 interface FormDialogProps {
   title: string;
@@ -85,7 +85,9 @@ export function FormDialog({
     const isOpen = () => activeDialog.peek() === dialog;
     run(async () => {
       try {
-        showToast(await onSubmit((name) => String(form.get(name) ?? "")));
+        const result = await onSubmit((name) => String(form.get(name) ?? ""));
+        if (typeof result === "string") showToast(result);
+        else if (isOpen()) openDialog(result);
       } catch (failure) {
         if (isOpen()) throw failure;
         showToast(`${submitLabel} failed: ${errorMessage(failure)}`);

@@ -1,48 +1,102 @@
+import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
 import { api } from "@/api/client";
-import { DiffAction, type StackPlan } from "@/generated";
-import { FormDialog } from "@/ui/Dialog";
-import { Checkbox } from "@/ui/fields";
-import { Notice } from "@/ui/states";
+import { useAction } from "@/api/hooks";
+import { DiffAction, SecretChoice } from "@/generated";
+import { cluster } from "@/state/cluster";
+import { FormDialog, type SubmitHandler } from "@/ui/Dialog";
+import { Checkbox, SelectField } from "@/ui/fields";
+import { Notice, Notices } from "@/ui/states";
+import { useAuthLoss } from "@/views/ingress/authLoss";
 import type { Draft } from "./draft";
-import { PlanView } from "./PlanView";
+import { PlanView, removedServices } from "./PlanView";
+import { type Planned, planDraft } from "./plan";
 import { showRollout } from "./Rollout";
 
-export function DeployDialog({
-  draft,
-  plan,
-  onDeployed,
-}: {
-  draft: Draft;
-  plan: StackPlan;
-  onDeployed: () => void;
-}) {
+interface Props {
+  planned: Planned;
+  onDeployed?: () => void;
+  /** Renders content above the plan. `replan` replaces the draft. */
+  children?: (draft: Draft, replan: (draft: Draft) => void) => ComponentChildren;
+}
+
+/** Shows a plan, asks the questions that it raises, and deploys it. */
+export function DeployDialog({ planned: initial, onDeployed, children }: Props) {
+  const [draft, setDraft] = useState(initial.draft);
+  const [planned, setPlanned] = useState(initial);
   const [removeMirrors, setRemoveMirrors] = useState(false);
-  const unmirrored = plan.removedMirrors.join(", ");
-  const deploy = async () => {
+  const planning = useAction();
+  const { plan, conflictingSecrets } = planned;
+  const authLoss = useAuthLoss(removedServices(plan));
+  const stack = initial.plan?.stack ?? "";
+
+  const replan = (changed: Draft) => {
+    setDraft(changed);
+    planning.run(async () => {
+      const result = await planDraft(changed);
+      setPlanned({ conflictingSecrets, ...result });
+      setDraft(result.draft);
+    });
+  };
+  const choose = (change: Partial<Draft["options"]>) =>
+    replan({ ...draft, options: { ...draft.options, ...change } });
+  const deploy: SubmitHandler = async (field) => {
+    const rollout = field("undo") ? { rollbackOnFailure: true } : undefined;
     const { deployed } = await api.projects.deployProject({
-      stack: plan.stack,
+      stack,
       project: draft.project,
-      options: { ...draft.options, expectedRevision: plan.revision, removeMirrors },
+      options: { ...draft.options, expectedRevision: plan?.revision, removeMirrors, rollout },
     });
     await showRollout(deployed);
-    onDeployed();
-    return `Deploying ${plan.stack}`;
+    onDeployed?.();
+    return `Deploying ${stack}`;
   };
+
+  const unmirrored = plan?.removedMirrors.join(", ");
+  const orphans = initial.plan?.orphanedServices.join(", ");
   const conflict =
     draft.baseRevision === 0n
-      ? `A stack named ${plan.stack} already exists. This deploy changes it.`
+      ? `A stack named ${stack} already exists. This deploy changes it.`
       : `The stack has changed since you started editing revision ${draft.baseRevision}. This deploy overwrites those changes.`;
   return (
     <FormDialog
-      title={`Plan for ${plan.stack}`}
+      title={`Plan for ${stack}`}
       submitLabel="Deploy"
       wide
-      destructive={plan.changes.some(({ action }) => action === DiffAction.REMOVE)}
-      disabled={unmirrored !== "" && !removeMirrors}
+      destructive={plan?.changes.some(({ action }) => action === DiffAction.REMOVE)}
+      disabled={
+        !plan ||
+        planned.draft !== draft ||
+        authLoss.blocks ||
+        (Boolean(unmirrored) && !removeMirrors)
+      }
       onSubmit={deploy}
     >
-      {plan.revision !== draft.baseRevision && <Notice tone="warning">{conflict}</Notice>}
+      {plan && plan.revision !== draft.baseRevision && <Notice tone="warning">{conflict}</Notice>}
+      {cluster.gitSources.named(stack)?.suspension && (
+        <Notice tone="warning">
+          Syncing from Git is suspended. Resuming it undoes this change, unless you also commit it.
+        </Notice>
+      )}
+      {children?.(draft, replan)}
+      {conflictingSecrets && (
+        <SelectField
+          label={`Secret ${conflictingSecrets}`}
+          hint="It was rotated by hand, and the project has yet another value."
+          value={String(draft.options.secrets)}
+          onChange={(event) => choose({ secrets: Number(event.currentTarget.value) })}
+        >
+          <option value={SecretChoice.KEEP}>Keep the cluster's value</option>
+          <option value={SecretChoice.REPLACE}>Use the project's value</option>
+        </SelectField>
+      )}
+      {orphans && (
+        <Checkbox
+          label={`Also remove ${orphans}`}
+          checked={draft.options.prune}
+          onChange={() => choose({ prune: !draft.options.prune })}
+        />
+      )}
       {unmirrored && (
         <Checkbox
           label={`Remove the mirror of ${unmirrored}, which will no longer fail over`}
@@ -50,7 +104,14 @@ export function DeployDialog({
           onChange={() => setRemoveMirrors(!removeMirrors)}
         />
       )}
-      <PlanView plan={plan} />
+      {authLoss.question}
+      <Notices tone="bad" messages={[planning.error]} />
+      {plan ? (
+        <PlanView plan={plan} />
+      ) : (
+        <Notices tone="bad" messages={planned.diagnostics.map(({ message }) => message)} />
+      )}
+      {Boolean(plan?.revision) && <Checkbox label="Roll back if the deploy fails" name="undo" />}
     </FormDialog>
   );
 }

@@ -7,16 +7,22 @@ import { paths } from "@/model/paths";
 import { canDeploy, canManage } from "@/state/user";
 import { Button, LinkButton } from "@/ui/Button";
 import { openDialog } from "@/ui/Dialog";
+import { lazyDialog } from "@/ui/lazyDialog";
 import { NotFound, Page } from "@/ui/Page";
 import { Loaded, Notice } from "@/ui/states";
 import { showToast } from "@/ui/Toasts";
 import { Drift } from "@/views/stacks/Drift";
 import { DeployDialog } from "./DeployDialog";
-import { type Draft, loadDraft, useDraft } from "./draft";
+import { activeGitSource, type Draft, loadDraft, useDraft } from "./draft";
 import { FileConflicts } from "./FileConflicts";
 import { ProjectEditor } from "./ProjectEditor";
 import { DeploySettings, Problems } from "./panels";
+import { planDraft } from "./plan";
 import { Variables } from "./Variables";
+
+const CommitDialog = lazyDialog(
+  async () => (await import("@/views/source/CommitDialog")).CommitDialog,
+);
 
 const VALIDATION_DELAY_MS = 400;
 
@@ -68,11 +74,13 @@ function DeployForm({ original }: { original: Draft }) {
   const isRefused = planned?.refused && validation.data?.result?.valid;
   const planning = useAction();
 
+  const git = activeGitSource(original.stack);
   const review = async () => {
-    const response = await api.projects.planProject({ stack, project, options, reveal: true });
+    if (git)
+      return openDialog(<CommitDialog git={git} original={draft.baseProject} changed={project} />);
+    const response = await planDraft(draft);
     setPlanned({ project, diagnostics: response.diagnostics, refused: !response.plan });
-    if (response.plan)
-      openDialog(<DeployDialog draft={draft} plan={response.plan} onDeployed={discard} />);
+    if (response.plan) openDialog(<DeployDialog planned={response} onDeployed={discard} />);
     else showToast("Fix the errors in the compose file first");
   };
 
@@ -86,7 +94,7 @@ function DeployForm({ original }: { original: Draft }) {
         disabled={isBlank}
         onClick={() => planning.run(review)}
       >
-        Review plan
+        {git ? "Review change" : "Review plan"}
       </Button>
     </>
   );
@@ -108,7 +116,13 @@ function DeployForm({ original }: { original: Draft }) {
           onChange={(changed) => update({ project: changed })}
         />
         <div class="column">
-          <DeploySettings draft={draft} isNew={!original.stack} onChange={update} />
+          {git ? (
+            <Notice tone="neutral">
+              This stack is deployed from Git. Edits here become a patch to commit.
+            </Notice>
+          ) : (
+            <DeploySettings draft={draft} isNew={!original.stack} onChange={update} />
+          )}
           {!isBlank && (
             <Problems
               diagnostics={diagnostics}

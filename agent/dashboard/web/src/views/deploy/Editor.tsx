@@ -1,3 +1,9 @@
+import {
+  acceptCompletion,
+  autocompletion,
+  type CompletionContext,
+  type CompletionResult,
+} from "@codemirror/autocomplete";
 import { defaultKeymap, history, historyKeymap, indentWithTab } from "@codemirror/commands";
 import { yaml } from "@codemirror/lang-yaml";
 import { HighlightStyle, syntaxHighlighting } from "@codemirror/language";
@@ -7,6 +13,7 @@ import { EditorView, keymap, lineNumbers, placeholder } from "@codemirror/view";
 import { tags } from "@lezer/highlight";
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { DiagnosticSeverity, type ProjectDiagnostic } from "@/generated";
+import { suggest } from "@/model/source/completion";
 
 const HIGHLIGHT_STYLE = HighlightStyle.define([
   { tag: tags.propertyName, color: "var(--accent)" },
@@ -20,6 +27,22 @@ const EDITING = [
   lintGutter(),
   placeholder("Paste or type the file's contents"),
   keymap.of([...defaultKeymap, ...historyKeymap, ...lintKeymap, indentWithTab]),
+];
+
+function completeCompose(context: CompletionContext): CompletionResult | null {
+  const { state, pos, explicit } = context;
+  const from = context.matchBefore(/[\w-]*/)?.from ?? pos;
+  if (!explicit && !/^\w/.test(state.sliceDoc(from, pos))) return null;
+  return {
+    from,
+    options: suggest(state.sliceDoc(0, from), state.sliceDoc(pos)),
+    validFor: /^[\w-]+$/,
+  };
+}
+
+const COMPLETION = [
+  autocompletion({ override: [completeCompose], icons: false }),
+  keymap.of([{ key: "Tab", run: acceptCompletion }]),
 ];
 
 /** Converts a diagnostic to a mark on the word at its position. */
@@ -40,20 +63,24 @@ interface EditorProps {
   label: string;
   text: string;
   diagnostics?: ProjectDiagnostic[];
+  /** Whether to complete compose keys and values. */
+  isCompose?: boolean;
   /** Without this callback, the editor is read-only. */
   onChange?: (text: string) => void;
 }
 
-export function Editor({ label, text, diagnostics, onChange }: EditorProps) {
+export function Editor({ label, text, diagnostics, isCompose, onChange }: EditorProps) {
   const container = useRef<HTMLDivElement>(null);
   const latestOnChange = useRef(onChange);
-  latestOnChange.current = onChange;
+  latestOnChange.current = (edited) =>
+    onChange?.(text.includes("\r\n") ? edited.replaceAll("\n", "\r\n") : edited);
 
   const [view] = useState(
     () =>
       new EditorView({
         doc: text,
         extensions: [
+          isCompose ? COMPLETION : [],
           onChange ? EDITING : EditorState.readOnly.of(true),
           lineNumbers(),
           yaml(),

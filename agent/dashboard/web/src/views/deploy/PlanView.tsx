@@ -12,6 +12,12 @@ const COLUMNS: Column<TaskPlan>[] = [
   { title: "To stop", kind: "number", cell: ({ stop }) => stop.length || null },
 ];
 
+export function removedServices(plan?: StackPlan): string[] {
+  return (plan?.changes ?? [])
+    .filter(({ kind, action }) => kind === "service" && action === DiffAction.REMOVE)
+    .map(({ name }) => name);
+}
+
 export function RemovalNotice({ services }: { services: string[] }) {
   if (services.length === 0) return null;
   return (
@@ -29,12 +35,9 @@ export function PlanView({ plan }: { plan: StackPlan }) {
       (tasks) =>
         `${plural(tasks.unschedulable, "task")} of ${tasks.service} cannot be scheduled: ${tasks.unschedulableReason}`,
     );
-  const removed = plan.changes.filter(
-    ({ kind, action }) => kind === "service" && action === DiffAction.REMOVE,
-  );
   return (
     <>
-      <RemovalNotice services={removed.map(({ name }) => name)} />
+      <RemovalNotice services={removedServices(plan)} />
       <Notices tone="bad" messages={unschedulable} />
       <Notices tone="warning" messages={plan.warnings} />
       <Notices tone="neutral" messages={plan.notes} />

@@ -1,14 +1,45 @@
-import { FileCodeIcon, PencilIcon, PlusIcon, Trash2Icon } from "lucide-preact";
-import { useMemo, useState } from "preact/hooks";
+import { DownloadIcon, FileCodeIcon, PencilIcon, PlusIcon, Trash2Icon } from "lucide-preact";
+import { useMemo } from "preact/hooks";
+import { useAction } from "@/api/hooks";
 import type { ComposeProject, ProjectDiagnostic } from "@/generated";
+import { plural } from "@/model/format";
+import {
+  changedFiles,
+  composeFilesOf,
+  fileText,
+  findFile,
+  isText,
+  withFile,
+  withoutFile,
+} from "@/model/source/files";
+import { withUploads } from "@/model/source/upload";
 import { Button } from "@/ui/Button";
 import { Card } from "@/ui/Card";
 import { DialogButton, FormDialog, type SubmitHandler } from "@/ui/Dialog";
-import { InputField } from "@/ui/fields";
+import { saveText } from "@/ui/download";
+import { InputField, Select, useUrlState } from "@/ui/fields";
 import { lazy } from "@/ui/lazy";
-import { DEFAULT_FILE, fileText, isText, withFile, withoutFile } from "./draft";
+import { Notice } from "@/ui/states";
+import { showToast } from "@/ui/Toasts";
+import { DEFAULT_FILE } from "./draft";
+import { UploadButton } from "./Upload";
 
 export const LazyEditor = lazy(async () => (await import("./Editor")).Editor);
+
+/** Larger projects list their files in a menu. */
+const MAX_FILE_BUTTONS = 8;
+const EXAMPLE = `services:
+  web:
+    image: nginx:alpine
+    ports: ["8080:80"]
+    # To serve it over HTTPS, enter your domain:
+    # x-shoal-ingress: www.example.com:80
+`;
+
+async function downloadSchema() {
+  const { SCHEMA } = await import("@/model/source/completion");
+  saveText("compose.schema.json", JSON.stringify(SCHEMA, null, 2));
+}
 
 interface ProjectEditorProps {
   project: ComposeProject;
@@ -17,22 +48,34 @@ interface ProjectEditorProps {
 }
 
 export function ProjectEditor({ project, diagnostics, onChange }: ProjectEditorProps) {
-  const [selected, select] = useState(project.composeFiles[0]);
-  const find = (path?: string) => project.files.find((file) => file.path === path);
-  const file = find(selected) ?? project.files[0];
+  const [selected, select] = useUrlState("file");
+  const action = useAction();
+  const composeFiles = composeFilesOf(project);
+  const requested = project.files.find(
+    ({ path }) => selected && `${path}/`.startsWith(`${selected}/`),
+  );
+  const file = requested ?? findFile(project, composeFiles[0]);
   const path = file?.path ?? DEFAULT_FILE;
   const fileDiagnostics = useMemo(
     () => diagnostics.filter((diagnostic) => diagnostic.file === path),
     [diagnostics, path],
   );
 
-  const isOnlyComposeFile =
-    project.composeFiles.length < 2 && path === (project.composeFiles[0] ?? project.files[0]?.path);
+  const isOnlyComposeFile = composeFiles.join() === path;
+  const isCompose = composeFiles.includes(path) || /compose.*\.ya?ml$/.test(path);
+  const upload = (files: File[]) =>
+    action.run(async () => {
+      const changed = await withUploads(project, files);
+      onChange(changed);
+      const uploaded = changedFiles(project, changed).filter(({ after }) => after);
+      select(uploaded.length === 1 ? (uploaded[0]?.path ?? "") : "");
+      showToast(`Added or changed ${plural(uploaded.length, "file")}`);
+    });
 
   const newPath = (text: string) => {
     const name = text.trim().replace(/^\.\//, "");
     if (!name || name.endsWith("/")) throw new Error("Enter the path of a file");
-    if (find(name)) throw new Error(`${name} already exists`);
+    if (findFile(project, name)) throw new Error(`${name} already exists`);
     return name;
   };
   const renameFile: SubmitHandler = async (field) => {
@@ -48,6 +91,7 @@ export function ProjectEditor({ project, diagnostics, onChange }: ProjectEditorP
   );
   const deleteFile = async () => {
     onChange(withoutFile(project, path));
+    select("");
     return `Deleted ${path}`;
   };
   const deleteDialog = (
@@ -79,16 +123,28 @@ export function ProjectEditor({ project, diagnostics, onChange }: ProjectEditorP
   return (
     <Card>
       <div class="toolbar">
-        {project.files.map((item) => (
-          <Button
-            key={item.path}
-            icon={FileCodeIcon}
-            aria-pressed={item === file}
-            onClick={() => select(item.path)}
-          >
-            {item.path}
-          </Button>
-        ))}
+        {project.files.length > MAX_FILE_BUTTONS ? (
+          <Select label="File" value={path} onChange={select}>
+            {project.files.map((item) => (
+              <option key={item.path}>{item.path}</option>
+            ))}
+          </Select>
+        ) : (
+          project.files.map((item) => (
+            <Button
+              key={item.path}
+              icon={FileCodeIcon}
+              aria-pressed={item === file}
+              onClick={() => select(item.path)}
+            >
+              {item.path}
+            </Button>
+          ))
+        )}
+      </div>
+      <div class="toolbar">
+        <UploadButton onSelect={upload} />
+        <UploadButton directory onSelect={upload} />
         <DialogButton variant="quiet" icon={PlusIcon} dialog={addDialog}>
           Add file
         </DialogButton>
@@ -100,11 +156,28 @@ export function ProjectEditor({ project, diagnostics, onChange }: ProjectEditorP
             Delete file
           </DialogButton>
         )}
+        {isOnlyComposeFile && !file?.content.length && (
+          <Button
+            variant="quiet"
+            icon={FileCodeIcon}
+            onClick={() => onChange(withFile(project, path, EXAMPLE))}
+          >
+            Insert example
+          </Button>
+        )}
       </div>
+      {action.error && <Notice tone="bad">{action.error}</Notice>}
+      {selected && !requested && (
+        <Notice tone="neutral">
+          The stored project lacks {selected}, for example because it is large. Files that you add
+          at that path replace it.
+        </Notice>
+      )}
       {isText(file) ? (
         <LazyEditor
           key={path}
           label={path}
+          isCompose={isCompose}
           text={fileText(file)}
           diagnostics={fileDiagnostics}
           onChange={(text) => onChange(withFile(project, path, text))}
@@ -112,7 +185,14 @@ export function ProjectEditor({ project, diagnostics, onChange }: ProjectEditorP
       ) : (
         <p class="footnote">This binary file cannot be edited here.</p>
       )}
-      <p class="footnote">Tab indents. To leave the editor, press Esc and then Tab.</p>
+      <div class="footnote row">
+        <span>
+          Ctrl+Space completes keys. Tab indents. To leave the editor, press Esc and then Tab.
+        </span>
+        <Button variant="quiet" icon={DownloadIcon} onClick={() => action.run(downloadSchema)}>
+          JSON Schema
+        </Button>
+      </div>
     </Card>
   );
 }

@@ -1,7 +1,7 @@
 // The cards beside the compose editor.
 
 import { CircleAlertIcon, CircleCheckIcon, TriangleAlertIcon } from "lucide-preact";
-import { DiagnosticSeverity, type ProjectDiagnostic } from "@/generated";
+import { DiagnosticSeverity, type ProjectDiagnostic, SecretChoice } from "@/generated";
 import { isAdmin, user } from "@/state/user";
 import { Card } from "@/ui/Card";
 import { Checkbox, InputField } from "@/ui/fields";
@@ -37,6 +37,18 @@ export function DeploySettings({
         <>
           <Checkbox label="Update images whose tags have moved" {...toggle("resolveImages")} />
           <Checkbox label="Remove services from other compose files" {...toggle("prune")} />
+          <Checkbox
+            label="Overwrite secrets that were rotated by hand"
+            checked={Boolean(options.secrets)}
+            onChange={() =>
+              onChange({
+                options: {
+                  ...options,
+                  secrets: options.secrets ? undefined : SecretChoice.REPLACE,
+                },
+              })
+            }
+          />
         </>
       )}
     </Card>

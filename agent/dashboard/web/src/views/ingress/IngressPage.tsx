@@ -2,6 +2,8 @@ import { GlobeIcon } from "lucide-preact";
 import { Card } from "@/ui/Card";
 import { Page } from "@/ui/Page";
 import { Empty, Loaded, Notice } from "@/ui/states";
+import { AddDomainButton } from "@/views/source/forms";
+import { InternalCaButton, RequestedRouteCheck } from "./actions";
 import { Certificates } from "./Certificates";
 import { FloatingAddresses } from "./FloatingAddresses";
 import { LoadBalancer } from "./LoadBalancer";
@@ -14,7 +16,17 @@ export function IngressPage() {
     ? `the edge nodes (${edge.constraints.join(" and ")}): ${edge.ready} of ${edge.total} ready`
     : "every node";
   return (
-    <Page title="Ingress" description={`HTTP and HTTPS routes, served by ${servers}.`}>
+    <Page
+      title="Ingress"
+      description={`HTTP and HTTPS routes, served by ${servers}.`}
+      actions={
+        <>
+          <InternalCaButton />
+          <AddDomainButton />
+        </>
+      }
+    >
+      <RequestedRouteCheck />
       <Loaded query={query}>
         {({ routes, nodeErrors }) => (
           <>
@@ -34,8 +46,7 @@ export function IngressPage() {
                 <RouteTable routes={routes} />
               ) : (
                 <Empty icon={GlobeIcon} title="No routes yet">
-                  To serve a service over HTTPS, add a line to it such as{" "}
-                  <code>x-shoal-ingress: shop.example.com:8000</code>
+                  Add a domain to serve a service over HTTPS.
                 </Empty>
               )}
             </Card>

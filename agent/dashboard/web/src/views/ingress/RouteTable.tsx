@@ -11,6 +11,7 @@ import { Loaded, MissingNodes, Notice } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
 import { Message } from "@/ui/text";
 import { usageInterval } from "@/views/usage/polling";
+import { RouteActions } from "./actions";
 import { certificateStatus } from "./Certificates";
 
 const POLL_INTERVAL_MS = 5000;
@@ -103,6 +104,7 @@ const COLUMNS: Column<RouteRow>[] = [
   ),
   trafficColumn("Median", formatLatency, (traffic) => traffic.latencyP50Seconds),
   trafficColumn("p99", formatLatency, (traffic) => traffic.latencyP99Seconds),
+  { title: "Actions", kind: "actions", cell: (row) => <RouteActions status={row} /> },
 ];
 
 export function RouteTable({ routes }: { routes: RouteStatus[] }) {

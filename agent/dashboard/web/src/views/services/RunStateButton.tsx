@@ -1,7 +1,10 @@
 import { PlayIcon, RotateCwIcon, SquareIcon } from "lucide-preact";
 import { api } from "@/api/client";
 import { RunState } from "@/generated";
+import { nameOf } from "@/model/objects";
+import { cluster, servicesOfStack } from "@/state/cluster";
 import { DialogButton, FormDialog } from "@/ui/Dialog";
+import { useAuthLoss } from "@/views/ingress/authLoss";
 
 const ACTIONS = {
   [RunState.STARTED]: {
@@ -32,27 +35,36 @@ interface Props {
 }
 
 /** Stops, starts or restarts a stack or service after a confirmation. */
-export function RunStateButton({ kind, name, state }: Props) {
-  const { label, progress, icon, effect } = ACTIONS[state];
+export function RunStateButton(props: Props) {
+  const { label, icon } = ACTIONS[props.state];
+  return (
+    <DialogButton icon={icon} dialog={<RunStateDialog {...props} />}>
+      {label}
+    </DialogButton>
+  );
+}
+
+function RunStateDialog({ kind, name, state }: Props) {
+  const { label, progress, effect } = ACTIONS[state];
+  const services =
+    kind === "stack" ? servicesOfStack(cluster.stacks.named(name)?.id ?? name).map(nameOf) : [name];
+  const authLoss = useAuthLoss(state === RunState.STARTED ? [] : services);
   const submit = async () => {
     const { warnings } = await (kind === "stack"
       ? api.control.setStackRunState({ stack: name, state })
       : api.control.setServiceRunState({ services: [name], state }));
     return [`${progress} ${name}`, ...warnings].join("\n");
   };
-  const dialog = (
+  return (
     <FormDialog
       title={`${label} ${name}?`}
       submitLabel={label}
       destructive={state !== RunState.STARTED}
+      disabled={authLoss.blocks}
       onSubmit={submit}
     >
       <p>{effect}</p>
+      {authLoss.question}
     </FormDialog>
-  );
-  return (
-    <DialogButton icon={icon} dialog={dialog}>
-      {label}
-    </DialogButton>
   );
 }

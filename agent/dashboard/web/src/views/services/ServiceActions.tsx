@@ -1,4 +1,4 @@
-import { RotateCwIcon, ScalingIcon, Undo2Icon } from "lucide-preact";
+import { CalendarClockIcon, PlayIcon, RotateCwIcon, ScalingIcon, Undo2Icon } from "lucide-preact";
 import { useState } from "preact/hooks";
 import { api } from "@/api/client";
 import { useQuery } from "@/api/hooks";
@@ -16,9 +16,15 @@ import { cluster, type LiveService } from "@/state/cluster";
 import { isJob, isStopped } from "@/state/status";
 import { DialogButton, FormDialog, type SubmitHandler } from "@/ui/Dialog";
 import { InputField, SelectField } from "@/ui/fields";
+import { lazyDialog } from "@/ui/lazyDialog";
 import { Loaded, Notice } from "@/ui/states";
 import { SecretChoiceField } from "@/views/deploy/SecretChoiceField";
+import { useAuthLoss } from "@/views/ingress/authLoss";
 import { RunStateButton } from "./RunStateButton";
+import { forceUpdate, updateService } from "./update";
+
+const RunJobDialog = lazyDialog(async () => (await import("./jobDialogs")).RunJobDialog);
+const SuspendJobDialog = lazyDialog(async () => (await import("./jobDialogs")).SuspendJobDialog);
 
 export function ServiceActions({ service }: { service: LiveService }) {
   const mode = service.spec?.mode?.mode;
@@ -32,9 +38,24 @@ export function ServiceActions({ service }: { service: LiveService }) {
       ) : (
         <>
           <RunStateButton kind="service" name={nameOf(service)} state={RunState.STOPPED} />
-          <DialogButton icon={RotateCwIcon} dialog={<RestartDialog service={service} />}>
-            Restart
-          </DialogButton>
+          {service.spec?.schedule && (
+            <DialogButton icon={CalendarClockIcon} dialog={<SuspendJobDialog service={service} />}>
+              {service.spec.schedule.suspended ? "Resume" : "Suspend"}
+            </DialogButton>
+          )}
+          {isJob(service) ? (
+            <DialogButton
+              variant="primary"
+              icon={PlayIcon}
+              dialog={<RunJobDialog service={service} />}
+            >
+              Run now
+            </DialogButton>
+          ) : (
+            <DialogButton icon={RotateCwIcon} dialog={<RestartDialog service={service} />}>
+              Restart
+            </DialogButton>
+          )}
         </>
       )}
       {mode?.case === "replicated" && (
@@ -54,6 +75,7 @@ function ScaleDialog({ service, current }: { service: LiveService; current: numb
   const name = nameOf(service);
   const [replicas, setReplicas] = useState(current);
   const { undecided, shared } = replicaVolumes(service, replicas > 1 ? cluster.volumes.list : []);
+  const authLoss = useAuthLoss(replicas === 0 ? [name] : []);
   const scale: SubmitHandler = async (field) => {
     const { warnings } = await api.control.scaleService({
       service: name,
@@ -67,6 +89,7 @@ function ScaleDialog({ service, current }: { service: LiveService; current: numb
       title={`Scale ${name}`}
       submitLabel="Scale"
       destructive={(replicas === 0 && current > 0) || shared.length > 0}
+      disabled={authLoss.blocks}
       onSubmit={scale}
     >
       <InputField
@@ -96,6 +119,7 @@ function ScaleDialog({ service, current }: { service: LiveService; current: numb
           <option value={VolumeReplicas.SHARED}>All replicas share the volume on one node</option>
         </SelectField>
       )}
+      {authLoss.question}
       {replicas < current && (
         <Notice tone="warning">
           {replicas === 0
@@ -110,16 +134,7 @@ function ScaleDialog({ service, current }: { service: LiveService; current: numb
 
 function RestartDialog({ service }: { service: LiveService }) {
   const name = nameOf(service);
-  const restart = async () => {
-    const { spec, meta } = (await api.control.getService({ service: name })).service ?? {};
-    if (spec?.task) spec.task.forceUpdate++;
-    const { warnings } = await api.control.updateService({
-      service: name,
-      version: meta?.version,
-      spec,
-    });
-    return [`Restarting ${name}`, ...warnings].join("\n");
-  };
+  const restart = () => updateService(name, `Restarting ${name}`, forceUpdate);
   const { order, parallelism = 1n } = service.spec?.update ?? {};
   const stopsAll =
     order !== UpdateOrder.START_FIRST &&
@@ -127,7 +142,7 @@ function RestartDialog({ service }: { service: LiveService }) {
   return (
     <FormDialog title={`Restart ${name}?`} submitLabel="Restart" destructive onSubmit={restart}>
       <p>This replaces every task with a new container. Files written outside volumes are lost.</p>
-      {stopsAll && !isJob(service) && (
+      {stopsAll && (
         <Notice tone="warning">The service is unavailable until a new task is running.</Notice>
       )}
     </FormDialog>

@@ -14,6 +14,7 @@ import { JobRuns } from "@/views/alerts/archive";
 import { EventTable } from "@/views/events/EventTable";
 import { RouteCard } from "@/views/ingress/RouteTable";
 import { LogViewer } from "@/views/logs/LogViewer";
+import { LazyServiceForms } from "@/views/source/forms";
 import { TaskProblems } from "@/views/tasks/TaskProblems";
 import { TaskTable } from "@/views/tasks/TaskTable";
 import { TerminalPanel } from "@/views/terminal/TerminalPanel";
@@ -56,7 +57,12 @@ export function ServicePage({ name, tab }: { name: string; tab?: string }) {
           Runs: isJob(service) && <JobRuns name={name} />,
           Logs: canReadLogs(stack) && <LogViewer name={name} source={{ service: name }} />,
           Terminal: canManage(stack) && <TerminalPanel tasks={tasks} />,
-          Settings: <ServiceSettings service={service} />,
+          Settings: (
+            <>
+              {stack && canManage(stack) && <LazyServiceForms service={service} />}
+              <ServiceSettings service={service} />
+            </>
+          ),
           Events: <EventTable about={{ service: [name] }} />,
         }}
       />

@@ -26,7 +26,8 @@ export function ServiceSummaryCard({ service }: { service: LiveService }) {
       <Property name="Replicas">{replicaCounts(service)}</Property>
       {spec?.schedule ? (
         <Property name="Schedule">
-          <code>{spec.schedule.cron}</code> <Time value={job?.nextAt} />
+          <code>{spec.schedule.cron}</code>{" "}
+          {spec.schedule.suspended ? "suspended" : <Time value={job?.nextAt} />}
         </Property>
       ) : (
         <Property name="Published ports">

@@ -1,18 +1,20 @@
-import { PencilIcon, Trash2Icon, Undo2Icon } from "lucide-preact";
+import { CopyPlusIcon, PencilIcon, Trash2Icon, Undo2Icon } from "lucide-preact";
 import { RunState } from "@/generated";
 import { nameOf } from "@/model/objects";
 import { paths } from "@/model/paths";
 import { cluster, servicesOfStack } from "@/state/cluster";
 import { isStopped, stackStatus } from "@/state/status";
-import { canManage, canReadLogs } from "@/state/user";
+import { canManage, canReadLogs, isAdmin } from "@/state/user";
 import { LinkButton } from "@/ui/Button";
 import { Card } from "@/ui/Card";
 import { DialogButton } from "@/ui/Dialog";
+import { lazyDialog } from "@/ui/lazyDialog";
 import { NotFound, Page } from "@/ui/Page";
 import { Notice } from "@/ui/states";
 import { Tabs } from "@/ui/Tabs";
 import { Rollout } from "@/views/deploy/Rollout";
 import { EventTable } from "@/views/events/EventTable";
+import { RequestedRouteCheck } from "@/views/ingress/actions";
 import { RouteCard } from "@/views/ingress/RouteTable";
 import { LogViewer } from "@/views/logs/LogViewer";
 import { RunStateButton } from "@/views/services/RunStateButton";
@@ -25,6 +27,8 @@ import { Reservations } from "./Reservations";
 import { Revisions } from "./Revisions";
 import { StackSourceView } from "./StackSourceView";
 
+const CloneDialog = lazyDialog(async () => (await import("./CloneDialog")).CloneDialog);
+
 export function StackPage({ name, tab }: { name: string; tab?: string }) {
   const stack = cluster.stacks.named(name);
   if (!stack) return <NotFound what={`Stack ${name}`} />;
@@ -35,6 +39,11 @@ export function StackPage({ name, tab }: { name: string; tab?: string }) {
       <DialogButton icon={Trash2Icon} dialog={<RemoveStackDialog stack={stack} />}>
         Remove
       </DialogButton>
+      {isAdmin() && (
+        <DialogButton icon={CopyPlusIcon} dialog={<CloneDialog stack={name} />}>
+          Clone
+        </DialogButton>
+      )}
       {stack.revision > 1 && (
         <DialogButton icon={Undo2Icon} dialog={<RollbackStackDialog stack={name} />}>
           Roll back
@@ -57,6 +66,7 @@ export function StackPage({ name, tab }: { name: string; tab?: string }) {
   const overview = (
     <>
       <Rollout stack={stack} />
+      <RequestedRouteCheck />
       {stack.spec?.cloneOrigin && (
         <Notice tone="neutral" title={`This stack is a clone of ${stack.spec.cloneOrigin.stack}`}>
           It has its own data and inherits no ports, host names or backups. Its secrets may still

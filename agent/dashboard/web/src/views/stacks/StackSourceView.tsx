@@ -3,11 +3,11 @@ import { api } from "@/api/client";
 import { useQuery } from "@/api/hooks";
 import type { Stack } from "@/generated";
 import { nameOf } from "@/model/objects";
+import { fileText, isText } from "@/model/source/files";
 import { CopyButton } from "@/ui/Button";
 import { Card } from "@/ui/Card";
 import { useUrlState } from "@/ui/fields";
 import { Empty, Loaded } from "@/ui/states";
-import { fileText, isText } from "@/views/deploy/draft";
 import { LazyEditor } from "@/views/deploy/ProjectEditor";
 
 export function StackSourceView({ stack }: { stack: Stack }) {

@@ -46,7 +46,7 @@ const COLUMNS: Column<LiveStack>[] = [
 export function StacksPage() {
   const empty = (
     <Empty icon={LayersIcon} title="No stacks yet">
-      Stacks that are deployed here or with <code>ctl stack deploy</code> appear in this list.
+      A stack is an application that is deployed from compose files or from Git.
     </Empty>
   );
   return (

@@ -8,13 +8,15 @@ import { servicesOfStack } from "@/state/cluster";
 import { FormDialog } from "@/ui/Dialog";
 import { Checkbox, InputField } from "@/ui/fields";
 import { Loaded } from "@/ui/states";
-import { PlanView, RemovalNotice } from "@/views/deploy/PlanView";
+import { PlanView, RemovalNotice, removedServices } from "@/views/deploy/PlanView";
 import { showRollout } from "@/views/deploy/Rollout";
 import { SecretChoiceField } from "@/views/deploy/SecretChoiceField";
+import { useAuthLoss } from "@/views/ingress/authLoss";
 
 export function RemoveStackDialog({ stack }: { stack: Stack }) {
   const name = nameOf(stack);
   const [typed, setTyped] = useState("");
+  const authLoss = useAuthLoss(servicesOfStack(stack.id).map(nameOf));
   const remove = async () => {
     await api.control.removeStack({ stack: name });
     navigate("/stacks");
@@ -25,7 +27,7 @@ export function RemoveStackDialog({ stack }: { stack: Stack }) {
       title={`Remove ${name}?`}
       submitLabel="Remove"
       destructive
-      disabled={typed !== name}
+      disabled={typed !== name || authLoss.blocks}
       onSubmit={remove}
     >
       <p>
@@ -33,6 +35,7 @@ export function RemoveStackDialog({ stack }: { stack: Stack }) {
         stored compose source. It cannot be undone. To keep them, stop the stack instead.
       </p>
       <RemovalNotice services={servicesOfStack(stack.id).map(nameOf)} />
+      {authLoss.question}
       <InputField
         label={`Type ${name} to confirm`}
         value={typed}
@@ -54,6 +57,7 @@ export function RollbackStackDialog({ stack, revision }: { stack: string; revisi
       ),
     [stack, revision, secrets, String(skipJobs)],
   );
+  const authLoss = useAuthLoss(removedServices(preview.data?.plan));
   const rollBack = async () => {
     const { deployed, restoredRevision } = await api.stacks.rollbackStack({
       stack,
@@ -71,7 +75,7 @@ export function RollbackStackDialog({ stack, revision }: { stack: string; revisi
       submitLabel="Roll back"
       wide
       destructive
-      disabled={!preview.data}
+      disabled={!preview.data || authLoss.blocks}
       onSubmit={rollBack}
     >
       <Loaded query={preview}>
@@ -87,6 +91,7 @@ export function RollbackStackDialog({ stack, revision }: { stack: string; revisi
               checked={skipJobs}
               onChange={(event) => setSkipJobs(event.currentTarget.checked)}
             />
+            {authLoss.question}
             {plan && <PlanView plan={plan} />}
           </>
         )}

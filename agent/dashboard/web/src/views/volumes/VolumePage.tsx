@@ -18,6 +18,7 @@ import { NotFound, Page } from "@/ui/Page";
 import { Empty, Notice, Notices } from "@/ui/states";
 import { NodeLink, ServiceLinks, Time } from "@/ui/text";
 import { AlertNotices } from "@/views/alerts/AlertList";
+import { VolumeBackupButton } from "@/views/source/forms";
 import { gapOf, useBackupCoverage } from "./BackupCoverage";
 import { BackUpDialog, MoveVolumeDialog } from "./dialogs";
 import { Snapshots } from "./Snapshots";
@@ -69,6 +70,7 @@ export function VolumePage({ id }: { id: string }) {
           Move
         </DialogButton>
       )}
+      <VolumeBackupButton volume={volume} />
       {(policy ? canManage(stack) : isAdmin()) && (
         <DialogButton
           variant="primary"

@@ -1,0 +1,92 @@
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { get } from "node:https";
+import { text } from "node:stream/consumers";
+import { deploy, setting } from "../cluster.ts";
+import type { Steps } from "../dashboard.ts";
+import { deployPlan } from "./applications.ts";
+
+const HOST = "blog.localhost";
+const SITE = `services:
+  web:
+    image: busybox
+    command: [sh, -c, "echo welcome >index.html; exec httpd -f"]
+    init: true
+`;
+
+let ca = "";
+
+/** Requests the site, trusting only the downloaded CA. */
+async function visitSite(): Promise<string> {
+  const { hostname } = new URL(setting("TEST_URL"));
+  const request = get({ hostname, servername: HOST, headers: { host: HOST }, ca, agent: false });
+  const [response] = await once(request, "response");
+  return `${response.statusCode} ${await text(response)}`;
+}
+
+export const steps: Steps = {
+  "add a domain and check it": async (ui) => {
+    await deploy("blog", SITE);
+    await ui.visit("/ingress");
+    await ui.button("Add domain").click();
+    await ui.field("Domain").fill(`https://${HOST}/`);
+    await ui.field("Service").selectOption("blog_web");
+    await ui.field("Container port").fill("80");
+    await ui.capture("add-domain");
+    await ui.confirm("Review");
+    await deployPlan(ui);
+    for (const step of ["Certificate", "Route", "Tasks"])
+      await ui.sees(`${step}: OK`, ui.card(`Check of ${HOST}`));
+    await ui.capture("domain-check");
+  },
+
+  "download the internal CA": async (ui) => {
+    await ui.visit("/ingress");
+    const [download] = await Promise.all([
+      ui.page.waitForEvent("download"),
+      ui.button("Download internal CA").click(),
+    ]);
+    ca = await text(await download.createReadStream());
+    assert.equal(await visitSite(), "200 welcome\n");
+    await ui.capture("ingress");
+  },
+
+  "start and end maintenance": async (ui) => {
+    const action = (name: string) => ui.row(HOST).getByRole("button", { name }).click();
+    await action("Maintenance");
+    await ui.field("Message").fill("Back at noon");
+    await ui.capture("maintenance");
+    await ui.confirm("Start maintenance");
+    assert.match(await visitSite(), /^503 .*Back at noon/s);
+    await action("Check");
+    await ui.sees("maintenance", ui.dialog);
+    await ui.capture("route-check");
+    await ui.confirm("Close");
+    await action("Maintenance");
+    await ui.confirm("End maintenance");
+    assert.equal(await visitSite(), "200 welcome\n");
+  },
+
+  "ask before stopping a shared auth service": async (ui) => {
+    const route = "{host: notes.localhost, port: 80, forward_auth: {url: 'http://web.blog:80/'}}";
+    await deploy("notes", `${SITE}    x-shoal-ingress: ${route}\n`);
+    await ui.visit("/stacks/blog");
+    await ui.button("Stop").click();
+    await ui.sees("notes.localhost", ui.dialog);
+    assert.ok(await ui.dialog.getByRole("button", { name: "Stop" }).isDisabled());
+    await ui.capture("auth-loss");
+    await ui.field("Take these routes down").check();
+    await ui.confirm("Stop");
+    await ui.button("Start").click();
+    await ui.confirm("Start");
+  },
+
+  "remove a domain": async (ui) => {
+    await ui.visit("/services/notes_web/settings");
+    await ui.button("Remove notes.localhost/").click();
+    await ui.confirm("Review");
+    await deployPlan(ui);
+    await ui.visit("/services/notes_web/settings");
+    await ui.sees("No domains");
+  },
+};

@@ -1,0 +1,132 @@
+// biome-ignore-all lint/suspicious/noTemplateCurlyInString: these are compose variables
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { create } from "@bufbuild/protobuf";
+import { type ComposeProject, ComposeProjectSchema, GitSourceSchema } from "@/generated";
+import { readBackup, setBackup } from "./backup";
+import { suggest } from "./completion";
+import { changedFiles, fileText, withFile } from "./files";
+import { gitChange } from "./git";
+import { addRoute, removeEnvironment, removeRoute, setEnvironment, setImage } from "./service";
+import { withUploads } from "./upload";
+import { editEnvFile, solveTemplate } from "./variables";
+
+const web = (settings: string) => `services: {web: {${settings}}}`;
+
+function projectOf(files: Record<string, string>, composeFiles: string[] = []) {
+  const empty = create(ComposeProjectSchema, { composeFiles });
+  return Object.entries(files).reduce((project, file) => withFile(project, ...file), empty);
+}
+
+function changes(from: ComposeProject, to = from) {
+  return Object.fromEntries(
+    changedFiles(from, to).map(({ path, after }) => [path, fileText(after)]),
+  );
+}
+
+test("an interpolated tag changes where its variable is set", () => {
+  const project = projectOf({ main: web('image: "app:${TAG:-1}"'), ".env": "TAG=2 # pinned\n" });
+  const [variable, literal] = setImage(project, "web", "app:2", "app:3");
+  assert.deepEqual(changes(project, variable?.project), { ".env": "TAG=3 # pinned\n" });
+  assert.deepEqual(changes(project, literal?.project), { main: web('image: "app:3"') });
+  const [saved] = setImage({ ...project, variables: { TAG: "5" } }, "web", "app:5", "app:3");
+  assert.deepEqual(saved?.project.variables, { TAG: "3" });
+});
+
+test("only an unambiguous change is assigned to a variable", () => {
+  assert.deepEqual(solveTemplate("$HOST/$NAME:$TAG", "a/b/c:1", "a/b/c:2"), [["TAG", "2"]]);
+  assert.deepEqual(solveTemplate("$A$B", "12", "13"), []);
+  assert.deepEqual(solveTemplate("${A:-x}", "1", ""), []);
+  assert.deepEqual(solveTemplate("$$A", "$A", "$B"), []);
+});
+
+test("a variable changes in the file that decides its value", () => {
+  const [main, override] = [web("environment: [A=1, B=1]"), web("environment: {B: 2}")];
+  const project = projectOf({ main, override }, ["main", "override"]);
+  const set = (name: string) =>
+    changes(project, setEnvironment(project, "web", name, "", "p$w")[0]?.project);
+  assert.deepEqual(set("A"), { main: web("environment: [A=p$$w, B=1]") });
+  assert.deepEqual(set("B"), { override: web("environment: {B: p$$w}") });
+  assert.deepEqual(changes(project, removeEnvironment(project, "web", "B")), {
+    main: web("environment: [A=1]"),
+    override: web("environment: {}"),
+  });
+});
+
+test("a variable of an included service changes in its env file", () => {
+  const project = projectOf({
+    main: "include: [./a/b]",
+    "a/b": web("env_file: env"),
+    "a/env": "A=1",
+  });
+  const [edit] = setEnvironment(project, "web", "A", "1", "p$w");
+  assert.deepEqual(changes(project, edit?.project), { "a/env": "A='p$w'" });
+});
+
+test("an env file keeps its other assignments", () => {
+  const other = '# A=0\r\nB="x\nA=1\n"\r\n';
+  assert.equal(editEnvFile(`${other}export A=2\r\n`, "A", "'$\n"), `${other}export A="'$$\\n"\r\n`);
+  assert.equal(editEnvFile(`A='2\n3'\n${other}`, "A"), other);
+});
+
+test("a new route can inherit access rules", () => {
+  const route = "{host: a.org, port: 80, basic_auth: users}";
+  const project = projectOf({ main: web(`x-shoal-ingress: ${route}`) });
+  const added = addRoute(project, "web", { host: "b.org", port: 80 }, true);
+  assert.deepEqual(changes(project, removeRoute(added, "web", "a.org", "/")), {
+    main: web(`x-shoal-ingress: [${route.replace("a.org", "b.org")}]`),
+  });
+  assert.throws(() => addRoute(project, "web", { host: "a.org", port: 81 }, false), /already/);
+});
+
+test("a backup policy converts a bind mount to the long syntax", () => {
+  const data = { mounts: [{ service: "web", target: "/data" }] };
+  const project = projectOf({ main: web("volumes: [./data:/data:ro]") });
+  const changed = setBackup(project, data, { schedule: "@daily" });
+  assert.deepEqual(readBackup(changed, data), { schedule: "@daily" });
+  assert.match(
+    changes(project, changed).main ?? "",
+    /source: .\/data, target: \/data, read_only: true/,
+  );
+});
+
+test("a patch has repository paths, and no stored secrets", () => {
+  const git = create(GitSourceSchema, { spec: { directory: "app" }, secretFiles: [".env"] });
+  const from = projectOf({ main: "1\n2\n3\n4\n5\n6", ".env": "A=1" });
+  const to = { ...projectOf({ main: "1\n2\n3\n4\nx\n6", ".env": "A=2" }), variables: { B: "3" } };
+  const { patch, storedNames } = gitChange(git, from, to);
+  const header = "diff --git a/app/main b/app/main\n--- a/app/main\n+++ b/app/main\n";
+  assert.equal(
+    patch,
+    `${header}@@ -2,5 +2,5 @@\n 2\n 3\n 4\n-5\n+x\n 6\n\\ No newline at end of file\n`,
+  );
+  assert.deepEqual(storedNames, ["B", ".env"]);
+});
+
+test("an upload supplies the compose files of an empty project", async () => {
+  const names = ["docker-compose.yml", "docker-compose.override.yml"];
+  const files = [new File(["#!/bin/sh"], "run"), ...names.map((name) => new File([web("")], name))];
+  const project = await withUploads(projectOf({ "compose.yaml": "" }), files);
+  assert.deepEqual(project.composeFiles, names);
+  assert.deepEqual(
+    project.files.map(({ executable }) => executable),
+    [true, false, false],
+  );
+  await assert.rejects(
+    withUploads(project, [new File([new Uint8Array(4 << 20)], "big")]),
+    /Upload only/,
+  );
+});
+
+test("completion follows the schema at the cursor", () => {
+  const labels = (text: string, after = "") =>
+    suggest(`services:\n  web:\n    ${text}`, after).map(({ label }) => label);
+  assert.ok(labels("image: a\n    ", "\n    init: true").includes("x-shoal-ingress"));
+  assert.ok(!labels("image: a\n    ").includes("image"));
+  assert.ok(labels("x-shoal-ingress:\n      - ").includes("basic_auth"));
+  assert.ok(labels("deploy: {replicas: 1, ").includes("x-shoal-priority"));
+  assert.deepEqual(labels("x-shoal-on-unhealthy: "), ["report", "restart"]);
+  for (const text of ["environment:\n      ", "# ", "command: |\n      "])
+    assert.deepEqual(labels(text), []);
+});

@@ -1,0 +1,77 @@
+import { ConstructionIcon, DownloadIcon, StethoscopeIcon } from "lucide-preact";
+import { api } from "@/api/client";
+import { useQuery } from "@/api/hooks";
+import type { RouteStatus } from "@/generated";
+import { cluster } from "@/state/cluster";
+import { canManage } from "@/state/user";
+import { Button } from "@/ui/Button";
+import { DialogButton } from "@/ui/Dialog";
+import { saveText } from "@/ui/download";
+import { useUrlState } from "@/ui/fields";
+import { lazy } from "@/ui/lazy";
+import { lazyDialog } from "@/ui/lazyDialog";
+
+const CA_POLL_INTERVAL_MS = 5000;
+
+const MaintenanceDialog = lazyDialog(
+  async () => (await import("./MaintenanceDialog")).MaintenanceDialog,
+);
+const RouteCheckDialog = lazyDialog(async () => (await import("./RouteCheck")).RouteCheckDialog);
+const RouteCheckCard = lazy(async () => (await import("./RouteCheck")).RouteCheckCard);
+
+export function RouteActions({ status }: { status: RouteStatus }) {
+  return (
+    <>
+      <DialogButton
+        variant="quiet"
+        icon={StethoscopeIcon}
+        dialog={<RouteCheckDialog url={status.url} />}
+      >
+        Check
+      </DialogButton>
+      {status.stack && canManage(status.stack) && (
+        <DialogButton
+          variant="quiet"
+          icon={ConstructionIcon}
+          dialog={<MaintenanceDialog status={status} />}
+        >
+          Maintenance
+        </DialogButton>
+      )}
+    </>
+  );
+}
+
+/** Shows the check that `?check=HOST` requests. */
+export function RequestedRouteCheck() {
+  const [url, setUrl] = useUrlState("check");
+  const host = url.replace(/^https?:\/\//, "").replace(/[/:?].*/s, "");
+  const routes = url ? cluster.services.list.flatMap(({ spec }) => spec?.routes ?? []) : [];
+  // A link from elsewhere must not make a manager request an address of its choice.
+  if (routes.some((route) => [route.host, route.host + route.path].includes(url)))
+    return <RouteCheckCard url={url} onClose={() => setUrl("")} />;
+  return (
+    host && (
+      <div class="row">
+        <DialogButton icon={StethoscopeIcon} dialog={<RouteCheckDialog url={url} />}>
+          Check {host}
+        </DialogButton>
+      </div>
+    )
+  );
+}
+
+/** Offers the root certificate of the internal CA, which exists once a route has used it. */
+export function InternalCaButton() {
+  const query = useQuery((options) => api.ingress.getIngress({}, options), [], {
+    intervalMs: CA_POLL_INTERVAL_MS,
+  });
+  const pem = query.data?.internalCaPem;
+  return (
+    pem && (
+      <Button icon={DownloadIcon} onClick={() => saveText("shoal-ca.crt", pem)}>
+        Download internal CA
+      </Button>
+    )
+  );
+}

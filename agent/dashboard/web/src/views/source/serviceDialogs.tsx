@@ -1,0 +1,74 @@
+import { useState } from "preact/hooks";
+import type { Service } from "@/generated";
+import { nameOf } from "@/model/objects";
+import { removeEnvironment, setEnvironment, setImage } from "@/model/source/service";
+import { stackNameOf } from "@/state/cluster";
+import { FormDialog, type SubmitHandler } from "@/ui/Dialog";
+import { Checkbox, InputField, TextField } from "@/ui/fields";
+import { reviewEdit } from "./review";
+
+export function ImageDialog({ service }: { service: Service }) {
+  // A deploy appends the digest to a tag.
+  const current = service.spec?.task?.container?.image.replace(/@.*/, "") ?? "";
+  const submit: SubmitHandler = (field) =>
+    reviewEdit(stackNameOf(service), (project) =>
+      setImage(project, service.shortName, current, field("image").trim()),
+    );
+  return (
+    <FormDialog
+      title={`Change the image of ${nameOf(service)}`}
+      submitLabel="Review"
+      onSubmit={submit}
+    >
+      <InputField
+        label="Image"
+        name="image"
+        required
+        defaultValue={current}
+        hint="A name with a tag or digest, such as nginx:1.27."
+      />
+    </FormDialog>
+  );
+}
+
+/** Changes or removes the environment variable `name`, or adds a variable if there is no name. */
+export function VariableDialog({ service, name }: { service: Service; name?: string }) {
+  const [remove, setRemove] = useState(false);
+  const valueOfVariable = (key = "") =>
+    service.spec?.task?.container?.env
+      .find((entry) => entry.startsWith(`${key}=`))
+      ?.slice(key.length + 1) ?? "";
+  const submit: SubmitHandler = async (field) => {
+    const key = name ?? field("name").trim();
+    if (!/^[^\s=$]+$/.test(key)) throw new Error("A name cannot contain spaces, = or $");
+    return reviewEdit(stackNameOf(service), (project) =>
+      remove
+        ? removeEnvironment(project, service.shortName, key)
+        : setEnvironment(project, service.shortName, key, valueOfVariable(key), field("value")),
+    );
+  };
+  return (
+    <FormDialog
+      title={name ? `Change ${name}` : `Add a variable to ${nameOf(service)}`}
+      submitLabel="Review"
+      onSubmit={submit}
+    >
+      {!name && <InputField label="Name" name="name" required />}
+      <TextField
+        label="Value"
+        name="value"
+        rows={3}
+        disabled={remove}
+        defaultValue={valueOfVariable(name)}
+        hint="The container gets exactly this text. Do not add quotes."
+      />
+      {name && (
+        <Checkbox
+          label="Remove the variable"
+          checked={remove}
+          onChange={() => setRemove(!remove)}
+        />
+      )}
+    </FormDialog>
+  );
+}
