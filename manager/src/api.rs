@@ -35,7 +35,8 @@ mod stack_clone;
 mod stack_history;
 mod stack_restore;
 mod stacks;
-mod tokens;
+pub(crate) mod tokens;
+mod users;
 mod volume_operations;
 mod volume_snapshots;
 mod volumes;
@@ -46,6 +47,7 @@ use std::time::Duration;
 
 use shoal_core::access::Policy;
 use shoal_core::clock_random::Context;
+use shoal_core::dispatch::rate_limit::Limiter;
 use shoal_core::store::{Changes, Store};
 use shoal_proto::NodeId;
 use shoal_proto::v1::Author;
@@ -98,6 +100,8 @@ struct Shared {
     deployer_queues: [Semaphore; DEPLOYER_QUEUES],
     /// Orders the writes to existing tokens. See [`Api::change_token`].
     token_writes: Semaphore,
+    /// Limits each user's writes to their own record, with the origin of the limiter's times.
+    self_service: (std::time::Instant, parking_lot::Mutex<Limiter<String>>),
 }
 
 impl Api {
@@ -123,6 +127,7 @@ impl Api {
                 credentials,
                 deployer_queues: std::array::from_fn(|_| Semaphore::new(1)),
                 token_writes: Semaphore::new(1),
+self_service: (std::time::Instant::now(), parking_lot::Mutex::default()),
             }),
             user: None,
         }

@@ -5,10 +5,13 @@
 
 mod audit;
 mod body;
+mod login;
 mod session;
 mod subject;
 mod token;
 mod webhook;
+
+use std::sync::Arc;
 
 use http::header::CONTENT_LENGTH;
 use http::{Request, Response};
@@ -24,6 +27,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use self::audit::AuditLog;
+use self::login::ProviderCalls;
 use self::session::Sessions;
 use self::subject::Subject;
 pub use self::token::TokenClient;
@@ -40,6 +44,7 @@ pub struct Gate {
     leader: LeaderProxy,
     audit: AuditLog,
     sessions: Sessions,
+    provider_calls: Arc<ProviderCalls>,
 }
 
 impl Gate {
@@ -49,6 +54,7 @@ impl Gate {
             leader: leader.clone(),
             audit: AuditLog::new(leader.clone()),
             sessions: Sessions::new(leader),
+provider_calls: Arc::new(ProviderCalls::new()),
         }
     }
 
@@ -66,8 +72,7 @@ impl Gate {
         let mut subject = Subject::default();
         let response = tokio::select! {
             biased;
-            // A token may revoke itself.
-            status = self.token_end(user), if method.name != "RevokeToken" => Err(status),
+            status = self.token_end(user), if !method.may_end_caller => Err(status),
             response = self.call(user, method, request, next, &mut subject) => response,
         };
         let response = response.unwrap_or_else(Status::into_http);
@@ -96,7 +101,7 @@ impl Gate {
             Audit::Always => true,
         };
         let is_read = method.role == UserRole::Viewer;
-        if user.token.is_some() && !is_read {
+        if user.token.is_some() && (!is_read || method.is_self_service) {
             // A manager that is cut off from the leader may have missed a revocation.
             self.check_current(&barrier(&self.raft).await?, user)?;
         }
@@ -118,6 +123,7 @@ impl Gate {
         }
         let redaction = match visibility {
             Visibility::Full => None,
+            Visibility::Redacted if method.is_self_service => None,
             Visibility::Redacted => Redaction::of_responses(head.uri.path()),
         };
         if user.token.is_some() {
@@ -153,7 +159,7 @@ impl Gate {
         redaction: Option<&'static Redaction>,
         response: Response<Body>,
     ) -> Response<Body> {
-        if (user.token.is_none() && redaction.is_none()) || method.name == "RevokeToken" {
+        if redaction.is_none() && (user.token.is_none() || method.may_end_caller) {
             return response;
         }
         let (raft, access) = (self.raft.clone(), user.access.clone());

@@ -26,6 +26,7 @@ pub mod loops;
 mod manager;
 mod membership;
 mod node_client;
+mod oidc;
 mod peers;
 mod platform_lookup;
 pub mod raft;

@@ -42,6 +42,7 @@ fn expected(service: &str, server: Peer, client: Peer, claims_user: bool) -> Out
             "Audit",
             "BackupPolicies",
             "Tokens",
+"Users",
             "NodeCa",
             "Dispatcher",
             "Raft",
@@ -63,7 +64,7 @@ fn expected(service: &str, server: Peer, client: Peer, claims_user: bool) -> Out
         "Blobs" | "Dispatcher" | "VolumeTransfer" => {
             !claims_user && matches!(client, Peer::Worker | Peer::Manager)
         }
-        "BackupRuns" => client == Peer::Manager,
+        "BackupRuns" | "Users" => client == Peer::Manager,
         "Audit" | "Raft" | "StateBackups" => !claims_user && client == Peer::Manager,
         "Control" | "Containers" | "Images" | "Builds" | "Volumes" | "Stats" => {
             client == Peer::Manager

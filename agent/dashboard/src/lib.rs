@@ -30,14 +30,14 @@ use tokio::net::TcpListener;
 pub use self::login::TokenSessions;
 pub use self::login_links::LoginLinks;
 
-const MAX_LOGIN_BYTES: usize = 4096;
+const MAX_LOGIN_BYTES: usize = 16 << 10;
 /// Delay after a failed `accept`, which usually means that no file descriptor is free.
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How users log in.
 #[derive(Clone)]
 pub enum Access {
-    /// With an API token, over HTTPS. Each call carries the token of the user's session.
+    /// As a token or user of the cluster, over HTTPS. Each call carries the token of the session.
     Token(Arc<dyn TokenSessions>),
     /// With a one-time link, over HTTP on loopback. Calls have the permissions of the transport.
     Link(LoginLinks),
@@ -53,6 +53,9 @@ struct Dashboard {
 pub fn router(api: Transport, access: Access) -> Router {
     Router::new()
         .route("/api/login", get(login::describe).post(login::log_in))
+        .route("/api/login-link", post(login::preview_link))
+        .route("/api/login-oidc", post(login::start_oidc))
+        .route("/api/login-renew", post(login::renew_cookie))
         .route("/api/logout", post(login::log_out))
         .route(
             "/api/download",

@@ -1,4 +1,4 @@
-//! Logging in and out, with a token or a one-time link.
+//! Logging in and out, with a token, a one-time link or an OIDC provider. Only POST requests do so.
 
 use std::time::Duration;
 
@@ -8,24 +8,24 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http::{Extensions, HeaderMap, StatusCode, header};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use shoal_rpc::auth::BearerToken;
+use shoal_rpc::auth::{BearerToken, LoginProof, LoginRequest, LoginResponse, OidcCallback};
 use shoal_rpc::client::Transport;
 use tonic::{Code, Status};
 
 use crate::origin::Origin;
 use crate::{Access, Dashboard, session};
 
-/// Keeps the sessions of users who log in with an API token. `extensions` are those of the HTTP
-/// request.
+/// Keeps the sessions of the cluster's tokens and users. `extensions` are those of the HTTP request.
 #[tonic::async_trait]
 pub trait TokenSessions: Send + Sync {
-    /// Starts a session for the API token `secret`. Returns the session's token and lifetime.
+    /// Serves a step of a login.
     async fn start(
         &self,
-        secret: &str,
+        request: LoginRequest,
         extensions: Extensions,
-    ) -> Result<(BearerToken, Duration), Status>;
+    ) -> Result<LoginResponse, Status>;
 
     /// Revokes a session's token, and ends its open calls.
     async fn end(&self, session: &BearerToken, extensions: Extensions) -> Result<(), Status>;
@@ -53,25 +53,35 @@ impl Dashboard {
         api.ok_or_else(|| Status::unauthenticated("you are not logged in"))
     }
 
-    /// Verifies a login request, and returns the credential and the lifetime of the new session.
-    async fn start_session(
+    async fn serve_login(
         &self,
-        body: &[u8],
+        origin: &Origin,
+        request: LoginRequest,
         extensions: Extensions,
-    ) -> Result<(String, Duration), Status> {
-        #[derive(Deserialize)]
-        struct Login {
-            token: String,
-        }
-        let login: Login = serde_json::from_slice(body)
-            .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        match &self.access {
-            Access::Link(links) => links.redeem(login.token.trim()),
-            Access::Token(sessions) => {
-                let (token, lifetime) = sessions.start(&login.token, extensions).await?;
-                Ok((token.to_string(), lifetime))
+    ) -> Result<Response, LoginError> {
+        let response = match (&self.access, request) {
+            (Access::Token(sessions), request) => sessions.start(request, extensions).await?,
+            (Access::Link(_), LoginRequest::Describe) => {
+                return Ok(json_response(&json!({ "method": "link" })));
             }
-        }
+            (Access::Link(links), LoginRequest::LogIn { proof: LoginProof::Token(code), .. }) => {
+                let (credential, lifetime) = links.redeem(code.trim())?;
+                return Ok(session_response(origin, credential, lifetime)?);
+            }
+            (Access::Link(_), _) => {
+                let message = "users log in at the cluster's own URL, not at this local dashboard";
+                return Err(Status::invalid_argument(message).into());
+            }
+        };
+        Ok(json_response(&match response {
+            LoginResponse::Provider(name) => json!({ "method": "token", "provider": name }),
+            LoginResponse::LinkUser(name, access) => json!({ "name": name, "role": access.role }),
+            LoginResponse::Redirect { url, secret } => json!({ "url": url, "secret": secret }),
+            LoginResponse::Session(token, lifetime) => {
+                let lifetime = lifetime.unwrap_or(session::MAX_COOKIE_AGE);
+                return Ok(session_response(origin, token.to_string(), lifetime)?);
+            }
+        }))
     }
 
     async fn end_session(&self, credential: &str, extensions: Extensions) -> Result<(), Status> {
@@ -94,16 +104,80 @@ fn error_response(status: &Status) -> Response {
     (code, json_response(&json!({ "error": status.message() }))).into_response()
 }
 
+/// A failed step of a login.
+pub(crate) struct LoginError(Status);
+
+impl From<Status> for LoginError {
+    fn from(status: Status) -> Self {
+        Self(status)
+    }
+}
+
+impl IntoResponse for LoginError {
+    fn into_response(self) -> Response {
+        error_response(&self.0)
+    }
+}
+
 fn json_response(value: &Value) -> Response {
     ([(header::CONTENT_TYPE, "application/json")], value.to_string()).into_response()
 }
 
-pub(crate) async fn describe(State(dashboard): State<Dashboard>) -> Response {
-    let method = match dashboard.access {
-        Access::Token(_) => "token",
-        Access::Link(_) => "link",
-    };
-    json_response(&json!({ "method": method }))
+/// The JSON body of a login.
+#[derive(Deserialize)]
+struct Login {
+    #[serde(flatten)]
+    proof: Proof,
+    #[serde(default)]
+    device: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Proof {
+    /// An API token, or the code from `ctl dashboard`.
+    Token(String),
+    Link(String),
+    Oidc { secret: String, code: String, state: String, iss: Option<String> },
+}
+
+fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Status> {
+    serde_json::from_slice(body).map_err(|error| Status::invalid_argument(error.to_string()))
+}
+
+fn session_response(
+    origin: &Origin,
+    credential: String,
+    lifetime: Duration,
+) -> Result<Response, Status> {
+    let (cookie, key) = session::start(origin, credential, lifetime).ok_or_else(no_randomness)?;
+    Ok(([(header::SET_COOKIE, cookie)], json_response(&json!({ "key": key }))).into_response())
+}
+
+pub(crate) async fn describe(
+    State(dashboard): State<Dashboard>,
+    Extension(origin): Extension<Origin>,
+    extensions: Extensions,
+) -> Result<Response, LoginError> {
+    dashboard.serve_login(&origin, LoginRequest::Describe, extensions).await
+}
+
+pub(crate) async fn preview_link(
+    State(dashboard): State<Dashboard>,
+    Extension(origin): Extension<Origin>,
+    extensions: Extensions,
+    body: Bytes,
+) -> Result<Response, LoginError> {
+    dashboard.serve_login(&origin, LoginRequest::PreviewLink(parse(&body)?), extensions).await
+}
+
+pub(crate) async fn start_oidc(
+    State(dashboard): State<Dashboard>,
+    Extension(origin): Extension<Origin>,
+    extensions: Extensions,
+) -> Result<Response, LoginError> {
+    let request = LoginRequest::StartOidc { origin: format!("https://{}", origin.authority) };
+    dashboard.serve_login(&origin, request, extensions).await
 }
 
 pub(crate) async fn log_in(
@@ -111,16 +185,27 @@ pub(crate) async fn log_in(
     Extension(origin): Extension<Origin>,
     extensions: Extensions,
     body: Bytes,
-) -> Response {
-    let started =
-        dashboard.start_session(&body, extensions).await.and_then(|(credential, lifetime)| {
-            session::start(&origin, credential, lifetime).ok_or_else(no_randomness)
-        });
-    match started {
-        Ok((cookie, key)) => {
-            ([(header::SET_COOKIE, cookie)], json_response(&json!({ "key": key }))).into_response()
+) -> Result<Response, LoginError> {
+    let Login { proof, device } = parse(&body)?;
+    let proof = match proof {
+        Proof::Token(token) => LoginProof::Token(token),
+        Proof::Link(code) => LoginProof::Link(code),
+        Proof::Oidc { secret, code, state, iss: issuer } => {
+            let origin = format!("https://{}", origin.authority);
+            LoginProof::Oidc(OidcCallback { origin, secret, code, state, issuer })
         }
-        Err(status) => error_response(&status),
+    };
+    dashboard.serve_login(&origin, LoginRequest::LogIn { proof, device }, extensions).await
+}
+
+/// Keeps the browser from discarding its cookie. Only the cluster decides when the session ends.
+pub(crate) async fn renew_cookie(
+    Extension(origin): Extension<Origin>,
+    headers: HeaderMap,
+) -> Response {
+    match session::renew(&origin, &headers) {
+        Some(cookie) => (StatusCode::NO_CONTENT, [(header::SET_COOKIE, cookie)]).into_response(),
+        None => StatusCode::UNAUTHORIZED.into_response(),
     }
 }
 

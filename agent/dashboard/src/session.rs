@@ -13,6 +13,9 @@ use ring::rand::{SystemRandom, generate};
 
 use crate::origin::Origin;
 
+/// The longest time for which browsers keep a cookie.
+pub(crate) const MAX_COOKIE_AGE: Duration = Duration::from_secs(400 * 86_400);
+
 /// Returns 256 random bits as URL-safe text, or `None` if the system has no randomness.
 pub(crate) fn random_text() -> Option<String> {
     let bytes: [u8; 32] = generate(&SystemRandom::new()).ok()?.expose();
@@ -45,9 +48,19 @@ pub(crate) fn start(
     lifetime: Duration,
 ) -> Option<(String, String)> {
     let key = random_text()?;
-    let ((cipher, nonce), mut sealed) = (cipher(&key)?, credential.into_bytes());
+    Some((seal(origin, credential, &key, lifetime)?, key))
+}
+
+/// Returns a `Set-Cookie` value that extends the request's cookie. The same key and credential
+/// produce the same ciphertext, so this reuse of the nonce reveals nothing.
+pub(crate) fn renew(origin: &Origin, headers: &HeaderMap) -> Option<String> {
+    seal(origin, credential(origin, headers, key(headers))?, key(headers), MAX_COOKIE_AGE)
+}
+
+fn seal(origin: &Origin, credential: String, key: &str, lifetime: Duration) -> Option<String> {
+    let ((cipher, nonce), mut sealed) = (cipher(key)?, credential.into_bytes());
     cipher.seal_in_place_append_tag(nonce, Aad::empty(), &mut sealed).ok()?;
-    Some((set_cookie(origin, &BASE64_URL_SAFE_NO_PAD.encode(sealed), lifetime.as_secs()), key))
+    Some(set_cookie(origin, &BASE64_URL_SAFE_NO_PAD.encode(sealed), lifetime.as_secs()))
 }
 
 /// Returns a `Set-Cookie` value that deletes the cookie.

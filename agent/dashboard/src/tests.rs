@@ -4,7 +4,7 @@ use axum::body::{Body, to_bytes};
 use axum::response::Response;
 use http::{Extensions, Request, StatusCode};
 use shoal_proto::TokenId;
-use shoal_rpc::auth::BearerToken;
+use shoal_rpc::auth::{BearerToken, LoginRequest, LoginResponse};
 use tonic::{Code, Status};
 use tower::ServiceExt;
 
@@ -26,7 +26,7 @@ struct NoSessions;
 
 #[tonic::async_trait]
 impl TokenSessions for NoSessions {
-    async fn start(&self, _: &str, _: Extensions) -> Result<(BearerToken, Duration), Status> {
+    async fn start(&self, _: LoginRequest, _: Extensions) -> Result<LoginResponse, Status> {
         Err(Status::unauthenticated(""))
     }
 

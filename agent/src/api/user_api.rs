@@ -1,14 +1,13 @@
 //! The entry point for all calls by users, whichever listener or front end received them.
 
 use std::net::IpAddr;
-use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use http::{HeaderMap, Request, Response};
 use shoal_manager::{Gate, TokenClient};
 use shoal_proto::StatusExt as _;
 use shoal_proto::v1::{ErrorReason, UserRole};
-use shoal_rpc::auth::{BearerToken, Principal, authorize};
+use shoal_rpc::auth::{BearerToken, LoginRequest, LoginResponse, Principal, authorize};
 use shoal_rpc::client::Transport;
 use shoal_rpc::trace::{self, RequestTrace};
 use tokio_util::task::TaskTracker;
@@ -78,13 +77,13 @@ impl UserApi {
         })
     }
 
-    /// Starts a dashboard session. See [`Gate::log_in`].
+    /// Serves a step of a browser's login. See [`Gate::log_in`].
     pub(crate) async fn log_in(
         &self,
-        secret: &str,
+        request: LoginRequest,
         address: IpAddr,
-    ) -> Result<(BearerToken, Duration), Status> {
-        self.gate().await?.log_in(secret, self.client(address)).await
+    ) -> Result<LoginResponse, Status> {
+        self.gate().await?.log_in(request, self.client(address)).await
     }
 
     /// Ends a dashboard session. See [`Gate::log_out`].

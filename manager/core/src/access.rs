@@ -17,6 +17,7 @@ mod claims;
 mod grant;
 mod image;
 mod image_reader;
+pub mod oidc;
 mod quota;
 mod redact;
 mod request;
@@ -25,6 +26,7 @@ mod spec;
 pub mod target;
 pub mod token;
 mod ulimit;
+pub mod user;
 mod volume;
 
 use std::collections::BTreeMap;

@@ -55,7 +55,7 @@ pub use recovery::PausedError;
 pub use reservations::Reserved;
 pub use restore::Restore;
 pub use stack_revision::{StackRevision, StackRevisionId};
-pub use token::Token;
+pub use token::{Token, USER_PREFIX};
 pub use unique_keys::Claim;
 pub use volume::Volume;
 

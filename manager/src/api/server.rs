@@ -48,6 +48,7 @@ services! {
     stacks_server::StacksServer,
     secrets_server::SecretsServer,
     tokens_server::TokensServer,
+    users_server::UsersServer,
 }
 
 /// The manager's user-facing services. Each change is attributed to the request's author.

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use shoal_core::access::token::{self, TokenError};
-use shoal_core::store::{Meta, Object, Token};
+use shoal_core::access::user;
+use shoal_core::store::{Meta, Object, Store, Token};
 use shoal_proto::api::time::{std_duration, timestamp};
 use shoal_proto::v1::tokens_server::Tokens;
 use shoal_proto::v1::{self, ErrorReason};
@@ -13,11 +14,19 @@ use tonic::{Request, Response, Status};
 
 use super::Api;
 use super::error::not_found;
+use super::users::user_status;
 use crate::ca::{ClusterCa, ca_digests};
 
-fn invalid(error: TokenError) -> Status {
+/// Returns the digest of the root CA that a new token pins.
+pub(crate) fn ca_digest(store: &Store) -> Result<String, Status> {
+    let ca = store.cluster().and_then(|one| ClusterCa::from_state(&one.state).ok());
+    let digest = ca.and_then(|ca| ca_digests(ca.root_pem()).into_iter().next());
+    digest.ok_or_else(|| Status::unavailable("the cluster has no CA yet"))
+}
+
+pub(super) fn invalid(error: TokenError) -> Status {
     match error {
-        TokenError::Inactive(_) => Status::failed_precondition(error.to_string()),
+        TokenError::Inactive(_) | TokenError::Changed => Status::failed_precondition(error.to_string()),
         _ => Status::invalid_argument(error.to_string()),
     }
 }
@@ -45,9 +54,7 @@ impl Tokens for Api {
                     &name,
                 ));
             }
-            let ca = store.cluster().and_then(|one| ClusterCa::from_state(&one.state).ok());
-            let digest = ca.and_then(|ca| ca_digests(ca.root_pem()).into_iter().next());
-            let digest = digest.ok_or_else(|| Status::unavailable("the cluster has no CA yet"))?;
+            let digest = ca_digest(store)?;
             let id = TokenId::from_random(context.bits());
             let secret = BearerToken::new(digest, id, [context.bits(), context.bits()]);
             let token = Token {
@@ -60,6 +67,7 @@ impl Tokens for Api {
                 hash: secret.hash(),
                 is_legacy: token::is_legacy_cluster(store),
                 sessions: Vec::new(),
+user: None,
             };
             changes.create(context, token.with_legacy_grants());
             Ok(secret)
@@ -74,7 +82,8 @@ impl Tokens for Api {
         request: Request<v1::ListTokensRequest>,
     ) -> Result<Response<v1::ListTokensResponse>, Status> {
         let store = self.store_for(&request).await?;
-        let mut tokens: Vec<v1::ApiToken> = store.tokens().map(|one| (&**one).into()).collect();
+        let tokens = store.tokens().filter(|record| record.user.is_none());
+let mut tokens: Vec<v1::ApiToken> = tokens.map(|one| (&**one).into()).collect();
         tokens.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(Response::new(v1::ListTokensResponse { tokens }))
     }
@@ -86,7 +95,13 @@ impl Tokens for Api {
         let request = request.into_inner();
         let updated = self.change_token(|store, context, changes| {
             let old = token::find(store, &request.token).map_err(not_found)?;
-            let new = token::with_grants(store, old, &request.add_grants, &request.remove_grants);
+            if request.access.is_some() {
+                user::check_active(store).map_err(user_status)?;
+            }
+            let access = request.access.as_ref().unwrap_or(&old.access);
+            let new = token::with_access(old, access, request.previous_access.as_ref());
+            let new = new.map_err(invalid)?;
+            let new = token::with_grants(store, &new, &request.add_grants, &request.remove_grants);
             changes.update(context, new.map_err(invalid)?);
             Ok(old.id)
         });
@@ -115,12 +130,14 @@ impl Tokens for Api {
         let user = self.user.clone();
         let user = user.ok_or_else(|| Status::failed_precondition("the caller is not a user"))?;
         let store = self.shared.raft.store();
+        let record = user.token.and_then(|id| store.token(id));
         Ok(Response::new(v1::WhoAmIResponse {
+method: record.map(|record| record.login_method()).unwrap_or_default().into(),
             name: user.author.user,
             access: Some(user.access),
             expires_at: match user.session {
                 Some(session) => session.expires_at,
-                None => user.token.and_then(|id| store.token(id)?.expires_at),
+                None => record.and_then(|record| record.expires_at),
             },
         }))
     }

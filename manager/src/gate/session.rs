@@ -14,9 +14,9 @@ use shoal_core::dispatch::rate_limit::Limiter;
 use shoal_core::store::{Store, Token};
 use shoal_core::upgrade::cluster_protocol;
 use shoal_proto::v1::audit_client::AuditClient;
-use shoal_proto::v1::{RecordLoginRequest, RecordLogoutRequest, TokenSession};
+use shoal_proto::v1::{RecordLoginRequest, RecordLogoutRequest, RecordSessionUseRequest, TokenSession};
 use shoal_proto::{Feature, TokenId};
-use shoal_rpc::auth::{BearerToken, InvalidToken, User};
+use shoal_rpc::auth::{BearerToken, InvalidToken, LoginResponse, User};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
@@ -26,10 +26,12 @@ use crate::leader_proxy::LeaderProxy;
 use crate::random;
 
 /// How long a client waits for the store to take its login or logout.
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(4);
+pub(super) const COMMIT_TIMEOUT: Duration = Duration::from_secs(4);
 const LOGOUT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum average time between the logins with one token, each of which is a Raft write.
 const LOGIN_INTERVAL: Duration = Duration::from_millis(50);
+/// Time between the attempts to record a use of one session.
+const USE_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A manager's session state. Clones share it.
 #[derive(Clone)]
@@ -37,7 +39,9 @@ pub(super) struct Sessions {
     leader: LeaderProxy,
     local: watch::Sender<LocalSessions>,
     logins: Arc<Mutex<Limiter<TokenId>>>,
-    /// The origin of the times in `logins`.
+    /// The attempts to record a use, by the session's hash.
+    uses: Arc<Mutex<Limiter<Vec<u8>>>>,
+    /// The origin of the times in `logins` and `uses`.
     created: Instant,
 }
 
@@ -50,8 +54,12 @@ pub(super) struct LocalSessions {
 
 impl Sessions {
     pub(super) fn new(leader: LeaderProxy) -> Self {
-        let (local, logins) = Default::default();
-        Self { leader, local, logins, created: Instant::now() }
+        let (local, logins, uses) = Default::default();
+        Self { leader, local, logins, uses, created: Instant::now() }
+    }
+
+    pub(super) fn leader(&self) -> AuditClient<LeaderProxy> {
+        AuditClient::new(self.leader.clone())
     }
 
     /// Returns the session of `token` with the key digest `hash`, even if it has expired.
@@ -60,7 +68,7 @@ impl Sessions {
         let mut all =
             token.sessions.iter().chain(local.started.get(&token.id).into_iter().flatten());
         let found = all.find(|session| session.hash == hash)?;
-        local.ended.iter().all(|(_, ended)| ended != found).then(|| found.clone())
+        local.ended.iter().all(|(_, ended)| ended.hash != hash).then(|| found.clone())
     }
 
     /// Returns a receiver that is notified when a session may have ended without a commit.
@@ -73,7 +81,7 @@ impl Sessions {
         self.local.send_modify(|local| {
             edit(local);
             local.started.retain(|id, all| store.token(*id).is_some() && !all.is_empty());
-            local.ended.retain(|(id, ended)| is_stored(store, *id, ended));
+            local.ended.retain(|(id, ended)| is_stored(store, *id, &ended.hash));
         });
     }
 
@@ -89,30 +97,18 @@ impl Sessions {
     }
 }
 
-fn is_stored(store: &Store, token: TokenId, session: &TokenSession) -> bool {
-    store.token(token).is_some_and(|token| token.sessions.contains(session))
+pub(super) fn is_stored(store: &Store, token: TokenId, hash: &[u8]) -> bool {
+    store.token(token).is_some_and(|token| token.sessions.iter().any(|one| one.hash == hash))
 }
 
 impl Gate {
-    /// Starts a dashboard session for the API token `secret`. Returns the session's own token and
-    /// its lifetime.
-    ///
-    /// # Errors
-    /// Returns `Unauthenticated` if `secret` is not a valid API token.
-    pub async fn log_in(
+    /// Starts a dashboard session for the API token `secret`.
+    pub(super) async fn start_session(
         &self,
         secret: &str,
+        device: &str,
         client: TokenClient<'_>,
-    ) -> Result<(BearerToken, Duration), Status> {
-        let started = self.start_session(secret, client).await;
-        started.inspect_err(|status| self.record_rejection(client, "Login", status))
-    }
-
-    async fn start_session(
-        &self,
-        secret: &str,
-        client: TokenClient<'_>,
-    ) -> Result<(BearerToken, Duration), Status> {
+    ) -> Result<LoginResponse, Status> {
         // A session that could log in would never have to end.
         let parent = secret.parse::<BearerToken>().ok().filter(|parent| !parent.is_session());
         let parent = parent.ok_or_else(|| Status::unauthenticated(InvalidToken.to_string()))?;
@@ -122,7 +118,9 @@ impl Gate {
             let (store, bearer) =
                 (self.raft.store(), parent.new_session([random::bits(), random::bits()]));
             let token = super::token::valid(store.token(parent.id()))?;
-            Ok::<_, Status>((session::new(token, bearer.hash(), SystemTime::now()), bearer))
+            let TokenSession { hash, device, address, .. } = client.session(&bearer, device);
+            let new = session::new(token, hash, SystemTime::now());
+            Ok::<_, Status>((TokenSession { device, address, ..new }, bearer))
         };
         let (mut new, mut bearer) = create()?;
         if !self.store_login(parent.id(), &new).await {
@@ -134,7 +132,28 @@ impl Gate {
             });
         }
         self.audit.record_session(&author, "login");
-        Ok((bearer, session::time_left(&new, SystemTime::now())))
+        Ok(LoginResponse::Session(bearer, Some(session::time_left(&new, SystemTime::now()))))
+    }
+
+    /// Records the use of the user's session in the background, if that is due.
+    pub(super) fn record_use(&self, user: &User) {
+        let (Some(token), Some(used)) = (user.token, user.session.as_deref()) else { return };
+        if !session::is_use_due(used, SystemTime::now())
+            || !is_stored(&self.raft.store(), token, &used.hash)
+        {
+            return;
+        }
+        let (mut uses, now) = (self.sessions.uses.lock(), self.sessions.created.elapsed());
+        if uses.admit(used.hash.clone(), USE_RETRY_INTERVAL, Duration::ZERO, now).is_none() {
+            return;
+        }
+        let session = Some(TokenSession { address: user.author.address.clone(), ..used.clone() });
+        let request = RecordSessionUseRequest { token_id: token.to_string(), session };
+        let mut leader = self.sessions.leader();
+        shoal_spawn::task(async move {
+            // A later call tries again.
+            let _ = leader.record_session_use(request).await;
+        });
     }
 
     /// Tries to commit a session. Returns whether this manager's store has it.
@@ -144,10 +163,10 @@ impl Gate {
         }
         let request =
             RecordLoginRequest { token_id: token.to_string(), session: Some(new.clone()) };
-        let mut leader = AuditClient::new(self.sessions.leader.clone());
+        let mut leader = self.sessions.leader();
         let commit = async {
             leader.record_login(request).await.is_ok()
-                && self.raft.store_until(|store| is_stored(store, token, new)).await
+                && self.raft.store_until(|store| is_stored(store, token, &new.hash)).await
         };
         timeout(COMMIT_TIMEOUT, commit).await.unwrap_or(false)
     }
@@ -173,7 +192,7 @@ impl Gate {
             local.ended.push((token, ended.clone()));
         });
         self.audit.record_session(&author, "logout");
-        if !is_stored(&store, token, &ended) {
+        if !is_stored(&store, token, &ended.hash) {
             return Ok(());
         }
         let commit = shoal_spawn::task(self.clone().store_logout(token, ended));
@@ -189,9 +208,9 @@ impl Gate {
     async fn store_logout(self, token: TokenId, ended: TokenSession) {
         let request =
             RecordLogoutRequest { token_id: token.to_string(), session: Some(ended.clone()) };
-        let mut leader = AuditClient::new(self.sessions.leader.clone());
+        let mut leader = self.sessions.leader();
         while leader.record_logout(request.clone()).await.is_err() {
-            let removed = self.raft.store_until(|store| !is_stored(store, token, &ended));
+            let removed = self.raft.store_until(|store| !is_stored(store, token, &ended.hash));
             if timeout(LOGOUT_RETRY_INTERVAL, removed).await.is_ok() {
                 return;
             }

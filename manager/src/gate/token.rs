@@ -9,6 +9,7 @@ use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use shoal_core::access::session;
 use shoal_core::store::{Store, Token};
+use shoal_proto::Timestamp;
 use shoal_proto::api::time::system_time;
 use shoal_proto::v1::{Author, TokenSession};
 use shoal_rpc::auth::{BearerToken, InvalidToken, User};
@@ -17,7 +18,7 @@ use tonic::{Code, Status};
 use super::{Gate, Subject};
 
 /// How long to wait for an unknown token or session, which the leader may just have created.
-const REPLICATION_TIMEOUT: Duration = Duration::from_millis(500);
+pub(super) const REPLICATION_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The sender of a request with a token.
 #[derive(Debug, Clone, Copy)]
@@ -29,7 +30,13 @@ pub struct TokenClient<'a> {
 }
 
 impl TokenClient<'_> {
-    fn author(self, user: String) -> Author {
+    /// Describes this client's new session, except for its times.
+    pub(super) fn session(self, bearer: &BearerToken, device: &str) -> TokenSession {
+        let (device, address) = (device.to_owned(), self.address.to_canonical().to_string());
+        TokenSession { hash: bearer.hash(), device, address, ..TokenSession::default() }
+    }
+
+    pub(super) fn author(self, user: String) -> Author {
         Author {
             user,
             node: self.node.to_owned(),
@@ -49,7 +56,7 @@ impl Gate {
         client: TokenClient<'_>,
     ) -> Result<User, Status> {
         let user = self.identify(&bearer_token(headers)?, client).await;
-        user.inspect_err(|status| self.record_rejection(client, "", status))
+        user.inspect(|user| self.record_use(user)).inspect_err(|status| self.record_rejection(client, "", status))
     }
 
     /// Returns the user of a token or session, without recording an event.
@@ -74,7 +81,7 @@ impl Gate {
         }
         let (token, session) = self.verify(&store, bearer)?;
         let (author, access) =
-            (client.author(format!("token:{}", token.name)), token.access.clone());
+            (client.author(token.author_name()), token.access.clone());
         Ok(User { author, access, token: Some(token.id), session: session.map(Box::new) })
     }
 
@@ -82,7 +89,9 @@ impl Gate {
     pub(super) fn record_rejection(&self, client: TokenClient<'_>, method: &str, status: &Status) {
         if status.code() == Code::Unauthenticated {
             let anonymous = client.author("(unauthenticated)".to_owned());
-            self.audit.record_denial(&anonymous, method, &Subject::default(), status.message());
+            // Viewers read events, and further lines contain a user's claims.
+            let reason = status.message().lines().next().unwrap_or_default();
+            self.audit.record_denial(&anonymous, method, &Subject::default(), reason);
         }
     }
 
@@ -103,15 +112,18 @@ impl Gate {
                 if let Err(status) = gate.check_current(&gate.raft.store(), &user) {
                     return status;
                 }
-                let left = match &user.session {
-                    Some(session) => session::time_left(session, SystemTime::now()),
-                    None => {
-                        gate.raft.store().token(id).map_or(Duration::ZERO, |one| time_left(one))
-                    }
+                // Use extends a session, and the settings of the OIDC provider can shorten it.
+                let expiry = |store: &Store| match &user.session {
+                    Some(own) => gate.sessions.find(store.token(id)?, &own.hash)?.expires_at,
+                    None => store.token(id)?.expires_at,
                 };
-                let has_ended = |store: &Store| gate.check_current(store, &user).is_err();
+                let expires_at = expiry(&gate.raft.store());
+                let left = time_left(expires_at);
+                let has_changed = |store: &Store| {
+                    gate.check_current(store, &user).is_err() || expiry(store) != expires_at
+                };
                 tokio::select! {
-                    changed = tokio::time::timeout(left, gate.raft.store_until(has_ended)) => {
+                    changed = tokio::time::timeout(left, gate.raft.store_until(has_changed)) => {
                         if let Ok(false) = changed {
                             return Status::unavailable("this manager is shutting down; try again");
                         }
@@ -126,12 +138,12 @@ impl Gate {
     /// the call began with.
     pub(super) fn check_current(&self, store: &Store, user: &User) -> Result<(), Status> {
         let Some(id) = user.token else { return Ok(()) };
-        let token = valid(store.token(id))?;
         if let Some(session) = &user.session {
-            self.valid_session(token, &session.hash)?;
+            self.valid_session(store.token(id).ok_or_else(session_ended)?, &session.hash)?;
         }
+        let token = valid(store.token(id))?;
         if token.access != user.access {
-            return Err(Status::unavailable("the token's grants have changed; try again"));
+            return Err(Status::unavailable("your permissions have changed; try again"));
         }
         Ok(())
     }
@@ -158,7 +170,7 @@ impl Gate {
 }
 
 fn session_ended() -> Status {
-    Status::unauthenticated("the dashboard session has ended; log in again")
+    Status::unauthenticated("the session has ended; log in again, in a terminal with \"ctl context login\"")
 }
 
 fn bearer_token(headers: &HeaderMap) -> Result<BearerToken, Status> {
@@ -175,7 +187,7 @@ fn bearer_token(headers: &HeaderMap) -> Result<BearerToken, Status> {
 pub(super) fn valid(token: Option<&Arc<Token>>) -> Result<&Arc<Token>, Status> {
     let problem = match token {
         None => "the API token is unknown or was revoked".to_owned(),
-        Some(token) if time_left(token).is_zero() => {
+        Some(token) if time_left(token.expires_at).is_zero() => {
             format!("the API token {} has expired", token.name)
         }
         Some(token) => return Ok(token),
@@ -183,7 +195,7 @@ pub(super) fn valid(token: Option<&Arc<Token>>) -> Result<&Arc<Token>, Status> {
     Err(Status::unauthenticated(format!("{problem}; an admin can run \"ctl token create\"")))
 }
 
-fn time_left(token: &Token) -> Duration {
-    let Some(expiry) = &token.expires_at else { return Duration::MAX };
+fn time_left(expires_at: Option<Timestamp>) -> Duration {
+    let Some(expiry) = &expires_at else { return Duration::MAX };
     system_time(expiry).duration_since(SystemTime::now()).unwrap_or_default()
 }

@@ -3,6 +3,7 @@
 //! A listener establishes the [`Principal`] of a request and calls [`authorize`] before it reads
 //! the body. Routers and handlers then find the principal in the request's extensions.
 
+mod login;
 mod peer;
 mod principal;
 mod token;
@@ -12,6 +13,7 @@ use shoal_proto::StatusExt as _;
 use shoal_proto::v1::ErrorReason;
 use tonic::Status;
 
+pub use self::login::{LoginProof, LoginRequest, LoginResponse, OidcCallback};
 pub use self::peer::PeerAuth;
 pub use self::principal::{LOCAL_ADDRESS, Principal, User};
 pub use self::token::{BearerToken, InvalidToken};

@@ -77,6 +77,10 @@ pub struct Method {
     pub outlives_client: bool,
     /// Whether a client may repeat a call whose outcome is unknown.
     pub is_idempotent: bool,
+    /// Whether the handler limits the call to the caller's own login, so that nothing is redacted.
+    pub is_self_service: bool,
+    /// Whether the call can end the caller's own token or session, and must still get its response.
+    pub may_end_caller: bool,
 }
 
 impl Method {

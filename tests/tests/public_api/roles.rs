@@ -23,7 +23,7 @@ const VIEWER: &str = "
     ListImageUpdates
     ListMountChanges ListNetworks ListNodeNetworks ListNodes ListRoutes ListSecrets ListServices ListStackRevisions
     ListStacks ListTasks ListVolumes Logs WaitContainer Watch WatchHistory WatchNode WatchRollout
-    WhoAmI";
+    AuthorizeCli CreateLoginLink EndLoginSessions ListLoginSessions WhoAmI";
 const DEPLOYER: &str = "
     AttachContainer BackUpVolume Build CancelVolumeOperation CheckLogin CompareVolumeFiles CopyFromContainer
     CopyToContainer CreateConfig CreateImageIndex CreateSecret DeployProject DeployStack

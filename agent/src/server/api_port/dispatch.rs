@@ -1,7 +1,6 @@
 //! Sends each request of the API port to the gRPC API, the Git webhooks or the dashboard.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use http::header::{
@@ -10,7 +9,7 @@ use http::header::{
 };
 use http::{Extensions, HeaderMap, HeaderValue, Request, Response, Version};
 use shoal_dashboard::{Access, TokenSessions};
-use shoal_rpc::auth::BearerToken;
+use shoal_rpc::auth::{BearerToken, LoginRequest, LoginResponse};
 use shoal_rpc::client::Transport;
 use shoal_rpc::method::Method;
 use tokio::runtime::Handle;
@@ -113,11 +112,11 @@ fn take_ticket(extensions: &mut Extensions) -> Result<Arc<Ticket>, Status> {
 impl TokenSessions for UserApi {
     async fn start(
         &self,
-        secret: &str,
+        request: LoginRequest,
         mut extensions: Extensions,
-    ) -> Result<(BearerToken, Duration), Status> {
+    ) -> Result<LoginResponse, Status> {
         let address = take_ticket(&mut extensions)?.peer();
-        self.log_in(secret, address).await
+        self.log_in(request, address).await
     }
 
     async fn end(&self, session: &BearerToken, mut extensions: Extensions) -> Result<(), Status> {

@@ -1,26 +1,59 @@
-//! The lifetime and number of dashboard sessions.
+//! The lifetime and number of sessions.
 //!
-//! A session is an additional, short-lived key of an API token. It is part of the token's record
-//! and has no permissions of its own, so every change to the token also applies to its sessions.
+//! A session is a key of an API token or a user. It is part of their record and has no permissions
+//! of its own, so every change to the record also applies to its sessions.
 
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::api::time::{system_time, timestamp};
-use shoal_proto::v1::TokenSession;
+use shoal_proto::v1::{LoginMethod, TokenSession};
 
 use crate::store::Token;
 
-/// Time from a login until its session expires. Use does not extend it.
-const LIFETIME: Duration = Duration::from_secs(12 * 3600);
-/// Maximum number of sessions per token.
+/// Time from a login with a token until its session expires. Use does not extend it.
+pub(super) const LIFETIME: Duration = Duration::from_secs(12 * 3600);
+/// Time from the latest use of an invited user's session until it expires.
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(90 * 86_400);
+/// Minimum time between two recorded uses of a session, each of which is a Raft write.
+const USE_INTERVAL: Duration = Duration::from_secs(3600);
+/// Maximum number of sessions per token or user.
 const MAX_SESSIONS: usize = 32;
+const MAX_DEVICE_CHARS: usize = 64;
 
-/// Creates a session of `token` for the key whose digest is `hash`.
+/// Creates a session of the API token `token` for the key whose digest is `hash`.
 #[must_use]
 pub fn new(token: &Token, hash: Vec<u8>, now: SystemTime) -> TokenSession {
-    let end = now + LIFETIME;
-    let end = token.expires_at.as_ref().map_or(end, |expiry| end.min(system_time(expiry)));
-    TokenSession { hash, expires_at: Some(timestamp(end)) }
+    let left = |expiry| system_time(expiry).duration_since(now).unwrap_or_default();
+    let lifetime = token.expires_at.as_ref().map_or(LIFETIME, |expiry| LIFETIME.min(left(expiry)));
+    started(TokenSession { hash, ..TokenSession::default() }, now, lifetime)
+}
+
+/// Returns `session` with the times of a login at `now`.
+pub(super) fn started(session: TokenSession, now: SystemTime, lifetime: Duration) -> TokenSession {
+    let (start, expires_at) = (Some(timestamp(now)), Some(timestamp(now + lifetime)));
+    TokenSession { created_at: start, used_at: start, expires_at, ..session }
+}
+
+/// Returns the sessions of `record` that have not expired.
+pub(super) fn live(record: &Token, now: SystemTime) -> impl Iterator<Item = &TokenSession> {
+    record.sessions.iter().filter(move |session| !time_left(session, now).is_zero())
+}
+
+/// Returns whether a use of `session` should be recorded.
+#[must_use]
+pub fn is_use_due(session: &TokenSession, now: SystemTime) -> bool {
+    session.used_at.is_none_or(|used| system_time(&used) + USE_INTERVAL <= now)
+}
+
+/// Records a use, which extends the session of an invited user. Never revives a session.
+pub fn record_use(record: &mut Token, used: &TokenSession, now: SystemTime) {
+    let found = live(record, now).find(|one| one.hash == used.hash && is_use_due(one, now));
+    let Some(mut session) = found.cloned() else { return };
+    (session.used_at, session.address) = (Some(timestamp(now)), used.address.clone());
+    if record.login_method() == LoginMethod::Invitation {
+        session.expires_at = Some(timestamp(now + IDLE_TIMEOUT));
+    }
+    add(&mut record.sessions, session, now);
 }
 
 /// Returns the time until `session` expires, which is zero once it has.
@@ -30,8 +63,11 @@ pub fn time_left(session: &TokenSession, now: SystemTime) -> Duration {
     end.duration_since(now).unwrap_or_default()
 }
 
-/// Adds `session` to a token's sessions. Removes the expired ones, and the oldest beyond the limit.
-pub fn add(sessions: &mut Vec<TokenSession>, session: TokenSession, now: SystemTime) {
+/// Adds `session` to a token's sessions. Removes the expired ones, and beyond the limit the least
+/// recently used.
+pub fn add(sessions: &mut Vec<TokenSession>, mut session: TokenSession, now: SystemTime) {
+    let printable = session.device.chars().filter(|c| *c == ' ' || c.is_ascii_graphic());
+    session.device = printable.take(MAX_DEVICE_CHARS).collect();
     remove(sessions, &session, now);
     sessions.push(session);
     sessions.drain(..sessions.len().saturating_sub(MAX_SESSIONS));
@@ -39,7 +75,7 @@ pub fn add(sessions: &mut Vec<TokenSession>, session: TokenSession, now: SystemT
 
 /// Removes `session` and the expired ones from a token's sessions.
 pub fn remove(sessions: &mut Vec<TokenSession>, session: &TokenSession, now: SystemTime) {
-    sessions.retain(|other| other != session && !time_left(other, now).is_zero());
+    sessions.retain(|other| other.hash != session.hash && !time_left(other, now).is_zero());
 }
 
 #[cfg(test)]

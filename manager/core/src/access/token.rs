@@ -21,7 +21,7 @@ const MAX_ACCESS_BYTES: usize = 4096;
 pub enum TokenError {
     #[error("token {0:?}: {rule}", rule = NAME_RULE)]
     Name(String),
-    #[error("a token needs a role; valid values: viewer, deployer and admin")]
+    #[error("a role is required; valid values: viewer, deployer and admin")]
     NoRole,
     #[error("a deployer needs at least one stack pattern; \"*\" matches every stack")]
     NoStacks,
@@ -35,6 +35,8 @@ pub enum TokenError {
     NoSuchGrant(String),
     #[error("the stack patterns and grants exceed {MAX_ACCESS_BYTES} bytes; use wildcards")]
     TooLarge,
+    #[error("the permissions have changed in the meantime; review them and try again")]
+    Changed,
     #[error(
         "cannot add or remove the grant {0} until all managers are upgraded; \"ctl status\" lists \
          them. Until then, every deployer has domain=* and port=1024-65535, and no quota"
@@ -64,10 +66,18 @@ pub fn check_active(store: &Store, grants: &[String]) -> Result<(), TokenError> 
 ///
 /// # Errors
 /// Fails if the name, role, a stack pattern or a grant is invalid.
-pub fn validate(name: &str, mut access: Access) -> Result<Access, TokenError> {
+pub fn validate(name: &str, access: Access) -> Result<Access, TokenError> {
     if !is_name(name) {
         return Err(TokenError::Name(name.to_owned()));
     }
+    validate_access(access)
+}
+
+/// Validates permissions, and returns them in canonical order.
+///
+/// # Errors
+/// Fails if the role, a stack pattern or a grant is invalid.
+pub fn validate_access(mut access: Access) -> Result<Access, TokenError> {
     match access.role() {
         UserRole::Unspecified => return Err(TokenError::NoRole),
         UserRole::Deployer if access.stacks.is_empty() => return Err(TokenError::NoStacks),
@@ -87,6 +97,21 @@ pub fn validate(name: &str, mut access: Access) -> Result<Access, TokenError> {
     }
     access.grants.iter().try_for_each(|grant| grant.parse::<Grant>().map(drop))?;
     Ok(access)
+}
+
+/// Returns a token or user with other permissions.
+///
+/// # Errors
+/// Fails if `access` is invalid, or the record no longer has the `previous` permissions.
+pub fn with_access(
+    record: &Token,
+    access: &Access,
+    previous: Option<&Access>,
+) -> Result<Token, TokenError> {
+    if previous.is_some_and(|previous| *previous != record.access) {
+        return Err(TokenError::Changed);
+    }
+    Ok(Token { access: validate_access(access.clone())?, is_legacy: false, ..record.clone() })
 }
 
 /// Returns `token` with grants added and removed.
@@ -116,5 +141,6 @@ pub fn with_grants(
 /// Fails if there is no such token.
 pub fn find<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<Token>, LookupError> {
     let found = store.token_by_name(name).or_else(|| store.token(name.parse().ok()?));
+    let found = found.filter(|token| token.user.is_none());
     found.ok_or_else(|| LookupError::Missing { kind: "token", name: name.to_owned() })
 }

@@ -256,8 +256,8 @@ fn describe_event(store: &Store, event: &Event) -> Option<EntryBuilder> {
                 Some(EntryBuilder::new("notifier", "create", new.id, &new.name))
             }
             (None, Object::Token(new)) => Some(token("create", new)),
-            // Logins and logouts have their own audit events.
-            (Some(Object::Token(old)), Object::Token(new)) if old.sessions != new.sessions => None,
+            // Logins, logouts and links have their own audit events.
+            (Some(Object::Token(old)), Object::Token(new)) if old.access == new.access => None,
             (Some(_), Object::Token(new)) => Some(token("update", new)),
             (None, Object::Network(new)) if new.node().is_none() => Some(network("create", new)),
             (None, Object::Payload(new)) if emits_events(new.kind()) => {
@@ -432,6 +432,7 @@ fn cluster(old: &ClusterState, new: &ClusterState) -> Option<EntryBuilder> {
         ("dashboard URL", old.dashboard_url != new.dashboard_url),
         ("dashboard domain", domain(old) != domain(new)),
         ("DNS providers", dns(old) != dns(new)),
+        ("single sign-on", old.oidc != new.oidc),
         ("silences", old.silences != new.silences),
         ("encryption", old.encryption != new.encryption),
         ("ingress", ingress(old) != ingress(new)),
@@ -459,7 +460,8 @@ fn network(action: &str, network: &Network) -> EntryBuilder {
 }
 
 fn token(action: &str, token: &Token) -> EntryBuilder {
-    EntryBuilder::new("token", action, token.id, &token.name)
+    let kind = if token.user.is_some() { "user" } else { "token" };
+EntryBuilder::new(kind, action, token.id, token.short_name())
         .with("role", token.access.role())
         .with("stacks", token.access.stacks.join(" "))
         .with("grants", token.access.grants.join(" "))

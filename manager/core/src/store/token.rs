@@ -1,14 +1,17 @@
-//! The record of an API token. See [`crate::access::token`].
+//! The record of an API token or a user. See [`crate::access::token`] and [`crate::access::user`].
 
 use std::sync::Arc;
 
 use shoal_proto::api::grant::LEGACY_GRANTS;
-use shoal_proto::v1::{self, Access, ObjectKind, TokenSession, UserRole};
+use shoal_proto::v1::{self, Access, LoginMethod, ObjectKind, TokenSession, UserRole};
 use shoal_proto::{Timestamp, TokenId};
 
 use super::{ConvertError, Key, Meta, Store};
 
-/// An API token.
+/// The start of the name of a user's record. No token's name contains a colon.
+pub const USER_PREFIX: &str = "user:";
+
+/// An API token, or a user.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Token {
     /// The token's ID, which is also the start of its secret.
@@ -28,11 +31,41 @@ pub struct Token {
     /// Whether the token is stored without [`LEGACY_GRANTS`], which managers of protocol version 9
     /// reject. `access` includes them.
     pub is_legacy: bool,
-    /// Dashboard sessions, oldest first. See [`crate::access::session`].
+    /// Sessions, least recently used first. See [`crate::access::session`].
     pub sessions: Vec<TokenSession>,
+    /// Set for a user.
+    pub user: Option<v1::StoredUser>,
 }
 
 impl Token {
+    /// Returns the name in events: `token:NAME` or `user:NAME`.
+    #[must_use]
+    pub fn author_name(&self) -> String {
+        if self.user.is_some() { self.name.clone() } else { format!("token:{}", self.name) }
+    }
+
+    /// Returns the name without [`USER_PREFIX`].
+    #[must_use]
+    pub fn short_name(&self) -> &str {
+        self.name.strip_prefix(USER_PREFIX).unwrap_or(&self.name)
+    }
+
+    /// Returns the identity of a user of the OIDC provider.
+    #[must_use]
+    pub fn identity(&self) -> Option<&v1::OidcIdentity> {
+        self.user.as_ref()?.identity.as_ref()
+    }
+
+    /// Returns how the record's sessions are started.
+    #[must_use]
+    pub fn login_method(&self) -> LoginMethod {
+        match (&self.user, self.identity()) {
+            (None, _) => LoginMethod::Token,
+            (Some(_), None) => LoginMethod::Invitation,
+            (Some(_), Some(_)) => LoginMethod::Oidc,
+        }
+    }
+
     /// Gives a legacy deployer's token its implicit grants.
     #[must_use]
     pub fn with_legacy_grants(mut self) -> Self {
@@ -90,6 +123,7 @@ impl From<&Token> for v1::StoredToken {
             token: Some(public),
             hash: token.hash.clone(),
             sessions: token.sessions.clone(),
+user: token.user.clone(),
             explicit_grants: !token.is_legacy,
         }
     }
@@ -109,6 +143,7 @@ impl TryFrom<v1::StoredToken> for Token {
             created_by: token.created_by,
             hash: stored.hash,
             sessions: stored.sessions,
+user: stored.user,
             is_legacy: !stored.explicit_grants,
         }
         .with_legacy_grants())

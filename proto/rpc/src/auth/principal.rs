@@ -14,8 +14,9 @@ use shoal_proto::v1::{Access, Author, TokenSession, UserRole};
 use crate::identity::NodeIdentity;
 
 const USER_HEADER: &str = "shoal-user";
-/// Has two values: the node that received the request, and the client's address. A 0.1 manager
-/// replaces this header, but would pass on any new header that a client sends.
+/// Has three values: the node that received the request, the client's address, and the key digest
+/// of its session. A 0.1 manager replaces this header, but would pass on any new header that a
+/// client sends.
 const NODE_HEADER: &str = "shoal-node";
 const ACCESS_HEADER: &str = "shoal-access";
 
@@ -44,7 +45,7 @@ pub struct User {
     pub access: Access,
     /// The token that the user presented to this node, if any. Its revocation ends the user's calls.
     pub token: Option<TokenId>,
-    /// The dashboard session of `token` that the user presented in its place, if any.
+    /// The session that the user presented in place of a token. If forwarded, it has only its hash.
     pub session: Option<Box<TokenSession>>,
 }
 
@@ -83,10 +84,12 @@ impl Principal {
         head.headers.remove(COOKIE);
         let Some(user) = head.extensions.get::<Self>().and_then(Self::user) else { return };
         let (author, access) = (&user.author, BASE64.encode(user.access.encode_to_vec()));
+        let session = user.session.as_ref().map(|one| BASE64.encode(&one.hash)).unwrap_or_default();
         for (name, value) in [
             (USER_HEADER, &author.user),
             (NODE_HEADER, &author.node),
             (NODE_HEADER, &author.address),
+(NODE_HEADER, &session),
             (ACCESS_HEADER, &access),
         ] {
             // A name with control characters is sent empty. Without the headers, the request would
@@ -118,7 +121,9 @@ pub(super) fn forwarded_user(headers: &HeaderMap) -> Option<User> {
     // Missing or malformed permissions allow nothing.
     let access = text(ACCESS_HEADER).and_then(|text| BASE64.decode(text).ok()).unwrap_or_default();
     let access = Access::decode(&*access).unwrap_or_default();
-    Some(User { author, access, token: None, session: None })
+    let hash = origin.next().and_then(|text| BASE64.decode(text).ok()).filter(|h| !h.is_empty());
+    let session = hash.map(|hash| Box::new(TokenSession { hash, ..TokenSession::default() }));
+    Some(User { author, access, token: None, session })
 }
 
 #[cfg(test)]

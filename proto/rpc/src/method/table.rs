@@ -32,6 +32,7 @@ pub(super) const SERVICES: &[(&str, &[Method])] = &[
     ("shoal.v1.Secrets", SECRETS),
     ("shoal.v1.Stats", STATS),
     ("shoal.v1.Tokens", TOKENS),
+    ("shoal.v1.Users", USERS),
     ("shoal.v1.VolumeTransfer", VOLUME_TRANSFER),
     ("shoal.v1.Volumes", VOLUMES),
     ("grpc.health.v1.Health", HEALTH),
@@ -54,6 +55,9 @@ const ALERTS: &[Method] = &[
 const AUDIT: &[Method] = &[
     rpc("RecordAuditEvents", Permission::Manager, Leader),
     rpc("RecordLogin", Permission::Manager, Leader),
+    rpc("RecordLinkLogin", Permission::Manager, Leader),
+    rpc("RecordOidcLogin", Permission::Manager, Leader),
+    rpc("RecordSessionUse", Permission::Manager, Leader),
     rpc("RecordLogout", Permission::Manager, Leader),
 ];
 
@@ -291,9 +295,22 @@ const STATS: &[Method] = &[
 const TOKENS: &[Method] = &[
     rpc("CreateToken", Operator, Leader),
     rpc("ListTokens", Operator, Manager).idempotent(),
-    rpc("UpdateToken", Operator, Leader),
-    rpc("RevokeToken", Operator, Leader),
+    rpc("UpdateToken", Operator, Leader).may_end_caller(),
+    rpc("RevokeToken", Operator, Leader).may_end_caller(),
     rpc("WhoAmI", Operator, Manager).viewer(),
+];
+
+const USERS: &[Method] = &[
+    rpc("InviteUser", Operator, Leader),
+    rpc("ListUsers", Operator, Manager).idempotent(),
+    rpc("UpdateUser", Operator, Leader).may_end_caller(),
+    rpc("RemoveUser", Operator, Leader).may_end_caller(),
+    rpc("CreateLoginLink", Operator, Leader).self_service(),
+    rpc("AuthorizeCli", Operator, Leader).self_service(),
+    rpc("ListLoginSessions", Operator, Manager).self_service().idempotent(),
+    rpc("EndLoginSessions", Operator, Leader).self_service().may_end_caller(),
+    rpc("GetOidcProvider", Operator, Manager).idempotent(),
+    rpc("SetOidcProvider", Operator, Leader).may_end_caller(),
 ];
 
 const SECRETS: &[Method] = &[
@@ -342,6 +359,8 @@ const fn rpc(name: &'static str, permission: Permission, route: Route) -> Method
         route,
         outlives_client,
         is_idempotent: false,
+is_self_service: false,
+may_end_caller: false,
     }
 }
 
@@ -350,6 +369,15 @@ impl Method {
     /// `debug_redact`.
     const fn viewer(self) -> Self {
         Self { role: UserRole::Viewer, audit: Audit::Never, ..self.idempotent() }
+    }
+
+    /// Opens a method about the caller's own login to all roles. See `shoal_core::access::user`.
+    const fn self_service(self) -> Self {
+        Self { role: UserRole::Viewer, is_self_service: true, ..self }
+    }
+
+    const fn may_end_caller(self) -> Self {
+        Self { may_end_caller: true, ..self }
     }
 
     /// Opens a method to deployers. It also needs a rule in `shoal_core::access::request`.

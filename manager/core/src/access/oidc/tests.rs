@@ -1,0 +1,119 @@
+use serde_json::{Value, json};
+use shoal_proto::api::time::proto_duration;
+use shoal_proto::v1::{Access, OidcIdentity, OidcRule, TokenSession, UserRole};
+
+use super::*;
+use crate::access::user::{Caller, link, sessions};
+use crate::testing::{self, edge_cluster};
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+/// Returns a rule for a deployer of `stack`, or without a stack for an admin.
+fn rule(claims: &str, stack: &str) -> OidcRule {
+    let role = if stack.is_empty() { UserRole::Admin } else { UserRole::Deployer };
+    let words = |text: &str| text.split_whitespace().map(str::to_owned).collect();
+    let access = Access { role: role.into(), stacks: words(stack), grants: Vec::new() };
+    OidcRule { claims: words(claims), access: Some(access) }
+}
+
+struct Team(testing::Cluster);
+
+impl Team {
+    fn new(rules: Vec<OidcRule>) -> Self {
+        let mut team = Self(testing::Cluster::default());
+        team.0.put(edge_cluster(&[]));
+        team.change(|one| (one.client_id, one.rules) = ("shoal".to_owned(), rules));
+        team
+    }
+
+    fn change(&mut self, edit: impl FnOnce(&mut OidcProvider)) -> SetOidcProviderResponse {
+        let provider = provider(&self.0.store).cloned();
+        let client_secret = provider.is_none().then(|| "secret".to_owned());
+        let mut request = SetOidcProviderRequest { provider, client_secret, ..Default::default() };
+        edit(request.provider.get_or_insert_default());
+        validate(&mut request).unwrap();
+        self.0.commit(|store, context, all| configure(store, context, all, &request)).unwrap()
+    }
+
+    fn log_in(&mut self, subject: &str, claims: Value) -> Option<Token> {
+        let OidcProvider { issuer, client_id, rules, .. } = provider(&self.0.store)?.clone();
+        let claims = rules::relevant_claims(&rules, &[claims]);
+        let request = RecordOidcLoginRequest {
+            identity: Some(OidcIdentity { issuer, subject: subject.to_owned(), claims }),
+            client_id,
+            name: "ann".to_owned(),
+            session: Some(TokenSession { hash: vec![1], ..TokenSession::default() }),
+        };
+        let id = self.0.commit(|store, context, all| log_in(store, context, all, &request));
+        Some(Token::clone(self.0.store.token(id.unwrap()?)?))
+    }
+}
+
+#[test]
+fn rule_that_admits_other_organizations_is_refused() {
+    assert!(rules::validate(&mut []).is_err());
+    for claims in [
+        "",
+        "groups",
+        "sub=*",
+        "aud=shoal email_verified=true",
+        "email=*example.com",
+        "email=*.com",
+        "email=ann@*",
+    ] {
+        assert!(rules::validate(&mut [rule(claims, "")]).is_err(), "{claims}");
+    }
+}
+
+#[test]
+fn all_conditions_must_hold_and_an_address_must_be_verified() {
+    let mut team = Team::new(vec![rule("email=*@Example.com https://a.io/x.roles=ops", "")]);
+    let many = Vec::from_iter((0..2000).map(|n| format!("group-{n}")).chain(["ops".to_owned()]));
+    for (email, is_verified, roles, is_admitted) in [
+        ("Ann@EXAMPLE.com", true, json!(many), true),
+        ("ann@example.com", true, json!({ "ops": { "org": "1" } }), true),
+        ("ann@example.com", true, json!({ "ops": false }), false),
+        ("ann@example.com", true, json!("devops"), false),
+        ("ann@example.com", false, json!("ops"), false),
+        ("ann@example.com.evil.test", true, json!("ops"), false),
+    ] {
+        let claims = json!({
+            "email": email, "email_verified": is_verified, "https://a.io/x": { "roles": roles }
+        });
+        assert_eq!(team.log_in("1", claims).is_some(), is_admitted, "{email} {is_verified}");
+        assert_eq!(users(&team.0.store).count(), usize::from(is_admitted));
+    }
+}
+
+#[test]
+fn change_of_the_rules_or_the_issuer_applies_to_logged_in_users() {
+    let mut team =
+        Team::new(vec![rule("groups=a", "shop"), rule("groups=b", "wiki"), rule("groups=c", "")]);
+    let first = team.log_in("1", json!({ "groups": ["a", "b", "c"] })).unwrap();
+    let namesake = team.log_in("2", json!({ "groups": "c" })).unwrap();
+    assert_eq!((first.access.role(), &*namesake.name), (UserRole::Admin, "user:ann-2"));
+
+    assert_eq!(team.change(|one| one.rules.truncate(2)).removed_users, ["ann-2"]);
+    assert_eq!(team.0.store.token(first.id).unwrap().access.stacks, ["shop", "wiki"]);
+    assert_eq!(stored(&team.0.store).unwrap().client_secret, "secret");
+
+    assert_eq!(team.change(|one| one.issuer = "https://other".to_owned()).removed_users, ["ann"]);
+    assert_eq!(stored(&team.0.store).unwrap().client_secret, "");
+}
+
+#[test]
+fn session_cannot_be_extended_without_the_provider() {
+    let mut team = Team::new(vec![rule("groups=a", "shop")]);
+    let mut ann = team.log_in("1", json!({ "groups": "a" })).unwrap();
+    let caller = Caller { name: "user:ann", session_hash: &[1], is_admin: false };
+    assert!(team.0.with(|store, it| link::issue(store, it, caller, &mut ann, None)).is_err());
+
+    let later = team.0.now + HOUR * 11;
+    let cli = TokenSession { hash: vec![2], ..TokenSession::default() };
+    let mut used = sessions::derive(&team.0.store, caller, cli, later).unwrap();
+    session::record_use(&mut used, &ann.sessions[0], later);
+    assert_eq!([later, later + HOUR].map(|now| session::live(&used, now).count()), [2, 0]);
+
+    team.change(|one| one.session_lifetime = Some(proto_duration(HOUR)));
+    assert_eq!(session::live(team.0.store.token(ann.id).unwrap(), later).count(), 0);
+}

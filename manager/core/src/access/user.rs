@@ -1,0 +1,177 @@
+//! Users, and the links that enroll their browsers.
+//!
+//! A user is a token record without a secret of its own, named `user:NAME`. Its only keys are its
+//! [sessions](super::session), so roles, quotas and revocation work as they do for tokens.
+
+pub mod link;
+pub mod sessions;
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use shoal_proto::v1::{Access, LoginMethod, StoredUser, UserAccount};
+use shoal_proto::{Feature, TokenId};
+
+use super::session;
+use super::token::{self, TokenError};
+use crate::clock_random::Context;
+use crate::lookup::LookupError;
+use crate::name::is_name;
+use crate::store::{Meta, Store, Token, USER_PREFIX};
+use crate::upgrade::cluster_protocol;
+
+/// The reason why a request about a user fails.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs)] // the messages describe the variants
+pub enum UserError {
+    #[error(
+        "users, single sign-on and role changes need all managers to be upgraded; \"ctl status\" \
+         lists them"
+    )]
+    Inactive,
+    #[error(
+        "invalid user name {0:?}: expected up to 128 letters, digits, '@', '_', '.' and '-', \
+         starting with a letter or digit"
+    )]
+    Name(String),
+    #[error("user {0} already exists; for a new login link, run \"ctl user link {0}\"")]
+    Exists(String),
+    #[error(
+        "user {0} logs in through single sign-on, so the rules decide their permissions and they \
+         need no link; \"ctl oidc show\" lists the rules"
+    )]
+    NotInvited(String),
+    #[error("you are not logged in as an invited user; name the user who needs the link")]
+    NoUser,
+    #[error("this needs a login at the cluster's own dashboard; open its URL and log in")]
+    NoSession,
+    #[error("permission denied: the links and sessions of other users need the admin role")]
+    NotOwner,
+    #[error("a link's lifetime must be longer than 0s and at most 30 days")]
+    LinkLifetime,
+    #[error(
+        "this link has been used, has expired or was replaced; get a new link from an admin, or \
+         from a device on which you are logged in"
+    )]
+    InvalidLink,
+    #[error("name either a session or a user")]
+    SessionSelector,
+    #[error(transparent)]
+    Access(#[from] TokenError),
+    #[error(transparent)]
+    Lookup(#[from] LookupError),
+}
+
+/// The sender of a request that users may make about themselves.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Caller<'a> {
+    /// The name in events, such as `user:ann`.
+    pub name: &'a str,
+    /// The key digest of the caller's session. Empty without a session.
+    pub session_hash: &'a [u8],
+    /// Whether the caller may act for other users.
+    pub is_admin: bool,
+}
+
+impl Caller<'_> {
+    /// Returns whether `record` is the caller's. A user's session must still exist, because the
+    /// manager that authenticated it may have missed its end, and a name can be reused.
+    fn owns(&self, record: &Token, now: SystemTime) -> bool {
+        let uses_token = record.user.is_none() && self.session_hash.is_empty();
+        record.author_name() == self.name
+            && (uses_token || session::live(record, now).any(|one| one.hash == self.session_hash))
+    }
+
+    fn may_manage(&self, record: &Token, now: SystemTime) -> bool {
+        self.is_admin || self.owns(record, now)
+    }
+}
+
+/// Checks that all managers can store users.
+///
+/// # Errors
+/// Fails during an upgrade from a release without users.
+pub fn check_active(store: &Store) -> Result<(), UserError> {
+    Feature::Users.is_in(cluster_protocol(store)).then_some(()).ok_or(UserError::Inactive)
+}
+
+/// Finds a user by `NAME` or `user:NAME`.
+///
+/// # Errors
+/// Fails if there is no such user.
+pub fn find<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<Token>, LookupError> {
+    let name = name.strip_prefix(USER_PREFIX).unwrap_or(name);
+    let found = store.token_by_name(&format!("{USER_PREFIX}{name}"));
+    found.ok_or_else(|| LookupError::Missing { kind: "user", name: name.to_owned() })
+}
+
+pub(super) fn new_record(context: &mut Context<'_>, name: &str, access: Access) -> Token {
+    Token {
+        id: TokenId::from_random(context.bits()),
+        meta: Meta::default(),
+        name: format!("{USER_PREFIX}{name}"),
+        access,
+        expires_at: None,
+        created_by: String::new(),
+        // No key has an empty digest.
+        hash: Vec::new(),
+        is_legacy: false,
+        sessions: Vec::new(),
+        user: Some(StoredUser::default()),
+    }
+}
+
+/// Returns the record of a new invited user, who has no link yet.
+///
+/// # Errors
+/// Fails if the name is invalid or in use, or the permissions are invalid.
+pub fn invite(
+    store: &Store,
+    context: &mut Context<'_>,
+    caller: Caller<'_>,
+    name: &str,
+    access: Access,
+) -> Result<Token, UserError> {
+    check_active(store)?;
+    if !is_name(&name.replace('@', "-")) {
+        return Err(UserError::Name(name.to_owned()));
+    }
+    if find(store, name).is_ok() {
+        return Err(UserError::Exists(name.to_owned()));
+    }
+    let record = new_record(context, name, token::validate_access(access)?);
+    Ok(Token { created_by: caller.name.to_owned(), ..record })
+}
+
+/// Checks that an admin, and not the OIDC provider, decides about `user`.
+///
+/// # Errors
+/// Fails for a user of the provider.
+pub fn check_invited(user: &Token) -> Result<(), UserError> {
+    match user.login_method() {
+        LoginMethod::Invitation => Ok(()),
+        _ => Err(UserError::NotInvited(user.short_name().to_owned())),
+    }
+}
+
+/// Returns a user as the API shows it.
+#[must_use]
+pub fn describe(store: &Store, user: &Token, now: SystemTime) -> UserAccount {
+    let used = session::live(user, now).filter_map(|session| session.used_at);
+    let created = store.tokens().filter(|one| one.user.is_none() && one.created_by == user.name);
+    UserAccount {
+        name: user.short_name().to_owned(),
+        meta: Some((&user.meta).into()),
+        access: Some(user.access.clone()),
+        method: user.login_method().into(),
+        invited_by: user.created_by.clone(),
+        subject: user.identity().map(|identity| identity.subject.clone()).unwrap_or_default(),
+        sessions: session::live(user, now).count() as u32,
+        used_at: used.max_by_key(|time| time.seconds),
+        link_expires_at: link::usable(store, user, now).and_then(|link| link.expires_at),
+        created_tokens: created.map(|token| token.name.clone()).collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,110 @@
+use std::time::Duration;
+
+use shoal_proto::v1::{EndLoginSessionsRequest, TokenSession, UserRole};
+
+use super::*;
+use crate::testing::{Cluster, edge_cluster};
+
+const DAY: Duration = Duration::from_secs(86_400);
+const ADMIN: Caller<'_> = Caller { name: "root", session_hash: &[], is_admin: true };
+const ANN: Caller<'_> = Caller { name: "user:ann", session_hash: &[1], is_admin: false };
+const BOB: Caller<'_> = Caller { name: "user:bob", session_hash: &[2], is_admin: false };
+
+fn key(byte: u8) -> TokenSession {
+    TokenSession { hash: vec![byte], ..TokenSession::default() }
+}
+
+fn record(cluster: &Cluster, name: &str) -> Token {
+    Token::clone(find(&cluster.store, name).unwrap())
+}
+
+fn issue(cluster: &mut Cluster, caller: Caller<'_>, name: &str) -> Result<String, UserError> {
+    let mut user = record(cluster, name);
+    let link = cluster.with(|store, context| link::issue(store, context, caller, &mut user, None))?;
+    cluster.put(user);
+    Ok(link.path.split_once('#').unwrap().1.to_owned())
+}
+
+fn redeem(cluster: &mut Cluster, code: &str, byte: u8) -> bool {
+    link::redeem(&cluster.store, code, key(byte), cluster.now).map(|user| cluster.put(user)).is_ok()
+}
+
+fn end(cluster: &mut Cluster, caller: Caller<'_>, id: &str, user: &str) -> bool {
+    let request = EndLoginSessionsRequest { id: id.to_owned(), user: user.to_owned() };
+    sessions::end(&cluster.store, caller, &request, cluster.now).map(|it| cluster.put(it)).is_ok()
+}
+
+/// Returns a cluster in which the viewers ann and bob have one session each.
+fn team() -> Cluster {
+    let mut cluster = Cluster::default();
+    cluster.put(edge_cluster(&[]));
+    for (name, byte) in [("ann", 1), ("bob", 2)] {
+        let access = Access { role: UserRole::Viewer.into(), ..Access::default() };
+        let user = cluster.with(|store, context| invite(store, context, ADMIN, name, access));
+        cluster.put(user.unwrap());
+        let code = issue(&mut cluster, ADMIN, name).unwrap();
+        assert!(redeem(&mut cluster, &code, byte));
+    }
+    cluster
+}
+
+#[test]
+fn link_ends_with_its_use_its_time_its_issuer_and_a_restore() {
+    let endings: [fn(&mut Cluster, &str); 5] = [
+        |cluster, code| assert!(redeem(cluster, code, 3)),
+        |cluster, _| cluster.now += DAY / 24,
+        |cluster, _| drop(issue(cluster, ADMIN, "ann")),
+        |cluster, _| assert!(end(cluster, ADMIN, "01", "")),
+        |cluster, _| {
+            let mut restored = edge_cluster(&[]);
+            restored.state.epoch = 7;
+            cluster.put(restored);
+        },
+    ];
+    for (index, ending) in endings.into_iter().enumerate() {
+        let mut cluster = team();
+        let code = issue(&mut cluster, ANN, "ann").unwrap();
+        assert!(redeem(&mut cluster.clone(), &code, 4));
+        ending(&mut cluster, &code);
+        assert!(!redeem(&mut cluster, &code, 4), "{index}");
+    }
+}
+
+#[test]
+fn users_manage_only_their_own_links_and_sessions() {
+    let mut cluster = team();
+    let ended = Caller { session_hash: &[9], ..ANN };
+    for caller in [BOB, ended, Caller { session_hash: &[], ..ANN }] {
+        assert!(matches!(issue(&mut cluster, caller, "ann"), Err(UserError::NotOwner)));
+        assert!(!end(&mut cluster, caller, "01", "") && !end(&mut cluster, caller, "", "ann"));
+    }
+    assert!(sessions::derive(&cluster.store, ended, key(3), cluster.now).is_err());
+    let count = |caller| sessions::list(&cluster.store, caller, "", cluster.now).unwrap().len();
+    assert_eq!([ADMIN, ANN, ended].map(count), [2, 1, 0]);
+    assert!(token::find(&cluster.store, "user:ann").is_err());
+    assert!(!end(&mut cluster, ADMIN, "", ""));
+    let code = issue(&mut cluster, ADMIN, "ann").unwrap();
+    assert!(end(&mut cluster, ANN, "", "ann") && !redeem(&mut cluster, &code, 3));
+}
+
+#[test]
+fn session_is_renewed_on_use_and_expires_after_90_idle_days() {
+    let cluster = team();
+    let mut ann = record(&cluster, "ann");
+    session::record_use(&mut ann, &key(1), cluster.now + DAY / 48);
+    assert_eq!(ann, record(&cluster, "ann"), "frequent use writes nothing");
+    let is_live = [89, 178, 268].map(|day| {
+        session::record_use(&mut ann, &key(1), cluster.now + DAY * day);
+        session::live(&ann, cluster.now + DAY * day).count() == 1
+    });
+    assert_eq!(is_live, [true, true, false]);
+}
+
+#[test]
+fn invitation_is_refused_while_a_manager_is_too_old() {
+    let (mut cluster, mut old) = (Cluster::default(), edge_cluster(&[]));
+    old.state.protocol = 9;
+    cluster.put(old);
+    let result = cluster.with(|store, context| invite(store, context, ADMIN, "a", Access::default()));
+    assert!(matches!(result, Err(UserError::Inactive)));
+}

@@ -1,0 +1,268 @@
+//! Handlers of the `Users` service.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use shoal_core::access::oidc::{self, CALLBACK_PATH, OidcError};
+use shoal_core::access::token;
+use shoal_core::access::user::{self, Caller, UserError, link, sessions};
+use shoal_core::clock_random::Context;
+use shoal_core::ingress::dashboard::public_url;
+use shoal_core::store::{Changes, Object, Store, Token, USER_PREFIX, api_event};
+use shoal_proto::StatusExt as _;
+use shoal_proto::api::time::std_duration;
+use shoal_proto::v1::users_server::Users;
+use shoal_proto::v1::{self, ErrorReason, UserRole};
+use shoal_rpc::auth::{BearerToken, User};
+use tonic::{Request, Response, Status};
+
+use super::Api;
+use super::error::not_found;
+use super::tokens::{ca_digest, invalid};
+use crate::oidc::Provider;
+
+/// Minimum average time between the writes that one user makes to their own record.
+const SELF_SERVICE_INTERVAL: Duration = Duration::from_millis(250);
+
+pub(super) fn user_status(error: UserError) -> Status {
+    let message = error.to_string();
+    match error {
+        UserError::Lookup(error) => not_found(error),
+        UserError::Access(error) => invalid(error),
+        UserError::Exists(name) => {
+            Status::already_exists(message).with_object(ErrorReason::NameInUse, "user", &name)
+        }
+        UserError::NotOwner => Status::permission_denied(message).with_object(
+            ErrorReason::PermissionRequired,
+            "role",
+            "admin",
+        ),
+        UserError::InvalidLink => Status::unauthenticated(message),
+        UserError::Inactive | UserError::NotInvited(_) | UserError::NoUser | UserError::NoSession => {
+            Status::failed_precondition(message)
+        }
+        UserError::Name(_) | UserError::LinkLifetime | UserError::SessionSelector => {
+            Status::invalid_argument(message)
+        }
+    }
+}
+
+pub(super) fn oidc_status(error: OidcError) -> Status {
+    match error {
+        OidcError::Changed => Status::failed_precondition(error.to_string()),
+        OidcError::TooManyUsers => Status::resource_exhausted(error.to_string()),
+        _ => Status::invalid_argument(error.to_string()),
+    }
+}
+
+fn base_url(store: &Store) -> String {
+    public_url(store).unwrap_or_default()
+}
+
+impl Api {
+    fn login_caller(&self) -> Caller<'_> {
+        self.user.as_ref().map_or_else(Caller::default, |user| Caller {
+            name: &user.author.user,
+            session_hash: user.session.as_ref().map(|one| &one.hash[..]).unwrap_or_default(),
+            is_admin: user.is_admin(),
+        })
+    }
+
+    /// Commits a change that every role may make to its own record. `decide` must authorize it with
+    /// [`Self::login_caller`], because the policy for change sets does not apply.
+    async fn change_own_record<T>(
+        &self,
+        decide: impl Fn(&Store, &mut Context<'_>, &mut Changes) -> Result<T, Status>,
+    ) -> Result<Response<T>, Status> {
+        let (caller, (started, limiter)) = (self.login_caller(), &self.shared.self_service);
+        let (name, now) = (caller.name.to_owned(), started.elapsed());
+        let admitted = limiter.lock().admit(name, SELF_SERVICE_INTERVAL, Duration::ZERO, now);
+        if admitted.is_none() && !caller.is_admin {
+            return Err(Status::resource_exhausted("too many requests; try again in a second"));
+        }
+        let trusted = self.author().map(|author| User::new(author.clone(), UserRole::Admin));
+        Ok(Response::new(self.with_user(trusted).change_token(decide).await?.0))
+    }
+
+    fn issue_link(
+        &self,
+        store: &Store,
+        context: &mut Context<'_>,
+        record: &mut Token,
+        lifetime: Option<Duration>,
+    ) -> Result<Option<v1::LoginLink>, Status> {
+        let link = link::issue(store, context, self.login_caller(), record, lifetime);
+        Ok(Some(v1::LoginLink { base_url: base_url(store), ..link.map_err(user_status)? }))
+    }
+
+    /// Returns `event` with the current time and the caller.
+    fn attributed(&self, context: &Context<'_>, event: v1::HistoryEntry) -> v1::HistoryEntry {
+        v1::HistoryEntry { time: Some(context.stamp()), author: self.author().cloned(), ..event }
+    }
+}
+
+#[tonic::async_trait]
+impl Users for Api {
+    async fn invite_user(
+        &self,
+        request: Request<v1::InviteUserRequest>,
+    ) -> Result<Response<v1::InviteUserResponse>, Status> {
+        let v1::InviteUserRequest { name, access, expires_in } = request.into_inner();
+        let (access, lifetime) = (access.unwrap_or_default(), expires_in.as_ref().map(std_duration));
+        let invited = self.change_token(|store, context, changes| {
+            let record = user::invite(store, context, self.login_caller(), &name, access.clone());
+            let mut record = record.map_err(user_status)?;
+            let link = self.issue_link(store, context, &mut record, lifetime)?;
+            changes.create(context, record);
+            Ok(v1::InviteUserResponse { link })
+        });
+        Ok(Response::new(invited.await?.0))
+    }
+
+    async fn list_users(
+        &self,
+        request: Request<v1::ListUsersRequest>,
+    ) -> Result<Response<v1::ListUsersResponse>, Status> {
+        let (store, now) = (self.store_for(&request).await?, SystemTime::now());
+        let records = store.tokens().filter(|record| record.user.is_some());
+        let mut users: Vec<_> = records.map(|one| user::describe(&store, one, now)).collect();
+        users.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(Response::new(v1::ListUsersResponse { users, base_url: base_url(&store) }))
+    }
+
+    async fn update_user(
+        &self,
+        request: Request<v1::UpdateUserRequest>,
+    ) -> Result<Response<v1::UpdateUserResponse>, Status> {
+        let v1::UpdateUserRequest { name, access, previous_access } = request.into_inner();
+        let access = access.unwrap_or_default();
+        let updated = self.change_token(|store, context, changes| {
+            let old = user::find(store, &name).map_err(not_found)?;
+            user::check_invited(old).map_err(user_status)?;
+            let new = token::with_access(old, &access, previous_access.as_ref());
+            changes.update(context, new.map_err(invalid)?);
+            Ok(v1::UpdateUserResponse {})
+        });
+        Ok(Response::new(updated.await?.0))
+    }
+
+    async fn remove_user(
+        &self,
+        request: Request<v1::RemoveUserRequest>,
+    ) -> Result<Response<v1::RemoveUserResponse>, Status> {
+        let name = request.into_inner().name;
+        let removed = self.change_token(|store, context, changes| {
+            let old = user::find(store, &name).map_err(not_found)?;
+            changes.delete(&Object::Token(Arc::clone(old)));
+            Ok(v1::RemoveUserResponse { user: Some(user::describe(store, old, context.now)) })
+        });
+        Ok(Response::new(removed.await?.0))
+    }
+
+    async fn create_login_link(
+        &self,
+        request: Request<v1::CreateLoginLinkRequest>,
+    ) -> Result<Response<v1::CreateLoginLinkResponse>, Status> {
+        let (request, caller) = (request.into_inner(), self.login_caller());
+        let lifetime = request.expires_in.as_ref().map(std_duration);
+        let name = match request.name.as_str() {
+            "" if caller.name.starts_with(USER_PREFIX) => caller.name,
+            "" => return Err(user_status(UserError::NoUser)),
+            name => name,
+        };
+        self.change_own_record(|store, context, changes| {
+            let mut record = match user::find(store, name) {
+                Ok(record) => Token::clone(record),
+                Err(error) if caller.is_admin => return Err(not_found(error)),
+                Err(_) => return Err(user_status(UserError::NotOwner)),
+            };
+            let link = self.issue_link(store, context, &mut record, lifetime)?;
+            changes.record_event(self.attributed(context, api_event("link", &record.name, [])));
+            changes.update(context, record);
+            Ok(v1::CreateLoginLinkResponse { link })
+        })
+        .await
+    }
+
+    async fn authorize_cli(
+        &self,
+        request: Request<v1::AuthorizeCliRequest>,
+    ) -> Result<Response<v1::AuthorizeCliResponse>, Status> {
+        let v1::AuthorizeCliRequest { challenge, device } = request.into_inner();
+        let address = self.author().map(|author| author.address.clone()).unwrap_or_default();
+        self.change_own_record(|store, context, changes| {
+            let half_key = context.bits();
+            let hash = BearerToken::cli_hash(half_key, &challenge).ok_or_else(|| {
+                Status::invalid_argument("this link is incomplete; copy all of it from the terminal")
+            })?;
+            let (device, address) = (format!("ctl on {device}"), address.clone());
+            let new = v1::TokenSession { hash, device, address, ..Default::default() };
+            let record = sessions::derive(store, self.login_caller(), new, context.now);
+            let record = record.map_err(user_status)?;
+            let code = BearerToken::cli_code(&ca_digest(store)?, record.id, half_key);
+            changes.record_event(self.attributed(context, api_event("login", "ctl", [])));
+            changes.update(context, record);
+            Ok(v1::AuthorizeCliResponse { code })
+        })
+        .await
+    }
+
+    async fn list_login_sessions(
+        &self,
+        request: Request<v1::ListLoginSessionsRequest>,
+    ) -> Result<Response<v1::ListLoginSessionsResponse>, Status> {
+        let (store, name) = (self.store_for(&request).await?, &request.get_ref().user);
+        let listed = sessions::list(&store, self.login_caller(), name, SystemTime::now());
+        Ok(Response::new(v1::ListLoginSessionsResponse { sessions: listed.map_err(user_status)? }))
+    }
+
+    async fn end_login_sessions(
+        &self,
+        request: Request<v1::EndLoginSessionsRequest>,
+    ) -> Result<Response<v1::EndLoginSessionsResponse>, Status> {
+        let request = request.into_inner();
+        self.change_own_record(|store, context, changes| {
+            let record = sessions::end(store, self.login_caller(), &request, context.now);
+            let record = record.map_err(user_status)?;
+            let event = api_event("logout", &record.author_name(), [("session", &*request.id)]);
+            changes.record_event(self.attributed(context, event));
+            changes.update(context, record);
+            Ok(v1::EndLoginSessionsResponse {})
+        })
+        .await
+    }
+
+    async fn get_oidc_provider(
+        &self,
+        request: Request<v1::GetOidcProviderRequest>,
+    ) -> Result<Response<v1::GetOidcProviderResponse>, Status> {
+        let store = self.store_for(&request).await?;
+        Ok(Response::new(v1::GetOidcProviderResponse {
+            provider: oidc::provider(&store).cloned(),
+            has_client_secret: oidc::stored(&store).is_some_and(|one| !one.client_secret.is_empty()),
+            redirect_uri: base_url(&store) + CALLBACK_PATH,
+        }))
+    }
+
+    async fn set_oidc_provider(
+        &self,
+        request: Request<v1::SetOidcProviderRequest>,
+    ) -> Result<Response<v1::SetOidcProviderResponse>, Status> {
+        let (mut request, store) = (request.into_inner(), self.store().await?);
+        user::check_active(&store).map_err(user_status)?;
+        oidc::validate(&mut request).map_err(oidc_status)?;
+        // An admin must be able to change the rules while the provider is down.
+        let old = oidc::provider(&store).map(|old| (&old.issuer, &old.ca_pem));
+        if let Some(new) = &request.provider
+            && old != Some((&new.issuer, &new.ca_pem))
+        {
+            Provider::discover(crate::oidc::client(&new.ca_pem)?, new).await?;
+        }
+        let changed = self.change_token(|store, context, changes| {
+            let mut discarded = Changes::default();
+            let changes = if request.dry_run { &mut discarded } else { changes };
+            oidc::configure(store, context, changes, &request).map_err(oidc_status)
+        });
+        Ok(Response::new(changed.await?.0))
+    }
+}

@@ -1,0 +1,257 @@
+//! The client side of an OpenID Connect login: the authorization code flow with PKCE.
+//!
+//! Only logins contact the provider, and nothing is cached, so a rotation of its keys applies at
+//! once. [`shoal_core::access::oidc`] decides what a verified user may do.
+
+mod flow;
+mod id_token;
+
+use std::error::Error;
+use std::net::IpAddr;
+use std::time::{Duration, SystemTime};
+
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use reqwest::header::ACCEPT;
+use reqwest::redirect::Policy;
+use reqwest::{Certificate, Client, ClientBuilder, RequestBuilder, Url};
+use serde_json::Value;
+use shoal_proto::v1::OidcProvider;
+use tonic::Status;
+
+pub(crate) use self::flow::Flow;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
+const MAX_RESPONSE_BYTES: usize = 256 << 10;
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ProviderError {
+    #[error("invalid {name} {url:?}: expected an https:// URL")]
+    Url { name: &'static str, url: String },
+    #[error("invalid CA certificates for the login provider: expected PEM")]
+    Ca,
+    #[error("cannot reach the login provider at {url}: {cause}")]
+    Unreachable { url: String, cause: String },
+    #[error("the login provider at {url} responded with {problem}")]
+    Response { url: String, problem: String },
+    #[error("the provider calls itself {0:?}; if that is the right provider, use it as the issuer")]
+    Issuer(String),
+    #[error("this login has expired, or was started in another browser; log in again")]
+    State,
+    #[error("the login provider sent an invalid identity: {0}")]
+    Identity(&'static str),
+}
+
+impl From<ProviderError> for Status {
+    fn from(error: ProviderError) -> Self {
+        match error {
+            ProviderError::Url { .. } | ProviderError::Ca | ProviderError::Issuer(_) => {
+                Self::invalid_argument(error.to_string())
+            }
+            // `Unavailable` would make clients try another manager.
+            ProviderError::Unreachable { .. } | ProviderError::Response { .. } => {
+                Self::failed_precondition(error.to_string())
+            }
+            ProviderError::State | ProviderError::Identity(_) => {
+                Self::unauthenticated(error.to_string())
+            }
+        }
+    }
+}
+
+/// A provider whose discovery document has been read.
+pub(crate) struct Provider<'a> {
+    settings: &'a OidcProvider,
+    client: Client,
+    metadata: Value,
+}
+
+/// Parses an HTTPS URL. With `allows_http`, also accepts plain HTTP to a loopback address.
+fn parse_url(name: &'static str, text: &str, allows_http: bool) -> Result<Url, ProviderError> {
+    let is_secure = |url: &Url| {
+        let address = url.host_str().unwrap_or_default().trim_matches(['[', ']']).parse::<IpAddr>();
+        url.scheme() == "https"
+            || (allows_http && url.scheme() == "http" && address.is_ok_and(|ip| ip.is_loopback()))
+    };
+    let url = Url::parse(text).ok().filter(|url| is_secure(url) && url.password().is_none());
+    url.ok_or_else(|| ProviderError::Url { name, url: format!("{text:.200}") })
+}
+
+/// Returns an HTTP client that trusts the host's root CAs and those in `ca_pem`.
+pub(crate) fn client(ca_pem: &str) -> Result<Client, ProviderError> {
+    let roots = Certificate::from_pem_bundle(ca_pem.as_bytes()).ok();
+    let roots = roots.filter(|roots| !roots.is_empty() || ca_pem.trim().is_empty());
+    // A redirect could take the client secret elsewhere.
+    let builder = Client::builder().timeout(REQUEST_TIMEOUT).redirect(Policy::none());
+    let builder = builder.pool_max_idle_per_host(0);
+    let builder = builder.user_agent(concat!("shoal/", env!("CARGO_PKG_VERSION")));
+    let roots = roots.ok_or(ProviderError::Ca)?.into_iter();
+    roots.fold(builder, ClientBuilder::add_root_certificate).build().map_err(|_| ProviderError::Ca)
+}
+
+/// Returns the name on the login button.
+pub(crate) fn display_name(settings: &OidcProvider) -> String {
+    match settings.display_name.as_str() {
+        "" => settings.issuer.split('/').nth(2).unwrap_or_default().to_owned(),
+        name => name.to_owned(),
+    }
+}
+
+/// Sends a request to `url`, and returns the JSON object in the response.
+async fn fetch(url: &Url, request: RequestBuilder) -> Result<Value, ProviderError> {
+    let unreachable = |error: reqwest::Error| {
+        let mut cause: &dyn Error = &error;
+        while let Some(source) = cause.source() {
+            cause = source;
+        }
+        ProviderError::Unreachable { url: url.to_string(), cause: cause.to_string() }
+    };
+    let invalid = |problem: String| ProviderError::Response { url: url.to_string(), problem };
+    let request = request.header(ACCEPT, "application/json");
+    let (mut response, mut body) = (request.send().await.map_err(unreachable)?, Vec::new());
+    while let Some(chunk) = response.chunk().await.map_err(unreachable)? {
+        body.extend_from_slice(&chunk);
+        if body.len() > MAX_RESPONSE_BYTES {
+            return Err(invalid(format!("more than {MAX_RESPONSE_BYTES} bytes")));
+        }
+    }
+    let document: Value = serde_json::from_slice(&body).unwrap_or_default();
+    Err(invalid(match document["error"].as_str() {
+        Some(code @ ("invalid_client" | "unauthorized_client")) => {
+            format!("{code}; an admin must check the client ID and the client secret")
+        }
+        Some(code) => format!("the error {:?}", format!("{code:.64}")),
+        None if !response.status().is_success() => response.status().to_string(),
+        None if !document.is_object() => "something other than JSON".to_owned(),
+        None => return Ok(document),
+    }))
+}
+
+impl<'a> Provider<'a> {
+    /// Reads the provider's metadata (OpenID Connect Discovery 1.0, section 4).
+    pub(crate) async fn discover(
+        client: Client,
+        settings: &'a OidcProvider,
+    ) -> Result<Self, ProviderError> {
+        let mut url = parse_url("issuer", &settings.issuer, true)?;
+        let path = format!("{}/.well-known/openid-configuration", url.path().trim_end_matches('/'));
+        url.set_path(&path);
+        let metadata = fetch(&url, client.get(url.clone())).await?;
+        let issuer = metadata["issuer"].as_str().unwrap_or_default();
+        if issuer != settings.issuer {
+            return Err(ProviderError::Issuer(format!("{issuer:.200}")));
+        }
+        let provider = Self { settings, client, metadata };
+        for name in ["authorization_endpoint", "token_endpoint", "jwks_uri"] {
+            provider.endpoint(name)?;
+        }
+        Ok(provider)
+    }
+
+    fn endpoint(&self, name: &'static str) -> Result<Url, ProviderError> {
+        let allows_http = self.settings.issuer.starts_with("http:");
+        parse_url(name, self.metadata[name].as_str().unwrap_or_default(), allows_http)
+    }
+
+    /// Returns whether the metadata's list `name` contains `value`, or `None` without the list.
+    fn supports(&self, name: &str, value: &str) -> Option<bool> {
+        Some(self.metadata[name].as_array()?.iter().any(|item| item.as_str() == Some(value)))
+    }
+
+    /// Returns the URL at which the user logs in.
+    pub(crate) fn authorization_url(&self, flow: &Flow<'_>) -> Result<Url, ProviderError> {
+        let mut scopes = vec!["openid", "profile", "email"];
+        scopes.retain(|one| *one == "openid" || self.supports("scopes_supported", one) != Some(false));
+        // Several providers send the groups only on request, and others reject that scope.
+        let mut conditions = self.settings.rules.iter().flat_map(|rule| &rule.claims);
+        if conditions.any(|condition| condition.starts_with("groups="))
+            && self.supports("scopes_supported", "groups") == Some(true)
+        {
+            scopes.push("groups");
+        }
+        for scope in &self.settings.scopes {
+            if !scopes.contains(&scope.as_str()) {
+                scopes.push(scope);
+            }
+        }
+        let mut url = self.endpoint("authorization_endpoint")?;
+        url.query_pairs_mut()
+            .append_pair("response_type", "code")
+            .append_pair("client_id", &self.settings.client_id)
+            .append_pair("redirect_uri", flow.redirect_uri)
+            .append_pair("scope", &scopes.join(" "))
+            .append_pair("state", &flow.state())
+            .append_pair("nonce", &flow.nonce())
+            .append_pair("code_challenge", &flow.code_challenge())
+            .append_pair("code_challenge_method", "S256");
+        Ok(url)
+    }
+
+    /// Exchanges an authorization code. Returns the claims of the verified ID token, followed by
+    /// those of the UserInfo endpoint if the provider has one.
+    pub(crate) async fn claims(
+        &self,
+        flow: &Flow<'_>,
+        code: &str,
+        client_secret: &str,
+    ) -> Result<Vec<Value>, ProviderError> {
+        let tokens = self.exchange(flow, code, client_secret).await?;
+        let url = self.endpoint("jwks_uri")?;
+        let keys = fetch(&url, self.client.get(url.clone())).await?;
+        let token = tokens["id_token"].as_str().unwrap_or_default();
+        let claims =
+            id_token::verify(token, &keys, self.settings, &flow.nonce(), SystemTime::now())?;
+        if self.metadata["userinfo_endpoint"].is_null() {
+            return Ok(vec![claims]);
+        }
+        let url = self.endpoint("userinfo_endpoint")?;
+        let access_token = tokens["access_token"].as_str().unwrap_or_default();
+        let info = fetch(&url, self.client.get(url.clone()).bearer_auth(access_token)).await?;
+        if info["sub"] != claims["sub"] {
+            return Err(ProviderError::Identity("the UserInfo response is about another user"));
+        }
+        Ok(vec![claims, info])
+    }
+
+    /// Calls the token endpoint (RFC 6749, sections 2.3.1 and 4.1.3).
+    async fn exchange(
+        &self,
+        flow: &Flow<'_>,
+        code: &str,
+        secret: &str,
+    ) -> Result<Value, ProviderError> {
+        let (url, verifier) = (self.endpoint("token_endpoint")?, flow.code_verifier());
+        let (mut request, id) = (self.client.post(url.clone()), self.settings.client_id.as_str());
+        let mut form = vec![
+            ("grant_type", "authorization_code"),
+            ("code", code),
+            ("redirect_uri", flow.redirect_uri),
+            ("code_verifier", verifier.as_str()),
+        ];
+        let basic = self.supports("token_endpoint_auth_methods_supported", "client_secret_basic");
+        if secret.is_empty() {
+            form.push(("client_id", id));
+        } else if basic == Some(false) {
+            form.extend([("client_id", id), ("client_secret", secret)]);
+        } else {
+            let [id, secret] = [id, secret].map(|text| utf8_percent_encode(text, RESERVED));
+            request = request.basic_auth(id, Some(secret));
+        }
+        fetch(&url, request.form(&form)).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn plain_http_is_limited_to_loopback_addresses() {
+        let accepts = |url| [true, false].map(|http| parse_url("issuer", url, http).is_ok());
+        assert_eq!(accepts("https://id.example.com/realm"), [true, true]);
+        assert_eq!(accepts("http://[::1]:9000"), [true, false]);
+        for url in ["http://127.0.0.1.example.com", "javascript:alert(1)", "https://a:b@c", ""] {
+            assert_eq!(accepts(url), [false, false], "{url}");
+        }
+    }
+}
