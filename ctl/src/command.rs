@@ -1,5 +1,6 @@
 //! Defines the top-level command line and dispatches to subcommands.
 
+mod access_flags;
 mod archive;
 mod backup;
 mod build;
@@ -22,6 +23,7 @@ mod migrate;
 mod network;
 mod node;
 mod notify;
+mod oidc;
 mod port_forward;
 mod prune;
 mod registry;
@@ -34,6 +36,7 @@ mod system;
 mod tasks;
 mod token;
 mod usage;
+mod user;
 pub(crate) mod volume;
 
 use std::ffi::OsString;
@@ -199,6 +202,12 @@ enum Command {
     /// Manage API tokens
     #[command(subcommand)]
     Token(LazyArgs<token::Command>),
+    /// Invite users, and manage their roles and sessions
+    #[command(subcommand)]
+    User(LazyArgs<user::Command>),
+    /// Manage single sign-on through an OpenID Connect provider
+    #[command(subcommand)]
+    Oidc(LazyArgs<oidc::Command>),
     /// Log in to a registry
     Login(login::Login),
     /// Log out from a registry
@@ -269,7 +278,7 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
     // These commands work without an agent.
     match &cli.command {
         Command::Version(args) => return info::version(&cli.connection, args).await,
-        Command::Context(command) => return context::run(&command.0, &cli.connection),
+        Command::Context(command) => return context::run(&command.0, &cli.connection).await,
         Command::DockerEnv(args) => return args.run(&cli.connection).map(|()| ExitCode::SUCCESS),
         Command::DialStdio(args) => return args.run().await,
         Command::Completion(args) => return args.run().map(|()| ExitCode::SUCCESS),
@@ -358,6 +367,8 @@ async fn dispatch(
         Command::Registry(command) => registry::run(client, *command.0).await,
         Command::Dashboard(args) => dashboard::run(client, args).await,
         Command::PortForward(args) => port_forward::run(client, args).await,
+        Command::User(command) => user::run(client, *command.0).await,
+        Command::Oidc(command) => oidc::run(client, *command.0).await,
         Command::Token(command) => token::run(client, *command.0).await,
         Command::Login(args) => login::login(client, args).await,
         Command::Logout(args) => login::logout(client, args).await,

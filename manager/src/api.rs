@@ -127,7 +127,7 @@ impl Api {
                 credentials,
                 deployer_queues: std::array::from_fn(|_| Semaphore::new(1)),
                 token_writes: Semaphore::new(1),
-self_service: (std::time::Instant::now(), parking_lot::Mutex::default()),
+                self_service: (std::time::Instant::now(), parking_lot::Mutex::default()),
             }),
             user: None,
         }

@@ -54,7 +54,7 @@ impl Gate {
             leader: leader.clone(),
             audit: AuditLog::new(leader.clone()),
             sessions: Sessions::new(leader),
-provider_calls: Arc::new(ProviderCalls::new()),
+            provider_calls: Arc::new(ProviderCalls::new()),
         }
     }
 

@@ -161,7 +161,9 @@ impl<'a> Provider<'a> {
     /// Returns the URL at which the user logs in.
     pub(crate) fn authorization_url(&self, flow: &Flow<'_>) -> Result<Url, ProviderError> {
         let mut scopes = vec!["openid", "profile", "email"];
-        scopes.retain(|one| *one == "openid" || self.supports("scopes_supported", one) != Some(false));
+        scopes.retain(|one| {
+            *one == "openid" || self.supports("scopes_supported", one) != Some(false)
+        });
         // Several providers send the groups only on request, and others reject that scope.
         let mut conditions = self.settings.rules.iter().flat_map(|rule| &rule.claims);
         if conditions.any(|condition| condition.starts_with("groups="))

@@ -42,7 +42,7 @@ fn expected(service: &str, server: Peer, client: Peer, claims_user: bool) -> Out
             "Audit",
             "BackupPolicies",
             "Tokens",
-"Users",
+            "Users",
             "NodeCa",
             "Dispatcher",
             "Raft",

@@ -138,7 +138,12 @@ enum Proof {
     /// An API token, or the code from `ctl dashboard`.
     Token(String),
     Link(String),
-    Oidc { secret: String, code: String, state: String, iss: Option<String> },
+    Oidc {
+        secret: String,
+        code: String,
+        state: String,
+        iss: Option<String>,
+    },
 }
 
 fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Status> {

@@ -332,6 +332,11 @@ pub(crate) async fn list_names(client: &mut Client, kind: &str) -> anyhow::Resul
             let found = tokens.list_tokens(v1::ListTokensRequest {}).await?.into_inner();
             found.tokens.into_iter().map(|one| one.name).collect()
         }
+        "USER" => {
+            let mut users = v1::users_client::UsersClient::new(client.transport());
+            let found = users.list_users(v1::ListUsersRequest {}).await?.into_inner();
+            found.users.into_iter().map(|one| one.name).collect()
+        }
         "NOTIFIER" => {
             let mut alerts = AlertsClient::new(client.transport());
             let found = alerts.list_notifiers(v1::ListNotifiersRequest {}).await?.into_inner();

@@ -12,8 +12,8 @@ const GROUPS: [(&str, &[&str]); 6] = [
     (
         "Cluster Commands",
         &[
-            "alerts", "backup", "cluster", "config", "ingress", "node", "notify", "registry",
-            "secret", "service", "status", "token",
+            "alerts", "backup", "cluster", "config", "ingress", "node", "notify", "oidc",
+            "registry", "secret", "service", "status", "token", "user",
         ],
     ),
     (

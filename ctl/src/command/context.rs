@@ -1,5 +1,7 @@
 //! Implements `ctl context`, which manages named connections to clusters.
 
+mod login;
+
 use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -22,6 +24,8 @@ pub(crate) enum Command {
   ctl context create staging ssh://ann@staging.example.com
   ctl context create prod https://m1:2378 https://m2:2378 --token-stdin < token.txt")]
     Create(Create),
+    /// Log in to a cluster through the browser, and save the session in a context
+    Login(login::Login),
     /// Select the context for later commands
     Use {
         /// Name of the context; "default" is the agent on this machine
@@ -65,19 +69,16 @@ pub(crate) struct Create {
     description: Option<String>,
 }
 
-pub(super) fn run(command: &Command, connection: &ConnectionArgs) -> anyhow::Result<ExitCode> {
+pub(super) async fn run(
+    command: &Command,
+    connection: &ConnectionArgs,
+) -> anyhow::Result<ExitCode> {
     match command {
         Command::Create(args) => create(args, connection)?,
+        Command::Login(args) => login::run(args, connection).await?,
         Command::Use { name } => {
-            contexts::set_current(name)?;
+            select(name)?;
             output::line(name)?;
-            if let Some(set) =
-                ["SHOAL_HOST", "SHOAL_CONTEXT"].iter().find(|it| variable(it).is_some())
-            {
-                output::note(format!(
-                    "warning: {set} overrides the context; unset it to use {name}"
-                ));
-            }
         }
         Command::Ls(args) => ls(args, connection)?,
         Command::Show => output::line(selected(connection)?.0)?,
@@ -96,6 +97,14 @@ pub(super) fn run(command: &Command, connection: &ConnectionArgs) -> anyhow::Res
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn select(name: &str) -> anyhow::Result<()> {
+    contexts::set_current(name)?;
+    if let Some(set) = ["SHOAL_HOST", "SHOAL_CONTEXT"].iter().find(|it| variable(it).is_some()) {
+        output::note(format!("warning: {set} overrides the context; unset it to use {name}"));
+    }
+    Ok(())
 }
 
 fn create(args: &Create, connection: &ConnectionArgs) -> anyhow::Result<()> {

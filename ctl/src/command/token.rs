@@ -3,31 +3,33 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::{Args, Subcommand, ValueEnum};
+use anyhow::Context as _;
+use clap::{Args, Subcommand};
 use shoal_docker::object;
 use shoal_proto::Timestamp;
 use shoal_proto::api::grant::LEGACY_GRANTS;
 use shoal_proto::api::time::proto_duration;
 use shoal_proto::units::duration;
+use shoal_proto::v1;
 use shoal_proto::v1::tokens_client::TokensClient;
-use shoal_proto::v1::{self, UserRole};
 use shoal_rpc::client::Transport;
 
+use super::access_flags::{AccessChange, NewAccess};
 use crate::client::Client;
 use crate::command::ListArgs;
 use crate::ui::batch_errors::Batch;
 use crate::ui::listing::{Row, Table};
 use crate::ui::{output, time};
 
-const GRANTS_HELP: &str = "\
+pub(super) const GRANTS_HELP: &str = "\
 Grants (\"*\" matches any text in names and addresses, but not in bind=):
   port=RANGE       Publish free ports such as 8080 or 8000-8099, besides automatic ones
   domain=PATTERN   Route free host names such as shop.example.com or *.example.com
-  auth=TARGET      Use SERVICE.STACK:PORT outside the token's stacks for forward_auth
-  network=NAME     Attach to a network outside the token's stacks
-  volume=NAME      Use a volume outside the token's stacks
-  secret=NAME      Mount a secret outside the token's stacks
-  config=NAME      Mount a config outside the token's stacks
+  auth=TARGET      Use SERVICE.STACK:PORT outside the deployer's stacks for forward_auth
+  network=NAME     Attach to a network outside the deployer's stacks
+  volume=NAME      Use a volume outside the deployer's stacks
+  secret=NAME      Mount a secret outside the deployer's stacks
+  config=NAME      Mount a config outside the deployer's stacks
   image=REPO       Use, build, tag and push images such as ghcr.io/acme/*
   backup=LOCATION  Back up volumes to this repository
   log=ADDRESS      Ship logs to this address
@@ -36,7 +38,7 @@ Grants (\"*\" matches any text in names and addresses, but not in bind=):
   capability=NAME  Add this Linux capability
   host             Use privileged, host namespaces, devices and any host path; equivalent to root
 
-Quotas, which are set like grants and apply to all of the token's stacks together:
+Quotas, which are set like grants and apply to all of the deployer's stacks together:
   quota-size=SIZE    Data in the cluster state (default: 50MiB)
   quota-objects=N    Stacks, services, networks, volumes, secrets and so on (default: 10000)
   quota-tasks=N      Replicas (default: 5000)
@@ -50,17 +52,13 @@ pub(crate) enum Command {
     /// List API tokens
     #[command(visible_alias = "list")]
     Ls(ListArgs),
-    /// Change the grants of a deployer's token
+    /// Change the role, stacks or grants of a token
     #[command(after_help = GRANTS_HELP)]
     Update {
         /// Token name
         name: String,
-        /// Add a grant
-        #[arg(long, value_name = "GRANT", required_unless_present = "grant_rm")]
-        grant_add: Vec<String>,
-        /// Remove a grant; services that use it keep running
-        #[arg(long, value_name = "GRANT")]
-        grant_rm: Vec<String>,
+        #[command(flatten)]
+        change: AccessChange,
     },
     /// Revoke API tokens and end their open calls
     #[command(visible_alias = "rm")]
@@ -77,31 +75,14 @@ pub(crate) enum Command {
 pub(crate) struct Create {
     /// Token name, which events show as token:NAME
     name: String,
-    /// Role of the token's user
-    #[arg(long, value_enum)]
-    role: Role,
-    /// Limit a deployer to matching stacks, such as shop or 'pr-*' (default: all stacks)
-    #[arg(long, value_name = "PATTERN")]
-    stack: Vec<String>,
-    /// Make an exception to a deployer's limits
-    #[arg(long, value_name = "GRANT")]
-    grant: Vec<String>,
+    #[command(flatten)]
+    access: NewAccess,
     /// Expire the token after this time, such as 30d (default: never)
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     expires: Option<Duration>,
     /// Print only the token
     #[arg(short, long)]
     quiet: bool,
-}
-
-#[derive(Debug, Clone, Copy, ValueEnum)]
-enum Role {
-    /// Read state and logs, without secrets or environment values
-    Viewer,
-    /// Build, deploy and debug stacks, without access to the hosts
-    Deployer,
-    /// Do everything; equivalent to root on every node
-    Admin,
 }
 
 const TABLE: Table<'_> = Table {
@@ -127,9 +108,8 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
             args.print(TABLE, &listed.iter().map(row).collect::<Vec<_>>(), &listed)?;
             listed.iter().filter_map(narrowing_advice).flatten().for_each(output::note);
         }
-        Command::Update { name, grant_add: add_grants, grant_rm: remove_grants } => {
-            let request = v1::UpdateTokenRequest { token: name.clone(), add_grants, remove_grants };
-            tokens.update_token(request).await?;
+        Command::Update { name, change } => {
+            update(tokens, &name, change).await?;
             output::line(name)?;
         }
         Command::Revoke { names } => {
@@ -148,18 +128,12 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
 }
 
 async fn create(mut tokens: TokensClient<Transport>, args: Create) -> anyhow::Result<()> {
-    let Create { name, role, stack: mut stacks, grant: grants, expires, quiet } = args;
-    let role = match role {
-        Role::Viewer => UserRole::Viewer,
-        Role::Deployer => UserRole::Deployer,
-        Role::Admin => UserRole::Admin,
-    };
-    if role == UserRole::Deployer && stacks.is_empty() {
-        stacks.push("*".to_owned());
-    }
+    let Create { name, access, expires, quiet } = args;
+    let access = v1::Access::from(access);
+    let role = access.role();
     let request = v1::CreateTokenRequest {
         name: name.clone(),
-        access: Some(v1::Access { role: role.into(), stacks, grants }),
+        access: Some(access),
         expires_in: expires.map(proto_duration),
     };
     let created = tokens.create_token(request).await?.into_inner();
@@ -167,6 +141,25 @@ async fn create(mut tokens: TokensClient<Transport>, args: Create) -> anyhow::Re
         output::note(format!("Created the {role} token {name}. It is shown only once:"));
     }
     output::line(created.secret)
+}
+
+async fn update(
+    mut tokens: TokensClient<Transport>,
+    name: &str,
+    change: AccessChange,
+) -> anyhow::Result<()> {
+    let mut request = v1::UpdateTokenRequest { token: name.to_owned(), ..Default::default() };
+    if change.changes_only_grants() {
+        (request.add_grants, request.remove_grants) = (change.grant_add, change.grant_rm);
+    } else {
+        let all = tokens.list_tokens(v1::ListTokensRequest {}).await?.into_inner().tokens;
+        let found = all.into_iter().find(|token| token.name == name || token.id == name);
+        let old = found.and_then(|token| token.access);
+        let old = old.with_context(|| format!("no such token: {name}"))?;
+        (request.access, request.previous_access) = (Some(change.apply(&old)?), Some(old));
+    }
+    tokens.update_token(request).await?;
+    Ok(())
 }
 
 /// Returns two lines of advice for a token that has the broad grants of tokens from release 0.1.

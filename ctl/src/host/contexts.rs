@@ -87,13 +87,21 @@ pub(crate) fn load(name: &str) -> anyhow::Result<Context> {
     serde_json::from_str(&text).with_context(|| format!("invalid context file {}", path.display()))
 }
 
+pub(crate) fn exists(name: &str) -> anyhow::Result<bool> {
+    Ok(path(name)?.exists())
+}
+
 pub(crate) fn create(name: &str, context: &Context) -> anyhow::Result<()> {
-    let path = path(name)?;
     ensure!(
-        !path.exists(),
+        !exists(name)?,
         "context {name} already exists; remove it with \"ctl context rm {name}\""
     );
-    Ok(atomic::write(&path, serde_json::to_string_pretty(context)? + "\n")?)
+    save(name, context)
+}
+
+/// Creates or replaces a context.
+pub(crate) fn save(name: &str, context: &Context) -> anyhow::Result<()> {
+    Ok(atomic::write(&path(name)?, serde_json::to_string_pretty(context)? + "\n")?)
 }
 
 /// Removes a context. The current context is only removed with `force`.

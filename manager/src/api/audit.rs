@@ -8,8 +8,8 @@ use shoal_core::store::Token;
 use shoal_proto::TokenId;
 use shoal_proto::v1::audit_server::Audit;
 use shoal_proto::v1::{
-    self, RecordAuditEventsRequest, RecordAuditEventsResponse, RecordLoginRequest, RecordLoginResponse,
-    RecordLogoutRequest, RecordLogoutResponse,
+    self, RecordAuditEventsRequest, RecordAuditEventsResponse, RecordLoginRequest,
+    RecordLoginResponse, RecordLogoutRequest, RecordLogoutResponse,
 };
 use tonic::{Request, Response, Status};
 
@@ -36,7 +36,10 @@ impl Audit for Api {
     ) -> Result<Response<RecordLoginResponse>, Status> {
         let RecordLoginRequest { token_id, session } = request.into_inner();
         let new = session.unwrap_or_default();
-        self.change_sessions(&token_id, |one, now| session::add(&mut one.sessions, new.clone(), now)).await?;
+        self.change_sessions(&token_id, |one, now| {
+            session::add(&mut one.sessions, new.clone(), now)
+        })
+        .await?;
         Ok(Response::new(RecordLoginResponse {}))
     }
 
@@ -81,7 +84,8 @@ impl Audit for Api {
     ) -> Result<Response<RecordLogoutResponse>, Status> {
         let RecordLogoutRequest { token_id, session } = request.into_inner();
         let ended = session.unwrap_or_default();
-        self.change_sessions(&token_id, |one, now| session::remove(&mut one.sessions, &ended, now)).await?;
+        self.change_sessions(&token_id, |one, now| session::remove(&mut one.sessions, &ended, now))
+            .await?;
         Ok(Response::new(RecordLogoutResponse {}))
     }
 }

@@ -26,7 +26,9 @@ pub(crate) fn ca_digest(store: &Store) -> Result<String, Status> {
 
 pub(super) fn invalid(error: TokenError) -> Status {
     match error {
-        TokenError::Inactive(_) | TokenError::Changed => Status::failed_precondition(error.to_string()),
+        TokenError::Inactive(_) | TokenError::Changed => {
+            Status::failed_precondition(error.to_string())
+        }
         _ => Status::invalid_argument(error.to_string()),
     }
 }
@@ -67,7 +69,7 @@ impl Tokens for Api {
                 hash: secret.hash(),
                 is_legacy: token::is_legacy_cluster(store),
                 sessions: Vec::new(),
-user: None,
+                user: None,
             };
             changes.create(context, token.with_legacy_grants());
             Ok(secret)
@@ -83,7 +85,7 @@ user: None,
     ) -> Result<Response<v1::ListTokensResponse>, Status> {
         let store = self.store_for(&request).await?;
         let tokens = store.tokens().filter(|record| record.user.is_none());
-let mut tokens: Vec<v1::ApiToken> = tokens.map(|one| (&**one).into()).collect();
+        let mut tokens: Vec<v1::ApiToken> = tokens.map(|one| (&**one).into()).collect();
         tokens.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(Response::new(v1::ListTokensResponse { tokens }))
     }
@@ -132,7 +134,7 @@ let mut tokens: Vec<v1::ApiToken> = tokens.map(|one| (&**one).into()).collect();
         let store = self.shared.raft.store();
         let record = user.token.and_then(|id| store.token(id));
         Ok(Response::new(v1::WhoAmIResponse {
-method: record.map(|record| record.login_method()).unwrap_or_default().into(),
+            method: record.map(|record| record.login_method()).unwrap_or_default().into(),
             name: user.author.user,
             access: Some(user.access),
             expires_at: match user.session {

@@ -38,9 +38,10 @@ pub(super) fn user_status(error: UserError) -> Status {
             "admin",
         ),
         UserError::InvalidLink => Status::unauthenticated(message),
-        UserError::Inactive | UserError::NotInvited(_) | UserError::NoUser | UserError::NoSession => {
-            Status::failed_precondition(message)
-        }
+        UserError::Inactive
+        | UserError::NotInvited(_)
+        | UserError::NoUser
+        | UserError::NoSession => Status::failed_precondition(message),
         UserError::Name(_) | UserError::LinkLifetime | UserError::SessionSelector => {
             Status::invalid_argument(message)
         }
@@ -108,7 +109,8 @@ impl Users for Api {
         request: Request<v1::InviteUserRequest>,
     ) -> Result<Response<v1::InviteUserResponse>, Status> {
         let v1::InviteUserRequest { name, access, expires_in } = request.into_inner();
-        let (access, lifetime) = (access.unwrap_or_default(), expires_in.as_ref().map(std_duration));
+        let (access, lifetime) =
+            (access.unwrap_or_default(), expires_in.as_ref().map(std_duration));
         let invited = self.change_token(|store, context, changes| {
             let record = user::invite(store, context, self.login_caller(), &name, access.clone());
             let mut record = record.map_err(user_status)?;
@@ -193,7 +195,9 @@ impl Users for Api {
         self.change_own_record(|store, context, changes| {
             let half_key = context.bits();
             let hash = BearerToken::cli_hash(half_key, &challenge).ok_or_else(|| {
-                Status::invalid_argument("this link is incomplete; copy all of it from the terminal")
+                Status::invalid_argument(
+                    "this link is incomplete; copy all of it from the terminal",
+                )
             })?;
             let (device, address) = (format!("ctl on {device}"), address.clone());
             let new = v1::TokenSession { hash, device, address, ..Default::default() };
@@ -239,7 +243,8 @@ impl Users for Api {
         let store = self.store_for(&request).await?;
         Ok(Response::new(v1::GetOidcProviderResponse {
             provider: oidc::provider(&store).cloned(),
-            has_client_secret: oidc::stored(&store).is_some_and(|one| !one.client_secret.is_empty()),
+            has_client_secret: oidc::stored(&store)
+                .is_some_and(|one| !one.client_secret.is_empty()),
             redirect_uri: base_url(&store) + CALLBACK_PATH,
         }))
     }

@@ -14,7 +14,9 @@ use shoal_core::dispatch::rate_limit::Limiter;
 use shoal_core::store::{Store, Token};
 use shoal_core::upgrade::cluster_protocol;
 use shoal_proto::v1::audit_client::AuditClient;
-use shoal_proto::v1::{RecordLoginRequest, RecordLogoutRequest, RecordSessionUseRequest, TokenSession};
+use shoal_proto::v1::{
+    RecordLoginRequest, RecordLogoutRequest, RecordSessionUseRequest, TokenSession,
+};
 use shoal_proto::{Feature, TokenId};
 use shoal_rpc::auth::{BearerToken, InvalidToken, LoginResponse, User};
 use tokio::sync::watch;

@@ -56,7 +56,8 @@ impl Gate {
         client: TokenClient<'_>,
     ) -> Result<User, Status> {
         let user = self.identify(&bearer_token(headers)?, client).await;
-        user.inspect(|user| self.record_use(user)).inspect_err(|status| self.record_rejection(client, "", status))
+        user.inspect(|user| self.record_use(user))
+            .inspect_err(|status| self.record_rejection(client, "", status))
     }
 
     /// Returns the user of a token or session, without recording an event.
@@ -80,8 +81,7 @@ impl Gate {
             return Err(Status::unavailable("this manager is still joining; try again"));
         }
         let (token, session) = self.verify(&store, bearer)?;
-        let (author, access) =
-            (client.author(token.author_name()), token.access.clone());
+        let (author, access) = (client.author(token.author_name()), token.access.clone());
         Ok(User { author, access, token: Some(token.id), session: session.map(Box::new) })
     }
 
@@ -170,7 +170,9 @@ impl Gate {
 }
 
 fn session_ended() -> Status {
-    Status::unauthenticated("the session has ended; log in again, in a terminal with \"ctl context login\"")
+    Status::unauthenticated(
+        "the session has ended; log in again, in a terminal with \"ctl context login\"",
+    )
 }
 
 fn bearer_token(headers: &HeaderMap) -> Result<BearerToken, Status> {

@@ -117,7 +117,10 @@ pub(super) fn verify(
     require(is_current, "the ID token has expired or is not valid yet; check the clocks")?;
     require(claims["nonce"] == nonce, "the nonce belongs to another login")?;
     let subject = claims["sub"].as_str().unwrap_or_default();
-    require((1..=MAX_SUBJECT_BYTES).contains(&subject.len()), "the subject is missing or too long")?;
+    require(
+        (1..=MAX_SUBJECT_BYTES).contains(&subject.len()),
+        "the subject is missing or too long",
+    )?;
     Ok(claims)
 }
 

@@ -14507,9 +14507,6 @@ pub struct TokenSession {
     /// The client's IP address at `used_at`.
     #[prost(string, tag = "178")]
     pub address: ::prost::alloc::string::String,
-    /// Whether the session belongs to ctl instead of a browser.
-    #[prost(bool, tag = "179")]
-    pub cli: bool,
 }
 impl ::prost::Name for TokenSession {
     const NAME: &'static str = "TokenSession";
@@ -35345,7 +35342,7 @@ pub struct AuthorizeCliRequest {
     /// Hex SHA-256 digest of a secret that only ctl knows.
     #[prost(string, tag = "1")]
     pub challenge: ::prost::alloc::string::String,
-    /// See LoginSession.device.
+    /// The name of the machine on which ctl runs.
     #[prost(string, tag = "2")]
     pub device: ::prost::alloc::string::String,
 }
@@ -35682,7 +35679,7 @@ pub mod users_client {
             );
             crate::grpc::client::Connection(&mut self.inner).message(call)
         }
-        /// Starts a session for "ctl context login". The caller must have a session in a browser.
+        /// Starts a session for "ctl context login". The caller must have a session.
         pub fn authorize_cli(
             &mut self,
             request: impl tonic::IntoRequest<super::AuthorizeCliRequest>,
@@ -35812,7 +35809,7 @@ pub mod users_server {
             tonic::Response<super::CreateLoginLinkResponse>,
             tonic::Status,
         >;
-        /// Starts a session for "ctl context login". The caller must have a session in a browser.
+        /// Starts a session for "ctl context login". The caller must have a session.
         async fn authorize_cli(
             &self,
             request: tonic::Request<super::AuthorizeCliRequest>,
@@ -36392,7 +36389,7 @@ pub struct StoredToken {
     /// from protocol version 9, which implicitly have "domain=*" and "port=1024-65535".
     #[prost(bool, tag = "4")]
     pub explicit_grants: bool,
-    /// Dashboard sessions, oldest first.
+    /// Sessions, least recently used first.
     #[prost(message, repeated, tag = "3")]
     pub sessions: ::prost::alloc::vec::Vec<TokenSession>,
     /// Set if this is the record of a user, which has no secret of its own and is named "user:NAME".

@@ -461,7 +461,7 @@ fn network(action: &str, network: &Network) -> EntryBuilder {
 
 fn token(action: &str, token: &Token) -> EntryBuilder {
     let kind = if token.user.is_some() { "user" } else { "token" };
-EntryBuilder::new(kind, action, token.id, token.short_name())
+    EntryBuilder::new(kind, action, token.id, token.short_name())
         .with("role", token.access.role())
         .with("stacks", token.access.stacks.join(" "))
         .with("grants", token.access.grants.join(" "))

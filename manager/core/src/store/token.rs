@@ -123,7 +123,7 @@ impl From<&Token> for v1::StoredToken {
             token: Some(public),
             hash: token.hash.clone(),
             sessions: token.sessions.clone(),
-user: token.user.clone(),
+            user: token.user.clone(),
             explicit_grants: !token.is_legacy,
         }
     }
@@ -143,7 +143,7 @@ impl TryFrom<v1::StoredToken> for Token {
             created_by: token.created_by,
             hash: stored.hash,
             sessions: stored.sessions,
-user: stored.user,
+            user: stored.user,
             is_legacy: !stored.explicit_grants,
         }
         .with_legacy_grants())

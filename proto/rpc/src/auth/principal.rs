@@ -89,7 +89,7 @@ impl Principal {
             (USER_HEADER, &author.user),
             (NODE_HEADER, &author.node),
             (NODE_HEADER, &author.address),
-(NODE_HEADER, &session),
+            (NODE_HEADER, &session),
             (ACCESS_HEADER, &access),
         ] {
             // A name with control characters is sent empty. Without the headers, the request would

@@ -131,7 +131,8 @@ impl FromStr for BearerToken {
             Some(Self {
                 ca_digest: parse_hex(ca_digest)?,
                 id: id.parse().ok()?,
-                key: parse_hex(key)?, prefix,
+                key: parse_hex(key)?,
+                prefix,
             })
         };
         [PREFIX, SESSION_PREFIX, CLI_PREFIX].into_iter().find_map(parse).ok_or(InvalidToken)

@@ -359,8 +359,8 @@ const fn rpc(name: &'static str, permission: Permission, route: Route) -> Method
         route,
         outlives_client,
         is_idempotent: false,
-is_self_service: false,
-may_end_caller: false,
+        is_self_service: false,
+        may_end_caller: false,
     }
 }
 

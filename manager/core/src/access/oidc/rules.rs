@@ -107,7 +107,9 @@ fn values(value: &Value) -> Vec<String> {
     match value {
         Value::Null => Vec::new(),
         Value::String(text) => vec![text.clone()],
-        Value::Array(items) => items.iter().filter(|one| !one.is_object()).flat_map(values).collect(),
+        Value::Array(items) => {
+            items.iter().filter(|one| !one.is_object()).flat_map(values).collect()
+        }
         // Some providers send a map from each role to its details. A flag that is off is no role.
         Value::Object(map) => {
             map.iter().filter(|(_, one)| one.is_object()).map(|(key, _)| key.clone()).collect()

@@ -20,7 +20,8 @@ fn record(cluster: &Cluster, name: &str) -> Token {
 
 fn issue(cluster: &mut Cluster, caller: Caller<'_>, name: &str) -> Result<String, UserError> {
     let mut user = record(cluster, name);
-    let link = cluster.with(|store, context| link::issue(store, context, caller, &mut user, None))?;
+    let link =
+        cluster.with(|store, context| link::issue(store, context, caller, &mut user, None))?;
     cluster.put(user);
     Ok(link.path.split_once('#').unwrap().1.to_owned())
 }
@@ -105,6 +106,7 @@ fn invitation_is_refused_while_a_manager_is_too_old() {
     let (mut cluster, mut old) = (Cluster::default(), edge_cluster(&[]));
     old.state.protocol = 9;
     cluster.put(old);
-    let result = cluster.with(|store, context| invite(store, context, ADMIN, "a", Access::default()));
+    let result =
+        cluster.with(|store, context| invite(store, context, ADMIN, "a", Access::default()));
     assert!(matches!(result, Err(UserError::Inactive)));
 }

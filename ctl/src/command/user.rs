@@ -1,0 +1,164 @@
+//! Implements `ctl user`.
+
+mod tables;
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use clap::Subcommand;
+use shoal_proto::api::time::proto_duration;
+use shoal_proto::units::duration;
+use shoal_proto::v1::users_client::UsersClient;
+use shoal_proto::v1::{self, LoginMethod};
+
+use super::ListArgs;
+use super::access_flags::{AccessChange, NewAccess};
+use super::token::GRANTS_HELP;
+use crate::client::Client;
+use crate::ui::batch_errors::Batch;
+use crate::ui::{output, time};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Create a user, and print a link with which they log in once
+    #[command(after_help = GRANTS_HELP)]
+    Invite {
+        /// User name, which events show as user:NAME
+        name: String,
+        #[command(flatten)]
+        access: NewAccess,
+        /// Expire the link after this time (default: 3d)
+        #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+        expires: Option<Duration>,
+    },
+    /// Print a link with which an invited user logs in on another device
+    Link {
+        /// User name (default: you)
+        name: Option<String>,
+        /// Expire the link after this time (default: 3d, or 15m for your own)
+        #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+        expires: Option<Duration>,
+    },
+    /// List users
+    #[command(visible_alias = "list")]
+    Ls(ListArgs),
+    /// Change the role, stacks or grants of an invited user
+    #[command(after_help = GRANTS_HELP)]
+    Update {
+        /// User name
+        name: String,
+        #[command(flatten)]
+        change: AccessChange,
+    },
+    /// Remove users and end their sessions
+    #[command(visible_alias = "remove")]
+    Rm {
+        /// User names
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<String>,
+    },
+    /// List the sessions of browsers and of ctl
+    Sessions {
+        /// User name, or token:NAME (default: all that you may see)
+        name: Option<String>,
+        #[command(flatten)]
+        list: ListArgs,
+    },
+    /// End all sessions of a user, or one session. An invited user then needs a new link
+    Logout {
+        /// User name, or token:NAME
+        #[arg(required_unless_present = "session")]
+        name: Option<String>,
+        /// End only the session with this ID
+        #[arg(long, value_name = "ID", conflicts_with = "name")]
+        session: Option<String>,
+    },
+}
+
+pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result<ExitCode> {
+    let mut users = UsersClient::new(client.transport());
+    match command {
+        Command::Invite { name, access, expires } => {
+            require_public_url(client).await?;
+            let (access, expires_in) = (Some(access.into()), expires.map(proto_duration));
+            let request = v1::InviteUserRequest { name, access, expires_in };
+            print_link(users.invite_user(request).await?.into_inner().link)?;
+        }
+        Command::Link { name, expires } => {
+            require_public_url(client).await?;
+            let (name, expires_in) = (name.unwrap_or_default(), expires.map(proto_duration));
+            let request = v1::CreateLoginLinkRequest { name, expires_in };
+            print_link(users.create_login_link(request).await?.into_inner().link)?;
+        }
+        Command::Ls(args) => {
+            let all = users.list_users(v1::ListUsersRequest {}).await?.into_inner().users;
+            args.print(tables::USERS, &Vec::from_iter(all.iter().map(tables::user)), &all)?;
+        }
+        Command::Update { name, change } => {
+            let all = users.list_users(v1::ListUsersRequest {}).await?.into_inner().users;
+            let found = all.into_iter().find(|user| user.name == name.trim_start_matches("user:"));
+            let old = found.and_then(|user| user.access);
+            let old = old.with_context(|| format!("no such user: {name}"))?;
+            let (access, previous_access) = (Some(change.apply(&old)?), Some(old));
+            let request = v1::UpdateUserRequest { name: name.clone(), access, previous_access };
+            users.update_user(request).await?;
+            output::line(name)?;
+        }
+        Command::Rm { names } => {
+            let mut batch = Batch::new();
+            for name in names {
+                let removed = users.remove_user(v1::RemoveUserRequest { name }).await;
+                if let Some(removed) = batch.value(removed) {
+                    print_removed(&removed.into_inner().user.unwrap_or_default())?;
+                }
+            }
+            return Ok(batch.code);
+        }
+        Command::Sessions { name, list } => {
+            let request = v1::ListLoginSessionsRequest { user: name.unwrap_or_default() };
+            let all = users.list_login_sessions(request).await?.into_inner().sessions;
+            list.print(tables::SESSIONS, &Vec::from_iter(all.iter().map(tables::session)), &all)?;
+        }
+        Command::Logout { name, session } => {
+            let (user, id) = (name.unwrap_or_default(), session.unwrap_or_default());
+            let ended = format!("{user}{id}");
+            users.end_login_sessions(v1::EndLoginSessionsRequest { id, user }).await?;
+            output::line(ended)?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn require_public_url(client: &mut Client) -> anyhow::Result<()> {
+    let ingress = client.ingress.get_ingress(v1::GetIngressRequest::default()).await?.into_inner();
+    ensure!(
+        !ingress.public_url.is_empty(),
+        "a link needs the dashboard's URL; run \"ctl dashboard publish HOST\", or for the API port \
+         \"ctl cluster update --dashboard-url https://HOST:PORT\""
+    );
+    Ok(())
+}
+
+fn print_link(link: Option<v1::LoginLink>) -> anyhow::Result<()> {
+    let link = link.unwrap_or_default();
+    let expiry = time::relative(&link.expires_at.unwrap_or_default());
+    output::note(format!("This link logs in one browser, and expires {expiry}. Keep it private:"));
+    output::line(link.base_url + &link.path)
+}
+
+fn print_removed(user: &v1::UserAccount) -> anyhow::Result<()> {
+    let name = &user.name;
+    if user.method() == LoginMethod::Oidc {
+        output::note(format!(
+            "warning: {name} can log in again while a rule matches; see \"ctl oidc show\""
+        ));
+    }
+    if !user.created_tokens.is_empty() {
+        output::note(format!(
+            "warning: the tokens that {name} created still work; run \"ctl token revoke {}\"",
+            user.created_tokens.join(" ")
+        ));
+    }
+    output::line(name)
+}
