@@ -18,6 +18,7 @@ mod encryption_faults;
 mod floating_address;
 mod gateways;
 mod git;
+mod git_fetch;
 mod grpcurl;
 mod host_path_backups;
 mod hosts;

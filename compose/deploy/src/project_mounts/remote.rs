@@ -171,7 +171,9 @@ impl<S: ProjectSource> Finder<'_, S> {
     /// directory does not move the data in the cluster.
     fn check_not_renamed(&self, path: &ProjectPath) -> Result<(), Errors> {
         let old = self.previous_mount(path).filter(|old| self.location_of(old).is_some());
-        let Some(old) = old.filter(|_| !self.cluster.relocates) else { return Ok(()) };
+        // A commit cannot pass a flag. The leader holds it for approval instead.
+        let is_allowed = self.cluster.relocates || self.source.git_sync().is_some();
+        let Some(old) = old.filter(|_| !is_allowed) else { return Ok(()) };
         let place = match old.volume.as_str() {
             "" => format!("{} on its node", old.host_path),
             name => format!("volume {name}"),

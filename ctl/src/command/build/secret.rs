@@ -8,8 +8,7 @@ use std::path::Path;
 
 use anyhow::{Context, anyhow, bail};
 use rustix::fs::FileType;
-use shoal_deploy::build::MAX_SECRET_BYTES;
-use shoal_deploy::build::SshSocket;
+use shoal_deploy::build::{MAX_SECRET_BYTES, SshSocket};
 use shoal_files::kind;
 use shoal_proto::v1::BuildSecret;
 
