@@ -16,10 +16,10 @@ const VARIANTS = [
 /** Test steps by name. Each builds on the state that the previous steps have left. */
 export type Steps = Record<string, (ui: Dashboard) => Promise<unknown>>;
 
-export function launchBrowser(): Promise<Browser> {
+export function launchBrowser(...args: string[]): Promise<Browser> {
   return chromium.launch({
     executablePath: setting("TEST_CHROMIUM"),
-    args: ["--ignore-certificate-errors", "--font-render-hinting=none"],
+    args: ["--ignore-certificate-errors", "--font-render-hinting=none", ...args],
   });
 }
 

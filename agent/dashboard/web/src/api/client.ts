@@ -6,6 +6,8 @@ import { createGrpcWebTransport } from "@connectrpc/connect-web";
 import {
   Alerts,
   Builds,
+  BackupPolicies,
+  BackupRuns,
   Configs,
   Containers,
   Control,
@@ -43,6 +45,8 @@ const transport = createGrpcWebTransport({
 export const api = {
   alerts: createClient(Alerts, transport),
   builds: createClient(Builds, transport),
+  backupPolicies: createClient(BackupPolicies, transport),
+  backupRuns: createClient(BackupRuns, transport),
   configs: createClient(Configs, transport),
   containers: createClient(Containers, transport),
   control: createClient(Control, transport),

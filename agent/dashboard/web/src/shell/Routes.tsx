@@ -15,8 +15,6 @@ import { StackPage } from "@/views/stacks/StackPage";
 import { StacksPage } from "@/views/stacks/StacksPage";
 import { TaskPage } from "@/views/tasks/TaskPage";
 import { TokensPage } from "@/views/tokens/TokensPage";
-import { VolumePage } from "@/views/volumes/VolumePage";
-import { VolumesPage } from "@/views/volumes/VolumesPage";
 
 const AlertsPage = lazy(async () => (await import("@/views/alerts/AlertsPage")).AlertsPage);
 const ContainerPage = lazy(async () => (await import("@/views/containers/pages")).ContainerPage);
@@ -27,6 +25,11 @@ const NodesPage = lazy(async () => (await import("@/views/nodes/NodesPage")).Nod
 const RegistriesPage = lazy(
   async () => (await import("@/views/registries/RegistriesPage")).RegistriesPage,
 );
+
+const BackupsPage = lazy(async () => (await import("@/views/backups/BackupsPage")).BackupsPage);
+const FilesPage = lazy(async () => (await import("@/views/volumes/FilesPage")).FilesPage);
+const VolumePage = lazy(async () => (await import("@/views/volumes/VolumePage")).VolumePage);
+const VolumesPage = lazy(async () => (await import("@/views/volumes/VolumesPage")).VolumesPage);
 
 export function Routes() {
   return (
@@ -56,6 +59,8 @@ export function Routes() {
         {(params) => <NodePage key={params.name} {...params} />}
       </Route>
       <Route path="/volumes/:id">{(params) => <VolumePage key={params.id} {...params} />}</Route>
+      <Route path="/volumes/:name/files/:node">{(params) => <FilesPage {...params} />}</Route>
+      <Route path="/backups" component={BackupsPage} />
       <Route path="/volumes" component={VolumesPage} />
       <Route path="/networks" component={NetworksPage} />
       <Route path="/networks/:name">

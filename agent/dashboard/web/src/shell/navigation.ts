@@ -1,5 +1,6 @@
 import {
   ActivityIcon,
+  ArchiveIcon,
   BellIcon,
   BoxIcon,
   ContainerIcon,
@@ -41,6 +42,7 @@ export function navigationSections(): Record<string, Destination[]> {
     Infrastructure: [
       { label: "Nodes", href: "/nodes", icon: ServerIcon },
       { label: "Volumes", href: "/volumes", icon: DatabaseIcon },
+      { label: "Backups", href: "/backups", icon: ArchiveIcon },
       { label: "Networks", href: "/networks", icon: NetworkIcon },
       { label: "Images", href: "/images", icon: PackageIcon },
       ...(isAdmin() ? [{ label: "Registries", href: "/registries", icon: WarehouseIcon }] : []),

@@ -5,6 +5,7 @@ import { Empty, Loaded, Notice } from "@/ui/states";
 import { AddDomainButton } from "@/views/source/forms";
 import { InternalCaButton, RequestedRouteCheck } from "./actions";
 import { Certificates } from "./Certificates";
+import { DashboardDomain } from "./DashboardDomain";
 import { FloatingAddresses } from "./FloatingAddresses";
 import { LoadBalancer } from "./LoadBalancer";
 import { RouteTable, useRoutes } from "./RouteTable";
@@ -55,6 +56,7 @@ export function IngressPage() {
           </>
         )}
       </Loaded>
+      <DashboardDomain />
       <LoadBalancer />
     </Page>
   );

@@ -7,6 +7,8 @@ import { volumeReference } from "@/model/objects";
 import { Empty, Loaded, Notices } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
 import { Time } from "@/ui/text";
+import { DialogButton } from "@/ui/Dialog";
+import { RestoreDialog, sourceOf } from "./RestoreDialog";
 
 type Listing = Pick<VolumeSnapshots, "snapshots" | "instance" | "history" | "warnings">;
 
@@ -23,14 +25,14 @@ function contentsOf({ dump, inconsistent }: VolumeSnapshot): string {
   return inconsistent ? "Files (inconsistent)" : "Files";
 }
 
-function columnsOf(listing: Listing): Column<VolumeSnapshot>[] {
+function columnsOf(volume: ClusterVolume, listing: Listing): Column<VolumeSnapshot>[] {
   const columns: Column<VolumeSnapshot>[] = [
     { title: "Snapshot", cell: ({ id }) => <code>{shortId(id)}</code> },
     { title: "Created", cell: ({ createdAt }) => <Time value={createdAt} /> },
     { title: "Contents", cell: contentsOf },
     { title: "Node", cell: ({ node }) => node },
     {
-      title: "Size",
+      title: "Size",sortKey: ({ sizeBytes }) => Number(sizeBytes ?? -1),
       cell: ({ sizeBytes }) => (sizeBytes === undefined ? "Unknown" : formatBytes(sizeBytes)),
     },
     { title: "History", cell: (snapshot) => historyOf(snapshot, listing) },
@@ -38,18 +40,27 @@ function columnsOf(listing: Listing): Column<VolumeSnapshot>[] {
   if (listing.snapshots.some(({ repository }) => repository)) {
     columns.push({ title: "Repository", cell: ({ repository }) => repository?.location });
   }
-  return columns;
+  const restore = (snapshot: VolumeSnapshot) => (
+    <DialogButton variant="quiet" dialog={<RestoreDialog volume={volume} snapshot={snapshot} />}>Restore</DialogButton>
+  );
+  return [...columns, { title: "Actions", kind: "actions", cell: restore }];
 }
 
 export function Snapshots({ volume }: { volume: ClusterVolume }) {
   const reference = volumeReference(volume);
   const latest = volume.backup?.snapshotId;
-  // The first backup creates the repository.
   const query = useQuery(
-    async (options): Promise<Listing> =>
-      latest ? await api.control.listVolumeSnapshots({ volume: reference }, options) : NO_SNAPSHOTS,
+    async (options): Promise<Listing> => {
+      try {
+        return await api.control.listVolumeSnapshots(await sourceOf(volume), options);
+      } catch (error) {
+        // The first backup creates the repository, unless an earlier volume had the same name.
+        if (latest) throw error;
+        return NO_SNAPSHOTS;
+      }
+    },
     [reference],
-    { version: latest },
+    { version: `${latest} ${volume.copyId}` },
   );
   return (
     <Loaded query={query}>
@@ -58,17 +69,12 @@ export function Snapshots({ volume }: { volume: ClusterVolume }) {
           <Notices tone="warning" messages={listing.warnings} />
           <Table
             rows={listing.snapshots.toReversed()}
-            columns={columnsOf(listing)}
+            columns={columnsOf(volume, listing)}
             rowKey={({ id }) => id}
             empty={
               <Empty icon={ArchiveIcon} title="This cluster has not backed up the volume yet" />
             }
           />
-          {listing.snapshots.length > 0 && (
-            <p class="footnote">
-              To restore a snapshot, run <code>ctl volume restore {reference} SNAPSHOT</code>
-            </p>
-          )}
         </>
       )}
     </Loaded>

@@ -1,11 +1,15 @@
-import { ArchiveIcon, ArrowRightLeftIcon } from "lucide-preact";
+import { ArchiveIcon, ArrowRightLeftIcon, FolderOpenIcon, Trash2Icon } from "lucide-preact";
+import { Link } from "wouter-preact";
+import { LinkButton } from "@/ui/Button";
+import { CopyTable, canManageCopy, filesPath, isStoredByShoal, keyOf, sizeColumn, useCopies } from "./copies";
+import { DeleteDialog, RemoveRecordDialog, ResetDialog, recordOf } from "./deletion";
 import {
   type BackupPolicy,
   type ClusterVolume,
   type VolumeOperation,
   VolumeOperationKind,
   VolumePhase,
-} from "@/generated";
+VolumeState,} from "@/generated";
 import { formatBytes, sentenceCase } from "@/model/format";
 import { isHostPath, nameOf, volumeUsers } from "@/model/objects";
 import { cluster } from "@/state/cluster";
@@ -53,10 +57,23 @@ function effectivePolicy(own?: BackupPolicy, base?: BackupPolicy): BackupPolicy 
   };
 }
 
+/** Shows the volume with this ID, NAME or NAME@NODE. */
 export function VolumePage({ id }: { id: string }) {
+  // The router leaves reserved characters encoded.
+  const text = id.replace(/%(2F|40)/gi, (code) => decodeURIComponent(code));
+  const isNamed = ({ name, nodeName }: ClusterVolume) => [name, `${name}@${nodeName}`].includes(text);
+  const volume = cluster.volumes.get(id) ?? cluster.volumes.list.find(isNamed);
+  return volume ? <VolumeDetails volume={volume} /> : <NotFound what="This volume" />;
+}
+
+function VolumeDetails({ volume }: { volume: ClusterVolume }) {
   const coverage = useBackupCoverage();
-  const volume = cluster.volumes.get(id);
-  if (!volume) return <NotFound what="This volume" />;
+  const nodes = new Set([volume, ...volume.staleCopies].map(({ nodeId }) => nodeId));
+  const { copies, sizeOf } = useCopies([...nodes].filter((id) => cluster.nodes.get(id)));
+  const copy = copies.find((one) => !one.stale && keyOf(one) === keyOf(volume));
+  const stale = copies.filter((one) => one.stale && recordOf(one)?.id === volume.id);
+  const isLost = volume.state === VolumeState.REMOVED || (volume.nodeId !== "" && !cluster.nodes.get(volume.nodeId));
+  const isUsed = volumeUsers(volume).length > 0;
   const { stack, policy: own } = declarationOf(volume);
   const gap = gapOf(volume, coverage);
   const isClone = cluster.stacks.list.some(({ spec }) => spec?.name === stack && spec.cloneOrigin);
@@ -65,6 +82,12 @@ export function VolumePage({ id }: { id: string }) {
 
   const actions = !runningOperation(volume) && (
     <>
+{copy && (canManage(stack) || canManageCopy(copy)) && (<>
+  {isStoredByShoal(copy) && <LinkButton icon={FolderOpenIcon} href={filesPath(copy)}>Files</LinkButton>}
+  <DialogButton icon={Trash2Icon} dialog={<DeleteDialog copy={copy} size={sizeOf(copy)} />}>Delete</DialogButton>
+</>)}
+{canManage(stack) && !isUsed && (isLost || isHostPath(volume)) && <DialogButton icon={Trash2Icon} dialog={<RemoveRecordDialog volume={volume} />}>Delete</DialogButton>}
+{canManage(stack) && isUsed && isLost && <DialogButton dialog={<ResetDialog volume={volume} />}>Start empty</DialogButton>}
       {isAdmin() && !isHostPath(volume) && !volume.storage && !volume.perNode && (
         <DialogButton icon={ArrowRightLeftIcon} dialog={<MoveVolumeDialog volume={volume} />}>
           Move
@@ -89,9 +112,9 @@ export function VolumePage({ id }: { id: string }) {
       status={volumeStatus(volume)}
       actions={actions}
     >
-      <AlertNotices id={id} />
+      <AlertNotices id={volume.id} />
       {volume.operation && <OperationNotice operation={volume.operation} />}
-      <Notices tone="warning" messages={[volume.backup?.warning]} />
+      <Notices tone="warning" messages={[volume.backup?.warning, ...(volume.operation?.results[volume.name]?.warnings ?? [])]} />
       {volume.mirrorStatus?.message && (
         <Notice tone={protectionStatus(volume.mirrorStatus).tone}>
           {protectionStatus(volume.mirrorStatus).label}: {volume.mirrorStatus.message}
@@ -101,6 +124,7 @@ export function VolumePage({ id }: { id: string }) {
         <Property name={volume.storage?.shared ? "Backed up by" : "Node"}>
           <NodeLink id={volume.nodeId} />
         </Property>
+<Property name="Size">{sizeColumn(sizeOf).cell(volume)}</Property>
         <MirrorProperties volume={volume} />
         <Property name="Used by">
           <ServiceLinks names={volumeUsers(volume)} />
@@ -134,12 +158,13 @@ export function VolumePage({ id }: { id: string }) {
             <Snapshots volume={volume} />
           ) : (
             <Empty icon={ArchiveIcon} title="No backup policy">
-              Backups are listed here once <code>ctl backup policy set</code> or{" "}
+              Backups are listed here once the <Link href="/backups">cluster's policy</Link> or{" "}
               <code>x-shoal-backup</code> covers the volume.
             </Empty>
           )}
         </Card>
       )}
+{stale.length > 0 && <Card title="Stale copies"><CopyTable copies={stale} sizeOf={sizeOf} /></Card>}
     </Page>
   );
 }

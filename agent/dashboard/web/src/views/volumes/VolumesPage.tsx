@@ -8,10 +8,11 @@ import { protectionStatus, volumeStatus } from "@/state/status";
 import { Badge } from "@/ui/Badge";
 import { Card } from "@/ui/Card";
 import { Page } from "@/ui/Page";
-import { Empty } from "@/ui/states";
+import { Empty, MissingNodes } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
 import { NodeLink, ServiceLinks, Time } from "@/ui/text";
-import { BackupSummary } from "./BackupCoverage";
+import { BackupGaps, useBackupCoverage } from "./BackupCoverage";
+import { CopyTable, keyOf, sizeColumn, useCopies } from "./copies";
 
 const COLUMNS: Column<ClusterVolume>[] = [
   {
@@ -31,6 +32,12 @@ const MIRROR_COLUMN: Column<ClusterVolume> = {
 };
 
 export function VolumesPage() {
+  const coverage = useBackupCoverage();
+  const { copies, nodeErrors, sizeOf } = useCopies(["*"]);
+  const current = new Set(cluster.volumes.list.map(keyOf));
+  const standbys = new Set(cluster.volumes.list.map(({ name, mirror }) => keyOf({ name, nodeId: mirror?.standby?.nodeId ?? "" })));
+  const others = copies.filter((copy) => copy.stale || !(current.has(keyOf(copy)) || standbys.has(keyOf(copy))));
+  const columns = COLUMNS.toSpliced(3, 0, sizeColumn(sizeOf));
   const hasMirror = cluster.volumes.list.some(({ mirrorStatus }) => mirrorStatus);
   const empty = (
     <Empty icon={DatabaseIcon} title="No volumes yet">
@@ -45,13 +52,14 @@ export function VolumesPage() {
       <Card>
         <Table
           rows={cluster.volumes.list}
-          columns={hasMirror ? COLUMNS.toSpliced(2, 0, MIRROR_COLUMN) : COLUMNS}
+          columns={hasMirror ? columns.toSpliced(2, 0, MIRROR_COLUMN) : columns}
           rowKey={({ id }) => id}
           searchText={({ name, nodeName }) => `${name} ${nodeName}`}
           empty={empty}
         />
-      </Card>
-      <BackupSummary />
+<MissingNodes errors={nodeErrors} /></Card>
+{others.length > 0 && <Card title="Stale copies and other volumes"><CopyTable copies={others} sizeOf={sizeOf} /></Card>}
+{coverage && <BackupGaps coverage={coverage} />}
     </Page>
   );
 }

@@ -1,0 +1,123 @@
+import { ArchiveIcon } from "lucide-preact";
+import { useState } from "preact/hooks";
+import { api } from "@/api/client";
+import { useQuery } from "@/api/hooks";
+import type { BackupCoverage, BackupSummary } from "@/generated";
+import { formatBytes, plural, shortId } from "@/model/format";
+import { nameOf } from "@/model/objects";
+import { cluster } from "@/state/cluster";
+import { canManage, isAdmin } from "@/state/user";
+import { Badge } from "@/ui/Badge";
+import { Card, Properties, Property } from "@/ui/Card";
+import { DialogButton } from "@/ui/Dialog";
+import { Select, useUrlState } from "@/ui/fields";
+import { Page } from "@/ui/Page";
+import { Empty, Loaded, Notices } from "@/ui/states";
+import { type Column, Table } from "@/ui/Table";
+import { Time } from "@/ui/text";
+import { BackupGaps } from "@/views/volumes/BackupCoverage";
+import { formatRetention, PolicyDialog, RemovePolicyDialog, ShowKeyDialog } from "./policy";
+import { BackUpNowDialog, RestoreStackDialog } from "./runs";
+
+const POLL_INTERVAL_MS = 5000;
+
+export function BackupsPage() {
+  const query = useQuery((options) => api.backupPolicies.getBackupPolicy({}, options), [], { intervalMs: POLL_INTERVAL_MS });
+  const policy = query.data?.coverage?.policy;
+  const actions = isAdmin() && query.data && (
+    <>
+      {policy && <DialogButton dialog={<RemovePolicyDialog />}>Remove policy</DialogButton>}
+      {policy && <DialogButton dialog={<ShowKeyDialog />}>Show key</DialogButton>}
+      <DialogButton variant="primary" dialog={<PolicyDialog policy={policy} />}>{policy ? "Edit policy" : "Set policy"}</DialogButton>
+    </>
+  );
+  return (
+    <Page title="Backups" description="Encrypted copies of the cluster state, local images and volumes." actions={actions}>
+      <Loaded query={query}>{({ coverage }) => coverage && <Coverage coverage={coverage} />}</Loaded>
+    </Page>
+  );
+}
+
+function Coverage({ coverage }: { coverage: BackupCoverage }) {
+  const { policy, covered, backedUpAt } = coverage;
+  if (!policy) {
+    return (
+      <Card>
+        <Empty icon={ArchiveIcon} title="No backup policy">With a policy, the cluster backs up every stack on a schedule.</Empty>
+      </Card>
+    );
+  }
+  return (
+    <>
+      <Properties>
+        <Property name="Repository">{policy.repository?.location}</Property>
+        <Property name="Schedule"><code>{policy.schedule}</code> ({policy.timeZone || "UTC"})</Property>
+        <Property name="Backups to keep">{formatRetention(policy)}</Property>
+        <Property name="Last complete backup"><Time value={backedUpAt} /></Property>
+        <Property name="Covered">Cluster state, local images and {plural(covered, "volume")}</Property>
+      </Properties>
+      <BackupGaps coverage={coverage} />
+      <History version={backedUpAt?.seconds} />
+    </>
+  );
+}
+
+function columnsOf(selected: string): Column<BackupSummary>[] {
+  const isIncomplete = ({ incomplete, incompleteStacks }: BackupSummary) => (selected ? incompleteStacks.includes(selected) : incomplete);
+  return [
+    { title: "Backup", cell: ({ id }) => <code>{shortId(id)}</code> },
+    { title: "Created", cell: ({ createdAt }) => <Time value={createdAt} /> },
+    { title: "Scope", kind: "text", cell: ({ stack, foreign }) => (stack || "Cluster") + (foreign ? " (from another cluster)" : "") },
+    { title: "Status", cell: (backup) => (isIncomplete(backup) ? <Badge tone="warning" label="Incomplete" /> : <Badge tone="good" label="Complete" />) },
+    { title: "Size", kind: "number", cell: ({ sizeBytes }) => sizeBytes > 0 && formatBytes(sizeBytes), sortKey: ({ sizeBytes }) => Number(sizeBytes) },
+    {
+      title: "Actions",
+      kind: "actions",
+      cell: ({ id, stacks }) =>
+        stacks.length > 0 && (
+          <DialogButton variant="quiet" dialog={<RestoreStackDialog backup={id} stacks={selected ? [selected] : stacks} />}>Restore</DialogButton>
+        ),
+    },
+  ];
+}
+
+function History({ version }: { version: unknown }) {
+  const stacks = cluster.stacks.list.map(nameOf).filter(canManage);
+  const [stack, setStack] = useUrlState("stack", isAdmin() ? "" : stacks[0]);
+  if (!canManage(stack)) return null;
+  const actions = (
+    <div class="row">
+      <Select label="Backups of" value={stack} onChange={setStack}>
+        {isAdmin() && <option value="">All stacks</option>}
+        {[...new Set([...stacks, stack])].map((name) => name && <option key={name}>{name}</option>)}
+      </Select>
+      <DialogButton icon={ArchiveIcon} dialog={<BackUpNowDialog stack={stack} />}>Back up now</DialogButton>
+    </div>
+  );
+  return <Card title="History" actions={actions}><BackupTable stack={stack} version={version} /></Card>;
+}
+
+function BackupTable({ stack, version }: { stack: string; version: unknown }) {
+  // Each listing reads the repository, so it is repeated only while a backup runs.
+  const [polls, setPolls] = useState(0);
+  const query = useQuery(
+    async (options) => {
+      const listed = await api.backupRuns.listBackups({ stack }, options);
+      const repeat = () => options.signal.aborted || setPolls(polls + 1);
+      if (listed.running.length > 0) setTimeout(repeat, POLL_INTERVAL_MS);
+      return listed;
+    },
+    [stack],
+    { version: `${version} ${polls}` },
+  );
+  return (
+    <Loaded query={query}>
+      {({ backups, running }) => (
+        <>
+          <Notices tone="busy" messages={running.map((run) => `A backup of ${run.stack || "the cluster"} is running.`)} />
+          <Table rows={backups.toReversed()} columns={columnsOf(stack)} rowKey={({ id }) => id} empty={<Empty icon={ArchiveIcon} title="No backups yet" />} />
+        </>
+      )}
+    </Loaded>
+  );
+}

@@ -1,0 +1,116 @@
+import { useState } from "preact/hooks";
+import { api } from "@/api/client";
+import type { BackupPolicy } from "@/generated";
+import { Button, CopyButton } from "@/ui/Button";
+import { closeDialog, Dialog, FormDialog, openDialog, type SubmitHandler } from "@/ui/Dialog";
+import { InputField, TextField } from "@/ui/fields";
+import { Notice, Notices } from "@/ui/states";
+
+const RULES = ["last", "hourly", "daily", "weekly", "monthly", "yearly"];
+
+export function formatRetention({ keep }: BackupPolicy): string {
+  return RULES.flatMap((rule) => (keep[rule] ? `${rule}=${keep[rule]}` : [])).join(", ") || "all";
+}
+
+function parseRetention(text: string): Record<string, number> {
+  const rules = text === "all" ? [] : text.split(/[\s,]+/).filter(Boolean);
+  const entries = rules.map((rule) => {
+    const [, name, count] = rule.match(/^(\w+)=(\d{1,6})$/) ?? [];
+    if (!name) throw new Error(`Invalid rule "${rule}": expected RULE=COUNT, such as daily=7`);
+    return [name, Number(count)];
+  });
+  return Object.fromEntries(entries);
+}
+
+export function PolicyDialog({ policy }: { policy?: BackupPolicy }) {
+  const before = { location: policy?.repository?.location, keep: policy && formatRetention(policy) };
+  const [location, setLocation] = useState(before.location ?? "");
+  const [keep, setKeep] = useState(before.keep ?? "");
+  const save: SubmitHandler = async (field) => {
+    const credentials = field("credentials").replaceAll("\r", "").trim();
+    const { recoveryKey, warnings, started } = await api.backupPolicies.setBackupPolicy({
+      policy: {
+        repository: { location: location.trim() },
+        schedule: field("schedule"),
+        timeZone: field("zone"),
+        keep: keep === before.keep ? {} : parseRetention(keep.trim()),
+      },
+      keepAll: keep.trim() === "all",
+      credentials: credentials ? new TextEncoder().encode(credentials) : undefined,
+      recoveryKey: field("key").trim(),
+    });
+    if (recoveryKey || warnings.length > 0) openDialog(<ResultDialog recoveryKey={recoveryKey} warnings={warnings} />);
+    return started ? "Saved the policy, and started the first backup" : "Saved the backup policy";
+  };
+  return (
+    <FormDialog title="Backup policy" submitLabel="Save" onSubmit={save}>
+      <InputField label="Repository" required value={location} onInput={(event) => setLocation(event.currentTarget.value)}
+        hint="s3:HOST/BUCKET, or an existing directory that all nodes share." />
+      {location.startsWith("s3:") && (
+        <TextField label="S3 credentials" name="credentials" rows={3} placeholder={"AWS_ACCESS_KEY_ID=…\nAWS_SECRET_ACCESS_KEY=…"}
+          hint="If empty, the nodes use the stored credentials or their instance role." />
+      )}
+      <InputField label="Schedule" name="schedule" required defaultValue={policy?.schedule ?? "0 3 * * *"}
+        hint="A cron expression. 0 3 * * * is every day at 03:00." />
+      <InputField label="Time zone" name="zone" required defaultValue={policy?.timeZone || "UTC"} />
+      <InputField label="Backups to keep" value={keep} onInput={(event) => setKeep(event.currentTarget.value)}
+        placeholder={before.keep ?? "last=3, daily=7, weekly=4, monthly=6"} hint={`Counts for ${RULES.join(", ")}; or "all".`} />
+      {location !== before.location && (
+        <InputField label="Recovery key" name="key" type="password" hint="Only for a repository that already has backups." />
+      )}
+      {![before.keep, "", "all"].includes(keep) && (
+        <Notice tone="warning">The next backup permanently deletes the backups that these rules do not keep.</Notice>
+      )}
+      {policy && location !== before.location && (
+        <Notice tone="warning">Earlier backups stay in {before.location}, and are no longer listed here.</Notice>
+      )}
+    </FormDialog>
+  );
+}
+
+function ResultDialog({ recoveryKey, warnings }: { recoveryKey: string; warnings: string[] }) {
+  const title = recoveryKey ? "Recovery key" : "The policy is saved";
+  return (
+    <Dialog label={title}>
+      <div class="dialog-body">
+        <h2>{title}</h2>
+        {recoveryKey && (
+          <>
+            <p>Store this key outside the cluster. No backup can be read without it.</p>
+            <pre class="code-block">{recoveryKey}</pre>
+          </>
+        )}
+        <Notices tone="warning" messages={warnings} />
+        <footer>
+          {recoveryKey && <CopyButton text={recoveryKey} />}
+          <Button variant="primary" onClick={closeDialog}>Done</Button>
+        </footer>
+      </div>
+    </Dialog>
+  );
+}
+
+export function ShowKeyDialog() {
+  const show = async () => {
+    const { key } = await api.backupPolicies.getBackupKey({});
+    openDialog(<ResultDialog recoveryKey={key} warnings={[]} />);
+    return "This access was recorded as an event";
+  };
+  return (
+    <FormDialog title="Show the recovery key?" submitLabel="Show" onSubmit={show}>
+      <p>The key decrypts every backup, including the cluster's secrets.</p>
+    </FormDialog>
+  );
+}
+
+export function RemovePolicyDialog() {
+  const remove = async () => {
+    await api.backupPolicies.removeBackupPolicy({});
+    return "Removed the backup policy";
+  };
+  return (
+    <FormDialog title="Remove the backup policy?" submitLabel="Remove" destructive onSubmit={remove}>
+      <p>The scheduled backups stop, except for volumes that have their own repository. The existing backups and the recovery key remain.</p>
+    </FormDialog>
+  );
+}

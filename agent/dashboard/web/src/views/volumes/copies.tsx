@@ -1,0 +1,88 @@
+// The copies of volumes as the nodes report them. Unlike the cluster's records, they have a size.
+
+import { Link } from "wouter-preact";
+import { api } from "@/api/client";
+import { useQuery } from "@/api/hooks";
+import type { ClusterVolume, Volume } from "@/generated";
+import { formatBytes, shortId } from "@/model/format";
+import { paths } from "@/model/paths";
+import { cluster } from "@/state/cluster";
+import { canManage } from "@/state/user";
+import { Badge } from "@/ui/Badge";
+import { DialogButton } from "@/ui/Dialog";
+import { type Column, Table } from "@/ui/Table";
+import { NodeLink, Time } from "@/ui/text";
+import { DeleteDialog } from "./deletion";
+
+/** Lists the copies on `nodes`, and then again with their sizes, which can take minutes. */
+export function useCopies(nodes: string[]) {
+  const version = cluster.volumes.list.map(({ copyId, state }) => copyId + state).join();
+  const load = (sizes: boolean) => async (options: { signal: AbortSignal }) => {
+    const results = await Promise.allSettled(
+      nodes.map((node) => api.volumes.listVolumes({ node, sizes }, options)),
+    );
+    return results.flatMap((result) => (result.status === "fulfilled" ? result.value : []));
+  };
+  const listed = useQuery(load(false), nodes, { version }).data ?? [];
+  const measured = useQuery(load(true), nodes, { version }).data ?? [];
+  const local = measured.flatMap(({ volumes }) => volumes).filter(isStoredByShoal);
+  const sizes = new Map(local.map((copy) => [keyOf(copy), Number(copy.size)]));
+  return {
+    copies: listed.flatMap(({ volumes }) => volumes),
+    nodeErrors: listed.flatMap(({ nodeErrors }) => nodeErrors),
+    sizeOf: (volume: Located) => sizes.get(keyOf(volume)),
+  };
+}
+
+type Located = Pick<Volume | ClusterVolume, "name" | "nodeId">;
+type SizeOf = (volume: Located) => number | undefined;
+
+export const keyOf = ({ name, nodeId }: Located) => `${name}@${nodeId}`;
+export const isStoredByShoal = ({ options }: Volume) => Object.keys(options).length === 0;
+export const filesPath = ({ name, nodeId }: Located) => `${paths.volume(name)}/files/${nodeId}`;
+
+/** Returns whether the user manages the stack in a copy's label, or else in its name. */
+export function canManageCopy({ name, labels }: Volume): boolean {
+  return canManage(labels["com.docker.stack.namespace"] ?? name.split("_")[0] ?? "");
+}
+
+export function sizeColumn(sizeOf: SizeOf): Column<Located> {
+  const cell = (volume: Located) => {
+    const size = sizeOf(volume);
+    return size !== undefined && formatBytes(size);
+  };
+  return { title: "Size", kind: "number", cell, sortKey: (volume) => sizeOf(volume) ?? -1 };
+}
+
+function CopyName({ copy }: { copy: Volume }) {
+  const name = copy.anonymous ? `${shortId(copy.name)} (anonymous)` : copy.name;
+  const canBrowse = canManageCopy(copy) && isStoredByShoal(copy);
+  return canBrowse ? <Link href={filesPath(copy)}>{name}</Link> : name;
+}
+
+function stateOf({ stale, usedBy, services }: Volume) {
+  if (stale) return <Badge tone="warning" label="Stale" />;
+  const isUsed = usedBy.length + services.length > 0;
+  return isUsed ? <Badge tone="good" label="In use" /> : <Badge tone="neutral" label="Unused" />;
+}
+
+export function CopyTable({ copies, sizeOf }: { copies: Volume[]; sizeOf: SizeOf }) {
+  const columns: Column<Volume>[] = [
+    { title: "Name", kind: "text", cell: (copy) => <CopyName copy={copy} />, sortKey: keyOf },
+    { title: "Status", cell: stateOf },
+    { title: "Node", cell: ({ nodeId }) => <NodeLink id={nodeId} /> },
+    sizeColumn(sizeOf),
+    { title: "Created", cell: ({ createdAt }) => <Time value={createdAt} /> },
+    {
+      title: "Actions",
+      kind: "actions",
+      cell: (copy) =>
+        canManageCopy(copy) && (
+          <DialogButton variant="quiet" dialog={<DeleteDialog copy={copy} size={sizeOf(copy)} />}>
+            Delete
+          </DialogButton>
+        ),
+    },
+  ];
+  return <Table rows={copies} columns={columns} rowKey={keyOf} searchText={({ name, nodeName }) => `${name} ${nodeName}`} />;
+}
