@@ -8,6 +8,7 @@ mod backup_repositories;
 mod backup_runs;
 mod clone_from_backup;
 mod control_panel;
+mod dashboard_domain;
 mod dns_challenges;
 mod docker_build_inputs;
 mod docker_builds;

@@ -6,6 +6,7 @@ mod addresses;
 pub(crate) mod availability;
 pub(crate) mod backends;
 mod check;
+mod dashboard_domain;
 pub(crate) mod dns01;
 mod edge_nodes;
 mod failures;

@@ -32,6 +32,12 @@ fn domains_tasks_need_no_terminal() {
 
 #[test]
 #[ignore = "make acceptance"]
+fn dashboard_is_published_on_a_domain() {
+    with_lab(|lab| lab.run(SCRIPT, &["publishing"]));
+}
+
+#[test]
+#[ignore = "make acceptance"]
 fn data_tasks_need_no_terminal() {
     with_lab(|lab| lab.run(SCRIPT, &["data"]));
 }

@@ -1,5 +1,6 @@
 mod maintenance_pages;
 
+mod dashboard;
 mod dns;
 
 use std::time::Duration;

@@ -12,7 +12,7 @@ use crate::ingress::dns::{self, DnsError, challenges};
 use crate::store::{self, Meta, Store};
 use crate::testing::{Cluster, declared};
 
-fn cluster() -> Cluster {
+pub(super) fn cluster() -> Cluster {
     let mut cluster = Cluster::default();
     let state = ClusterState { protocol: PROTOCOL_VERSION, ..ClusterState::default() };
     cluster.put(store::Cluster { meta: Meta::default(), state });
@@ -20,7 +20,7 @@ fn cluster() -> Cluster {
 }
 
 /// Describes a provider that has the name of its zone.
-fn request(zone: &str, stacks: &str, wildcards: &str) -> SetDnsProviderRequest {
+pub(super) fn request(zone: &str, stacks: &str, wildcards: &str) -> SetDnsProviderRequest {
     let [zones, stacks, wildcards]: [Vec<String>; 3] =
         [zone, stacks, wildcards].map(|list| list.split_whitespace().map(str::to_owned).collect());
     let name = zone.to_owned();
@@ -28,11 +28,11 @@ fn request(zone: &str, stacks: &str, wildcards: &str) -> SetDnsProviderRequest {
     SetDnsProviderRequest { provider, credentials: "key".to_owned(), ..Default::default() }
 }
 
-fn set(cluster: &mut Cluster, request: &SetDnsProviderRequest) -> Result<(), DnsError> {
+pub(super) fn set(cluster: &mut Cluster, request: &SetDnsProviderRequest) -> Result<(), DnsError> {
     cluster.commit(|store, at, changes| dns::set(store, request, at, changes))
 }
 
-fn remove(cluster: &mut Cluster, force: bool) -> Result<(), DnsError> {
+pub(super) fn remove(cluster: &mut Cluster, force: bool) -> Result<(), DnsError> {
     cluster.commit(|store, at, changes| dns::remove(store, "x.org", force, at, changes))
 }
 
@@ -41,7 +41,7 @@ fn failure() -> Failure {
 }
 
 /// Finishes all orders that are due, and returns their hosts.
-fn order(cluster: &mut Cluster, succeeds: bool) -> Vec<String> {
+pub(super) fn order(cluster: &mut Cluster, succeeds: bool) -> Vec<String> {
     let due = plan(cluster).due;
     for attempt in &due {
         let issued = IssuedCertificate {
