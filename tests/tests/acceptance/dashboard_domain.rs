@@ -51,6 +51,6 @@ fn domain_survives_the_loss_of_any_manager_and_of_the_quorum() {
     cluster.managers[1].kill("-9");
     // The new agent cannot get the settings, and must leave the proxy and its firewall rules alone.
     cluster.workers[0].kill("-9");
-    cluster.workers[0].launch();
+    cluster.workers[0].restart_worker();
     Curl { from: &outside, to: &cluster.workers[0].host, ca: &root }.expect(&url, "<title>");
 }
