@@ -5,9 +5,9 @@ import { createClient } from "@connectrpc/connect";
 import { createGrpcWebTransport } from "@connectrpc/connect-web";
 import {
   Alerts,
-  Builds,
   BackupPolicies,
   BackupRuns,
+  Builds,
   Configs,
   Containers,
   Control,

@@ -6,7 +6,9 @@ export function encodeName(name: Uint8Array): string {
 }
 
 export function decodePath(path: string): Uint8Array {
-  const bytes = path.replace(/%([0-9a-f]{2})/gi, (_, hex) => String.fromCharCode(Number.parseInt(hex, 16)));
+  const bytes = path.replace(/%([0-9a-f]{2})/gi, (_, hex) =>
+    String.fromCharCode(Number.parseInt(hex, 16)),
+  );
   return Uint8Array.from(bytes, (byte) => byte.charCodeAt(0));
 }
 

@@ -22,18 +22,28 @@ import { BackUpNowDialog, RestoreStackDialog } from "./runs";
 const POLL_INTERVAL_MS = 5000;
 
 export function BackupsPage() {
-  const query = useQuery((options) => api.backupPolicies.getBackupPolicy({}, options), [], { intervalMs: POLL_INTERVAL_MS });
+  const query = useQuery((options) => api.backupPolicies.getBackupPolicy({}, options), [], {
+    intervalMs: POLL_INTERVAL_MS,
+  });
   const policy = query.data?.coverage?.policy;
   const actions = isAdmin() && query.data && (
     <>
       {policy && <DialogButton dialog={<RemovePolicyDialog />}>Remove policy</DialogButton>}
       {policy && <DialogButton dialog={<ShowKeyDialog />}>Show key</DialogButton>}
-      <DialogButton variant="primary" dialog={<PolicyDialog policy={policy} />}>{policy ? "Edit policy" : "Set policy"}</DialogButton>
+      <DialogButton variant="primary" dialog={<PolicyDialog policy={policy} />}>
+        {policy ? "Edit policy" : "Set policy"}
+      </DialogButton>
     </>
   );
   return (
-    <Page title="Backups" description="Encrypted copies of the cluster state, local images and volumes." actions={actions}>
-      <Loaded query={query}>{({ coverage }) => coverage && <Coverage coverage={coverage} />}</Loaded>
+    <Page
+      title="Backups"
+      description="Encrypted copies of the cluster state, local images and volumes."
+      actions={actions}
+    >
+      <Loaded query={query}>
+        {({ coverage }) => coverage && <Coverage coverage={coverage} />}
+      </Loaded>
     </Page>
   );
 }
@@ -43,7 +53,9 @@ function Coverage({ coverage }: { coverage: BackupCoverage }) {
   if (!policy) {
     return (
       <Card>
-        <Empty icon={ArchiveIcon} title="No backup policy">With a policy, the cluster backs up every stack on a schedule.</Empty>
+        <Empty icon={ArchiveIcon} title="No backup policy">
+          With a policy, the cluster backs up every stack on a schedule.
+        </Empty>
       </Card>
     );
   }
@@ -51,10 +63,16 @@ function Coverage({ coverage }: { coverage: BackupCoverage }) {
     <>
       <Properties>
         <Property name="Repository">{policy.repository?.location}</Property>
-        <Property name="Schedule"><code>{policy.schedule}</code> ({policy.timeZone || "UTC"})</Property>
+        <Property name="Schedule">
+          <code>{policy.schedule}</code> ({policy.timeZone || "UTC"})
+        </Property>
         <Property name="Backups to keep">{formatRetention(policy)}</Property>
-        <Property name="Last complete backup"><Time value={backedUpAt} /></Property>
-        <Property name="Covered">Cluster state, local images and {plural(covered, "volume")}</Property>
+        <Property name="Last complete backup">
+          <Time value={backedUpAt} />
+        </Property>
+        <Property name="Covered">
+          Cluster state, local images and {plural(covered, "volume")}
+        </Property>
       </Properties>
       <BackupGaps coverage={coverage} />
       <History version={backedUpAt?.seconds} />
@@ -63,19 +81,43 @@ function Coverage({ coverage }: { coverage: BackupCoverage }) {
 }
 
 function columnsOf(selected: string): Column<BackupSummary>[] {
-  const isIncomplete = ({ incomplete, incompleteStacks }: BackupSummary) => (selected ? incompleteStacks.includes(selected) : incomplete);
+  const isIncomplete = ({ incomplete, incompleteStacks }: BackupSummary) =>
+    selected ? incompleteStacks.includes(selected) : incomplete;
   return [
     { title: "Backup", cell: ({ id }) => <code>{shortId(id)}</code> },
     { title: "Created", cell: ({ createdAt }) => <Time value={createdAt} /> },
-    { title: "Scope", kind: "text", cell: ({ stack, foreign }) => (stack || "Cluster") + (foreign ? " (from another cluster)" : "") },
-    { title: "Status", cell: (backup) => (isIncomplete(backup) ? <Badge tone="warning" label="Incomplete" /> : <Badge tone="good" label="Complete" />) },
-    { title: "Size", kind: "number", cell: ({ sizeBytes }) => sizeBytes > 0 && formatBytes(sizeBytes), sortKey: ({ sizeBytes }) => Number(sizeBytes) },
+    {
+      title: "Scope",
+      kind: "text",
+      cell: ({ stack, foreign }) =>
+        (stack || "Cluster") + (foreign ? " (from another cluster)" : ""),
+    },
+    {
+      title: "Status",
+      cell: (backup) =>
+        isIncomplete(backup) ? (
+          <Badge tone="warning" label="Incomplete" />
+        ) : (
+          <Badge tone="good" label="Complete" />
+        ),
+    },
+    {
+      title: "Size",
+      kind: "number",
+      cell: ({ sizeBytes }) => sizeBytes > 0 && formatBytes(sizeBytes),
+      sortKey: ({ sizeBytes }) => Number(sizeBytes),
+    },
     {
       title: "Actions",
       kind: "actions",
       cell: ({ id, stacks }) =>
         stacks.length > 0 && (
-          <DialogButton variant="quiet" dialog={<RestoreStackDialog backup={id} stacks={selected ? [selected] : stacks} />}>Restore</DialogButton>
+          <DialogButton
+            variant="quiet"
+            dialog={<RestoreStackDialog backup={id} stacks={selected ? [selected] : stacks} />}
+          >
+            Restore
+          </DialogButton>
         ),
     },
   ];
@@ -91,10 +133,16 @@ function History({ version }: { version: unknown }) {
         {isAdmin() && <option value="">All stacks</option>}
         {[...new Set([...stacks, stack])].map((name) => name && <option key={name}>{name}</option>)}
       </Select>
-      <DialogButton icon={ArchiveIcon} dialog={<BackUpNowDialog stack={stack} />}>Back up now</DialogButton>
+      <DialogButton icon={ArchiveIcon} dialog={<BackUpNowDialog stack={stack} />}>
+        Back up now
+      </DialogButton>
     </div>
   );
-  return <Card title="History" actions={actions}><BackupTable stack={stack} version={version} /></Card>;
+  return (
+    <Card title="History" actions={actions}>
+      <BackupTable stack={stack} version={version} />
+    </Card>
+  );
 }
 
 function BackupTable({ stack, version }: { stack: string; version: unknown }) {
@@ -114,8 +162,16 @@ function BackupTable({ stack, version }: { stack: string; version: unknown }) {
     <Loaded query={query}>
       {({ backups, running }) => (
         <>
-          <Notices tone="busy" messages={running.map((run) => `A backup of ${run.stack || "the cluster"} is running.`)} />
-          <Table rows={backups.toReversed()} columns={columnsOf(stack)} rowKey={({ id }) => id} empty={<Empty icon={ArchiveIcon} title="No backups yet" />} />
+          <Notices
+            tone="busy"
+            messages={running.map((run) => `A backup of ${run.stack || "the cluster"} is running.`)}
+          />
+          <Table
+            rows={backups.toReversed()}
+            columns={columnsOf(stack)}
+            rowKey={({ id }) => id}
+            empty={<Empty icon={ArchiveIcon} title="No backups yet" />}
+          />
         </>
       )}
     </Loaded>

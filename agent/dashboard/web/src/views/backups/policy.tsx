@@ -23,7 +23,10 @@ function parseRetention(text: string): Record<string, number> {
 }
 
 export function PolicyDialog({ policy }: { policy?: BackupPolicy }) {
-  const before = { location: policy?.repository?.location, keep: policy && formatRetention(policy) };
+  const before = {
+    location: policy?.repository?.location,
+    keep: policy && formatRetention(policy),
+  };
   const [location, setLocation] = useState(before.location ?? "");
   const [keep, setKeep] = useState(before.keep ?? "");
   const save: SubmitHandler = async (field) => {
@@ -39,30 +42,60 @@ export function PolicyDialog({ policy }: { policy?: BackupPolicy }) {
       credentials: credentials ? new TextEncoder().encode(credentials) : undefined,
       recoveryKey: field("key").trim(),
     });
-    if (recoveryKey || warnings.length > 0) openDialog(<ResultDialog recoveryKey={recoveryKey} warnings={warnings} />);
+    if (recoveryKey || warnings.length > 0)
+      openDialog(<ResultDialog recoveryKey={recoveryKey} warnings={warnings} />);
     return started ? "Saved the policy, and started the first backup" : "Saved the backup policy";
   };
   return (
     <FormDialog title="Backup policy" submitLabel="Save" onSubmit={save}>
-      <InputField label="Repository" required value={location} onInput={(event) => setLocation(event.currentTarget.value)}
-        hint="s3:HOST/BUCKET, or an existing directory that all nodes share." />
+      <InputField
+        label="Repository"
+        required
+        value={location}
+        onInput={(event) => setLocation(event.currentTarget.value)}
+        hint="s3:HOST/BUCKET, or an existing directory that all nodes share."
+      />
       {location.startsWith("s3:") && (
-        <TextField label="S3 credentials" name="credentials" rows={3} placeholder={"AWS_ACCESS_KEY_ID=…\nAWS_SECRET_ACCESS_KEY=…"}
-          hint="If empty, the nodes use the stored credentials or their instance role." />
+        <TextField
+          label="S3 credentials"
+          name="credentials"
+          rows={3}
+          placeholder={"AWS_ACCESS_KEY_ID=…\nAWS_SECRET_ACCESS_KEY=…"}
+          hint="If empty, the nodes use the stored credentials or their instance role."
+        />
       )}
-      <InputField label="Schedule" name="schedule" required defaultValue={policy?.schedule ?? "0 3 * * *"}
-        hint="A cron expression. 0 3 * * * is every day at 03:00." />
+      <InputField
+        label="Schedule"
+        name="schedule"
+        required
+        defaultValue={policy?.schedule ?? "0 3 * * *"}
+        hint="A cron expression. 0 3 * * * is every day at 03:00."
+      />
       <InputField label="Time zone" name="zone" required defaultValue={policy?.timeZone || "UTC"} />
-      <InputField label="Backups to keep" value={keep} onInput={(event) => setKeep(event.currentTarget.value)}
-        placeholder={before.keep ?? "last=3, daily=7, weekly=4, monthly=6"} hint={`Counts for ${RULES.join(", ")}; or "all".`} />
+      <InputField
+        label="Backups to keep"
+        value={keep}
+        onInput={(event) => setKeep(event.currentTarget.value)}
+        placeholder={before.keep ?? "last=3, daily=7, weekly=4, monthly=6"}
+        hint={`Counts for ${RULES.join(", ")}; or "all".`}
+      />
       {location !== before.location && (
-        <InputField label="Recovery key" name="key" type="password" hint="Only for a repository that already has backups." />
+        <InputField
+          label="Recovery key"
+          name="key"
+          type="password"
+          hint="Only for a repository that already has backups."
+        />
       )}
       {![before.keep, "", "all"].includes(keep) && (
-        <Notice tone="warning">The next backup permanently deletes the backups that these rules do not keep.</Notice>
+        <Notice tone="warning">
+          The next backup permanently deletes the backups that these rules do not keep.
+        </Notice>
       )}
       {policy && location !== before.location && (
-        <Notice tone="warning">Earlier backups stay in {before.location}, and are no longer listed here.</Notice>
+        <Notice tone="warning">
+          Earlier backups stay in {before.location}, and are no longer listed here.
+        </Notice>
       )}
     </FormDialog>
   );
@@ -83,7 +116,9 @@ function ResultDialog({ recoveryKey, warnings }: { recoveryKey: string; warnings
         <Notices tone="warning" messages={warnings} />
         <footer>
           {recoveryKey && <CopyButton text={recoveryKey} />}
-          <Button variant="primary" onClick={closeDialog}>Done</Button>
+          <Button variant="primary" onClick={closeDialog}>
+            Done
+          </Button>
         </footer>
       </div>
     </Dialog>
@@ -109,8 +144,16 @@ export function RemovePolicyDialog() {
     return "Removed the backup policy";
   };
   return (
-    <FormDialog title="Remove the backup policy?" submitLabel="Remove" destructive onSubmit={remove}>
-      <p>The scheduled backups stop, except for volumes that have their own repository. The existing backups and the recovery key remain.</p>
+    <FormDialog
+      title="Remove the backup policy?"
+      submitLabel="Remove"
+      destructive
+      onSubmit={remove}
+    >
+      <p>
+        The scheduled backups stop, except for volumes that have their own repository. The existing
+        backups and the recovery key remain.
+      </p>
     </FormDialog>
   );
 }

@@ -16,7 +16,9 @@ const POLL_INTERVAL_MS = 500;
 async function waitFor<T>(poll: () => Promise<T | false | undefined>): Promise<T> {
   for (;;) {
     await new Promise((resolve) => setTimeout(resolve, POLL_INTERVAL_MS));
-    const result = await poll().catch((error) => (isTransient(error) ? undefined : Promise.reject(error)));
+    const result = await poll().catch((error) =>
+      isTransient(error) ? undefined : Promise.reject(error),
+    );
     if (result) return result;
   }
 }
@@ -34,7 +36,10 @@ export function BackUpNowDialog({ stack }: { stack: string }) {
   };
   return (
     <FormDialog title={`Back up ${subject}`} submitLabel="Back up" onSubmit={backUp}>
-      <p>Services may pause or stop briefly, as in a scheduled backup. The retention rules then delete the backups that they no longer keep.</p>
+      <p>
+        Services may pause or stop briefly, as in a scheduled backup. The retention rules then
+        delete the backups that they no longer keep.
+      </p>
     </FormDialog>
   );
 }
@@ -42,7 +47,10 @@ export function BackUpNowDialog({ stack }: { stack: string }) {
 export function RestoreStackDialog({ backup, stacks }: { backup: string; stacks: string[] }) {
   const [stack, setStack] = useState(stacks.length === 1 ? stacks.join() : "");
   const plan = useQuery(
-    async (options) => (stack ? (await api.stacks.restoreStack({ stack, backup, dryRun: true }, options)).restore : undefined),
+    async (options) =>
+      stack
+        ? (await api.stacks.restoreStack({ stack, backup, dryRun: true }, options)).restore
+        : undefined,
     [stack, backup],
   );
   const start = async () => {
@@ -53,15 +61,32 @@ export function RestoreStackDialog({ backup, stacks }: { backup: string; stacks:
     });
     if (id !== started?.id) throw new Error(`Another restore of ${stack} has started`);
     if (state === StackRestoreState.FAILED) throw new Error(`No data was changed: ${error}`);
-    return [`${stack} is starting on the restored data`, ...warnings.slice(started.warnings.length)].join("; ");
+    return [
+      `${stack} is starting on the restored data`,
+      ...warnings.slice(started.warnings.length),
+    ].join("; ");
   };
   return (
-    <FormDialog title="Restore a stack" submitLabel="Restore" destructive disabled={!plan.data} onSubmit={start}>
-      <SelectField label="Stack" value={stack} onChange={(event) => setStack(event.currentTarget.value)}>
+    <FormDialog
+      title="Restore a stack"
+      submitLabel="Restore"
+      destructive
+      disabled={!plan.data}
+      onSubmit={start}
+    >
+      <SelectField
+        label="Stack"
+        value={stack}
+        onChange={(event) => setStack(event.currentTarget.value)}
+      >
         <option value="">Choose…</option>
-        {stacks.map((name) => <option key={name}>{name}</option>)}
+        {stacks.map((name) => (
+          <option key={name}>{name}</option>
+        ))}
       </SelectField>
-      {stack && <Loaded query={plan}>{(restore) => restore && <RestorePlan restore={restore} />}</Loaded>}
+      {stack && (
+        <Loaded query={plan}>{(restore) => restore && <RestorePlan restore={restore} />}</Loaded>
+      )}
     </FormDialog>
   );
 }
@@ -70,10 +95,18 @@ function RestorePlan({ restore }: { restore: StackRestore }) {
   const { backedUpAt, revision, changes, volumes, warnings } = restore;
   return (
     <>
-      <p>The backup was taken <Time value={backedUpAt} />, at revision {`${revision}: ${changes}`}.</p>
+      <p>
+        The backup was taken <Time value={backedUpAt} />, at revision {`${revision}: ${changes}`}.
+      </p>
       <Notice tone="warning">
         The stack restarts on the backup. The present data is kept as stale copies.
-        <ul>{volumes.map(({ name, node }) => <li key={name + node}>{name} on {node}</li>)}</ul>
+        <ul>
+          {volumes.map(({ name, node }) => (
+            <li key={name + node}>
+              {name} on {node}
+            </li>
+          ))}
+        </ul>
       </Notice>
       <Notices tone="warning" messages={warnings} />
     </>

@@ -14,14 +14,20 @@ import { certificateStatus } from "./Certificates";
 const POLL_INTERVAL_MS = 5000;
 
 export function DashboardDomain() {
-  const { data } = useQuery((options) => api.ingress.getIngress({}, options), [], { intervalMs: POLL_INTERVAL_MS });
+  const { data } = useQuery((options) => api.ingress.getIngress({}, options), [], {
+    intervalMs: POLL_INTERVAL_MS,
+  });
   const domain = data?.dashboard;
   if (!data || !(domain || isAdmin())) return null;
   const actions = isAdmin() && (
     <div class="row">
       {domain && <LinkButton href={`/ingress?check=${domain.route?.host}`}>Check</LinkButton>}
-      {domain && <DialogButton dialog={<UnpublishDialog domain={domain} />}>Unpublish</DialogButton>}
-      <DialogButton dialog={<PublishDialog domain={domain} />}>{domain ? "Change" : "Publish"}</DialogButton>
+      {domain && (
+        <DialogButton dialog={<UnpublishDialog domain={domain} />}>Unpublish</DialogButton>
+      )}
+      <DialogButton dialog={<PublishDialog domain={domain} />}>
+        {domain ? "Change" : "Publish"}
+      </DialogButton>
     </div>
   );
   return (
@@ -35,7 +41,13 @@ export function DashboardDomain() {
       ) : (
         <p class="muted">Publish the dashboard on a domain to give your team one address.</p>
       )}
-      <Notices tone="bad" messages={[domain?.certificate?.error, domain?.error && `${domain.error}. ${domain.nextStep}`]} />
+      <Notices
+        tone="bad"
+        messages={[
+          domain?.certificate?.error,
+          domain?.error && `${domain.error}. ${domain.nextStep}`,
+        ]}
+      />
     </Card>
   );
 }
@@ -43,8 +55,10 @@ export function DashboardDomain() {
 function LossNotice({ url }: { url: string }) {
   return (
     <Notice tone="warning">
-      Browser logins, contexts, invitation links, single sign-on and Git webhooks that use {url} stop working.
-      {location.origin === url && " This includes your session: make sure that you have an API token or SSH access to a manager."}
+      Browser logins, contexts, invitation links, single sign-on and Git webhooks that use {url}{" "}
+      stop working.
+      {location.origin === url &&
+        " This includes your session: make sure that you have an API token or SSH access to a manager."}
     </Notice>
   );
 }
@@ -53,13 +67,26 @@ function PublishDialog({ domain }: { domain?: RouteStatus }) {
   const [text, setText] = useState(domain?.route?.host ?? "");
   const host = text.trim().toLowerCase();
   const publish: SubmitHandler = async (field) => {
-    await api.ingress.setDashboardDomain({ host, tls: field("tls") ? Number(field("tls")) : undefined });
+    await api.ingress.setDashboardDomain({
+      host,
+      tls: field("tls") ? Number(field("tls")) : undefined,
+    });
     return `Published the dashboard on ${host}`;
   };
   return (
-    <FormDialog title="Publish the dashboard" submitLabel="Publish" disabled={!host} onSubmit={publish}>
-      <InputField label="Host" placeholder="shoal.example.com" value={text} onInput={(event) => setText(event.currentTarget.value)}
-        hint="Its DNS records must point to the cluster. No stack can route this host." />
+    <FormDialog
+      title="Publish the dashboard"
+      submitLabel="Publish"
+      disabled={!host}
+      onSubmit={publish}
+    >
+      <InputField
+        label="Host"
+        placeholder="shoal.example.com"
+        value={text}
+        onInput={(event) => setText(event.currentTarget.value)}
+        hint="Its DNS records must point to the cluster. No stack can route this host."
+      />
       <SelectField label="Certificate" name="tls">
         <option value="">Automatic</option>
         <option value={RouteTls.ACME}>ACME</option>
@@ -76,7 +103,12 @@ function UnpublishDialog({ domain: { url } }: { domain: RouteStatus }) {
     return `Removed ${url}`;
   };
   return (
-    <FormDialog title="Unpublish the dashboard?" submitLabel="Unpublish" destructive onSubmit={unpublish}>
+    <FormDialog
+      title="Unpublish the dashboard?"
+      submitLabel="Unpublish"
+      destructive
+      onSubmit={unpublish}
+    >
       <LossNotice url={url} />
     </FormDialog>
   );

@@ -25,14 +25,22 @@ export function gapOf(volume: ClusterVolume, coverage?: BackupCoverage): string 
 export function BackupGaps({ coverage }: { coverage: BackupCoverage }) {
   const { policy, gaps, omittedGaps } = coverage;
   if (!policy) {
-    return <Notice tone="neutral">The cluster has no <Link href="/backups">backup policy</Link>.</Notice>;
+    return (
+      <Notice tone="neutral">
+        The cluster has no <Link href="/backups">backup policy</Link>.
+      </Notice>
+    );
   }
   if (gaps.length === 0) return null;
   return (
     <Notice tone="warning">
       Not covered by backups:
       <ul>
-        {gaps.map(({ subject, reason }) => <li key={subject}>{subject}: <Message text={reason} /></li>)}
+        {gaps.map(({ subject, reason }) => (
+          <li key={subject}>
+            {subject}: <Message text={reason} />
+          </li>
+        ))}
         {omittedGaps > 0 && <li>{omittedGaps} more</li>}
       </ul>
     </Notice>

@@ -30,7 +30,8 @@ function submitDownload(fields: Record<string, string>) {
   form.remove();
 }
 
-const href = (query: Record<string, string>) => `${location.pathname}?${new URLSearchParams(query)}`;
+const href = (query: Record<string, string>) =>
+  `${location.pathname}?${new URLSearchParams(query)}`;
 const isDirectory = ({ kind }: VolumeEntry) => kind === VolumeEntryKind.DIRECTORY;
 const isFile = ({ kind }: VolumeEntry) => kind === VolumeEntryKind.FILE;
 
@@ -48,12 +49,21 @@ function columnsOf(directory: string, download: (path: string) => void): Column<
       kind: "text",
       cell: (entry) => (
         <>
-          {isDirectory(entry) ? <Link href={href({ path: pathOf(entry) })}>{displayName(entry.name)}/</Link> : displayName(entry.name)}
+          {isDirectory(entry) ? (
+            <Link href={href({ path: pathOf(entry) })}>{displayName(entry.name)}/</Link>
+          ) : (
+            displayName(entry.name)
+          )}
           <small>{remarkOf(entry)}</small>
         </>
       ),
     },
-    { title: "Size", kind: "number", cell: (entry) => isFile(entry) && formatBytes(entry.size), sortKey: ({ size }) => Number(size) },
+    {
+      title: "Size",
+      kind: "number",
+      cell: (entry) => isFile(entry) && formatBytes(entry.size),
+      sortKey: ({ size }) => Number(size),
+    },
     { title: "Modified", cell: ({ modifiedAt }) => <Time value={modifiedAt} /> },
     { title: "Owner", cell: ({ uid, gid }) => `${uid}:${gid}` },
     { title: "Mode", cell: ({ mode }) => mode.toString(8).padStart(4, "0") },
@@ -61,7 +71,13 @@ function columnsOf(directory: string, download: (path: string) => void): Column<
       title: "Actions",
       kind: "actions",
       cell: (entry) =>
-        isFile(entry) && <IconButton icon={DownloadIcon} label={`Download ${displayName(entry.name)}`} onClick={() => download(pathOf(entry))} />,
+        isFile(entry) && (
+          <IconButton
+            icon={DownloadIcon}
+            label={`Download ${displayName(entry.name)}`}
+            onClick={() => download(pathOf(entry))}
+          />
+        ),
     },
   ];
 }
@@ -76,14 +92,25 @@ export function FilesPage({ name, node }: { name: string; node: string }) {
     (options) => api.volumes.listVolumeDirectory(request, { ...options, ...onNode(node) }),
     [name, node, copyId, path, after],
   );
-  const download = (file: string) => submitDownload({ node, volume: name, copy: copyId, path: file });
+  const download = (file: string) =>
+    submitDownload({ node, volume: name, copy: copyId, path: file });
   const segments = path.split("/");
   return (
     <Page
       title="Files"
-      parent={record ? { label: name, href: paths.volume(record.id) } : { label: "Volumes", href: "/volumes" }}
+      parent={
+        record
+          ? { label: name, href: paths.volume(record.id) }
+          : { label: "Volumes", href: "/volumes" }
+      }
       description={`The copy on ${nameOf(cluster.nodes.get(node))}. Files that change during a download may be inconsistent.`}
-      actions={query.data && <Button icon={DownloadIcon} onClick={() => download("")}>Download volume</Button>}
+      actions={
+        query.data && (
+          <Button icon={DownloadIcon} onClick={() => download("")}>
+            Download volume
+          </Button>
+        )
+      }
     >
       <Card>
         <nav class="toolbar" aria-label="Path">
@@ -91,7 +118,9 @@ export function FilesPage({ name, node }: { name: string; node: string }) {
             const parent = segments.slice(0, index + 1).join("/");
             return (
               <Fragment key={parent}>
-                <Link href={href({ path: parent })}>{displayName(decodePath(segment)) || name}</Link>
+                <Link href={href({ path: parent })}>
+                  {displayName(decodePath(segment)) || name}
+                </Link>
                 <span class="muted">/</span>
               </Fragment>
             );
@@ -110,7 +139,9 @@ export function FilesPage({ name, node }: { name: string; node: string }) {
               {next.length > 0 && (
                 <p class="footnote">
                   This list and its filter cover only a part of the directory.{" "}
-                  <Link href={href({ path, after: encodeName(next) })}>Show the names after {displayName(next)}</Link>
+                  <Link href={href({ path, after: encodeName(next) })}>
+                    Show the names after {displayName(next)}
+                  </Link>
                 </p>
               )}
             </>

@@ -18,7 +18,13 @@ export async function sourceOf(volume: ClusterVolume) {
   return { volume: volumeReference(volume), defaultNode: (await api.control.getInfo({})).nodeId };
 }
 
-export function RestoreDialog({ volume, snapshot }: { volume: ClusterVolume; snapshot: VolumeSnapshot }) {
+export function RestoreDialog({
+  volume,
+  snapshot,
+}: {
+  volume: ClusterVolume;
+  snapshot: VolumeSnapshot;
+}) {
   const [replace, setReplace] = useState(true);
   const users = volumeUsers(volume).join(", ");
   const restore: SubmitHandler = async (field) => {
@@ -30,17 +36,36 @@ export function RestoreDialog({ volume, snapshot }: { volume: ClusterVolume; sna
     return `Restoring ${name}`;
   };
   return (
-    <FormDialog title={`Restore ${volume.name}`} submitLabel="Restore" destructive={replace} onSubmit={restore}>
-      <p>Snapshot <code>{shortId(snapshot.id)}</code> was taken <Time value={snapshot.createdAt} /> on {snapshot.node}.</p>
-      {snapshot.inconsistent && <Notice tone="warning">Its files were read while in use, and may be inconsistent.</Notice>}
-      <SelectField label="Restore into" onChange={(event) => setReplace(event.currentTarget.value === "same")}>
+    <FormDialog
+      title={`Restore ${volume.name}`}
+      submitLabel="Restore"
+      destructive={replace}
+      onSubmit={restore}
+    >
+      <p>
+        Snapshot <code>{shortId(snapshot.id)}</code> was taken <Time value={snapshot.createdAt} />{" "}
+        on {snapshot.node}.
+      </p>
+      {snapshot.inconsistent && (
+        <Notice tone="warning">Its files were read while in use, and may be inconsistent.</Notice>
+      )}
+      <SelectField
+        label="Restore into"
+        onChange={(event) => setReplace(event.currentTarget.value === "same")}
+      >
         <option value="same">This volume, replacing its data</option>
         <option value="new">A new volume, to browse the files</option>
       </SelectField>
       {isAdmin() && !isAvailable(volume) && (
-        <SelectField label="Node" name="node" hint="A service needs all of its volumes on one node.">
+        <SelectField
+          label="Node"
+          name="node"
+          hint="A service needs all of its volumes on one node."
+        >
           <option value="">The volume's node if it is up, or this manager</option>
-          {otherActiveNodes(volume.nodeId).map((node) => <option key={node.id}>{nameOf(node)}</option>)}
+          {otherActiveNodes(volume.nodeId).map((node) => (
+            <option key={node.id}>{nameOf(node)}</option>
+          ))}
         </SelectField>
       )}
       {replace ? (
@@ -50,8 +75,19 @@ export function RestoreDialog({ volume, snapshot }: { volume: ClusterVolume; sna
         </Notice>
       ) : (
         <>
-          <InputField label="Name" name="name" required defaultValue={isHostPath(volume) ? "" : `${volume.name}-restored`} />
-          {snapshot.dump && <Checkbox label="Restore the dump as a file instead of loading it" name="skipLoad" defaultChecked />}
+          <InputField
+            label="Name"
+            name="name"
+            required
+            defaultValue={isHostPath(volume) ? "" : `${volume.name}-restored`}
+          />
+          {snapshot.dump && (
+            <Checkbox
+              label="Restore the dump as a file instead of loading it"
+              name="skipLoad"
+              defaultChecked
+            />
+          )}
         </>
       )}
     </FormDialog>

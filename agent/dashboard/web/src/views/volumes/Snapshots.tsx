@@ -4,10 +4,10 @@ import { useQuery } from "@/api/hooks";
 import type { ClusterVolume, VolumeSnapshot, VolumeSnapshots } from "@/generated";
 import { formatBytes, shortId } from "@/model/format";
 import { volumeReference } from "@/model/objects";
+import { DialogButton } from "@/ui/Dialog";
 import { Empty, Loaded, Notices } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
 import { Time } from "@/ui/text";
-import { DialogButton } from "@/ui/Dialog";
 import { RestoreDialog, sourceOf } from "./RestoreDialog";
 
 type Listing = Pick<VolumeSnapshots, "snapshots" | "instance" | "history" | "warnings">;
@@ -32,7 +32,8 @@ function columnsOf(volume: ClusterVolume, listing: Listing): Column<VolumeSnapsh
     { title: "Contents", cell: contentsOf },
     { title: "Node", cell: ({ node }) => node },
     {
-      title: "Size",sortKey: ({ sizeBytes }) => Number(sizeBytes ?? -1),
+      title: "Size",
+      sortKey: ({ sizeBytes }) => Number(sizeBytes ?? -1),
       cell: ({ sizeBytes }) => (sizeBytes === undefined ? "Unknown" : formatBytes(sizeBytes)),
     },
     { title: "History", cell: (snapshot) => historyOf(snapshot, listing) },
@@ -41,7 +42,9 @@ function columnsOf(volume: ClusterVolume, listing: Listing): Column<VolumeSnapsh
     columns.push({ title: "Repository", cell: ({ repository }) => repository?.location });
   }
   const restore = (snapshot: VolumeSnapshot) => (
-    <DialogButton variant="quiet" dialog={<RestoreDialog volume={volume} snapshot={snapshot} />}>Restore</DialogButton>
+    <DialogButton variant="quiet" dialog={<RestoreDialog volume={volume} snapshot={snapshot} />}>
+      Restore
+    </DialogButton>
   );
   return [...columns, { title: "Actions", kind: "actions", cell: restore }];
 }

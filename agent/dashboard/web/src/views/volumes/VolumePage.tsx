@@ -1,21 +1,20 @@
 import { ArchiveIcon, ArrowRightLeftIcon, FolderOpenIcon, Trash2Icon } from "lucide-preact";
 import { Link } from "wouter-preact";
-import { LinkButton } from "@/ui/Button";
-import { CopyTable, canManageCopy, filesPath, isStoredByShoal, keyOf, sizeColumn, useCopies } from "./copies";
-import { DeleteDialog, RemoveRecordDialog, ResetDialog, recordOf } from "./deletion";
 import {
   type BackupPolicy,
   type ClusterVolume,
   type VolumeOperation,
   VolumeOperationKind,
   VolumePhase,
-VolumeState,} from "@/generated";
+  VolumeState,
+} from "@/generated";
 import { formatBytes, sentenceCase } from "@/model/format";
 import { isHostPath, nameOf, volumeUsers } from "@/model/objects";
 import { cluster } from "@/state/cluster";
 import { protectionStatus, runningOperation, volumeStatus } from "@/state/status";
 import { canManage, isAdmin } from "@/state/user";
 import { Badge, Tags } from "@/ui/Badge";
+import { LinkButton } from "@/ui/Button";
 import { Card, Properties, Property } from "@/ui/Card";
 import { DialogButton } from "@/ui/Dialog";
 import { NotFound, Page } from "@/ui/Page";
@@ -24,6 +23,16 @@ import { NodeLink, ServiceLinks, Time } from "@/ui/text";
 import { AlertNotices } from "@/views/alerts/AlertList";
 import { VolumeBackupButton } from "@/views/source/forms";
 import { gapOf, useBackupCoverage } from "./BackupCoverage";
+import {
+  CopyTable,
+  canManageCopy,
+  filesPath,
+  isStoredByShoal,
+  keyOf,
+  sizeColumn,
+  useCopies,
+} from "./copies";
+import { DeleteDialog, RemoveRecordDialog, ResetDialog, recordOf } from "./deletion";
 import { BackUpDialog, MoveVolumeDialog } from "./dialogs";
 import { Snapshots } from "./Snapshots";
 
@@ -61,7 +70,8 @@ function effectivePolicy(own?: BackupPolicy, base?: BackupPolicy): BackupPolicy 
 export function VolumePage({ id }: { id: string }) {
   // The router leaves reserved characters encoded.
   const text = id.replace(/%(2F|40)/gi, (code) => decodeURIComponent(code));
-  const isNamed = ({ name, nodeName }: ClusterVolume) => [name, `${name}@${nodeName}`].includes(text);
+  const isNamed = ({ name, nodeName }: ClusterVolume) =>
+    [name, `${name}@${nodeName}`].includes(text);
   const volume = cluster.volumes.get(id) ?? cluster.volumes.list.find(isNamed);
   return volume ? <VolumeDetails volume={volume} /> : <NotFound what="This volume" />;
 }
@@ -72,7 +82,9 @@ function VolumeDetails({ volume }: { volume: ClusterVolume }) {
   const { copies, sizeOf } = useCopies([...nodes].filter((id) => cluster.nodes.get(id)));
   const copy = copies.find((one) => !one.stale && keyOf(one) === keyOf(volume));
   const stale = copies.filter((one) => one.stale && recordOf(one)?.id === volume.id);
-  const isLost = volume.state === VolumeState.REMOVED || (volume.nodeId !== "" && !cluster.nodes.get(volume.nodeId));
+  const isLost =
+    volume.state === VolumeState.REMOVED ||
+    (volume.nodeId !== "" && !cluster.nodes.get(volume.nodeId));
   const isUsed = volumeUsers(volume).length > 0;
   const { stack, policy: own } = declarationOf(volume);
   const gap = gapOf(volume, coverage);
@@ -82,12 +94,26 @@ function VolumeDetails({ volume }: { volume: ClusterVolume }) {
 
   const actions = !runningOperation(volume) && (
     <>
-{copy && (canManage(stack) || canManageCopy(copy)) && (<>
-  {isStoredByShoal(copy) && <LinkButton icon={FolderOpenIcon} href={filesPath(copy)}>Files</LinkButton>}
-  <DialogButton icon={Trash2Icon} dialog={<DeleteDialog copy={copy} size={sizeOf(copy)} />}>Delete</DialogButton>
-</>)}
-{canManage(stack) && !isUsed && (isLost || isHostPath(volume)) && <DialogButton icon={Trash2Icon} dialog={<RemoveRecordDialog volume={volume} />}>Delete</DialogButton>}
-{canManage(stack) && isUsed && isLost && <DialogButton dialog={<ResetDialog volume={volume} />}>Start empty</DialogButton>}
+      {copy && (canManage(stack) || canManageCopy(copy)) && (
+        <>
+          {isStoredByShoal(copy) && (
+            <LinkButton icon={FolderOpenIcon} href={filesPath(copy)}>
+              Files
+            </LinkButton>
+          )}
+          <DialogButton icon={Trash2Icon} dialog={<DeleteDialog copy={copy} size={sizeOf(copy)} />}>
+            Delete
+          </DialogButton>
+        </>
+      )}
+      {canManage(stack) && !isUsed && (isLost || isHostPath(volume)) && (
+        <DialogButton icon={Trash2Icon} dialog={<RemoveRecordDialog volume={volume} />}>
+          Delete
+        </DialogButton>
+      )}
+      {canManage(stack) && isUsed && isLost && (
+        <DialogButton dialog={<ResetDialog volume={volume} />}>Start empty</DialogButton>
+      )}
       {isAdmin() && !isHostPath(volume) && !volume.storage && !volume.perNode && (
         <DialogButton icon={ArrowRightLeftIcon} dialog={<MoveVolumeDialog volume={volume} />}>
           Move
@@ -114,7 +140,13 @@ function VolumeDetails({ volume }: { volume: ClusterVolume }) {
     >
       <AlertNotices id={volume.id} />
       {volume.operation && <OperationNotice operation={volume.operation} />}
-      <Notices tone="warning" messages={[volume.backup?.warning, ...(volume.operation?.results[volume.name]?.warnings ?? [])]} />
+      <Notices
+        tone="warning"
+        messages={[
+          volume.backup?.warning,
+          ...(volume.operation?.results[volume.name]?.warnings ?? []),
+        ]}
+      />
       {volume.mirrorStatus?.message && (
         <Notice tone={protectionStatus(volume.mirrorStatus).tone}>
           {protectionStatus(volume.mirrorStatus).label}: {volume.mirrorStatus.message}
@@ -124,7 +156,7 @@ function VolumeDetails({ volume }: { volume: ClusterVolume }) {
         <Property name={volume.storage?.shared ? "Backed up by" : "Node"}>
           <NodeLink id={volume.nodeId} />
         </Property>
-<Property name="Size">{sizeColumn(sizeOf).cell(volume)}</Property>
+        <Property name="Size">{sizeColumn(sizeOf).cell(volume)}</Property>
         <MirrorProperties volume={volume} />
         <Property name="Used by">
           <ServiceLinks names={volumeUsers(volume)} />
@@ -164,7 +196,11 @@ function VolumeDetails({ volume }: { volume: ClusterVolume }) {
           )}
         </Card>
       )}
-{stale.length > 0 && <Card title="Stale copies"><CopyTable copies={stale} sizeOf={sizeOf} /></Card>}
+      {stale.length > 0 && (
+        <Card title="Stale copies">
+          <CopyTable copies={stale} sizeOf={sizeOf} />
+        </Card>
+      )}
     </Page>
   );
 }

@@ -35,8 +35,14 @@ export function VolumesPage() {
   const coverage = useBackupCoverage();
   const { copies, nodeErrors, sizeOf } = useCopies(["*"]);
   const current = new Set(cluster.volumes.list.map(keyOf));
-  const standbys = new Set(cluster.volumes.list.map(({ name, mirror }) => keyOf({ name, nodeId: mirror?.standby?.nodeId ?? "" })));
-  const others = copies.filter((copy) => copy.stale || !(current.has(keyOf(copy)) || standbys.has(keyOf(copy))));
+  const standbys = new Set(
+    cluster.volumes.list.map(({ name, mirror }) =>
+      keyOf({ name, nodeId: mirror?.standby?.nodeId ?? "" }),
+    ),
+  );
+  const others = copies.filter(
+    (copy) => copy.stale || !(current.has(keyOf(copy)) || standbys.has(keyOf(copy))),
+  );
   const columns = COLUMNS.toSpliced(3, 0, sizeColumn(sizeOf));
   const hasMirror = cluster.volumes.list.some(({ mirrorStatus }) => mirrorStatus);
   const empty = (
@@ -57,9 +63,14 @@ export function VolumesPage() {
           searchText={({ name, nodeName }) => `${name} ${nodeName}`}
           empty={empty}
         />
-<MissingNodes errors={nodeErrors} /></Card>
-{others.length > 0 && <Card title="Stale copies and other volumes"><CopyTable copies={others} sizeOf={sizeOf} /></Card>}
-{coverage && <BackupGaps coverage={coverage} />}
+        <MissingNodes errors={nodeErrors} />
+      </Card>
+      {others.length > 0 && (
+        <Card title="Stale copies and other volumes">
+          <CopyTable copies={others} sizeOf={sizeOf} />
+        </Card>
+      )}
+      {coverage && <BackupGaps coverage={coverage} />}
     </Page>
   );
 }

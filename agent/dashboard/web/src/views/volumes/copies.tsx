@@ -84,5 +84,12 @@ export function CopyTable({ copies, sizeOf }: { copies: Volume[]; sizeOf: SizeOf
         ),
     },
   ];
-  return <Table rows={copies} columns={columns} rowKey={keyOf} searchText={({ name, nodeName }) => `${name} ${nodeName}`} />;
+  return (
+    <Table
+      rows={copies}
+      columns={columns}
+      rowKey={keyOf}
+      searchText={({ name, nodeName }) => `${name} ${nodeName}`}
+    />
+  );
 }

@@ -19,7 +19,9 @@ export function recordOf({ copyId }: Volume): ClusterVolume | undefined {
 }
 
 export function isAvailable({ state, nodeId }: ClusterVolume): boolean {
-  return state === VolumeState.READY && cluster.nodes.get(nodeId)?.status?.state === NodeState.READY;
+  return (
+    state === VolumeState.READY && cluster.nodes.get(nodeId)?.status?.state === NodeState.READY
+  );
 }
 
 export function DeleteDialog({ copy, size }: { copy: Volume; size?: number }) {
@@ -49,10 +51,16 @@ export function DeleteDialog({ copy, size }: { copy: Volume; size?: number }) {
     >
       <Loaded query={query}>{(current) => <Consequences copy={current} size={size} />}</Loaded>
       {stale && !isRedundant && (
-        <Notice tone="bad">The volume has no current copy on a ready node, so this stale copy may be the only one.</Notice>
+        <Notice tone="bad">
+          The volume has no current copy on a ready node, so this stale copy may be the only one.
+        </Notice>
       )}
       {needsName && usedBy.length === 0 && (
-        <InputField label="Type the volume's name to confirm" value={typed} onInput={(event) => setTyped(event.currentTarget.value)} />
+        <InputField
+          label="Type the volume's name to confirm"
+          value={typed}
+          onInput={(event) => setTyped(event.currentTarget.value)}
+        />
       )}
     </FormDialog>
   );
@@ -61,7 +69,12 @@ export function DeleteDialog({ copy, size }: { copy: Volume; size?: number }) {
 function Consequences({ copy, size }: { copy: Volume; size?: number }) {
   const { usedBy, services, stale, options } = copy;
   if (usedBy.length > 0) {
-    return <Notice tone="bad">The volume is in use by {usedBy.join(", ")}. Stop the services or remove the containers first.</Notice>;
+    return (
+      <Notice tone="bad">
+        The volume is in use by {usedBy.join(", ")}. Stop the services or remove the containers
+        first.
+      </Notice>
+    );
   }
   const record = stale ? undefined : recordOf(copy);
   const backedUpAt = record?.backup?.succeededAt;
@@ -74,12 +87,19 @@ function Consequences({ copy, size }: { copy: Volume; size?: number }) {
           This permanently deletes all files in this {stale ? "stale copy" : "volume"}
           {size !== undefined && ` (${formatBytes(size)})`}
           {record?.mirror && ", and ends its mirror"}.{" "}
-          {backedUpAt ? <>Its snapshots remain. The last was taken <Time value={backedUpAt} />.</> : !stale && "It has no backup."}
+          {backedUpAt ? (
+            <>
+              Its snapshots remain. The last was taken <Time value={backedUpAt} />.
+            </>
+          ) : (
+            !stale && "It has no backup."
+          )}
         </p>
       )}
       {!stale && services.length > 0 && (
         <Notice tone="warning">
-          It holds the data of {services.join(", ")}. Without it, their tasks wait until you restore the volume or let them start empty.
+          It holds the data of {services.join(", ")}. Without it, their tasks wait until you restore
+          the volume or let them start empty.
         </Notice>
       )}
     </>
@@ -94,7 +114,12 @@ export function RemoveRecordDialog({ volume }: { volume: ClusterVolume }) {
     return `Removed the record of ${volume.name}`;
   };
   return (
-    <FormDialog title={`Delete the record of ${volume.name}?`} submitLabel="Delete" destructive onSubmit={remove}>
+    <FormDialog
+      title={`Delete the record of ${volume.name}?`}
+      submitLabel="Delete"
+      destructive
+      onSubmit={remove}
+    >
       <p>No files are deleted, but a service that mounts it later may start empty.</p>
     </FormDialog>
   );
@@ -106,8 +131,15 @@ export function ResetDialog({ volume }: { volume: ClusterVolume }) {
     return `${volume.name} starts empty`;
   };
   return (
-    <FormDialog title={`Start ${volume.name} empty?`} submitLabel="Start empty" destructive onSubmit={reset}>
-      <Notice tone="warning">These services start without their data: {volumeUsers(volume).join(", ")}</Notice>
+    <FormDialog
+      title={`Start ${volume.name} empty?`}
+      submitLabel="Start empty"
+      destructive
+      onSubmit={reset}
+    >
+      <Notice tone="warning">
+        These services start without their data: {volumeUsers(volume).join(", ")}
+      </Notice>
       <p>To keep the data, restore a snapshot instead.</p>
     </FormDialog>
   );
