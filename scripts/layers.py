@@ -23,7 +23,7 @@ LAYERS = {
     " < volume allocator scheduler orchestrator mirror volume_operation alert control_loops"
     " < image image_update secrets_configs network node standalone_container deploy stack_history"
     " restore_point stack_clone view watch"
-    " < access dispatch recovery stack_restore stack_rollout",
+    " < access dispatch git_source recovery stack_restore stack_rollout",
     "agent/src": "host config < cluster < distribution < session metrics < api < server check git_runner < daemon",
     "agent/engine/src": "host client_disconnect directory_size log_driver span"
     " < volume log_shipper task_logs < node"

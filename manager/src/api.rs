@@ -13,6 +13,7 @@ mod edge;
 pub(crate) mod error;
 mod events;
 mod floating_addresses;
+mod git_sources;
 mod image_updates;
 mod info;
 mod ingress;
@@ -61,6 +62,7 @@ pub(crate) use server::AttributedApi;
 
 use crate::ca::Credentials;
 use crate::dispatcher::Dispatcher;
+use crate::git::GitHandle;
 use crate::join::NodeCa;
 use crate::logs::LogBroker;
 use crate::raft::Raft;
@@ -85,6 +87,13 @@ pub(crate) struct Api {
     user: Option<User>,
 }
 
+/// The node on which the API runs.
+pub(crate) struct LocalNode {
+    pub(crate) id: NodeId,
+    pub(crate) info: NodeInfo,
+    pub(crate) address: Receiver<String>,
+}
+
 struct Shared {
     raft: Raft,
     broker: Arc<LogBroker>,
@@ -94,6 +103,7 @@ struct Shared {
     info: NodeInfo,
     /// The advertised address of the local node.
     address: Receiver<String>,
+    git: Option<GitHandle>,
     join: NodeCa,
     credentials: Credentials,
     /// Serializes a deployer's writes, so that concurrent writes cannot each use the same quota.
@@ -108,9 +118,8 @@ impl Api {
     pub(crate) fn new(
         raft: Raft,
         dispatcher: Dispatcher,
-        node: NodeId,
-        info: NodeInfo,
-        address: Receiver<String>,
+        LocalNode { id: node, info, address }: LocalNode,
+        git: Option<GitHandle>,
         join: NodeCa,
         credentials: Credentials,
     ) -> Self {
@@ -123,6 +132,7 @@ impl Api {
                 node,
                 info,
                 address,
+                git,
                 join,
                 credentials,
                 deployer_queues: std::array::from_fn(|_| Semaphore::new(1)),
@@ -226,6 +236,7 @@ impl Api {
             let decided = decide(store, context, changes)?;
             self.authorize_changes(store, changes)?;
             shoal_core::stack_history::drift::record_edits(store, author, context, changes);
+            shoal_core::git_source::suspend_for_revoked_tokens(store, context, changes);
             Ok(decided)
         })
         .await

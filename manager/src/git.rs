@@ -11,5 +11,7 @@ mod sync_loop;
 
 pub use handle::GitHandle;
 pub use log::SyncLog;
-pub use runner::{DeployKey, GitError, GitRefs, GitRemote, GitRunner, SyncJob};
+pub use runner::{GitRemote, GitRunner, SyncJob};
+pub use shoal_core::git_source::DeployKey;
+pub use shoal_core::git_source::machine::{GitError, GitRefs};
 pub(crate) use sync_loop::SyncLoop;

@@ -25,6 +25,7 @@ use crate::bootstrap::Bootstrap;
 use crate::ca::Credentials;
 use crate::certificates::Issuer;
 use crate::dispatcher::Dispatcher;
+use crate::git::GitHandle;
 use crate::loops::{self, Environment, NotifyError};
 use crate::raft::{Commit, MemberChange, Members, ProposeError, PublishedState, Raft};
 use crate::{alerts, random};
@@ -44,12 +45,13 @@ pub(crate) async fn run(
     raft: Raft,
     dispatcher: Dispatcher,
     credentials: Credentials,
+    git: Option<GitHandle>,
     mut bootstrap: Option<(Bootstrap, watch::Sender<bool>)>,
 ) {
     while raft.elected().await {
         tracing::info!(raft.term = raft.status().term, "leading");
         tokio::select! {
-            () = lead(&raft, &dispatcher, &credentials, &mut bootstrap) => {}
+            () = lead(&raft, &dispatcher, &credentials, git.clone(), &mut bootstrap) => {}
             () = raft.deposed() => {
                 tracing::info!("lost leadership");
                 continue;
@@ -66,6 +68,7 @@ async fn lead(
     raft: &Raft,
     dispatcher: &Dispatcher,
     credentials: &Credentials,
+    git: Option<GitHandle>,
     bootstrap: &mut Option<(Bootstrap, watch::Sender<bool>)>,
 ) {
     let mut extra_grace = Duration::ZERO;
@@ -89,6 +92,7 @@ async fn lead(
         published: raft.published(),
         dispatcher: dispatcher.clone(),
         credentials: credentials.clone(),
+        git,
         issuer: Issuer::new(raft.clone(), dispatcher.clone()),
     });
     // Each loop has its own task, so that a long step delays no other loop.
@@ -123,6 +127,7 @@ struct ManagerEnvironment {
     published: PublishedState,
     dispatcher: Dispatcher,
     credentials: Credentials,
+    git: Option<GitHandle>,
     issuer: Issuer,
 }
 
@@ -178,6 +183,10 @@ impl Environment for ManagerEnvironment {
 
     async fn check_image(&self, request: CheckImageTagRequest) -> CheckOutcome {
         crate::image_updates::check(&self.credentials, &self.raft.store(), request).await
+    }
+
+    fn git(&self) -> Option<GitHandle> {
+        self.git.clone()
     }
 
     async fn look_up_platforms(&self, request: InspectRemoteImageRequest) -> Vec<ImagePlatforms> {

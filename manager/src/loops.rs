@@ -36,6 +36,7 @@ use shoal_proto::v1::{
     SavedState,
 };
 
+use crate::git::{GitHandle, SyncLoop};
 use crate::raft::{Commit, MemberChange, Members, ProposeError, PublishedState};
 use crate::{
     alerts, backup_checks, ca_rotation, certificates, encryption, membership, platform_lookup,
@@ -55,7 +56,7 @@ pub fn all(env: &Arc<dyn Environment>, extra_grace: Duration) -> Vec<BoxFuture<'
     // resumed. Only a loop that changes nothing outside the cluster may run always.
     let run = |name, body: Box<dyn Loop>| start(name, body, Store::is_paused);
     let always = |name, body: Box<dyn Loop>| start(name, body, |_| false);
-    vec![
+    let mut loops = vec![
         always("liveness", Box::new(liveness::LivenessLoop::new(env, extra_grace))),
         run("addresses", Box::new(crate::floating_addresses::AddressLoop::new(env))),
         always("control", Box::new(control::ControlLoop::new())),
@@ -73,7 +74,9 @@ pub fn all(env: &Arc<dyn Environment>, extra_grace: Duration) -> Vec<BoxFuture<'
         always("certificates", Box::new(certificates::CertificateLoop::new(env))),
         always("ca_rotation", Box::<ca_rotation::RotationLoop>::default()),
         always("encryption", Box::<encryption::EncryptionLoop>::default()),
-    ]
+    ];
+    loops.extend(env.git().map(|git| run("git", Box::new(SyncLoop::new(env, git)))));
+    loops
 }
 
 /// The reason why a notification was not delivered. It must not contain the notifier's URL.
@@ -110,6 +113,10 @@ pub trait Environment: Send + Sync {
     fn liveness(&self) -> &Mutex<Liveness>;
     /// Resolves a tag that services follow, and vets its image.
     async fn check_image(&self, request: CheckImageTagRequest) -> CheckOutcome;
+    /// Returns the handle for Git sources, unless this environment cannot run `git`.
+    fn git(&self) -> Option<GitHandle> {
+        None
+    }
     /// Looks up the platforms of an image.
     async fn look_up_platforms(&self, request: InspectRemoteImageRequest) -> Vec<ImagePlatforms>;
     /// Checks the backup repository with this name.

@@ -19,11 +19,12 @@ use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 use tower::util::MapRequest;
 
-use crate::api::{Api, AttributedApi, NodeInfo};
+use crate::api::{Api, AttributedApi, LocalNode, NodeInfo};
 use crate::bootstrap::Bootstrap;
 use crate::ca::{ClusterCa, Credentials, NodeCertificate};
 use crate::dispatcher::{ConcurrencyLimit, Dispatcher};
 use crate::gate::Gate;
+use crate::git::{GitHandle, GitRunner};
 use crate::join::{self, NodeCa};
 use crate::keys::UnlockKey;
 use crate::leader_proxy::LeaderProxy;
@@ -58,6 +59,8 @@ pub struct ManagerConfig {
     pub key: DataKey,
     /// Raft election timeout. Defaults to one second.
     pub election_timeout: Option<Duration>,
+    /// Fetches and deploys Git sources. Without it, the manager refuses them.
+    pub git: Option<Arc<dyn GitRunner>>,
 }
 
 /// A running manager. Dropping it stops its loops; [`Self::shutdown`] also stops raft cleanly.
@@ -107,12 +110,12 @@ impl Manager {
         let broker = Arc::new(LogBroker::default());
         let dispatcher = Dispatcher::new(raft.clone(), peers.clone(), broker);
         let node_ca = NodeCa::new(raft.clone(), peers.clone());
+        let git = config.git.map(GitHandle::new);
         let api = Api::new(
             raft.clone(),
             dispatcher.clone(),
-            config.node,
-            config.info,
-            config.address,
+            LocalNode { id: config.node, info: config.info, address: config.address },
+            git.clone(),
             node_ca.clone(),
             config.credentials.clone(),
         );
@@ -122,6 +125,7 @@ impl Manager {
             raft.clone(),
             dispatcher.clone(),
             config.credentials,
+            git,
             bootstrap,
         ));
         let quorum = shoal_spawn::task(alerts::quorum::watch(raft.clone()));

@@ -64,6 +64,9 @@ fn finder(method: &Method) -> Option<Finder> {
         (_, "PlanStack") => |_, message| nested_target(&Wrapper::decode(message).ok()?.inner).ok(),
         (_, "GetStack" | "RemoveStack" | "RollbackStack" | "ReleaseReservations")
         | (_, "ListStackRevisions" | "GetStackRevision" | "GetDeployState")
+        | (_, "SetGitSource" | "GetGitSource" | "RemoveGitSource" | "SyncGitSource")
+        | (_, "SuspendGitSource" | "ReviewGitSync" | "WatchGitSync")
+        | (_, "ScanGitHostKeys" | "PollGitSource")
         | (_, "StartBackupRun" | "ListBackups" | "ListImageUpdates" | "CheckImageUpdates")
         | (_, "RestoreStack" | "GetStackRestore" | "OpenStack" | "SetMaintenance")
         | (_, "ValidateProject" | "PlanProject" | "DeployProject")

@@ -7,6 +7,7 @@ pub(crate) mod assignments;
 mod backup_run;
 pub mod error_info;
 pub mod finding;
+pub mod git_source;
 pub mod grant;
 pub mod id;
 pub mod json;

@@ -12,6 +12,7 @@
 compile_error!("Shoal supports only x86-64 and arm64, on Linux and (for ctl) macOS");
 
 pub mod api;
+pub mod git_url;
 mod grpc;
 pub mod lookup;
 pub mod net;
@@ -40,8 +41,8 @@ pub const MAX_PROBED_PEERS: usize = 16;
 
 pub use api::error_info::StatusExt;
 pub use api::id::{
-    AlertId, BackupId, CertificateId, ContainerId, IdError, NetworkId, NodeId, NotifierId,
-    PayloadId, ServiceId, StackId, TaskId, TokenId, VolumeId, docker_id, native_id,
+    AlertId, BackupId, CertificateId, ContainerId, GitSourceId, IdError, NetworkId, NodeId,
+    NotifierId, PayloadId, ServiceId, StackId, TaskId, TokenId, VolumeId, docker_id, native_id,
 };
 pub use prost_types::{Duration as ProtoDuration, Timestamp};
 pub use protocol::{Feature, OLDEST_DATA_VERSION, PROTOCOL_VERSION, stable_hash};

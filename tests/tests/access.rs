@@ -41,6 +41,7 @@ fn expected(service: &str, server: Peer, client: Peer, claims_user: bool) -> Out
         && [
             "Audit",
             "BackupPolicies",
+            "GitSources",
             "Tokens",
             "Users",
             "NodeCa",
@@ -64,7 +65,7 @@ fn expected(service: &str, server: Peer, client: Peer, claims_user: bool) -> Out
         "Blobs" | "Dispatcher" | "VolumeTransfer" => {
             !claims_user && matches!(client, Peer::Worker | Peer::Manager)
         }
-        "BackupRuns" | "Users" => client == Peer::Manager,
+        "BackupRuns" | "GitSources" | "Users" => client == Peer::Manager,
         "Audit" | "Raft" | "StateBackups" => !claims_user && client == Peer::Manager,
         "Control" | "Containers" | "Images" | "Builds" | "Volumes" | "Stats" => {
             client == Peer::Manager

@@ -22,6 +22,10 @@ pub(super) fn write(page: &mut Page<'_>, store: &Store, events: &TaskEvents) -> 
     page.metric("shoal_scheduler_latency_seconds", help, &events.scheduling)?;
     backups(page, store)?;
     mirrors(page, store)?;
+    let sources = store
+        .git_sources()
+        .map(|one| ([("stack", one.status.stack.as_str()), ("state", one.state().label())], 1.0));
+    page.series("shoal_git_source_state", "1 for the current state of a Git source.", sources)?;
     floating_addresses(page, store)?;
     let certificates = store.certificates().filter(|one| !one.unused).filter_map(|one| {
         Some(([("host", &one.status.host)], one.status.not_after?.seconds as f64))

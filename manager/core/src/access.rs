@@ -192,6 +192,15 @@ impl<'a> Policy<'a> {
         Err(Denied::Grant { subject: subject.to_owned(), grant })
     }
 
+    /// Checks that the user's grants allow everything that `grants` allow.
+    pub(crate) fn require_all(&self, grants: &[String], subject: &str) -> Result<(), Denied> {
+        let mut needed = grants.iter().filter_map(|text| text.parse::<Grant>().ok());
+        match needed.find(|grant| !self.grants().any(|own| own.includes(grant))) {
+            Some(grant) => Err(Denied::Grant { subject: subject.to_owned(), grant }),
+            None => Ok(()),
+        }
+    }
+
     fn require_host(&self, subject: &str) -> Result<(), Denied> {
         self.require_grant(GrantKind::Host, "", subject)
     }

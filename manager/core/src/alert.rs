@@ -41,6 +41,11 @@ fn key(alert: &Alert) -> ProblemKey {
     (alert.condition, alert.subject.id.clone())
 }
 
+/// Returns whether the alert is announced again for each Git commit that its summary names.
+fn is_per_commit(condition: AlertCondition) -> bool {
+    matches!(condition, AlertCondition::SyncFailed | AlertCondition::ApprovalRequired)
+}
+
 /// The leader's timers. Losing them only delays a new alert or hastens a recovery message.
 #[derive(Debug, Clone, Default)]
 pub struct Evaluator {
@@ -89,7 +94,9 @@ impl Evaluator {
                 Some(old) => {
                     (alert.id, alert.meta) = (old.id, old.meta.clone());
                     alert.silenced = old.silenced && silence::covers(store, &alert, now);
-                    if old.silenced && !alert.silenced {
+                    let is_new = is_per_commit(alert.condition) && alert.summary != old.summary;
+                    let is_due = old.silenced || is_new;
+                    if is_due && !silence::covers(store, &alert, now) {
                         notifications.push(outbox::raised(&alert));
                     }
                     if alert != **old {
@@ -125,6 +132,10 @@ impl Evaluator {
 
     /// Counts the end of a problem. Returns when to announce it, or `None` for immediately.
     fn record_recovery(&mut self, key: ProblemKey, now: SystemTime) -> Option<SystemTime> {
+        // Holding it back would hide the next commit's alert.
+        if is_per_commit(key.0) {
+            return None;
+        }
         let earlier = self.recoveries.get(&key).map_or(0, |(count, _)| *count);
         self.recoveries.insert(key, (earlier + 1, now));
         let delay = RECOVERY_DELAYS[earlier.min(RECOVERY_DELAYS.len() - 1)];

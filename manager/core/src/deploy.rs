@@ -44,10 +44,11 @@ pub use protections::{check_secret_rollback, keep_rotated_secrets};
 pub use reservations::release_reservations;
 pub(crate) use restart_dependents::restart_in_stack;
 pub use routes::RouteProblem;
-pub use run_state::{RunStateError, set_run_state, stopped_warning};
+pub use run_state::{RunStateError, keep_stopped, set_run_state, stopped_warning};
 pub use service::{
     create_service, remove_service, roll_back_service, scale_service, update_service,
 };
+pub(crate) use stack::is_from_same_source;
 pub use stack::{DeploySummary, deploy_stack, remove_stack};
 pub use validate::SpecError;
 pub use volume::missing_volume;

@@ -20,6 +20,7 @@ pub mod dispatch;
 pub mod edge;
 pub mod encryption;
 pub mod floating_address;
+pub mod git_source;
 pub mod host_features;
 pub mod host_firewall;
 pub mod image;

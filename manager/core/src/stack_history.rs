@@ -104,7 +104,11 @@ pub fn record(
     });
     match equal {
         Some(last) if cause.source.is_some() && cause.source != last.source.as_ref() => {
-            let source = cause.source.cloned();
+            let mut source = cause.source.cloned();
+            // A revision keeps the commit that introduced it.
+            if let Some((new, old)) = source.as_mut().zip(last.source.as_ref()) {
+                new.commit = old.commit.clone().or(new.commit.take());
+            }
             changes.update(context, StackRevision { source, ..(**last).clone() });
         }
         Some(_) => {}

@@ -94,7 +94,10 @@ pub fn awaited_services(
     let active = store.stack_services(stack.id).filter(|service| {
         let name = &service.spec.name;
         let is_inactive = stack.spec.inactive.contains(name) && !summary.updated.contains(name);
-        !service.removing && !summary.orphaned.contains(name) && !is_inactive
+        !service.removing
+            && !service.is_stopped()
+            && !summary.orphaned.contains(name)
+            && !is_inactive
     });
     let services = active.map(|service| RolloutService {
         id: service.id.to_string(),
@@ -159,5 +162,6 @@ fn finish(
 ) {
     let rollout = StackRollout { ended_at: Some(context.stamp()), access: None, ..rollout };
     deploy_notice::publish(store, &stack.spec.name, &rollout, context, changes);
+    crate::git_source::machine::record_rollout(store, stack, &rollout, context, changes);
     changes.update(context, Stack { rollout: Some(rollout), ..stack.clone() });
 }

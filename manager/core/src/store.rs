@@ -15,6 +15,7 @@ mod certificate;
 mod change;
 mod convert;
 mod events;
+mod git_source;
 mod index;
 mod invariants;
 mod kind;
@@ -46,6 +47,7 @@ pub use certificate::Certificate;
 pub use change::{Change, Changes, Conflict, Event, Observation, Stamped};
 pub use convert::ConvertError;
 pub use events::{DENIED_ACTION, Origin, api_event, removed_image};
+pub use git_source::GitSource;
 pub use kind::{Key, Object, SingletonId};
 pub use object::{
     Attachment, Cluster, ColocatedTask, Container, Meta, Network, Node, Payload, Predecessor,

@@ -198,6 +198,9 @@ impl Scope {
         let (stack, service, node) = match object {
             Object::Node(node) => (None, None, Some(node.id)),
             Object::Stack(stack) => (Some(stack.id), None, None),
+            Object::GitSource(source) => {
+                (store.stack_by_name(&source.status.stack).map(|stack| stack.id), None, None)
+            }
             Object::Network(network) => (network.stack, None, None),
             Object::Payload(payload) => (payload.stack, None, None),
             Object::Service(service) => (service.stack, Some(service.id), None),

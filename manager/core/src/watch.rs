@@ -42,6 +42,7 @@ impl Subject {
             Key::Service(_) => WatchKind::Service,
             Key::Volume(_) => WatchKind::Volume,
             Key::Task(_) => WatchKind::Task,
+            Key::GitSource(_) => WatchKind::GitSource,
             Key::Alert(_) => WatchKind::Alert,
             _ => return None,
         };
@@ -80,6 +81,7 @@ impl Subject {
             Some(Object::Service(service)) => Wire::Service(view::service_summary(store, &service)),
             Some(Object::Volume(volume)) => Wire::Volume(view::volume(store, &volume)),
             Some(Object::Task(task)) => Wire::Task(view::task(store, &task, omit_task_spec)),
+            Some(Object::GitSource(source)) => Wire::GitSource((&*source).into()),
             Some(Object::Alert(alert)) => Wire::Alert((&*alert).into()),
             _ => return self.removal(),
         };

@@ -43,6 +43,7 @@ services! {
     backup_runs_server::BackupRunsServer,
     configs_server::ConfigsServer,
     control_server::ControlServer,
+    git_sources_server::GitSourcesServer,
     ingress_server::IngressServer,
     recovery_server::RecoveryServer,
     stacks_server::StacksServer,

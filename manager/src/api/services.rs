@@ -113,17 +113,28 @@ impl Api {
     ) -> Result<RollbackServiceResponse, Status> {
         let secrets = request.secrets();
         let RollbackServiceRequest { service: name, revision, .. } = request;
-        let ((id, revision, unchanged), store) = self
+        let ((id, revision, unchanged, warning), store) = self
             .change(|store, context, changes| {
                 let service = lookup::service(store, &name).map_err(not_found)?;
                 let revision =
                     deploy::roll_back_service(store, service, revision, secrets, context, changes)
                         .map_err(deploy_status)?;
-                Ok((service.id, revision, changes.is_empty()))
+                let unchanged = changes.is_empty();
+                let stack = service.stack.and_then(|id| store.stack(id)).filter(|_| !unchanged);
+                let action = format!("service {} was rolled back", service.spec.name);
+                let warning = stack.and_then(|stack| {
+                    self.suspend_source(store, &stack.spec.name, &action, context, changes)
+                });
+                Ok((service.id, revision, unchanged, warning))
             })
             .await?;
         let service = store.service(id).map(|service| (&**service).into());
-        Ok(RollbackServiceResponse { service, revision, unchanged })
+        Ok(RollbackServiceResponse {
+            service,
+            revision,
+            unchanged,
+            warnings: Vec::from_iter(warning),
+        })
     }
 
     pub(super) async fn scale(

@@ -25,6 +25,8 @@ impl Api {
         }
         let point = point.as_ref();
         let created = self.change(|store, context, changes| {
+            shoal_core::git_source::submit::check_unmanaged(store, &request.name)
+                .map_err(|_| to_status(CloneError::Exists(request.name.clone())))?;
             stack_clone::create(store, &request, point, self.author(), context, changes)
                 .map_err(to_status)
         });

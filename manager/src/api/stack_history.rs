@@ -83,7 +83,8 @@ impl Stacks for Api {
 
     async fn plan_stack(&self, request: Request<PlanStackRequest>) -> Reply<PlanStackResponse> {
         let PlanStackRequest { deploy, reveal } = request.into_inner();
-        let deploy = Box::new(deploy.unwrap_or_default());
+        let mut deploy = Box::new(deploy.unwrap_or_default());
+        self.admit_sync(&mut deploy).await?;
         self.plan_stack_change(StackChange::Deploy(deploy), reveal).await.map(Response::new)
     }
 
@@ -203,6 +204,7 @@ fn summary(store: &Store, revision: &StackRevision) -> StackRevisionSummary {
         description: revision.description.clone(),
         current: store.stack(revision.id.stack).is_some_and(|stack| stack.revision == number),
         uploaded: revision.source.as_ref().is_some_and(|source| source.uploaded),
+        commit: revision.source.as_ref().and_then(|source| source.commit.clone()),
         has_source: revision.source.as_ref().is_some_and(|source| source.project.is_some()),
     }
 }

@@ -42,6 +42,12 @@ impl Api {
                      context: &mut Context<'_>,
                      changes: &mut Changes| {
             stack_restore::start(store, (point, &request.node), requester, context, changes)
+                .map(|mut restore| {
+                    let (stack, action) = (&request.stack, "restored from a backup");
+                    let warning = self.suspend_source(store, stack, action, context, changes);
+                    restore.warnings.extend(warning);
+                    restore
+                })
                 .map_err(|error| match (error, deployer) {
                     (RestoreError::Denied(denied), Some(user)) => denied_status(denied, user),
                     (RestoreError::Lookup(error), _) => not_found(error),

@@ -9,7 +9,7 @@ use shoal_core::image::registry_auth;
 use shoal_core::stack_history::{self, Cause, PlanOptions, RollbackOptions, drift};
 use shoal_core::store::{Changes, Conflict, StackRevision, Store};
 use shoal_core::upgrade::cluster_protocol;
-use shoal_core::{cutover, deploy, lookup, stack_rollout};
+use shoal_core::{cutover, deploy, git_source, lookup, stack_rollout};
 use shoal_proto::v1::{
     AwaitedService, DeployStackRequest, DeployStackResponse, PlanStackResponse, RemoveStackRequest,
     RemoveStackResponse, RenamedService, RollbackStackRequest, RollbackStackResponse,
@@ -143,7 +143,7 @@ fn check_available(store: &Store, is_used: bool, option: &str) -> Result<(), Sta
     }
 }
 
-fn decide_deploy(
+pub(super) fn decide_deploy(
     store: &Store,
     request: &DeployStackRequest,
     context: &mut Context<'_>,
@@ -175,6 +175,9 @@ fn decide_deploy(
         deploy::keep_rotated_secrets(store, &mut merged, request.secrets()).map_err(to_status)?;
     let mut summary =
         deploy::deploy_stack(store, merged, request.prune, context, changes).map_err(to_status)?;
+    if request.git_sync != 0 {
+        deploy::keep_stopped(store, &mut summary, changes);
+    }
     cutover::apply(store, request.cutover.as_ref(), changes)
         .map_err(|error| Status::failed_precondition(error.to_string()))?;
     let warnings = deploy::check_writers(store, options, context, changes).map_err(to_status)?;
@@ -270,6 +273,7 @@ impl Api {
             // A newly created volume takes a moment to be reported.
             self.await_report(|store| deploy::missing_volume(store, spec).is_none()).await;
         }
+        self.admit_sync(&mut request).await?;
         let warning = stack_history::limit_source(&mut request.source);
         let mut deployed = self.commit_stack(StackChange::Deploy(Box::new(request))).await?;
         deployed.warnings.extend(warning);
@@ -337,6 +341,14 @@ impl Api {
             };
             stack_rollout::begin(store, &summary, rollout, context, changes)
                 .map_err(conflict_status)?;
+            if let StackChange::Deploy(request) = &change {
+                git_source::submit::record(store, request, &summary, context, changes)
+                    .map_err(|error| self.source_status(error))?;
+            } else {
+                let warning =
+                    self.suspend_source(store, change.stack(), "rolled back", context, changes);
+                summary.warnings.extend(warning);
+            }
             Ok((summary, undo))
         });
         let ((summary, undo), store) = committed.await?;
@@ -372,12 +384,17 @@ impl Api {
     ) -> Result<RemoveStackResponse, Status> {
         let name = request.stack;
         let removed = self.change(|store, context, changes| {
+            let git_source = git_source::remove(store, &name, changes);
+            if git_source && store.stack_by_name(&name).is_none() {
+                return Ok(RemoveStackResponse { git_source, ..RemoveStackResponse::default() });
+            }
             let stack = lookup::stack(store, &name).map_err(not_found)?;
             deploy::remove_stack(stack, context, changes);
             let services = store.stack_services(stack.id);
             let networks = store.stack_networks(stack.id);
             let (secrets, configs) = secrets_configs::stack_payload_names(store, stack.id);
             Ok(RemoveStackResponse {
+                git_source,
                 secrets,
                 configs,
                 services: services.map(|service| service.spec.name.clone()).collect(),

@@ -2,13 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use shoal_proto::v1::{FileChoices, GitSourceSpec};
+use shoal_core::store::GitSource;
+use shoal_proto::v1::{Author, FileChoices, GitSourceSpec, UserRole};
 use shoal_rpc::auth::User;
 
-use super::SyncLog;
-
-/// Commit IDs by `HEAD`, `refs/heads/NAME` or `refs/tags/NAME`. Annotated tags are peeled.
-pub type GitRefs = BTreeMap<String, String>;
+use super::{DeployKey, GitError, GitRefs, SyncLog};
 
 /// Runs `git` and deploys checkouts. Every call has a time limit, and dropping its future ends its
 /// processes.
@@ -49,13 +47,18 @@ pub struct GitRemote {
     pub is_trusted: bool,
 }
 
-/// An SSH key pair in OpenSSH format.
-#[derive(Clone)]
-pub struct DeployKey {
-    /// The contents of the key file.
-    pub private: String,
-    /// One line for `authorized_keys`.
-    pub public: String,
+impl GitRemote {
+    pub(super) fn of(source: &GitSource) -> Self {
+        Self {
+            url: source.spec.url.clone(),
+            username: source.spec.username.clone(),
+            token: source.secrets.token.clone(),
+            ca_pem: source.spec.ca_pem.clone(),
+            private_key: source.secrets.private_key.clone(),
+            host_keys: source.spec.host_keys.clone(),
+            is_trusted: source.owner.is_none(),
+        }
+    }
 }
 
 /// A commit to deploy.
@@ -82,13 +85,21 @@ pub struct SyncJob {
     pub log: SyncLog,
 }
 
-/// The failure of a [`GitRunner`]. The message must not contain credentials.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum GitError {
-    /// Another attempt may succeed, as after a network error or a concurrent change of the stack.
-    #[error("{0}")]
-    Transient(String),
-    /// The commit or the source's settings are at fault.
-    #[error("{0}")]
-    Permanent(String),
+impl SyncJob {
+    /// Describes the source's latest sync, which runs on the named node.
+    pub(super) fn new(source: &GitSource, node: &str, log: SyncLog) -> Self {
+        let author = Author { user: source.user(), node: node.to_owned(), address: String::new() };
+        Self {
+            stack: source.status.stack.clone(),
+            number: source.sync_number(),
+            user: User { access: source.access(), ..User::new(author, UserRole::Deployer) },
+            remote: GitRemote::of(source),
+            commit: source.status.head.clone(),
+            spec: source.spec.clone(),
+            variables: source.secrets.variables.clone(),
+            secret_files: source.secrets.files.clone(),
+            files: source.choices.files.clone().unwrap_or_default(),
+            log,
+        }
+    }
 }

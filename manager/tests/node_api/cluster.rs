@@ -116,6 +116,7 @@ impl Cluster {
             credentials: Credentials::new(certificate.clone()),
             key: key.clone(),
             election_timeout: None,
+            git: None,
         });
         let manager = manager.await.unwrap();
         assert!(manager.wait_bootstrapped().await);

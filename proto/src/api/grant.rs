@@ -7,6 +7,14 @@ pub const LEGACY_GRANTS: [&str; 2] = ["domain=*", "port=1024-65535"];
 /// caller's name, such as `token:ci`. The command has a placeholder if that names no token.
 #[must_use]
 pub fn missing_grant_message(subject: &str, grant: &str, user: &str) -> String {
+    if let Some(stack) = user.strip_prefix(super::git_source::USER_PREFIX) {
+        return format!(
+            "permission denied: {subject} needs the grant {grant}; an admin can add it with \"ctl \
+             stack source update {} --grant {}\"",
+            shell_word(stack),
+            shell_word(grant)
+        );
+    }
     let token = shell_word(user.strip_prefix("token:").unwrap_or("TOKEN"));
     format!(
         "permission denied: {subject} needs the grant {grant}; an admin can add it with \"ctl \

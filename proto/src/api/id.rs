@@ -135,6 +135,8 @@ ids! {
     AlertId
     /// ID of a backup of the cluster or a stack.
     BackupId
+    /// ID of the Git source of a stack.
+    GitSourceId
     /// ID of a destination for alerts.
     NotifierId
     /// ID of one version of a payload, such as a secret or config.

@@ -31,6 +31,8 @@ opaque!(
     BackupSecrets,
     ClusterRepository,
     DnsAccount,
+    GitSecrets,
+    SetGitSourceRequest,
     SetDnsProviderRequest,
     GetBackupKeyResponse,
     RestoreClusterRequest,

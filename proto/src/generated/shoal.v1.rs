@@ -16273,7 +16273,7 @@ pub struct GitSync {
     /// The source's generation.
     #[prost(uint64, tag = "3")]
     pub generation: u64,
-    /// One of the states from BUILDING to CANCELED.
+    /// One of the states from PENDING to CANCELED.
     #[prost(enumeration = "GitSourceState", tag = "4")]
     pub state: i32,
     /// Why the sync failed. It may quote files and the output of commands.
@@ -18797,6 +18797,9 @@ pub struct RollbackServiceResponse {
     /// Whether the service already matched that revision.
     #[prost(bool, tag = "3")]
     pub unchanged: bool,
+    /// Side effects that the user may not expect.
+    #[prost(string, repeated, tag = "151")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for RollbackServiceResponse {
     const NAME: &'static str = "RollbackServiceResponse";
@@ -30252,7 +30255,7 @@ pub mod git_sources_client {
             );
             crate::grpc::client::Connection(&mut self.inner).message(call)
         }
-        /// Schedules a poll after a verified webhook. Only managers may call it.
+        /// Schedules a poll, as a manager does after it has verified a webhook.
         pub fn poll_git_source(
             &mut self,
             request: impl tonic::IntoRequest<super::PollGitSourceRequest>,
@@ -30361,7 +30364,7 @@ pub mod git_sources_server {
             tonic::Response<super::ScanGitHostKeysResponse>,
             tonic::Status,
         >;
-        /// Schedules a poll after a verified webhook. Only managers may call it.
+        /// Schedules a poll, as a manager does after it has verified a webhook.
         async fn poll_git_source(
             &self,
             request: tonic::Request<super::PollGitSourceRequest>,

@@ -27,6 +27,7 @@ pub const LOCAL_SERVICES: [&str; 20] = [
     "Configs",
     "Containers",
     "Control",
+    "GitSources",
     "Images",
     "Ingress",
     "Lock",

@@ -15,6 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const ROLES: [&str; 3] = ["viewer", "deployer", "admin"];
 
 const VIEWER: &str = "
+    ListGitSources
     CheckRoute GetBackupPolicy GetContainerCounters GetEngineInfo ListAlerts ListJobRuns
     ContainerLogs ContainerStats DiskUsage GetCluster GetClusterStatus GetConfig GetInfo GetIngress
     GetNetwork GetNode GetNodeImpact GetNodeNetwork GetRouteTraffic GetSecret GetService GetStack
@@ -25,6 +26,8 @@ const VIEWER: &str = "
     ListStacks ListTasks ListVolumes Logs WaitContainer Watch WatchHistory WatchNode WatchRollout
     AuthorizeCli CreateLoginLink EndLoginSessions ListLoginSessions WhoAmI";
 const DEPLOYER: &str = "
+    GetGitSource RemoveGitSource ReviewGitSync ScanGitHostKeys SetGitSource SuspendGitSource
+    SyncGitSource WatchGitSync
     AttachContainer BackUpVolume Build CancelVolumeOperation CheckLogin CompareVolumeFiles CopyFromContainer
     CopyToContainer CreateConfig CreateImageIndex CreateSecret DeployProject DeployStack
     DiffContainer ExecContainer ExportContainer ExportVolume ForwardPort GetDeployState

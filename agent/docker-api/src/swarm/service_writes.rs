@@ -68,8 +68,8 @@ pub(super) async fn update(
     let version = current_version(&query, service.meta)?;
     if choice("rollback", &query.string("rollback"), &[("none", false), ("previous", true)])? {
         let request = RollbackServiceRequest { service: service.id, ..Default::default() };
-        api.client.control.rollback_service(request).await?;
-        return Ok(Json(json!({ "Warnings": null })));
+        let warnings = api.client.control.rollback_service(request).await?.into_inner().warnings;
+        return Ok(Json(json!({ "Warnings": (!warnings.is_empty()).then_some(warnings) })));
     }
     let current = service.spec.unwrap_or_default();
     let new = parse(&mut api, &document).await?;

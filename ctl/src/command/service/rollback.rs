@@ -55,6 +55,7 @@ pub(super) async fn roll_back(
         }
     };
     let response = response.into_inner();
+    response.warnings.iter().for_each(|warning| output::note(format!("warning: {warning}")));
     let Some(changed) = response.service else {
         bail!("service {service} was removed during the rollback");
     };

@@ -97,6 +97,7 @@ impl Policy<'_> {
         let check_parent = |key| self.check_owner(&self.object(key).ok_or_else(denied)?);
         match object {
             Object::Stack(stack) => self.require_stack(&stack.spec.name),
+            Object::GitSource(source) => self.require_stack(&source.status.stack),
             Object::Restore(restore) => self.require_stack(&restore.status.stack),
             Object::BackupRun(one) if !one.run.stack.is_empty() => {
                 self.require_stack(&one.run.stack)

@@ -153,6 +153,21 @@ impl Grant {
         (!is_valid).then_some(expected)
     }
 
+    /// Returns whether this grant allows everything that `other` allows.
+    pub(super) fn includes(&self, other: &Self) -> bool {
+        use GrantKind::{Capability, Port, QuotaMirror, QuotaObjects, QuotaSize, QuotaTasks};
+        match other.kind {
+            Port => self.ports().zip(other.ports()).is_some_and(|(own, other)| {
+                own.contains(other.start()) && own.contains(other.end())
+            }),
+            QuotaSize | QuotaObjects | QuotaTasks | QuotaMirror => {
+                self.kind == other.kind && self.quota() >= other.quota()
+            }
+            Capability => self.covers(Capability, &capability_name(&other.pattern)),
+            kind => self == other || self.covers(kind, &other.pattern),
+        }
+    }
+
     pub(super) fn covers(&self, kind: GrantKind, value: &str) -> bool {
         use GrantKind::{Backup, Bind, Capability, Domain, Host, Log, Subnet};
         match self.kind {

@@ -26,6 +26,9 @@ const LIMITS: [(GrantKind, u64); 3] = [
     (GrantKind::QuotaTasks, 5_000),
 ];
 
+/// Bytes that each Git source counts for its log and its plan, which the leader adds later.
+const GIT_STATUS_BYTES: usize = 384 << 10;
+
 /// Numbers of bytes, objects and tasks.
 #[derive(Default)]
 struct Usage {
@@ -104,6 +107,11 @@ impl Policy<'_> {
         if is_legacy_cluster(self.store) || self.pending.is_empty() {
             return Ok(());
         }
+        self.authorize_usage(changes)
+    }
+
+    /// Checks only the quota, for changes that are made on the user's behalf.
+    pub(crate) fn authorize_usage(&self, changes: &Changes) -> Result<(), Denied> {
         let store = stack_history::applied(self.store, changes)?;
         self.check_mirror_quota(&store)?;
         let (after, mut before) = (Policy::new(&store, self.access).usage(), None);
@@ -161,6 +169,10 @@ impl Policy<'_> {
         let (store, mut usage) = (self.store, Usage::default());
         for stack in store.stacks().filter(|stack| self.manages(&stack.spec.name)) {
             usage.add_stack(store, stack);
+        }
+        for source in store.git_sources().filter(|source| self.manages(&source.status.stack)) {
+            let bytes = source.spec.encoded_len() + source.secrets.encoded_len();
+            usage.add(true, stored(bytes + GIT_STATUS_BYTES, 1));
         }
         for payload in store.payloads() {
             let bytes = payload.spec.encoded_len() + payload.data.len();

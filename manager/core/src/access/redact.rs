@@ -40,7 +40,8 @@ pub struct Redaction {
 type OwnerTest = fn(&Policy<'_>, &str) -> Option<bool>;
 
 /// The messages that their owners see in full, each with the field that identifies the owner.
-const OWNERS: [(&str, &str, OwnerTest); 5] = [
+const OWNERS: [(&str, &str, OwnerTest); 6] = [
+    ("GitSource", "stack", |policy, name| Some(policy.manages(name))),
     ("VolumeOperation", "id", |policy, id| Some(policy.owns_restore(id))),
     ("Stack", "id", |policy, id| Some(policy.manages_id(id.parse().ok()))),
     ("Service", "stack_id", |policy, id| Some(policy.manages_id(id.parse().ok()))),

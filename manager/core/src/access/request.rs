@@ -84,6 +84,10 @@ impl Policy<'_> {
                     .clone()
             }
             "GetStackRestore" => target(message)?,
+            "SetGitSource" | "GetGitSource" | "RemoveGitSource" | "SyncGitSource"
+            | "SuspendGitSource" | "ReviewGitSync" | "WatchGitSync" | "ScanGitHostKeys" => {
+                target(message)?
+            }
             "StartBackupRun" | "ListBackups" | "GetBackupRun" => {
                 let name = target(message)?;
                 let stack = match method {

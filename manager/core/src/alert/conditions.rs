@@ -4,6 +4,7 @@
 
 mod backup;
 mod edge;
+mod git_source;
 mod host;
 mod image;
 mod mirror;
@@ -100,6 +101,7 @@ pub(super) fn scan(
         scan.service(service, &routes, interruptions);
     }
     store.stacks().for_each(|stack| scan.stack(stack));
+    store.git_sources().for_each(|source| scan.git_source(source));
     store.volumes().for_each(|volume| scan.volume(volume));
     scan.cluster_backups();
     store.certificates().for_each(|certificate| scan.certificate(certificate));

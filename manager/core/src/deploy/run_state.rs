@@ -3,14 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_proto::v1::{
-    AwaitedService, NodeAvailability, RunState, SetRunStateResponse, TaskState, UpdateState,
+    AwaitedService, ManualStop, NodeAvailability, RunState, SetRunStateResponse, TaskState,
+    UpdateState,
 };
 use shoal_proto::{Feature, ServiceId};
 
+use super::DeploySummary;
 use crate::clock_random::Context;
 use crate::orchestrator::run_state::{dependencies, incomplete_dependency, with_state};
 use crate::orchestrator::{manual_stop, retry_now};
-use crate::store::{Changes, Service, Store};
+use crate::store::{Changes, Object, Service, Store};
 use crate::upgrade::cluster_protocol;
 
 /// Error returned when services cannot be stopped, started or restarted.
@@ -90,6 +92,25 @@ pub fn set_run_state<'a>(
     }
     response.awaited.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(response)
+}
+
+/// Keeps the automatic deploy in `changes` from starting the services and containers that a user has
+/// stopped.
+pub fn keep_stopped(store: &Store, summary: &mut DeploySummary, changes: &mut Changes) {
+    changes.withdraw(
+        |object| matches!(object, Object::Task(task) if task.manual_stop == ManualStop::Canceled),
+    );
+    for object in changes.objects_mut() {
+        if let Object::Service(new) = object
+            && let Some(old) = store.service(new.id)
+            && old.run.state() == RunState::Stopped
+        {
+            let new = std::sync::Arc::make_mut(new);
+            new.run = old.run;
+            summary.updated.retain(|name| *name != new.spec.name || new.spec != old.spec);
+            summary.notes.push(format!("service {} stays stopped", new.spec.name));
+        }
+    }
 }
 
 /// Returns `requested` and the services that change their state with them.

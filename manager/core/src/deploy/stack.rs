@@ -146,7 +146,7 @@ fn declares(spec: &StackSpec, service: &Service) -> bool {
 }
 
 /// Returns whether the previous deployment declared the service and had the same source as `new`.
-fn is_from_same_source(old: &Stack, new: &StackSpec, service: &Service) -> bool {
+pub(crate) fn is_from_same_source(old: &Stack, new: &StackSpec, service: &Service) -> bool {
     !new.source.is_empty() && old.spec.source == new.source && declares(&old.spec, service)
 }
 

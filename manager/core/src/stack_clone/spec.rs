@@ -146,5 +146,6 @@ pub(super) fn source(original: &Original<'_>, names: CloneNames<'_>) -> Option<S
         mounts,
         builds: old.builds,
         uploaded: false,
+        commit: old.commit,
     })
 }

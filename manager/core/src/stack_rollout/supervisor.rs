@@ -241,7 +241,8 @@ fn undo(
     let target = target.ok_or(UndoError::Missing(number))?;
     let mut changes = Changes::default();
     let options = RollbackOptions { after_failure: true, ..RollbackOptions::default() };
-    let summary = stack_history::roll_back(store, target, options, context, &mut changes)?;
+    let mut summary = stack_history::roll_back(store, target, options, context, &mut changes)?;
+    crate::deploy::keep_stopped(store, &mut summary, &mut changes);
     // The stack raises one alert, instead of each restored service.
     for name in summary.created.iter().chain(&summary.updated) {
         if let Some(service) = changes.service_mut(name) {

@@ -260,6 +260,11 @@ impl Changes {
         })
     }
 
+    /// Withdraws the pending writes of the objects for which `is_withdrawn` returns `true`.
+    pub(crate) fn withdraw(&mut self, is_withdrawn: impl Fn(&Object) -> bool) {
+        self.list.retain(|one| !matches!(one, Change::Put { object, .. } if is_withdrawn(object)));
+    }
+
     /// Deletes an object, provided that its version is unchanged.
     pub fn delete(&mut self, object: &Object) {
         self.list.push(Change::Delete { expected: object.meta().version, key: object.key() });

@@ -4,6 +4,7 @@
 //! Events are kept for one hour, and the latest user changes and failures are kept longer. Each
 //! category is capped at [`MAX_ENTRIES`] entries, because every manager holds the history in memory.
 
+mod git_source;
 mod volume;
 
 use std::cmp::Ordering;
@@ -251,6 +252,8 @@ fn describe_event(store: &Store, event: &Event) -> Option<EntryBuilder> {
             (old, Object::Node(new)) => node(node_of(old.as_ref()), new),
             (old, Object::Stack(new)) => stack(stack_of(old.as_ref()), new),
             (Some(Object::Certificate(old)), Object::Certificate(new)) => certificate(old, new),
+            (None, Object::GitSource(new)) => Some(git_source::whole("create", new)),
+            (Some(Object::GitSource(old)), Object::GitSource(new)) => git_source::changed(old, new),
             (None, Object::Alert(new)) => Some(alert("raise", new)),
             (None, Object::Notifier(new)) => {
                 Some(EntryBuilder::new("notifier", "create", new.id, &new.name))
@@ -269,6 +272,7 @@ fn describe_event(store: &Store, event: &Event) -> Option<EntryBuilder> {
         },
         Event::Deleted(object) => match object {
             Object::Node(old) => Some(EntryBuilder::new("node", "remove", old.id, &old.spec.name)),
+            Object::GitSource(old) => Some(git_source::whole("remove", old)),
             Object::Alert(old) => Some(alert("resolve", old)),
             Object::Notifier(old) => {
                 Some(EntryBuilder::new("notifier", "remove", old.id, &old.name))

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use shoal_proto::v1::{self, object::Object as Wire};
 use shoal_proto::{
-    AlertId, BackupId, CertificateId, ContainerId, IdError, NetworkId, NodeId, NotifierId,
-    PayloadId, ServiceId, StackId, TaskId, TokenId, VolumeId,
+    AlertId, BackupId, CertificateId, ContainerId, GitSourceId, IdError, NetworkId, NodeId,
+    NotifierId, PayloadId, ServiceId, StackId, TaskId, TokenId, VolumeId,
 };
 
 use super::alert::{Alert, Notifier};
@@ -19,6 +19,7 @@ use super::backup_run::BackupRun;
 use super::certificate::Certificate;
 use super::change::Stamped;
 use super::convert::ConvertError;
+use super::git_source::GitSource;
 use super::object::{
     Cluster, Container, Meta, Network, Node, Payload, Revision, RevisionId, Service, Stack, Task,
 };
@@ -211,6 +212,8 @@ kinds! {
     BackupRun(one: BackupId = one.id) backup_runs "backup run ";
     /// A restore of a stack.
     Restore(one: StackId = one.id) restores "restore ";
+    /// The Git source of a stack.
+    GitSource(one: GitSourceId = one.id) git_sources "Git source ";
     /// An active alert.
     Alert(one: AlertId = one.id) alerts "alert ";
     /// A resolved alert.

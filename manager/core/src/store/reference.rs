@@ -12,6 +12,7 @@ pub(crate) fn for_object(object: &Object) -> Vec<Key> {
         | Object::BackupRun(_)
         | Object::Cluster(_)
         | Object::Token(_)
+        | Object::GitSource(_)
         | Object::Node(_)
         | Object::Restore(_)
         | Object::Stack(_)

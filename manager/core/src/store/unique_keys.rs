@@ -84,6 +84,7 @@ pub(super) fn for_object(object: &Object) -> Vec<Claim> {
         Object::Token(token) => vec![name(ObjectKind::Token, &token.name)],
         Object::Stack(stack) => vec![name(ObjectKind::Stack, &stack.spec.name)],
         Object::Notifier(notifier) => vec![name(ObjectKind::Notifier, &notifier.name)],
+        Object::GitSource(one) => vec![name(ObjectKind::GitSource, &one.status.stack)],
         Object::Restore(_) => Vec::new(),
         Object::Alert(_) | Object::PastAlert(_) | Object::JobRun(_) | Object::BackupRun(_) => {
             Vec::new()

@@ -21,6 +21,7 @@ pub(super) const SERVICES: &[(&str, &[Method])] = &[
     ("shoal.v1.Containers", CONTAINERS),
     ("shoal.v1.Control", CONTROL),
     ("shoal.v1.Dispatcher", DISPATCHER),
+    ("shoal.v1.GitSources", GIT_SOURCES),
     ("shoal.v1.Images", IMAGES),
     ("shoal.v1.Ingress", INGRESS),
     ("shoal.v1.Lock", LOCK),
@@ -251,6 +252,19 @@ const INGRESS: &[Method] = &[
     rpc("ShareHost", Operator, Leader),
     rpc("RenewHost", Operator, Leader),
     rpc("SetDashboardDomain", Operator, Leader).idempotent(),
+];
+
+const GIT_SOURCES: &[Method] = &[
+    rpc("SetGitSource", Operator, Leader).deployer(),
+    rpc("GetGitSource", Operator, Leader).idempotent().deployer(),
+    rpc("ListGitSources", Operator, Manager).viewer(),
+    rpc("RemoveGitSource", Operator, Leader).deployer(),
+    rpc("SyncGitSource", Operator, Leader).deployer(),
+    rpc("SuspendGitSource", Operator, Leader).idempotent().deployer(),
+    rpc("ReviewGitSync", Operator, Leader).deployer(),
+    rpc("WatchGitSync", Operator, Leader).idempotent().deployer(),
+    rpc("ScanGitHostKeys", Operator, Leader).idempotent().deployer().cancel_on_disconnect(),
+    rpc("PollGitSource", Operator, Leader).idempotent(),
 ];
 
 const LOCK: &[Method] = &[rpc("Unlock", LocalOperator, Local)];

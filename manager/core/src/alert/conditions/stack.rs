@@ -9,7 +9,10 @@ impl Scan<'_> {
     pub(super) fn stack(&mut self, stack: &Stack) {
         self.followed_images(stack);
         let Some(rollout) = stack.rollout.as_ref().filter(|_| !stack.removing) else { return };
+        self.defer_to_rollout(stack, rollout);
         let text = match rollout.state() {
+            // The source has its own alert.
+            _ if rollout.is_git_sync() => return,
             // The rejected image has its own alert.
             StackRolloutState::RolledBack if !rollout.images.is_empty() => return,
             StackRolloutState::RolledBack if self.is_recent(rollout.ended_at) => {

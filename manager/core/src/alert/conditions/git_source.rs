@@ -1,0 +1,87 @@
+//! The alerts of a Git source, and their precedence over those of its services.
+
+use std::time::Duration;
+
+use shoal_proto::v1::AlertCondition::{
+    ApprovalRequired, CrashLoop, DeployFailed, JobFailed, OomKill, ServiceDown, ServiceUnhealthy,
+    ServiceUnschedulable, SourceUnreachable, SyncFailed,
+};
+use shoal_proto::v1::{AlertSubject, GitSourceState, StackRollout, StackRolloutState};
+
+use super::{Cause, Scan, subject};
+use crate::store::{GitSource, Stack};
+
+/// How long polls must fail before they raise an alert.
+const UNREACHABLE_GRACE_PERIOD: Duration = Duration::from_secs(600);
+
+impl Scan<'_> {
+    pub(super) fn git_source(&mut self, source: &GitSource) {
+        if source.is_suspended() && source.sync_state() != GitSourceState::Failed {
+            return;
+        }
+        let (status, name) = (&source.status, &source.status.stack);
+        let subject = || AlertSubject { stack: name.clone(), ..subject("stack", source.id, name) };
+        if source.state() == GitSourceState::Unreachable {
+            let text = "cannot read its branch or tag from Git";
+            let step = format!("Find the cause with `ctl stack source inspect {name}`.");
+            self.report(SourceUnreachable, subject(), text, &step).grace_period =
+                UNREACHABLE_GRACE_PERIOD;
+        }
+        let Some(sync) = &status.sync else { return };
+        let commit = sync.commit.as_ref().map_or("", |commit| commit.short_id());
+        match sync.state() {
+            GitSourceState::Synced => {}
+            GitSourceState::Failed if source.is_suspended() && !self.is_recent(sync.updated_at) => {
+            }
+            GitSourceState::Failed => {
+                let outcome = match (sync.rolled_back, sync.rollout_number) {
+                    (true, _) => "was rolled back",
+                    (false, 0) => "is unchanged",
+                    (false, _) => "could not be rolled back",
+                };
+                let text = format!("failed to deploy commit {commit} and {outcome}");
+                let step =
+                    format!("Find the cause with `ctl stack source logs {name}`, then push a fix.");
+                // Viewers read alerts, and an error before the rollout may quote the project.
+                let cause = Cause::withheld(if sync.rollout_number > 0 { &sync.error } else { "" });
+                self.report_failure(SyncFailed, subject(), &text, &cause, &step);
+            }
+            GitSourceState::AwaitingApproval => {
+                self.keep(SyncFailed, source.id);
+                let text = format!("waits for approval of commit {commit}");
+                let step = format!("Review the plan with `ctl stack source approve {name}`.");
+                let cause = Cause::quoted(&sync.consequences.join("; "));
+                self.report_failure(ApprovalRequired, subject(), &text, &cause, &step);
+            }
+            _ => self.keep(SyncFailed, source.id),
+        }
+    }
+
+    /// Holds back new alerts of the services that a rollout has changed, if its result raises one
+    /// alert for all of them.
+    pub(super) fn defer_to_rollout(&mut self, stack: &Stack, rollout: &StackRollout) {
+        let store = self.store;
+        // The first commit of a stack cannot be rolled back, so its failures last.
+        let is_failed_start = rollout.is_git_sync()
+            && (rollout.state(), rollout.previous_revision) == (StackRolloutState::Failed, 0)
+            && self.is_recent(rollout.ended_at);
+        if !rollout.changed || !(rollout.is_guarded() || is_failed_start) {
+            return;
+        }
+        let revision =
+            store.stack_revisions(stack.id).rfind(|one| one.id.number == rollout.revision);
+        let Some(since) = revision.map(|one| one.meta.created_version) else { return };
+        let changed = store.stack_services(stack.id).filter(|service| {
+            store.revisions(service.id).any(|one| one.meta.created_version >= since)
+        });
+        let failures =
+            [CrashLoop, DeployFailed, JobFailed, OomKill, ServiceUnhealthy, ServiceUnschedulable];
+        for service in changed {
+            for condition in failures.into_iter().chain(is_failed_start.then_some(ServiceDown)) {
+                if let Some(problem) = self.problems.get_mut(&(condition, service.id.to_string())) {
+                    problem.is_expected = true;
+                }
+            }
+        }
+    }
+}

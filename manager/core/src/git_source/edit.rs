@@ -1,0 +1,187 @@
+//! Creates and changes sources.
+
+use std::collections::BTreeMap;
+
+use shoal_proto::git_url::{GitScheme, GitUrl};
+use shoal_proto::v1::{self, GitSecrets, GitSourceSpec, GitSyncChoices, SetGitSourceRequest};
+use shoal_proto::{Feature, GitSourceId};
+
+use super::requests::{next_generation, require_grants};
+use super::{Caller, SourceError, validate};
+use crate::access::{Denied, token};
+use crate::clock_random::Context;
+use crate::store::{Changes, GitSource, Meta, Store};
+use crate::upgrade::cluster_protocol;
+
+/// An SSH key pair in OpenSSH format.
+#[derive(Clone, Default)]
+pub struct DeployKey {
+    /// The contents of the key file.
+    pub private: String,
+    /// One line for `authorized_keys`.
+    pub public: String,
+}
+
+/// Returns whether [`set`] needs a new deploy key for `request`.
+#[must_use]
+pub fn needs_deploy_key(store: &Store, request: &SetGitSourceRequest, caller: Caller<'_>) -> bool {
+    let old = store.git_source(&request.stack);
+    let Some(spec) = request.spec.as_ref().or(old.map(|old| &old.spec)) else { return false };
+    // The old key may open other repositories, which a deployer must not read.
+    let is_kept = old.is_some_and(|old| {
+        is_ssh(&old.spec) && (caller.access.is_none() || old.spec.url == spec.url)
+    });
+    is_ssh(spec) && (request.rotate_deploy_key || !is_kept)
+}
+
+fn is_ssh(spec: &GitSourceSpec) -> bool {
+    spec.url.parse::<GitUrl>().is_ok_and(|url| url.scheme == GitScheme::Ssh)
+}
+
+/// Creates or changes a source. `key` must be set if the request [needs one](needs_deploy_key).
+///
+/// # Errors
+/// Fails if the result is invalid, or would give a deployer more than the deployer has.
+pub fn set(
+    store: &Store,
+    request: &SetGitSourceRequest,
+    key: Option<&DeployKey>,
+    caller: Caller<'_>,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> Result<(), SourceError> {
+    if !Feature::GitSources.is_in(cluster_protocol(store)) {
+        return Err(SourceError::OutdatedManagers);
+    }
+    store.check_not_paused()?;
+    validate::stack(&request.stack)?;
+    let old = match store.git_source(&request.stack) {
+        Some(old) => GitSource::clone(old),
+        None if request.spec.is_some() => blank(&request.stack, context),
+        None => return Err(SourceError::Missing(request.stack.clone())),
+    };
+    if request.expected_generation.is_some_and(|expected| expected != old.status.generation)
+        || needs_deploy_key(store, request, caller) != key.is_some()
+    {
+        return Err(SourceError::Stale(request.stack.clone()));
+    }
+    require_grants(store, &old, caller, "changing")?;
+    let mut new = old.clone();
+    set_spec(&mut new, request, caller)?;
+    set_grants(&mut new, request, caller)?;
+    set_secrets(&mut new, request, key)?;
+    let spec = GitSourceSpec { poll_interval: old.spec.poll_interval, ..new.spec.clone() };
+    if request.sync.is_some()
+        || (&spec, &new.secrets, &new.status.grants)
+            != (&old.spec, &old.secrets, &old.status.grants)
+    {
+        next_generation(&mut new, request.sync.as_ref(), context)?;
+    }
+    if request.sync.is_some() {
+        new.status.suspension.clear();
+    }
+    if request.rotate_webhook_secret || new.secrets.webhook_secret.is_empty() {
+        new.secrets.webhook_secret = format!("{:032x}{:032x}", context.bits(), context.bits());
+    }
+    changes.put(context, new);
+    Ok(())
+}
+
+fn blank(stack: &str, context: &mut Context<'_>) -> GitSource {
+    GitSource {
+        id: GitSourceId::from_random(context.bits()),
+        meta: Meta::default(),
+        spec: GitSourceSpec::default(),
+        status: v1::GitSource { stack: stack.to_owned(), ..v1::GitSource::default() },
+        secrets: GitSecrets::default(),
+        owner: None,
+        choices: GitSyncChoices::default(),
+        plan: None,
+        log: String::new(),
+    }
+}
+
+fn set_spec(
+    source: &mut GitSource,
+    request: &SetGitSourceRequest,
+    caller: Caller<'_>,
+) -> Result<(), SourceError> {
+    let Some(new) = &request.spec else { return Ok(()) };
+    validate::spec(new)?;
+    let old = std::mem::replace(&mut source.spec, new.clone());
+    if is_ssh(new) {
+        source.secrets.token.clear();
+    }
+    if !source.secrets.token.is_empty() && request.token.is_none() {
+        let is_safe = match caller.access {
+            Some(_) => (&old.url, &old.ca_pem) == (&new.url, &new.ca_pem),
+            None => old.url.parse::<GitUrl>()?.has_same_server(&new.url.parse()?),
+        };
+        if !is_safe {
+            return Err(SourceError::TokenRedirected);
+        }
+    }
+    if old.url != new.url {
+        source.owner = caller.access.cloned();
+        caller.name.clone_into(&mut source.status.configured_by);
+    }
+    Ok(())
+}
+
+fn set_grants(
+    source: &mut GitSource,
+    request: &SetGitSourceRequest,
+    caller: Caller<'_>,
+) -> Result<(), SourceError> {
+    let mut access = source.access();
+    if let Some(name) = request.remove_grants.iter().find(|one| !access.grants.contains(one)) {
+        return Err(SourceError::NoSuchEntry { kind: "grant", name: name.clone() });
+    }
+    access.grants.retain(|grant| !request.remove_grants.contains(grant));
+    access.grants.extend_from_slice(&request.add_grants);
+    let grants = token::validate(&request.stack, access)?.grants;
+    if caller.access.is_some() && grants != source.status.grants {
+        let subject = "changing the grants of a Git source".to_owned();
+        return Err(Denied::Admin { subject }.into());
+    }
+    source.status.grants = grants;
+    Ok(())
+}
+
+fn set_secrets(
+    source: &mut GitSource,
+    request: &SetGitSourceRequest,
+    key: Option<&DeployKey>,
+) -> Result<(), SourceError> {
+    let (secrets, is_ssh) = (&mut source.secrets, is_ssh(&source.spec));
+    if let Some(token) = &request.token {
+        secrets.token.clone_from(token);
+    }
+    if (is_ssh && !secrets.token.is_empty()) || (!is_ssh && request.rotate_deploy_key) {
+        let expected = "a token for an HTTP(S) URL, and a deploy key for an SSH URL";
+        return Err(SourceError::Invalid { field: "credentials".to_owned(), expected });
+    }
+    if key.is_some() || !is_ssh {
+        let key = key.cloned().unwrap_or_default();
+        (secrets.private_key, source.status.deploy_key) = (key.private, key.public);
+    }
+    update("variable", &mut secrets.variables, &request.set_variables, &request.remove_variables)?;
+    let (set, remove) = (&request.set_secret_files, &request.remove_secret_files);
+    update("secret file", &mut secrets.files, set, remove)?;
+    validate::secrets(secrets, &source.spec.directory)
+}
+
+fn update<T: Clone>(
+    kind: &'static str,
+    entries: &mut BTreeMap<String, T>,
+    set: &BTreeMap<String, T>,
+    remove: &[String],
+) -> Result<(), SourceError> {
+    // Compose files usually write a path as `./NAME`.
+    let key = |name: &String| name.trim_start_matches("./").to_owned();
+    for name in remove.iter().map(key) {
+        entries.remove(&name).ok_or(SourceError::NoSuchEntry { kind, name })?;
+    }
+    entries.extend(set.iter().map(|(name, value)| (key(name), value.clone())));
+    Ok(())
+}

@@ -1,0 +1,53 @@
+//! Errors of the requests that concern a Git source.
+
+use shoal_proto::git_url::GitUrlError;
+
+use crate::access::Denied;
+use crate::access::token::TokenError;
+use crate::store::{Conflict, PausedError};
+
+/// The reason why a request for a Git source, or a deploy of its stack, is refused.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs)] // the messages describe the variants
+pub enum SourceError {
+    #[error("stack {0} has no Git source; add one with \"ctl stack deploy --git URL {0}\"")]
+    Missing(String),
+    #[error("cannot deploy from Git until all managers are upgraded; see \"ctl status\"")]
+    OutdatedManagers,
+    #[error("invalid {field}: expected {expected}")]
+    Invalid { field: String, expected: &'static str },
+    #[error("the source has no {kind} {name:?}")]
+    NoSuchEntry { kind: &'static str, name: String },
+    #[error(
+        "cannot use the stored token with another server, repository or CA; supply a token again, \
+         or remove it"
+    )]
+    TokenRedirected,
+    #[error(
+        "the Git source of stack {stack} is suspended ({reason}); to deploy its newest commit, run \
+         \"ctl stack source resume {stack}\""
+    )]
+    Suspended { stack: String, reason: String },
+    #[error(
+        "stack {0} is deployed from Git, and its next sync would undo this deploy; push the \
+         change, or first run \"ctl stack source suspend {0}\""
+    )]
+    Managed(String),
+    #[error("no commit of stack {0} waits for approval; see \"ctl stack source inspect {0}\"")]
+    NothingToReview(String),
+    #[error(
+        "the Git source of stack {0} has changed in the meantime; see \"ctl stack source inspect \
+         {0}\" and try again"
+    )]
+    Stale(String),
+    #[error(transparent)]
+    Url(#[from] GitUrlError),
+    #[error(transparent)]
+    Grants(#[from] TokenError),
+    #[error(transparent)]
+    Denied(#[from] Denied),
+    #[error(transparent)]
+    Paused(#[from] PausedError),
+    #[error(transparent)]
+    Conflict(#[from] Conflict),
+}

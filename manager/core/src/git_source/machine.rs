@@ -1,0 +1,281 @@
+//! The leader's transitions of a source. Each leaves the source untouched unless something has
+//! changed, so that idle polls write nothing.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime};
+
+use shoal_proto::api::time::{std_duration, system_time};
+use shoal_proto::v1::GitSourceState::{
+    Building, Canceled, Deploying, Failed, Pending, Retrying, Synced,
+};
+use shoal_proto::v1::{
+    GitCommit, GitSync, GitSyncChoices, RunState, StackRollout, StackRolloutState,
+};
+
+use super::{enter, queue};
+use crate::clock_random::Context;
+use crate::orchestrator::{counts, manual_stop};
+use crate::store::{Changes, GitSource, Service, Stack, Store};
+use crate::text::{MAX_NAME_LEN, MAX_TEXT_LEN, truncate};
+
+const DEFAULT_POLL_INTERVAL: Duration = Duration::from_secs(60);
+/// Seconds before each further attempt of a sync. The sync fails when they are used up.
+const RETRY_DELAYS: [u64; 4] = [5, 20, 60, 300];
+
+/// Commit IDs by `HEAD`, `refs/heads/NAME` or `refs/tags/NAME`. Annotated tags are peeled.
+pub type GitRefs = BTreeMap<String, String>;
+
+/// The failure of a poll or a sync. The message must not contain credentials.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum GitError {
+    /// Another attempt may succeed, as after a network error or a concurrent change of the stack.
+    #[error("{0}")]
+    Transient(String),
+    /// The commit or the source's settings are at fault.
+    #[error("{0}")]
+    Permanent(String),
+}
+
+/// The end of a job that fetches, builds and submits a commit.
+#[derive(Debug, Clone, Default)]
+pub struct JobResult {
+    /// The commit's details, if it was fetched.
+    pub commit: Option<GitCommit>,
+    /// Why the job failed.
+    pub error: Option<GitError>,
+    /// The end of the log.
+    pub log: String,
+}
+
+/// What this leader can do for a source's latest sync.
+#[derive(Debug, Clone, Copy)]
+pub enum Job<'a> {
+    /// No job runs, and one may start.
+    Available,
+    /// No job runs, and the leader has too many others.
+    Unavailable,
+    /// The job runs.
+    Running,
+    /// The job has ended.
+    Ended(&'a JobResult),
+}
+
+/// The reason why a sync must not deploy now.
+pub(super) enum Obstacle {
+    /// The stack is in a state that may last.
+    Hold(&'static str),
+    /// Another operation on the stack is about to end.
+    Busy,
+}
+
+/// Returns the time between polls, or `None` if the source is polled only on request.
+#[must_use]
+pub fn poll_interval(source: &GitSource) -> Option<Duration> {
+    let interval = source.spec.poll_interval.as_ref().map_or(DEFAULT_POLL_INTERVAL, std_duration);
+    (!interval.is_zero()).then_some(interval)
+}
+
+/// Returns the commit of a branch or tag. Unlike in Git, a branch takes precedence, so that pushing a
+/// tag cannot bypass the protection of a branch.
+///
+/// # Errors
+/// Fails if the repository has no such reference.
+pub fn resolve(refs: &GitRefs, name: &str) -> Result<String, GitError> {
+    let candidates = match name {
+        "" | "HEAD" => vec!["HEAD".to_owned()],
+        _ if name.starts_with("refs/") => vec![name.to_owned()],
+        _ => vec![format!("refs/heads/{name}"), format!("refs/tags/{name}")],
+    };
+    candidates.iter().find_map(|one| refs.get(one)).cloned().ok_or_else(|| {
+        GitError::Permanent(match name {
+            "" => "the repository has no default branch; name a branch as URL#BRANCH".to_owned(),
+            _ => format!("the repository has no branch or tag {name}"),
+        })
+    })
+}
+
+/// Records the result of a poll that started when the source had `generation`.
+pub fn record_poll(
+    source: &mut GitSource,
+    generation: u64,
+    head: &Result<String, GitError>,
+    context: &Context<'_>,
+) {
+    if generation != source.status.generation || source.is_suspended() {
+        return;
+    }
+    let (is_first, status) = (source.needs_poll(), &mut source.status);
+    status.polled_generation = generation;
+    match head {
+        Ok(head) => {
+            status.head.clone_from(head);
+            status.poll_error.clear();
+            status.unreachable_since = None;
+        }
+        Err(error) => {
+            // Errors often contain a duration, a port or a request ID.
+            let wording = |text: &str| text.replace(|c: char| c.is_ascii_hexdigit(), "");
+            let error = printable(&error.to_string());
+            if is_first || wording(&error) != wording(&status.poll_error) {
+                status.poll_error = error;
+            }
+            status.unreachable_since.get_or_insert(context.stamp());
+        }
+    }
+}
+
+/// Takes the next step for a source. Returns whether to start a job once the source is committed.
+pub fn advance(store: &Store, source: &mut GitSource, job: Job<'_>, context: &Context<'_>) -> bool {
+    let stack = store.stack_by_name(&source.status.stack);
+    if let Job::Ended(result) = job {
+        source.log.clone_from(&result.log);
+        describe_commit(source, result.commit.as_ref());
+    }
+    match source.sync_state() {
+        Building => supervise(store, source, job, context),
+        Deploying => {
+            let rollout = stack.and_then(|stack| Some((stack, stack.rollout.as_ref()?)));
+            if rollout.is_some_and(|(stack, one)| one.is_active() && awaits(source, stack, one)) {
+                return false;
+            }
+            enter(source, Canceled, context);
+        }
+        _ => {}
+    }
+    if source.is_suspended() || source.needs_poll() || source.status.unreachable_since.is_some() {
+        return false;
+    }
+    if !source.has_current_sync() {
+        // A user's choices were for the earlier commit.
+        if source.status.sync.as_ref().is_some_and(|old| old.generation == source.status.generation)
+        {
+            source.choices = GitSyncChoices::default();
+        }
+        let commit = Some(GitCommit { id: source.status.head.clone(), ..GitCommit::default() });
+        queue(source, GitSync { commit, ..GitSync::default() }, context);
+    }
+    if retry_at(source).is_some_and(|at| at <= context.now) {
+        enter(source, Pending, context);
+    }
+    if source.sync_state() != Pending {
+        return false;
+    }
+    source.status.hold.clear();
+    match (obstacle(store, &source.status.stack), job) {
+        (Some(Obstacle::Hold(reason)), _) => reason.clone_into(&mut source.status.hold),
+        (None, Job::Available) => {
+            let sync = enter(source, Building, context);
+            sync.attempts += 1;
+            sync.error.clear();
+        }
+        _ => {}
+    }
+    source.sync_state() == Building
+}
+
+/// Handles a sync that is building.
+fn supervise(store: &Store, source: &mut GitSource, job: Job<'_>, context: &Context<'_>) {
+    if obstacle(store, &source.status.stack).is_some() {
+        let sync = enter(source, Pending, context);
+        sync.attempts = sync.attempts.saturating_sub(1);
+        return;
+    }
+    // A leader change counts as an attempt, because the commit may have caused it.
+    let (next, error) = match job {
+        Job::Running => return,
+        Job::Available | Job::Unavailable => (Pending, "a leader change interrupted the sync"),
+        Job::Ended(result) => match &result.error {
+            Some(GitError::Permanent(error)) => (Failed, error.as_str()),
+            Some(GitError::Transient(error)) => (Retrying, error.as_str()),
+            None => (Failed, "the sync ended without a deploy"),
+        },
+    };
+    let attempts = source.status.sync.as_ref().map_or(0, |sync| sync.attempts as usize);
+    let next = if attempts > RETRY_DELAYS.len() { Failed } else { next };
+    enter(source, next, context).error = printable(error);
+}
+
+/// Returns when the next attempt of a sync is due.
+#[must_use]
+pub fn retry_at(source: &GitSource) -> Option<SystemTime> {
+    let sync = source.status.sync.as_ref().filter(|_| source.state() == Retrying)?;
+    let delay = RETRY_DELAYS.get(sync.attempts.saturating_sub(1) as usize)?;
+    Some(system_time(&sync.updated_at?) + Duration::from_secs(*delay))
+}
+
+pub(super) fn obstacle(store: &Store, name: &str) -> Option<Obstacle> {
+    if store.latest_restore(name).is_some_and(|restore| restore.plan.is_some()) {
+        return Some(Obstacle::Hold("the stack is being restored"));
+    }
+    let stack = store.stack_by_name(name)?;
+    let services = || store.stack_services(stack.id).filter(|service| !service.removing);
+    // Replacing such a rollout would cancel its automatic rollback.
+    let is_guarded = stack.rollout.as_ref().is_some_and(StackRollout::is_guarded);
+    if stack.removing || is_guarded || services().any(|one| one.run.state() == RunState::Restarting)
+    {
+        return Some(Obstacle::Busy);
+    }
+    if stack.cutover.is_some() {
+        return Some(Obstacle::Hold("the stack is being migrated"));
+    }
+    let is_stopped = |one: &Service| manual_stop::is_stopped(store, one);
+    let is_stack_stopped = services().any(|one| is_stopped(one))
+        && services().all(|one| is_stopped(one) || counts(store, one).desired == 0);
+    is_stack_stopped.then_some(Obstacle::Hold("the stack is stopped"))
+}
+
+/// Returns whether the source's sync waits for the result of `rollout`.
+fn awaits(source: &GitSource, stack: &Stack, rollout: &StackRollout) -> bool {
+    source.status.sync.as_ref().is_some_and(|sync| {
+        sync.state() == Deploying
+            && sync.rollout_number == rollout.number
+            && sync.stack_id == stack.id.to_string()
+    })
+}
+
+/// Records the result of a rollout on the sync that has started it, if there is one.
+pub(crate) fn record_rollout(
+    store: &Store,
+    stack: &Stack,
+    rollout: &StackRollout,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
+    let found = store.git_source(&stack.spec.name).filter(|one| awaits(one, stack, rollout));
+    let Some(mut source) = found.map(|one| GitSource::clone(one)) else { return };
+    let services = || rollout.services.iter().filter_map(|one| store.service(one.id.parse().ok()?));
+    if rollout.state() == StackRolloutState::Succeeded {
+        source.status.deployed = enter(&mut source, Synced, context).commit.clone();
+    } else if rollout.state() == StackRolloutState::Failed && services().any(|one| one.is_stopped())
+    {
+        // The commit is not at fault. It is checked again once the stack has started.
+        enter(&mut source, Pending, context).attempts = 0;
+    } else {
+        let sync = enter(&mut source, Failed, context);
+        let undo = rollout.rollback_reasons.iter().map(|one| format!("the rollback failed: {one}"));
+        let reasons: Vec<_> = rollout.reasons.iter().cloned().chain(undo).collect();
+        sync.error = printable(&reasons.join("\n"));
+        sync.rolled_back = rollout.state() == StackRolloutState::RolledBack;
+        // The source raises one alert, also for the services that have rolled themselves back.
+        for service in services().filter(|one| one.update.after_failure) {
+            let mut service = Service::clone(service);
+            service.update.after_failure = false;
+            changes.update(context, service);
+        }
+    }
+    changes.update(context, source);
+}
+
+/// Adds the subject and the author of a fetched commit to the latest sync.
+pub(super) fn describe_commit(source: &mut GitSource, fetched: Option<&GitCommit>) {
+    let line = |text: &str| truncate(text, MAX_NAME_LEN).replace(char::is_control, " ");
+    let commit = source.status.sync.as_mut().and_then(|sync| sync.commit.as_mut());
+    if let Some((commit, fetched)) = commit.zip(fetched) {
+        (commit.subject, commit.author) = (line(&fetched.subject), line(&fetched.author));
+    }
+}
+
+/// Bounds a message that a repository or its server can influence.
+fn printable(text: &str) -> String {
+    truncate(text, MAX_TEXT_LEN).replace(|c: char| c.is_control() && c != '\n', " ")
+}

@@ -1,0 +1,141 @@
+//! Requests to sync, suspend, approve and remove a source.
+
+use std::sync::Arc;
+
+use shoal_proto::v1::{
+    GitSourceState, GitSync, GitSyncChoices, ReviewGitSyncRequest, SyncGitSourceRequest,
+};
+
+use super::{Caller, SourceError, cancel, enter, find, queue, validate};
+use crate::access::{Denied, Policy};
+use crate::clock_random::Context;
+use crate::store::{Change, Changes, GitSource, Key, Object, Store};
+
+/// Checks that a deployer gains nothing by deciding what `source` deploys.
+pub(super) fn require_grants(
+    store: &Store,
+    source: &GitSource,
+    caller: Caller<'_>,
+    action: &str,
+) -> Result<(), Denied> {
+    let Some(access) = caller.access else { return Ok(()) };
+    let subject = format!("{action} a Git source that has more permissions than you");
+    Policy::new(store, access).require_all(&source.status.grants, &subject)
+}
+
+/// Makes the leader poll the source and sync its commit again.
+pub(super) fn next_generation(
+    source: &mut GitSource,
+    choices: Option<&GitSyncChoices>,
+    context: &Context<'_>,
+) -> Result<(), SourceError> {
+    source.choices = choices.cloned().unwrap_or_default();
+    source.status.generation += 1;
+    cancel(source, context);
+    validate::choices(&source.choices)
+}
+
+/// Requests a poll and a sync.
+///
+/// # Errors
+/// Fails if the source is missing or suspended, or the cluster is paused.
+pub fn request_sync(
+    store: &Store,
+    request: &SyncGitSourceRequest,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) -> Result<(), SourceError> {
+    let mut source = GitSource::clone(find(store, &request.stack)?);
+    store.check_not_paused()?;
+    let reason = std::mem::take(&mut source.status.suspension);
+    if !reason.is_empty() && !request.resume {
+        return Err(SourceError::Suspended { stack: request.stack.clone(), reason });
+    }
+    next_generation(&mut source, request.choices.as_ref(), context)?;
+    changes.update(context, source);
+    Ok(())
+}
+
+/// Approves or rejects the sync that waits for approval.
+///
+/// # Errors
+/// Fails if the reviewed sync no longer waits, or a deployer lacks one of the source's grants.
+pub fn review(
+    store: &Store,
+    request: &ReviewGitSyncRequest,
+    caller: Caller<'_>,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) -> Result<(), SourceError> {
+    let mut source = GitSource::clone(find(store, &request.stack)?);
+    if source.sync_number() != request.sync {
+        return Err(SourceError::Stale(request.stack.clone()));
+    }
+    if source.sync_state() != GitSourceState::AwaitingApproval {
+        return Err(SourceError::NothingToReview(request.stack.clone()));
+    }
+    let reviewed_by = caller.name.to_owned();
+    if request.approve {
+        store.check_not_paused()?;
+        require_grants(store, &source, caller, "approving a commit of")?;
+        let reviewed = source.status.sync.clone().unwrap_or_default();
+        queue(&mut source, GitSync { reviewed_by, ..reviewed }, context);
+    } else {
+        enter(&mut source, GitSourceState::Rejected, context).reviewed_by = reviewed_by;
+    }
+    changes.update(context, source);
+    Ok(())
+}
+
+/// Suspends a source. `reason` must not be empty.
+pub fn suspend(source: &GitSource, reason: String, context: &Context<'_>, changes: &mut Changes) {
+    let mut source = source.clone();
+    source.status.suspension = reason;
+    cancel(&mut source, context);
+    changes.update(context, source);
+}
+
+/// Suspends the source of a stack that a user returns to an earlier state, which the next sync would
+/// undo. Returns a warning for the user if the stack has a source.
+pub fn suspend_after_rollback(
+    store: &Store,
+    stack: &str,
+    reason: String,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) -> Option<String> {
+    let mut source = GitSource::clone(store.git_source(stack)?);
+    source.status.deployed = None;
+    if source.sync_state() == GitSourceState::Deploying {
+        enter(&mut source, GitSourceState::Canceled, context);
+    }
+    suspend(&source, reason, context, changes);
+    Some(format!(
+        "syncing from Git is suspended; after you push a fix, run \"ctl stack source resume {stack}\""
+    ))
+}
+
+/// Suspends the sources whose URL was set by a deployer that `changes` removes. That deployer could
+/// otherwise keep deploying by pushing to the repository.
+pub fn suspend_for_revoked_tokens(store: &Store, context: &Context<'_>, changes: &mut Changes) {
+    let revoked = changes.as_slice().iter().filter_map(|change| match change {
+        Change::Delete { key: Key::Token(id), .. } => store.token(*id),
+        _ => None,
+    });
+    let revoked: Vec<_> = revoked.collect();
+    for token in revoked {
+        for source in store.git_sources().filter(|source| source.owner.is_some()) {
+            let user = source.status.configured_by.as_str();
+            if user.strip_prefix("token:").unwrap_or(user) == token.name {
+                suspend(source, format!("{user}, who set the URL, was removed"), context, changes);
+            }
+        }
+    }
+}
+
+/// Deletes the source of the named stack. Returns whether there is one.
+pub fn remove(store: &Store, stack: &str, changes: &mut Changes) -> bool {
+    let Some(source) = store.git_source(stack) else { return false };
+    changes.delete(&Object::GitSource(Arc::clone(source)));
+    true
+}

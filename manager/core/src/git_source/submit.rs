@@ -1,0 +1,186 @@
+//! The leader's part in a deploy of a stack that has a source: it sets the options of a sync, asks
+//! for approval, and records the deploy on the source.
+
+use std::time::Duration;
+
+use prost::Message;
+use shoal_proto::api::time::proto_duration;
+use shoal_proto::stable_hash;
+use shoal_proto::v1::{
+    DeployStackRequest, GitSourceState, RolloutOptions, SecretChoice, StackPlan, StackSpec,
+};
+
+use super::machine::{describe_commit, obstacle};
+use super::{SourceError, consequences, enter};
+use crate::access::Policy;
+use crate::clock_random::Context;
+use crate::deploy::{DeploySummary, keep_rotated_secrets};
+use crate::stack_history::{self, PlanOptions};
+use crate::store::{Changes, GitSource, Store};
+
+const DEFAULT_ROLLOUT_TIMEOUT: Duration = Duration::from_secs(600);
+/// Size in bytes above which a stored plan loses its details.
+const MAX_PLAN_BYTES: usize = 256 << 10;
+
+fn stack_name(request: &DeployStackRequest) -> &str {
+    request.spec.as_ref().map_or("", |spec| &spec.name)
+}
+
+/// Returns the source whose sync has sent `request`, provided that it may still deploy.
+fn syncing(store: &Store, request: &DeployStackRequest) -> Result<GitSource, SourceError> {
+    let name = stack_name(request);
+    let commit = request.source.as_ref().and_then(|source| source.commit.as_ref());
+    let found = store.git_source(name).filter(|source| {
+        (source.sync_number(), source.sync_state()) == (request.git_sync, GitSourceState::Building)
+            && commit.is_some_and(|commit| commit.id == source.status.head)
+            && obstacle(store, name).is_none()
+    });
+    let mut source = GitSource::clone(found.ok_or_else(|| SourceError::Stale(name.to_owned()))?);
+    describe_commit(&mut source, commit);
+    Ok(source)
+}
+
+/// Gives the request of a sync the options of its source. They accept every consequence, which
+/// [`await_approval`] then reviews.
+///
+/// # Errors
+/// Fails unless `user` is the stack's source, and the sync may still deploy.
+pub fn prepare(
+    store: &Store,
+    user: &str,
+    request: &mut DeployStackRequest,
+) -> Result<(), SourceError> {
+    let source = syncing(store, request)?;
+    if user != source.user() {
+        let expected = "0, because only a Git source may set it";
+        return Err(SourceError::Invalid { field: "git_sync".to_owned(), expected });
+    }
+    let (settings, spec) = (&source.spec, request.spec.get_or_insert_default());
+    let files =
+        [&*settings.url, &settings.directory, &settings.compose_files.join("\n")].join("\n");
+    spec.source = format!("git-{:016x}", stable_hash(files));
+    let secrets = match source.choices.secrets() {
+        SecretChoice::Unspecified => replace_only_conflicts(store, spec),
+        choice => choice,
+    };
+    request.set_secrets(secrets);
+    request.prune = settings.prune.unwrap_or(true);
+    request.remove_mirrors = true;
+    request.rollout = Some(RolloutOptions {
+        monitor: settings.monitor,
+        rollback_on_failure: true,
+        timeout: settings.timeout.or(Some(proto_duration(DEFAULT_ROLLOUT_TIMEOUT))),
+    });
+    request.source.get_or_insert_default().commit = source.status.sync.and_then(|sync| sync.commit);
+    Ok(())
+}
+
+/// Makes `spec` replace a secret that was rotated by hand only if the project has changed it too.
+fn replace_only_conflicts(store: &Store, spec: &mut StackSpec) -> SecretChoice {
+    let conflicts = consequences::secret_conflicts(store, spec);
+    if conflicts.is_empty() || keep_rotated_secrets(store, spec, SecretChoice::Keep).is_err() {
+        return SecretChoice::Unspecified;
+    }
+    for declared in &mut spec.payloads {
+        if conflicts.iter().any(|name| declared.own_secret() == Some(name.as_str())) {
+            declared.keep_data = false;
+        }
+    }
+    SecretChoice::Replace
+}
+
+/// Reviews the changes in `deploy`, which a sync has requested. If they need approval, returns the
+/// waiting source to commit in their place.
+///
+/// # Errors
+/// Fails if the sync may no longer deploy, or `deploy` cannot be applied to `store`.
+pub fn await_approval(
+    store: &Store,
+    request: &DeployStackRequest,
+    summary: &DeploySummary,
+    context: &mut Context<'_>,
+    deploy: &Changes,
+) -> Result<Option<GitSource>, SourceError> {
+    let mut source = syncing(store, request)?;
+    let after = stack_history::applied(store, deploy)?;
+    let found = consequences::of_deploy([store, &after], &source, request, summary);
+    let sync = source.status.sync.clone().unwrap_or_default();
+    let is_accepted = match sync.reviewed_by.is_empty() {
+        true => found.is_empty() && !source.spec.require_approval,
+        false => found.iter().all(|one| sync.consequences.contains(one)),
+    };
+    if is_accepted {
+        return Ok(None);
+    }
+    let options =
+        PlanOptions { source: request.source.as_ref(), is_rollback: false, reveal: false };
+    let name = stack_name(request);
+    let planned = stack_history::plan(store, name, options, summary.clone(), context, deploy)?;
+    let plan = planned.plan.unwrap_or_default();
+    if found.is_empty() && plan.changes.is_empty() && summary.updated.is_empty() {
+        return Ok(None);
+    }
+    let sync = enter(&mut source, GitSourceState::AwaitingApproval, context);
+    (sync.consequences, sync.reviewed_by) = (found, String::new());
+    source.plan = Some(bounded(plan));
+    Ok(Some(source))
+}
+
+fn bounded(mut plan: StackPlan) -> StackPlan {
+    if plan.encoded_len() > MAX_PLAN_BYTES {
+        plan.changes.iter_mut().for_each(|change| change.fields.clear());
+        plan.tasks.clear();
+        plan.warnings.push("the plan is too large to list fields and tasks".to_owned());
+    }
+    plan
+}
+
+/// Checks that no source would undo a manual deploy of the named stack.
+///
+/// # Errors
+/// Fails if the stack has a source that is not suspended.
+pub fn check_unmanaged(store: &Store, name: &str) -> Result<(), SourceError> {
+    match store.git_source(name).is_none_or(|source| source.is_suspended()) {
+        true => Ok(()),
+        false => Err(SourceError::Managed(name.to_owned())),
+    }
+}
+
+/// Records the deploy in `changes`, whose rollout has begun, on the stack's source.
+///
+/// # Errors
+/// Fails for a sync that is outdated or lacks approval, and for a manual deploy unless the source is
+/// suspended.
+pub fn record(
+    store: &Store,
+    request: &DeployStackRequest,
+    summary: &DeploySummary,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> Result<(), SourceError> {
+    let name = stack_name(request);
+    if request.git_sync == 0 {
+        check_unmanaged(store, name)?;
+        if let Some(mut source) = store.git_source(name).map(|one| GitSource::clone(one)) {
+            source.status.deployed = None;
+            changes.update(context, source);
+        }
+        return Ok(());
+    }
+    if await_approval(store, request, summary, context, changes)?.is_some() {
+        return Err(SourceError::Stale(name.to_owned()));
+    }
+    let mut source = syncing(store, request)?;
+    if let Some(mut owner) = source.owner.clone() {
+        // Each source has a quota, so a deployer could multiply its own by creating sources.
+        owner.grants.extend_from_slice(&source.status.grants);
+        Policy::new(store, &owner).authorize_usage(changes)?;
+    }
+    let sync = enter(&mut source, GitSourceState::Deploying, context);
+    if let Some(stack) = changes.stack_mut() {
+        (sync.stack_id, sync.revision) = (stack.id.to_string(), stack.revision);
+        sync.rollout_number = stack.rollout.as_ref().map_or(0, |rollout| rollout.number);
+    }
+    changes.update(context, source);
+    Ok(())
+}

@@ -1,0 +1,88 @@
+//! What a deployer can do with a source.
+
+use super::*;
+
+fn access(grants: &[&str]) -> Access {
+    let grants = grants.iter().map(|grant| (*grant).to_owned()).collect();
+    Access { role: v1::UserRole::Deployer.into(), stacks: vec!["*".to_owned()], grants }
+}
+
+fn deployer(access: &Access) -> Caller<'_> {
+    Caller { name: "token:ci", access: Some(access) }
+}
+
+#[test]
+fn deployer_needs_every_grant_of_a_source_to_control_it() {
+    let (mut site, mut request) = (Site::new(), with_url(URL));
+    request.spec.get_or_insert_default().require_approval = true;
+    request.add_grants = access(&["port=80-81", "domain=*.example.com"]).grants;
+    assert!(site.set(deployer(&access(&["host", "domain=*"])), &request).is_err());
+    site.set(ADMIN, &request).unwrap();
+    assert_eq!(site.push("first", &app("1")), AwaitingApproval);
+    for (grants, is_allowed) in [
+        (["port=80", "domain=*"], false),
+        (["port=1-100", "domain=a*.example.com"], false),
+        (["port=1-100", "domain=*.com"], true),
+    ] {
+        let own = access(&grants);
+        assert_eq!(site.clone().set(deployer(&own), &with_url(URL)).is_ok(), is_allowed);
+        assert_eq!(site.clone().review(deployer(&own), 1, true).is_ok(), is_allowed);
+    }
+}
+
+#[test]
+fn credentials_do_not_follow_a_changed_url() {
+    let (mut site, own) = (Site::new(), access(&[]));
+    site.set(ADMIN, &SetGitSourceRequest { token: Some("secret".into()), ..with_url(URL) })
+        .unwrap();
+    let sibling = with_url("https://git.example.com/acme/other.git");
+    assert!(matches!(site.set(deployer(&own), &sibling), Err(SourceError::TokenRedirected)));
+    assert!(site.set(ADMIN, &with_url("http://git.example.com/acme/app.git")).is_err());
+    site.set(ADMIN, &sibling).unwrap();
+    let keys = [(ADMIN, "a"), (ADMIN, "b"), (deployer(&own), "c")].map(|(caller, path)| {
+        let mut request = with_url(&format!("git@example.com:{path}"));
+        request.spec.get_or_insert_default().host_keys = vec!["ssh-ed25519 AAAA".to_owned()];
+        site.set(caller, &request).unwrap();
+        site.source().secrets.private_key.clone()
+    });
+    assert!(keys[0] == keys[1] && keys[1] != keys[2]);
+    assert!(site.source().owner.is_some() && site.source().secrets.token.is_empty());
+}
+
+#[test]
+fn source_of_a_deployer_shares_its_quota_and_ends_with_its_token() {
+    let mut site = Site::new();
+    site.set(deployer(&access(&["quota-tasks=1"])), &with_url("https://example.com/a")).unwrap();
+    site.poll("first");
+    assert!(matches!(site.submit(site.request(&app("1"))), Err(SourceError::Denied(_))));
+    let id = shoal_proto::TokenId::from_bits(1).to_string();
+    let token = Some(v1::ApiToken { id, name: "ci".to_owned(), ..Default::default() });
+    site.cluster
+        .put(store::Token::try_from(v1::StoredToken { token, ..Default::default() }).unwrap());
+    site.cluster.commit(|store, context, changes| {
+        changes.delete(&store::Object::Token(Arc::clone(store.token_by_name("ci").unwrap())));
+        suspend_for_revoked_tokens(store, context, changes);
+    });
+    assert_eq!(site.poll("second"), Suspended);
+}
+
+#[test]
+fn only_the_source_can_submit_its_sync() {
+    let mut site = Site::new();
+    site.poll("first");
+    assert!(
+        submit::prepare(&site.cluster.store, "token:ci", &mut site.request(&app("1"))).is_err()
+    );
+}
+
+#[test]
+fn paths_stay_in_the_repository() {
+    for (directory, file, is_valid) in
+        [("a", "../b", true), ("a", "../../b", false), ("..", "b", false), ("", "/etc/b", false)]
+    {
+        let mut request = with_url(URL);
+        request.spec.get_or_insert_default().directory = directory.to_owned();
+        request.set_secret_files.insert(file.to_owned(), Vec::new());
+        assert_eq!(Site::new().set(ADMIN, &request).is_ok(), is_valid, "{directory} {file}");
+    }
+}

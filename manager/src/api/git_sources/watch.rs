@@ -1,0 +1,74 @@
+//! Streams a source's state and the log of its latest sync.
+
+use std::pin::Pin;
+use std::time::Duration;
+
+use shoal_core::git_source;
+use shoal_proto::v1::GitSourceState::{Building, Deploying, Pending};
+use shoal_proto::v1::{WatchGitSyncRequest, WatchGitSyncResponse};
+use tokio_stream::Stream;
+use tonic::Status;
+
+use crate::api::Api;
+
+/// Interval at which new lines are sent together.
+const BATCH_INTERVAL: Duration = Duration::from_millis(50);
+
+pub(crate) type Responses =
+    Pin<Box<dyn Stream<Item = Result<WatchGitSyncResponse, Status>> + Send>>;
+
+/// What a client has received.
+#[derive(Default)]
+struct Cursor {
+    version: u64,
+    sync_number: u64,
+    log_offset: usize,
+    is_over: bool,
+}
+
+impl Cursor {
+    /// Returns the next response, if anything has changed.
+    fn advance(
+        &mut self,
+        api: &Api,
+        request: &WatchGitSyncRequest,
+    ) -> Result<Option<WatchGitSyncResponse>, Status> {
+        if !api.shared.raft.is_leader() {
+            return Err(Status::unavailable("the leader has changed; try again"));
+        }
+        let store = api.shared.raft.store();
+        let source =
+            git_source::find(&store, &request.stack).map_err(|error| api.source_status(error))?;
+        let is_new =
+            std::mem::replace(&mut self.sync_number, source.sync_number()) != self.sync_number;
+        if is_new {
+            self.log_offset = 0;
+        }
+        let log = match api.git()?.log(source) {
+            _ if request.follow && !source.has_current_sync() => String::new(),
+            Some(log) => log.read(&mut self.log_offset),
+            None if is_new => source.log.clone(),
+            None => String::new(),
+        };
+        let is_active = matches!(source.state(), Pending | Building | Deploying);
+        self.is_over = !request.follow || !is_active || store.is_paused();
+        let is_changed = self.version != source.meta.version || !log.is_empty();
+        self.version = source.meta.version;
+        Ok(is_changed.then(|| WatchGitSyncResponse { source: Some((&**source).into()), log }))
+    }
+}
+
+pub(super) fn stream(api: Api, request: WatchGitSyncRequest) -> Responses {
+    Box::pin(async_stream::try_stream! {
+        let mut cursor = Cursor::default();
+        loop {
+            if let Some(response) = cursor.advance(&api, &request)? {
+                yield response;
+            }
+            if cursor.is_over {
+                return;
+            }
+            tokio::time::sleep(BATCH_INTERVAL).await;
+        }
+    })
+}

@@ -1,0 +1,238 @@
+//! The leader's loop, which runs the polls and jobs and commits their results.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::task::{self, Poll};
+use std::time::Duration;
+
+use shoal_core::git_source::machine::{self, GitError, Job, JobResult};
+use shoal_core::store::{Changes, GitSource, Object, Store};
+use shoal_proto::GitSourceId;
+use shoal_proto::v1::GitSourceState::{Building, Canceled, Deploying, Held, Pending};
+use tokio::task::{AbortHandle, JoinSet};
+
+use super::handle::Shared;
+use super::polls::{Demand, Polls};
+use super::{GitHandle, GitRemote, SyncJob, SyncLog};
+use crate::loops::{Environment, Loop, Now, Step};
+use crate::raft::Commit;
+
+/// Maximum number of syncs that fetch or build at once.
+const MAX_JOBS: usize = 4;
+const MAX_SLEEP: Duration = Duration::from_secs(60);
+
+/// The generation for which a source was polled, and its commit.
+type Head = (u64, Result<String, GitError>);
+
+enum Outcome {
+    Polled { remote: GitRemote, has_succeeded: bool, heads: Vec<(GitSourceId, Head)> },
+    Synced(JobResult),
+}
+
+/// The job of a source. Dropping it cancels the job.
+struct StartedJob {
+    sync_number: u64,
+    task: AbortHandle,
+    result: Option<JobResult>,
+}
+
+impl Drop for StartedJob {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+pub(crate) struct SyncLoop {
+    env: Arc<dyn Environment>,
+    git: GitHandle,
+    polls: Polls,
+    /// The polls and jobs. They are tasks, because they call the API while this loop commits.
+    tasks: JoinSet<Outcome>,
+    /// Results of polls that are not committed yet.
+    heads: BTreeMap<GitSourceId, Head>,
+    jobs: BTreeMap<GitSourceId, StartedJob>,
+    /// The source that is being committed, and whether its job then starts.
+    proposed: Option<(GitSourceId, bool)>,
+    /// Whether a sync depends on the state of its stack.
+    watches_stacks: bool,
+}
+
+impl SyncLoop {
+    pub(crate) fn new(env: &Arc<dyn Environment>, git: GitHandle) -> Self {
+        *git.shared.lock() = Shared::default();
+        Self {
+            env: Arc::clone(env),
+            git,
+            polls: Polls::default(),
+            tasks: JoinSet::new(),
+            heads: BTreeMap::new(),
+            jobs: BTreeMap::new(),
+            proposed: None,
+            watches_stacks: false,
+        }
+    }
+
+    /// Cancels the jobs, and frees the logs, of the syncs that were replaced or removed.
+    fn prune(&mut self, store: &Store) {
+        let current =
+            |id, number| store.git_source_by_id(id).filter(|one| one.sync_number() == number);
+        self.jobs.retain(|id, job| {
+            current(*id, job.sync_number)
+                .is_some_and(|source| !matches!(source.sync_state(), Pending | Canceled))
+        });
+        self.heads.retain(|id, _| store.git_source_by_id(*id).is_some());
+        let mut shared = self.git.shared.lock();
+        shared.logs.retain(|(id, number), _| current(*id, *number).is_some());
+        shared.polled_at.retain(|id, _| store.git_source_by_id(*id).is_some());
+    }
+
+    /// Discards the results that the stored source now reflects.
+    fn consume(&mut self, id: GitSourceId) {
+        self.heads.remove(&id);
+        self.jobs.retain(|other, job| *other != id || job.result.is_none());
+    }
+
+    /// Returns the change to the source that has waited longest for one. One source per step bounds
+    /// the size of a Raft entry.
+    fn advance(&mut self, store: &Store, now: &Now<'_>) -> Changes {
+        let (mut changes, mut sources) = (Changes::default(), Vec::from_iter(store.git_sources()));
+        sources.sort_by_key(|source| source.meta.version);
+        for old in sources {
+            let job = match self.jobs.get(&old.id) {
+                Some(job) => job.result.as_ref().map_or(Job::Running, Job::Ended),
+                None if self.jobs.len() < MAX_JOBS => Job::Available,
+                None => Job::Unavailable,
+            };
+            let head = self.heads.get(&old.id);
+            let is_idle = !is_active(old) && machine::retry_at(old).is_none();
+            if is_idle && head.is_none() && !matches!(job, Job::Ended(_)) {
+                continue;
+            }
+            let mut new = GitSource::clone(old);
+            if let Some((generation, head)) = head {
+                machine::record_poll(&mut new, *generation, head, &now.context);
+            }
+            let starts = machine::advance(store, &mut new, job, &now.context);
+            if new != **old {
+                self.proposed = Some((old.id, starts));
+                changes.update(&now.context, new);
+                break;
+            }
+            self.consume(old.id);
+        }
+        changes
+    }
+
+    /// Starts the polls that are due. Returns the uptime of the next.
+    fn start_polls(&mut self, store: &Store, now: &mut Now<'_>) -> Option<Duration> {
+        let notified = std::mem::take(&mut self.git.shared.lock().requested);
+        let sources = || store.git_sources().filter(|source| !source.is_suspended());
+        let mut demands = BTreeMap::<GitRemote, Demand>::new();
+        for source in sources() {
+            let demand = demands.entry(GitRemote::of(source)).or_default();
+            demand.interval =
+                demand.interval.into_iter().chain(machine::poll_interval(source)).min();
+            demand.is_changed |= source.needs_poll() && !self.heads.contains_key(&source.id);
+            demand.is_notified |= notified.contains(&source.id);
+        }
+        let (due, next) = self.polls.start(&demands, now.uptime, || now.context.bits());
+        for remote in due {
+            let wanted: Vec<_> =
+                sources().filter(|source| GitRemote::of(source) == remote).cloned().collect();
+            let runner = Arc::clone(&self.git.runner);
+            self.tasks.spawn(async move {
+                let refs = runner.list_refs(&remote).await;
+                let heads = wanted.iter().map(|source| {
+                    let refs = refs.as_ref().map_err(GitError::clone);
+                    let head = refs.and_then(|refs| machine::resolve(refs, &source.spec.reference));
+                    (source.id, (source.status.generation, head))
+                });
+                Outcome::Polled { heads: heads.collect(), has_succeeded: refs.is_ok(), remote }
+            });
+        }
+        next
+    }
+
+    fn start_job(&mut self, source: &GitSource, store: &Store) {
+        let (id, sync_number) = (source.id, source.sync_number());
+        let log = self.git.log(source).unwrap_or_else(|| SyncLog::new(&source.secrets));
+        self.git.shared.lock().logs.insert((id, sync_number), log.clone());
+        let own = self.env.raft().status().id;
+        let leader = store.nodes().find(|node| node.raft_id.is_some_and(|id| id.get() == own));
+        let job = SyncJob::new(source, leader.map_or("", |node| &node.spec.name), log.clone());
+        let (runner, env) = (Arc::clone(&self.git.runner), Arc::clone(&self.env));
+        let task = self.tasks.spawn(async move {
+            let error = runner.sync(job).await.err();
+            // The refusal of a commit that waits for approval is not a failure.
+            let state = env.raft().store().git_source_by_id(id).map(|source| source.sync_state());
+            Outcome::Synced(log.finish(error.filter(|_| state == Some(Building))))
+        });
+        self.jobs.insert(id, StartedJob { sync_number, task, result: None });
+    }
+
+    fn collect(&mut self, task: tokio::task::Id, outcome: Outcome) {
+        match outcome {
+            Outcome::Polled { remote, has_succeeded, heads } => {
+                self.polls.finish(&remote, has_succeeded, self.env.uptime());
+                let now = shoal_proto::api::time::timestamp(self.env.now());
+                self.git.shared.lock().polled_at.extend(heads.iter().map(|(id, _)| (*id, now)));
+                self.heads.extend(heads);
+            }
+            Outcome::Synced(result) => {
+                if let Some(job) = self.jobs.values_mut().find(|job| job.task.id() == task) {
+                    job.result = Some(result);
+                }
+            }
+        }
+    }
+}
+
+fn is_active(source: &GitSource) -> bool {
+    matches!(source.state(), Pending | Held | Building | Deploying)
+}
+
+impl Loop for SyncLoop {
+    fn step(&mut self, store: &Store, now: &mut Now<'_>) -> Step {
+        self.proposed = None;
+        self.prune(store);
+        self.watches_stacks = store.git_sources().any(|source| is_active(source));
+        let jobs = self.jobs.len();
+        let changes = self.advance(store, now);
+        // A source that was examined earlier may have been waiting for a job to end.
+        let again = (self.jobs.len() < jobs).then_some(now.uptime);
+        let poll_at = self.start_polls(store, now);
+        let retry_at = store.git_sources().filter_map(|source| machine::retry_at(source)).min();
+        let retry_at = retry_at.map(|at| now.uptime_at(at, MAX_SLEEP));
+        Step::new(changes, [again, poll_at, retry_at].into_iter().flatten().min())
+    }
+
+    fn observe(&mut self, commit: &Commit) -> bool {
+        commit.touches(|object| match object {
+            Object::GitSource(_) => true,
+            Object::Stack(_) | Object::Service(_) | Object::Restore(_) => self.watches_stacks,
+            Object::Task(task) => self.watches_stacks && task.is_suspended(),
+            _ => false,
+        })
+    }
+
+    fn committed(&mut self, commit: Option<&Commit>) {
+        let Some(((id, starts), commit)) = self.proposed.take().zip(commit) else { return };
+        self.consume(id);
+        if let Some(source) = commit.store.git_source_by_id(id).filter(|_| starts) {
+            self.start_job(source, &commit.store);
+        }
+    }
+
+    fn poll_jobs(&mut self, context: &mut task::Context<'_>) -> Poll<()> {
+        let mut is_due = false;
+        while let Poll::Ready(Some(ended)) = self.tasks.poll_join_next_with_id(context) {
+            if let Ok((task, outcome)) = ended {
+                self.collect(task, outcome);
+                is_due = true;
+            }
+        }
+        let mut shared = self.git.shared.lock();
+        shared.waker = Some(context.waker().clone());
+        if is_due || !shared.requested.is_empty() { Poll::Ready(()) } else { Poll::Pending }
+    }
+}
