@@ -7,6 +7,7 @@ pub(super) mod import;
 mod progress;
 pub(super) mod pull;
 pub(super) mod push;
+mod updates;
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
@@ -65,6 +66,9 @@ pub(crate) enum Command {
     Rm(Rm),
     /// Remove unused untagged images
     Prune(Prune),
+    /// List, check and apply new images for the tags that services follow
+    #[command(subcommand)]
+    Updates(updates::Command),
 }
 
 /// Options for `ctl image tag`.
@@ -157,6 +161,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
         Command::Import(args) => import::run(client, *args).await,
         Command::Ls(args) => ls(client, args).await,
         Command::Rm(args) => rm(client, args).await,
+        Command::Updates(command) => updates::run(client, command).await,
         Command::Prune(args) => prune(client, &args).await,
     }
 }

@@ -45,6 +45,14 @@ pub(super) fn page(
         page.list("Image Platforms", image.flat_map(|one| &one.platforms).map(ToString::to_string));
     });
     page.section("Update Config", |page| rollout(page, spec.update.as_ref()));
+    page.section("Image Updates", |page| {
+        let Some(policy) = &spec.image_update else { return };
+        page.field("Mode", policy.mode().name());
+        page.field("Interval", time(policy.interval.as_ref()));
+        page.field("Schedule", &policy.schedule);
+        page.field("Time Zone", &policy.time_zone);
+        page.field("Window", time(policy.window.as_ref()));
+    });
     page.section("Rollback Config", |page| rollout(page, spec.rollback.as_ref()));
     page.section("Restart Policy", |page| restart(page, task));
     let container = task.container();
