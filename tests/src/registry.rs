@@ -90,7 +90,7 @@ impl Registry {
             .arg("serve")
             .arg(&file)
             .stdin(Stdio::null())
-            .stdout(Stdio::null())
+            .stdout(fs::File::create(self.dir.path().join("requests")).unwrap())
             .stderr(log)
             .spawn()
             .unwrap();
@@ -180,6 +180,61 @@ impl Registry {
             },
             "layers": blobs,
         });
+        self.put_manifest(name, tag, &manifest)
+    }
+
+    /// Points a tag at an index that lists one manifest for `architecture`. Returns its digest.
+    #[must_use]
+    pub fn put_index(&self, name: &str, tag: &str, manifest: &str, architecture: &str) -> String {
+        let entry = json!({
+            "mediaType": self.manifest(manifest)["mediaType"],
+            "digest": manifest,
+            "size": fs::metadata(self.blob(manifest)).unwrap().len(),
+            "platform": {"os": "linux", "architecture": architecture},
+        });
+        let kind = "application/vnd.docker.distribution.manifest.list.v2+json";
+        self.put_manifest(name, tag, &json!({"schemaVersion": 2, "mediaType": kind, "manifests": [entry]}))
+    }
+
+    /// Creates a signing key, and returns the path of its public key.
+    #[must_use]
+    pub fn create_signing_key(&self) -> PathBuf {
+        self.shell("openssl ecparam -name prime256v1 -genkey -out key && openssl ec -in key -pubout -out key.pub");
+        self.dir.path().join("key.pub")
+    }
+
+    /// Signs an image in cosign's tag format, with the key from [`Self::create_signing_key`].
+    pub fn sign(&self, name: &str, digest: &str) {
+        let (store, file) = (self.data().join("docker/registry/v2"), self.dir.path().join("payload"));
+        let payload = json!({"critical": {"image": {"docker-manifest-digest": digest}}});
+        fs::write(&file, payload.to_string()).unwrap();
+        let signature = self.shell("openssl dgst -sha256 -sign key payload | base64 -w0");
+        let blob = put(&store, &store.join("repositories").join(name), &file);
+        let mut manifest = self.manifest(digest);
+        manifest["layers"] = json!([{
+            "mediaType": "application/vnd.dev.cosign.simplesigning.v1+json",
+            "digest": blob.digest,
+            "size": blob.size,
+            "annotations": {"dev.cosignproject.cosign/signature": signature},
+        }]);
+        self.put_manifest(name, &format!("{}.sig", digest.replace(':', "-")), &manifest);
+    }
+
+    fn shell(&self, script: &str) -> String {
+        let output = Command::new("sh").args(["-c", script]).current_dir(&self.dir).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// Returns the access log of the latest server.
+    #[must_use]
+    pub fn requests(&self) -> String {
+        fs::read_to_string(self.dir.path().join("requests")).unwrap()
+    }
+
+    fn put_manifest(&self, name: &str, tag: &str, manifest: &Value) -> String {
+        let (store, file) = (self.data().join("docker/registry/v2"), self.dir.path().join("document"));
+        let repository = store.join("repositories").join(name);
         fs::write(&file, manifest.to_string()).unwrap();
         let manifest = put(&store, &repository, &file);
         let hex = manifest.digest.trim_start_matches("sha256:");

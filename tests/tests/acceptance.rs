@@ -23,6 +23,7 @@ mod git_fetch;
 mod grpcurl;
 mod host_path_backups;
 mod hosts;
+mod image_updates;
 mod ingress_backends;
 mod ingress_updates;
 mod laptop;

@@ -9,3 +9,4 @@ pub(crate) mod registry_auth;
 mod repair;
 pub(crate) mod replication;
 mod save_load;
+pub(crate) mod updates;

@@ -66,7 +66,7 @@ fn describe(store: &Store, service: &Service, now: SystemTime) -> Option<ImageUp
             let group = group(store, stack, service, |one| is_due(store, one, now));
             hold::automatic(store, stack, &group)
                 .err()
-                .map(|hold| hold.to_string())
+                .map(|hold| format!("waiting, because {hold}"))
                 .unwrap_or_default()
         }
         _ => String::new(),

@@ -94,6 +94,21 @@ fn allowlist_names_only_existing_fields() {
 }
 
 #[test]
+fn deployer_cannot_feed_an_image_to_a_privileged_service() {
+    let mut cluster = ownership::cluster_at(shoal_proto::PROTOCOL_VERSION);
+    let mut spec = stack_spec("a", &["web"]);
+    let web = container(&mut spec, "web");
+    (web.image, web.privileged) = ("cluster/a-web:1@sha256:1".to_owned(), true);
+    deploy_as_admin(&mut cluster, spec.clone());
+    let push = |store: &Store| verdict(Policy::new(store, &deployer(&[])).check_tag("cluster/a-web:1"));
+    assert_eq!(push(&cluster.store), "ok");
+    declared(&mut spec, "web").image_update.get_or_insert_default().set_mode(v1::ImageUpdateMode::Auto);
+    assert_needs(&mut cluster, &spec, "host");
+    deploy_as_admin(&mut cluster, spec);
+    assert_eq!(push(&cluster.store), "image=cluster/a-web");
+}
+
+#[test]
 fn no_grant_opens_a_service_with_the_docker_socket() {
     for source in ["/var/run/docker.sock", shoal_proto::spec::docker_socket::VIEWER_SOURCE] {
         let (mut cluster, plain) = (Cluster::default(), stack_spec("a", &["web"]));

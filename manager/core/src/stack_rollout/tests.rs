@@ -1,6 +1,7 @@
 //! Deploys and rolls back a database, a migration and two web replicas. A new leader takes every
 //! step, and every step checks that both web replicas serve.
 
+mod image_updates;
 mod protections;
 
 use std::sync::Arc;
@@ -188,7 +189,8 @@ impl Site {
     /// Returns the agent's next report. A migration takes five seconds.
     fn advance(&mut self, task: &Task) -> Option<Change> {
         let mut status = task.status.clone();
-        let (is_broken, is_migration) = (image(task) == self.broken, image(task).starts_with('m'));
+        let is_broken = image(task) == self.broken;
+let is_migration = &*self.cluster.store.service(task.service)?.short_name == "migrate";
         let is_due = system_time(&status.since?) + Duration::from_secs(5) <= self.cluster.now;
         let state = match task.state() {
             state if state.is_terminal() || task.node.is_none() => return None,
