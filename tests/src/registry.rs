@@ -193,7 +193,11 @@ impl Registry {
             "platform": {"os": "linux", "architecture": architecture},
         });
         let kind = "application/vnd.docker.distribution.manifest.list.v2+json";
-        self.put_manifest(name, tag, &json!({"schemaVersion": 2, "mediaType": kind, "manifests": [entry]}))
+        self.put_manifest(
+            name,
+            tag,
+            &json!({"schemaVersion": 2, "mediaType": kind, "manifests": [entry]}),
+        )
     }
 
     /// Creates a signing key, and returns the path of its public key.
@@ -205,7 +209,8 @@ impl Registry {
 
     /// Signs an image in cosign's tag format, with the key from [`Self::create_signing_key`].
     pub fn sign(&self, name: &str, digest: &str) {
-        let (store, file) = (self.data().join("docker/registry/v2"), self.dir.path().join("payload"));
+        let (store, file) =
+            (self.data().join("docker/registry/v2"), self.dir.path().join("payload"));
         let payload = json!({"critical": {"image": {"docker-manifest-digest": digest}}});
         fs::write(&file, payload.to_string()).unwrap();
         let signature = self.shell("openssl dgst -sha256 -sign key payload | base64 -w0");
@@ -221,7 +226,8 @@ impl Registry {
     }
 
     fn shell(&self, script: &str) -> String {
-        let output = Command::new("sh").args(["-c", script]).current_dir(&self.dir).output().unwrap();
+        let output =
+            Command::new("sh").args(["-c", script]).current_dir(&self.dir).output().unwrap();
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stdout).unwrap()
     }
@@ -233,7 +239,8 @@ impl Registry {
     }
 
     fn put_manifest(&self, name: &str, tag: &str, manifest: &Value) -> String {
-        let (store, file) = (self.data().join("docker/registry/v2"), self.dir.path().join("document"));
+        let (store, file) =
+            (self.data().join("docker/registry/v2"), self.dir.path().join("document"));
         let repository = store.join("repositories").join(name);
         fs::write(&file, manifest.to_string()).unwrap();
         let manifest = put(&store, &repository, &file);

@@ -1,14 +1,16 @@
 //! Automatic image updates on three managers, from a real registry and under load.
 
 use shoal_tests::traffic_generator::{Client, ClientMode};
-use shoal_tests::{Agent, BrowserLab, HttpReceiver, Registry, TestCluster, serial_guard, skip, until};
+use shoal_tests::{
+    Agent, BrowserLab, HttpReceiver, Registry, TestCluster, serial_guard, skip, until,
+};
 
 use crate::image::updates::push;
 
-const REGISTRY: &str = "192.0.2.9:5998";
+const REGISTRY: &str = "192.0.2.19:5998";
 const COMPOSE: &str = r#"
 x-app: &app
-  image: 192.0.2.9:5998/app:1
+  image: 192.0.2.19:5998/app:1
   x-shoal-image-update: {mode: auto, interval: 5s}
 services:
   migrate:
@@ -40,7 +42,8 @@ fn new_image_updates_and_a_broken_one_is_rolled_back_once() {
     }
     let config = format!("[registries.{REGISTRY:?}]\nhttp = true\n");
     let mut cluster = TestCluster::start_prepared(3, 0, &[], |agent| agent.write_config(&config));
-    let (outside, mut registry, hook) = (cluster.switch.host(9), Registry::new(), HttpReceiver::default());
+    let (outside, mut registry, hook) =
+        (cluster.switch.host(9), Registry::new(), HttpReceiver::default());
     assert_eq!(registry.serve_external(&outside), REGISTRY);
     cluster.managers.iter().for_each(|agent| hook.listen(&agent.host, 9000));
     let leader = cluster.leader(&cluster.managers[0]).unwrap();
@@ -66,7 +69,8 @@ fn new_image_updates_and_a_broken_one_is_rolled_back_once() {
     let history = agent.must(&["stack", "history", "shop", "--format", "{{.Origin}}"]);
     assert_eq!(history, "deployed\nimage update\nfailed deploy\nrolled back to revision 2\n");
     let sent = hook.requests("/hook");
-    let alerts: Vec<_> = sent.iter().flat_map(|one| one.json()["alerts"].as_array().unwrap().clone()).collect();
+    let alerts: Vec<_> =
+        sent.iter().flat_map(|one| one.json()["alerts"].as_array().unwrap().clone()).collect();
     assert!(alerts.len() == 1 && alerts[0]["condition"] == "image_update_failed", "{alerts:#?}");
 
     let third = push(&registry, "three");
@@ -81,7 +85,9 @@ fn new_image_updates_and_a_broken_one_is_rolled_back_once() {
 #[ignore = "make acceptance"]
 fn dashboard_applies_an_image_from_the_cluster_registry() {
     let _turn = serial_guard();
-    if !skip() && let Some(lab) = BrowserLab::start(1) {
+    if !skip()
+        && let Some(lab) = BrowserLab::start(1)
+    {
         lab.run("control_panel.ts", &["image_updates"]);
     }
 }

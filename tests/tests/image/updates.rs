@@ -15,7 +15,8 @@ pub(crate) fn push(registry: &Registry, version: &str) -> String {
     }
     let packed = Command::new("tar").arg("-cf").arg(&layer).arg("-C").arg(root).arg(".").status();
     assert!(packed.unwrap().success());
-    let script = format!("[ {version} != broken ] && echo {version} >/index.html && exec httpd -f -h /");
+    let script =
+        format!("[ {version} != broken ] && echo {version} >/index.html && exec httpd -f -h /");
     registry.put("app", "1", &[layer], &json!({"Cmd": ["sh", "-c", script]}))
 }
 
@@ -29,7 +30,8 @@ fn only_a_different_and_signed_image_is_announced_and_applied() {
     if skip() || shoal_prereq::lacks_program("docker-registry") {
         return;
     }
-    let (mut agent, mut registry, hook) = (Agent::prepare(), Registry::new(), HttpReceiver::default());
+    let (mut agent, mut registry, hook) =
+        (Agent::prepare(), Registry::new(), HttpReceiver::default());
     let (address, key) = (registry.address(), registry.create_signing_key());
     agent.write_config(&format!("[signatures]\n{address:?} = [\"{}\"]\n", key.display()));
     agent.restart();

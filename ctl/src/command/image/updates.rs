@@ -90,8 +90,10 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
 
 async fn apply(client: &mut Client, args: Apply) -> anyhow::Result<ExitCode> {
     let Apply { service, retry, detach, quiet } = args;
-    let request = ApplyImageUpdateRequest { service: service.clone(), digest: String::new(), retry };
-    let Some(deployed) = client.stacks.apply_image_update(request).await?.into_inner().deployed else {
+    let request =
+        ApplyImageUpdateRequest { service: service.clone(), digest: String::new(), retry };
+    let Some(deployed) = client.stacks.apply_image_update(request).await?.into_inner().deployed
+    else {
         output::line(format!("Service {service} is up to date"))?;
         return Ok(ExitCode::SUCCESS);
     };

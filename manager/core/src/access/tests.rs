@@ -100,9 +100,13 @@ fn deployer_cannot_feed_an_image_to_a_privileged_service() {
     let web = container(&mut spec, "web");
     (web.image, web.privileged) = ("cluster/a-web:1@sha256:1".to_owned(), true);
     deploy_as_admin(&mut cluster, spec.clone());
-    let push = |store: &Store| verdict(Policy::new(store, &deployer(&[])).check_tag("cluster/a-web:1"));
+    let push =
+        |store: &Store| verdict(Policy::new(store, &deployer(&[])).check_tag("cluster/a-web:1"));
     assert_eq!(push(&cluster.store), "ok");
-    declared(&mut spec, "web").image_update.get_or_insert_default().set_mode(v1::ImageUpdateMode::Auto);
+    declared(&mut spec, "web")
+        .image_update
+        .get_or_insert_default()
+        .set_mode(v1::ImageUpdateMode::Auto);
     assert_needs(&mut cluster, &spec, "host");
     deploy_as_admin(&mut cluster, spec);
     assert_eq!(push(&cluster.store), "image=cluster/a-web");

@@ -190,7 +190,7 @@ impl Site {
     fn advance(&mut self, task: &Task) -> Option<Change> {
         let mut status = task.status.clone();
         let is_broken = image(task) == self.broken;
-let is_migration = &*self.cluster.store.service(task.service)?.short_name == "migrate";
+        let is_migration = &*self.cluster.store.service(task.service)?.short_name == "migrate";
         let is_due = system_time(&status.since?) + Duration::from_secs(5) <= self.cluster.now;
         let state = match task.state() {
             state if state.is_terminal() || task.node.is_none() => return None,

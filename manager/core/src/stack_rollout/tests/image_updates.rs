@@ -22,7 +22,8 @@ fn following(mut spec: StackSpec, digest: &str, policy: &ImageUpdatePolicy) -> S
         container(service).image = format!("app:1@{digest}");
         service.image_update = Some(policy.clone());
     }
-    declared(&mut spec, "web").update.get_or_insert_default().monitor = Some(proto_duration(Duration::from_secs(2)));
+    declared(&mut spec, "web").update.get_or_insert_default().monitor =
+        Some(proto_duration(Duration::from_secs(2)));
     spec
 }
 
@@ -48,7 +49,8 @@ impl Site {
             events += self.cluster.apply(changes).len();
             poller.finish(&check, outcome, Duration::ZERO, 0);
         }
-        let changes = self.cluster.with(|store, context| poller.start_update(store, Duration::ZERO, context));
+        let changes =
+            self.cluster.with(|store, context| poller.start_update(store, Duration::ZERO, context));
         events + self.cluster.apply(changes.into_vec()).len() > 0
     }
 
@@ -150,7 +152,9 @@ fn no_way_back_is_undone_by_the_next_check() {
         });
     };
     let as_in_a_restore: fn(&mut Site) = |site| _ = site.deploy(&following(app(1), "a", &auto()));
-    for (go_back, deployed) in [(of_stack, "app:1@a"), (of_service, "app:1@a"), (as_in_a_restore, "app:1@b")] {
+    for (go_back, deployed) in
+        [(of_stack, "app:1@a"), (of_service, "app:1@a"), (as_in_a_restore, "app:1@b")]
+    {
         let mut site = Site::following(&auto());
         site.push("b");
         go_back(&mut site);

@@ -12,6 +12,7 @@ import { Empty, Loaded, MissingNodes } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
 import { Time } from "@/ui/text";
 import { usageInterval } from "@/views/usage/polling";
+import { ImageUpdates } from "./ImageUpdates";
 import { PruneDialog } from "./PruneDialog";
 
 const MAX_NODE_NAMES = 4;
@@ -78,6 +79,7 @@ export function ImagesPage() {
         )
       }
     >
+      <ImageUpdates />
       <Card>
         <Loaded query={query}>
           {({ images, nodeErrors }) => (

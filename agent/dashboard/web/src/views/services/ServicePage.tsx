@@ -12,6 +12,7 @@ import { Message, Time } from "@/ui/text";
 import { AlertNotices } from "@/views/alerts/AlertList";
 import { JobRuns } from "@/views/alerts/archive";
 import { EventTable } from "@/views/events/EventTable";
+import { ImageUpdates } from "@/views/images/ImageUpdates";
 import { RouteCard } from "@/views/ingress/RouteTable";
 import { LogViewer } from "@/views/logs/LogViewer";
 import { LazyServiceForms } from "@/views/source/forms";
@@ -38,6 +39,7 @@ export function ServicePage({ name, tab }: { name: string; tab?: string }) {
       <TaskProblems tasks={tasks.filter(isCurrent)} />
       <ServiceSummaryCard service={service} />
       <TaskTable tasks={tasks} />
+      <ImageUpdates stack={stack} service={name} />
       {Boolean(service.spec?.routes.length) && <RouteCard stack={stack} service={name} />}
       <UsageCharts service={name} />
     </>

@@ -14,6 +14,7 @@ import { Notice } from "@/ui/states";
 import { Tabs } from "@/ui/Tabs";
 import { Rollout } from "@/views/deploy/Rollout";
 import { EventTable } from "@/views/events/EventTable";
+import { ImageUpdates } from "@/views/images/ImageUpdates";
 import { RequestedRouteCheck } from "@/views/ingress/actions";
 import { RouteCard } from "@/views/ingress/RouteTable";
 import { LogViewer } from "@/views/logs/LogViewer";
@@ -83,6 +84,7 @@ export function StackPage({ name, tab }: { name: string; tab?: string }) {
       <Card title="Services">
         <ServiceTable services={services} />
       </Card>
+      <ImageUpdates stack={name} />
       <DependencyGraph services={services} />
       {services.some(({ spec }) => spec?.routes.length) && <RouteCard stack={name} />}
       <Reservations stack={stack} />

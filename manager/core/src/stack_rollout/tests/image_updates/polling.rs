@@ -10,7 +10,11 @@ use crate::image_policy;
 const MINUTE: Duration = Duration::from_secs(60);
 
 fn scheduled(schedule: &str) -> ImageUpdatePolicy {
-    ImageUpdatePolicy { schedule: schedule.to_owned(), time_zone: "Europe/Berlin".to_owned(), ..auto() }
+    ImageUpdatePolicy {
+        schedule: schedule.to_owned(),
+        time_zone: "Europe/Berlin".to_owned(),
+        ..auto()
+    }
 }
 
 #[test]
@@ -42,13 +46,18 @@ fn tag_is_checked_once_per_interval_and_login() {
 
 #[test]
 fn each_new_image_is_announced_once() {
-    let mut site = Site::following(&ImageUpdatePolicy { mode: ImageUpdateMode::Notify.into(), ..auto() });
+    let mut site =
+        Site::following(&ImageUpdatePolicy { mode: ImageUpdateMode::Notify.into(), ..auto() });
     let request = CreateNotifierRequest { name: "ops".to_owned(), ..Default::default() };
-    site.cluster.commit(|store, context, changes| notifier::create(store, &request, context, changes).unwrap());
+    site.cluster.commit(|store, context, changes| {
+        notifier::create(store, &request, context, changes).unwrap()
+    });
     site.poll(&resolved("attested", &["a"]));
     assert_eq!(site.listed().0, ImageUpdateState::Current);
     let outage = CheckOutcome::Failed("down".to_owned());
-    for outcome in [resolved("b", &[]), outage, resolved("b", &[]), resolved("b2", &["b"]), resolved("c", &[])] {
+    for outcome in
+        [resolved("b", &[]), outage, resolved("b", &[]), resolved("b2", &["b"]), resolved("c", &[])]
+    {
         assert!(site.poll(&outcome) && !site.poll(&outcome), "{outcome:?}");
     }
     let store = &site.cluster.store;

@@ -1,0 +1,18 @@
+import { cluster, stackNameOf } from "@/state/cluster";
+import { lazy } from "@/ui/lazy";
+
+const ImageUpdateCard = lazy(async () => (await import("./ImageUpdateCard")).ImageUpdateCard);
+
+/** Shows the services that follow their tags, if there are any. Both filters are optional. */
+export function ImageUpdates({ stack = "", service = "" }: { stack?: string; service?: string }) {
+  const followers = cluster.services.all.filter(
+    (one) =>
+      one.spec?.imageUpdate &&
+      (!stack || stackNameOf(one) === stack) &&
+      (!service || one.spec.name === service),
+  );
+  if (followers.length === 0) return null;
+  const versions = followers.flatMap((one) => [one, cluster.stacks.get(one.stackId)]);
+  const version = versions.map((one) => one?.meta?.version).join();
+  return <ImageUpdateCard stack={stack} service={service} version={version} />;
+}
