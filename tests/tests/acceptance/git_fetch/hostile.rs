@@ -73,7 +73,7 @@ fn endless_responses_are_cut_off_and_a_crash_leaves_nothing() {
 
     assert_output(deploy(agent, &url("silent-object"), &["--detach"]), 0, "");
     until("the fetch hangs", &requests, |log| log.contains("/silent-object/objects"));
-    agent.kill("KILL");
+    agent.kill("-9");
     until("git is killed", &requests, |log| log.contains("disconnected"));
     agent.restart();
     until("the fetch is repeated", &requests, |log| {
