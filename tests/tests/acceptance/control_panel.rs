@@ -75,7 +75,12 @@ fn private_registry(agent: &Agent) -> Registry {
 #[test]
 #[ignore = "make acceptance"]
 fn team_tasks_need_no_terminal() {
-    with_lab(|lab| lab.run(SCRIPT, &["team"]));
+    with_lab(|lab| {
+        lab.cluster.managers[0].must(&["node", "promote", "w1", "w2"]);
+        let other = lab.cluster.workers[0].api_url();
+        let env = [("TEST_OTHER_URL", other.as_str()), ("TEST_ADDRESS", lab.host.address())];
+        lab.run_with(SCRIPT, &["team"], &env);
+    });
 }
 
 #[test]

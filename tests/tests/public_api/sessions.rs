@@ -19,9 +19,13 @@ pub(crate) struct Browser<'a> {
 impl<'a> Browser<'a> {
     /// Logs in with `token`, or returns the response that refuses it.
     pub(crate) fn log_in(host: &'a Host, agent: &Agent, token: &str) -> Result<Self, String> {
+        Self::start_session(host, agent, &json!({ "token": token }))
+    }
+
+    fn start_session(host: &'a Host, agent: &Agent, proof: &Value) -> Result<Self, String> {
         let mut curl =
             Self { host, cookie: String::new(), key: String::new() }.curl(agent, "login");
-        let response = Output::of(curl.args(["-d", &json!({ "token": token }).to_string()])).stdout;
+        let response = Output::of(curl.args(["-d", &proof.to_string()])).stdout;
         let cookie = response.lines().find_map(|line| line.strip_prefix("set-cookie: "));
         let Some(cookie) = cookie else { return Err(response) };
         let body: Value = serde_json::from_str(response.lines().last().unwrap()).unwrap();
@@ -177,4 +181,50 @@ fn sessions_end_on_every_manager_and_events_name_the_client() {
     [&local, &other].into_iter().for_each(|session| session.expect_rejected(follower));
     cluster.managers[index].restart();
     other.expect_rejected(&cluster.managers[index]);
+}
+
+#[test]
+fn link_enrolls_one_browser_whose_user_manages_only_their_own_sessions() {
+    let _turn = serial_guard();
+    if skip() {
+        return;
+    }
+    let cluster = TestCluster::with_api(2, 0);
+    let client = cluster.switch.host(9);
+    let index = cluster.leader(&cluster.managers[0]).unwrap();
+    let (leader, follower) = (&cluster.managers[index], &cluster.managers[1 - index]);
+    let invite = |name: &str| leader.ctl(&["user", "invite", name, "--role", "viewer"]);
+    let redeem = |agent: &Agent, link: &str| {
+        let code = link.trim().split_once('#').unwrap().1;
+        Browser::start_session(&client, agent, &json!({ "link": code }))
+    };
+    assert!(invite("ann").stderr.contains("ctl dashboard publish"));
+    leader.must(&["cluster", "update", "--dashboard-url", &follower.api_url()]);
+    let link = invite("ann").stdout;
+    assert!(link.starts_with(&follower.api_url()), "{link}");
+    let ann = redeem(follower, &link).unwrap();
+    assert!(redeem(leader, &link).is_err());
+    let bob = redeem(leader, &invite("bob").stdout).unwrap();
+    assert_eq!(leader.must(&["token", "ls", "-q"]), "");
+
+    let as_ann = |args: &[&str]| follower.ctl_with_token(&ann.credential(), args);
+    for command in ["link", "sessions", "logout", "rm"] {
+        assert!(as_ann(&["user", command, "bob"]).stderr.contains("permission denied"));
+    }
+    let phone = redeem(leader, &as_ann(&["user", "link"]).stdout).unwrap();
+    let own = as_ann(&["user", "sessions", "--format", "{{.User}} {{.Current}}"]).stdout;
+    assert_eq!(own, "user:ann true\nuser:ann false\n");
+
+    leader.must(&["user", "update", "ann", "--role", "deployer", "--stack-add", "shop"]);
+    until("the role applies", || ann.who_am_i(follower), |text| text.contains("shop"));
+    let streams = [phone.watch(leader), bob.watch(follower)];
+    let unused = as_ann(&["user", "link"]).stdout;
+    assert_eq!(as_ann(&["user", "logout", "ann"]).code, 0);
+    leader.must(&["user", "rm", "bob"]);
+    streams.into_iter().for_each(expect_unauthenticated);
+    assert!(redeem(leader, &unused).is_err());
+    let events = leader.must(&["events", "--since", "1h", "--until", "0s"]);
+    for event in ["user create", "user update", "api link (name=user:ann, by=user:ann"] {
+        assert!(events.contains(event), "{events}");
+    }
 }

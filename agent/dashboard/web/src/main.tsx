@@ -1,6 +1,6 @@
 import { render } from "preact";
-import { redeemLoginLink } from "@/api/session";
+import { logInFromUrl } from "@/api/session";
 import { App } from "@/shell/App";
 
-addEventListener("hashchange", redeemLoginLink);
-redeemLoginLink().then(() => render(<App />, document.body));
+addEventListener("hashchange", logInFromUrl);
+logInFromUrl().then(() => render(<App />, document.body));

@@ -19,6 +19,7 @@ import {
   Stacks,
   Stats,
   Tokens,
+  Users,
   Volumes,
 } from "@/generated";
 import { checkSession, sessionKey } from "./session";
@@ -58,6 +59,7 @@ export const api = {
   stacks: createClient(Stacks, transport),
   stats: createClient(Stats, transport),
   tokens: createClient(Tokens, transport),
+  users: createClient(Users, transport),
   volumes: createClient(Volumes, transport),
 };
 

@@ -92,7 +92,11 @@ const COMMANDS: [pattern: string, view: (name?: string) => View, button?: string
   ["dashboard publish NAME", page("Ingress"), "Publish"],
   ["secret create", page("Secrets"), "Create secret"],
   ["secret update", page("Secrets"), "Replace"],
-  ["token ls|token update .*", page("Tokens")],
+  ["token ls", page("Tokens")],
+  ["token update .*", page("Tokens"), "Edit"],
+  ["user update .*", page("Team"), "Edit"],
+  ["user link NAME", page("Team"), "New link"],
+  ["oidc show", page("SSO", "/team/sso")],
 ];
 
 /** An optional name. A placeholder in capitals, such as NODE, is not captured. */

@@ -4,11 +4,12 @@ import { useLocation } from "wouter-preact";
 import { api } from "@/api/client";
 import { errorMessage } from "@/api/errors";
 import { useAbortableEffect, useQuery } from "@/api/hooks";
-import { sessionKey } from "@/api/session";
-import { user } from "@/state/user";
+import { renewCookie, sessionKey } from "@/api/session";
+import { isEnrolled, user } from "@/state/user";
 import { connection, watchCluster } from "@/state/watch";
 import { Card } from "@/ui/Card";
 import { DialogHost } from "@/ui/Dialog";
+import { lazy } from "@/ui/lazy";
 import { Loaded, Loading, Notice } from "@/ui/states";
 import { Toasts } from "@/ui/Toasts";
 import { LoginPage } from "./LoginPage";
@@ -16,8 +17,17 @@ import { Routes } from "./Routes";
 import { Sidebar } from "./Sidebar";
 import { Topbar } from "./Topbar";
 
+/** A change of role also interrupts the watch, which reloads the identity sooner. */
+const IDENTITY_INTERVAL_MS = 60_000;
+
+const LinkPage = lazy(async () => (await import("@/views/login/LinkPage")).LinkPage);
+const CtlPage = lazy(async () => (await import("@/views/login/CtlPage")).CtlPage);
+
 export function App() {
-  return sessionKey.value ? <Shell key={sessionKey.value} /> : <LoginPage />;
+  const [path] = useLocation();
+  if (path === "/login/link") return <LinkPage />;
+  if (!sessionKey.value) return <LoginPage />;
+  return path === "/login/ctl" ? <CtlPage /> : <Shell key={sessionKey.value} />;
 }
 
 function Shell() {
@@ -28,7 +38,10 @@ function Shell() {
   const identity = useQuery(async (options) => {
     user.value = await api.tokens.whoAmI({}, options);
     return true;
-  }, []);
+  }, [], { intervalMs: IDENTITY_INTERVAL_MS, version: Boolean(lost) });
+  useEffect(() => {
+ if (identity.data && isEnrolled()) renewCookie();
+ }, [identity.data]);
   useAbortableEffect(watchCluster, []);
 
   useLayoutEffect(() => {

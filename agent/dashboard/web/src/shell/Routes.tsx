@@ -25,6 +25,8 @@ const NodesPage = lazy(async () => (await import("@/views/nodes/NodesPage")).Nod
 const RegistriesPage = lazy(
   async () => (await import("@/views/registries/RegistriesPage")).RegistriesPage,
 );
+const TeamPage = lazy(async () => (await import("@/views/team/TeamPage")).TeamPage);
+const AccountPage = lazy(async () => (await import("@/views/team/AccountPage")).AccountPage);
 
 const BackupsPage = lazy(async () => (await import("@/views/backups/BackupsPage")).BackupsPage);
 const FilesPage = lazy(async () => (await import("@/views/volumes/FilesPage")).FilesPage);
@@ -70,6 +72,8 @@ export function Routes() {
       {isAdmin() && <Route path="/registries" component={RegistriesPage} />}
       <Route path="/secrets" component={SecretsPage} />
       <Route path="/configs" component={ConfigsPage} />
+<Route path="/account" component={AccountPage} />
+{isAdmin() && <Route path="/team/:tab?">{(params) => <TeamPage {...params} />}</Route>}
       {isAdmin() && <Route path="/tokens" component={TokensPage} />}
       <Route>
         <NotFound what="This page" />

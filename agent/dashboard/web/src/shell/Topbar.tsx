@@ -5,10 +5,11 @@ import { logOut } from "@/api/session";
 import { AlertCondition, UserRole } from "@/generated";
 import { sentenceCase } from "@/model/format";
 import { theme, toggleTheme } from "@/state/page";
-import { user } from "@/state/user";
+import { isEnrolled, shortName, user } from "@/state/user";
 import { connection } from "@/state/watch";
 import { Badge } from "@/ui/Badge";
 import { IconButton } from "@/ui/Button";
+import { FormDialog, openDialog } from "@/ui/Dialog";
 import { Notice } from "@/ui/states";
 import { SearchButton } from "./Search";
 
@@ -42,7 +43,7 @@ export function Topbar({
         )}
         {user.value?.access && (
           <span class="identity">
-            {user.value.name.replace(/^token:/, "")}{" "}
+            {shortName(user.value.name)}{" "}
             <span class="muted">· {sentenceCase(UserRole[user.value.access.role])}</span>
           </span>
         )}
@@ -51,10 +52,18 @@ export function Topbar({
           icon={dark ? SunIcon : MoonIcon}
           onClick={toggleTheme}
         />
-        <IconButton label="Log out" icon={LogOutIcon} onClick={logOut} />
+        <IconButton label="Log out" icon={LogOutIcon} onClick={() => (isEnrolled() ? openDialog(<LogOutDialog />) : logOut())} />
       </div>
       {lost && <ConnectionNotice loaded={loaded} {...lost} />}
     </header>
+  );
+}
+
+function LogOutDialog() {
+  return (
+    <FormDialog title="Log out?" submitLabel="Log out" destructive onSubmit={() => logOut().then(() => "Logged out")}>
+      <p>To log in on this device again, you need a new link from an admin or from another of your devices.</p>
+    </FormDialog>
   );
 }
 

@@ -16,7 +16,7 @@ import {
   PackageIcon,
   ServerIcon,
   WarehouseIcon,
-} from "lucide-preact";
+UserIcon, UsersIcon } from "lucide-preact";
 import { isAdmin } from "@/state/user";
 
 export interface Destination {
@@ -50,7 +50,8 @@ export function navigationSections(): Record<string, Destination[]> {
     Configuration: [
       { label: "Secrets", href: "/secrets", icon: LockIcon },
       { label: "Configs", href: "/configs", icon: FileTextIcon },
-      ...(isAdmin() ? [{ label: "Tokens", href: "/tokens", icon: KeyRoundIcon }] : []),
+      ...(isAdmin() ? [{ label: "Team", href: "/team", icon: UsersIcon }, { label: "Tokens", href: "/tokens", icon: KeyRoundIcon }] : []),
+{ label: "Account", href: "/account", icon: UserIcon },
     ],
   };
 }

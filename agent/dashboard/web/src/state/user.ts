@@ -1,12 +1,16 @@
 // The user's permissions. They only select the actions to offer; the server enforces them.
 
 import { signal } from "@preact/signals";
-import { UserRole, type WhoAmIResponse } from "@/generated";
+import { LoginMethod, UserRole, type WhoAmIResponse } from "@/generated";
 
 export const user = signal<WhoAmIResponse>();
 
+export const shortName = (name: string) => name.replace(/^(token|user):/, "");
+
 const role = () => user.value?.access?.role ?? UserRole.UNSPECIFIED;
 
+/** Returns whether a link has enrolled this browser. `ctl dashboard` has sessions of its own. */
+export const isEnrolled = () => user.value?.method === LoginMethod.INVITATION && location.protocol === "https:";
 export const isAdmin = () => role() === UserRole.ADMIN;
 export const canDeploy = () => role() >= UserRole.DEPLOYER;
 

@@ -20,7 +20,7 @@ export function Time({ value, exact }: { value?: Timestamp; exact?: boolean }) {
   );
 }
 
-const ADMIN_PAGES = ["/registries", "/tokens"];
+const ADMIN_PAGES = ["/registries", "/team", "/team/sso", "/tokens"];
 
 function canOpen(href: string): boolean {
   return Boolean(sessionKey.value) && (isAdmin() || !ADMIN_PAGES.includes(href));

@@ -2,16 +2,16 @@ import { timestampMs } from "@bufbuild/protobuf/wkt";
 import { KeyRoundIcon, PlusIcon } from "lucide-preact";
 import { api } from "@/api/client";
 import { useQuery } from "@/api/hooks";
-import { type ApiToken, UserRole } from "@/generated";
-import { sentenceCase } from "@/model/format";
+import type { ApiToken } from "@/generated";
 import { now } from "@/state/page";
-import { Badge, Tags } from "@/ui/Badge";
+import { Badge } from "@/ui/Badge";
 import { Card } from "@/ui/Card";
 import { DialogButton } from "@/ui/Dialog";
 import { Page } from "@/ui/Page";
 import { Empty, Loaded, Notices } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
 import { Time } from "@/ui/text";
+import { ACCESS_COLUMNS, EditAccessDialog } from "@/views/team/AccessFields";
 import { CreateTokenDialog, RevokeTokenDialog } from "./dialogs";
 
 const POLL_INTERVAL_MS = 5000;
@@ -22,8 +22,7 @@ const BROAD_GRANTS = ["domain=*", "port=1024-65535"];
 function narrowingAdvice({ name, access }: ApiToken) {
   const broad = BROAD_GRANTS.filter((grant) => access?.grants.includes(grant));
   if (broad.length === 0) return undefined;
-  const flags = broad.map((grant) => `--grant-rm '${grant}'`).join(" ");
-  return `Token ${name} has broad grants. Its stacks keep their ports and host names if you narrow them with: ctl token update ${name} ${flags}`;
+  return `Token ${name} has the broad grants ${broad.join(" and ")}. Its stacks keep their ports and host names if you narrow them with Edit.`;
 }
 
 function expiry({ expiresAt }: ApiToken) {
@@ -37,18 +36,17 @@ function expiry({ expiresAt }: ApiToken) {
 
 const COLUMNS: Column<ApiToken>[] = [
   { title: "Name", cell: ({ name }) => name },
-  { title: "Role", cell: ({ access }) => access && sentenceCase(UserRole[access.role]) },
-  { title: "Stacks", cell: ({ access }) => <Tags values={access?.stacks ?? []} /> },
-  { title: "Grants", cell: ({ access }) => <Tags values={access?.grants ?? []} /> },
+...ACCESS_COLUMNS,
   { title: "Created by", cell: ({ createdBy }) => createdBy },
   { title: "Expires", cell: expiry },
   {
     title: "Actions",
     kind: "actions",
     cell: (token) => (
-      <DialogButton variant="quiet" dialog={<RevokeTokenDialog token={token} />}>
+<><DialogButton variant="quiet" dialog={<EditAccessDialog name={`token:${token.name}`} access={token.access} save={(change) => api.tokens.updateToken({ token: token.id, ...change })} />}>Edit</DialogButton>
+<DialogButton variant="quiet" dialog={<RevokeTokenDialog token={token} />}>
         Revoke
-      </DialogButton>
+      </DialogButton></>
     ),
   },
 ];
@@ -64,7 +62,7 @@ export function TokensPage() {
   );
   const empty = (
     <Empty icon={KeyRoundIcon} title="No tokens yet">
-      Create one token for each person or CI pipeline.
+      Create one token for each CI pipeline or script. Invite teammates on the Team page.
     </Empty>
   );
   return (

@@ -1,0 +1,105 @@
+// The form fields and table columns for the permissions of users, tokens and rules.
+
+import { create } from "@bufbuild/protobuf";
+import { useState } from "preact/hooks";
+import { type Access, AccessSchema, UserRole } from "@/generated";
+import { sentenceCase } from "@/model/format";
+import { shortName, user } from "@/state/user";
+import { Tags } from "@/ui/Badge";
+import { FormDialog } from "@/ui/Dialog";
+import { InputField, SelectField, TextField } from "@/ui/fields";
+import { Notice } from "@/ui/states";
+import type { Column } from "@/ui/Table";
+
+const ROLES = new Map([
+  [UserRole.VIEWER, "Reads state and logs. Sees no secrets or environment values."],
+  [UserRole.DEPLOYER, "Manages the listed stacks, without access to the hosts."],
+  [UserRole.ADMIN, "May do everything. Equivalent to root on every node."],
+]);
+
+export const roleName = (role = UserRole.UNSPECIFIED) => sentenceCase(UserRole[role]);
+export const words = (text: string) => text.match(/[^\s,]+/g) ?? [];
+export const lines = (text: string) => text.match(/\S(.*\S)?/g) ?? [];
+
+export const ACCESS_COLUMNS: Column<{ access?: Access }>[] = [
+  { title: "Role", cell: ({ access }) => roleName(access?.role) },
+  { title: "Stacks", cell: ({ access }) => <Tags values={access?.stacks ?? []} /> },
+  { title: "Grants", cell: ({ access }) => <Tags values={access?.grants ?? []} /> },
+];
+
+/** Reads the values of `AccessFields`. */
+export function readAccess(field: (name: string) => string): Access {
+  return create(AccessSchema, {
+    role: Number(field("role")),
+    stacks: words(field("stacks")),
+    // Only a path can contain spaces and commas.
+    grants: lines(field("grants")).flatMap((line) => (line.startsWith("bind=") ? line : words(line))),
+  });
+}
+
+export function AccessFields({ access }: { access?: Access }) {
+  const [role, setRole] = useState(access?.role ?? UserRole.VIEWER);
+  return (
+    <>
+      <SelectField
+        label="Role"
+        name="role"
+        hint={ROLES.get(role)}
+        value={role}
+        onChange={(event) => setRole(Number(event.currentTarget.value))}
+      >
+        {[...ROLES.keys()].map((value) => (
+          <option key={value} value={value}>
+            {roleName(value)}
+          </option>
+        ))}
+      </SelectField>
+      {role === UserRole.DEPLOYER && (
+        <>
+          <InputField
+            label="Stacks"
+            name="stacks"
+            required
+            defaultValue={access?.stacks.join(", ")}
+            hint="Names or patterns, such as: shop, preview-*"
+          />
+          <TextField
+            label="Grants"
+            name="grants"
+            rows={3}
+            defaultValue={access?.grants.join("\n")}
+            hint="One per line. New routes and fixed ports need one, such as domain=*.example.com or port=8000-8099."
+          />
+        </>
+      )}
+    </>
+  );
+}
+
+interface EditAccessProps {
+  /** "user:NAME" or "token:NAME". */
+  name: string;
+  access?: Access;
+  save: (change: { access: Access; previousAccess?: Access }) => Promise<unknown>;
+}
+
+export function EditAccessDialog({ name, access, save }: EditAccessProps) {
+  return (
+    <FormDialog
+      title={`Edit ${shortName(name)}`}
+      submitLabel="Save"
+      onSubmit={async (field) => {
+        await save({ access: readAccess(field), previousAccess: access });
+        return `Updated ${shortName(name)}`;
+      }}
+    >
+      <AccessFields access={access} />
+      <p class="muted">
+        The change applies at once and closes their open terminals. Running services are not affected.
+      </p>
+      {user.value?.name === name && (
+        <Notice tone="warning">These are your own permissions. Only an admin can raise them again.</Notice>
+      )}
+    </FormDialog>
+  );
+}
