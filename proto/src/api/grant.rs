@@ -15,10 +15,12 @@ pub fn missing_grant_message(subject: &str, grant: &str, user: &str) -> String {
             shell_word(grant)
         );
     }
-    let token = shell_word(user.strip_prefix("token:").unwrap_or("TOKEN"));
+    let named = user.split_once(':').filter(|(kind, _)| matches!(*kind, "token" | "user"));
+    let (kind, name) = named.unwrap_or(("token", "TOKEN"));
+    let name = shell_word(name);
     format!(
         "permission denied: {subject} needs the grant {grant}; an admin can add it with \"ctl \
-         token update {token} --grant-add {}\"",
+         {kind} update {name} --grant-add {}\"",
         shell_word(grant)
     )
 }

@@ -18,21 +18,36 @@ export async function startProvider(dashboard: string, groups: Record<string, st
   const [key, cert] = [writeFile("oidc/key.pem", ""), writeFile("oidc/cert.pem", "")];
   const request = `req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=provider
     -addext subjectAltName=IP:${address} -addext basicConstraints=CA:FALSE`;
-  execFileSync("openssl", [...request.split(/\s+/), "-keyout", key, "-out", cert], { stdio: "ignore" });
+  execFileSync("openssl", [...request.split(/\s+/), "-keyout", key, "-out", cert], {
+    stdio: "ignore",
+  });
   const ca = readFileSync(cert, "utf8");
-  const server = createServer({ key: readFileSync(key), cert: ca }).listen(0, address).unref();
+  const server = createServer({ key: readFileSync(key), cert: ca })
+    .listen(0, address)
+    .unref();
   await once(server, "listening");
   const issuer = `https://${address}:${(server.address() as AddressInfo).port}`;
 
   const directory = resolve(import.meta.dirname, "../../../../target/test-images/oidc-provider");
   const { default: Provider } = createRequire(`${directory}/`)("oidc-provider");
   const provider = new Provider(issuer, {
-    clients: [{ client_id: "shoal", client_secret: CLIENT_SECRET, redirect_uris: [`${dashboard}/login/callback`] }],
+    clients: [
+      {
+        client_id: "shoal",
+        client_secret: CLIENT_SECRET,
+        redirect_uris: [`${dashboard}/login/callback`],
+      },
+    ],
     pkce: { required: () => true },
     claims: { email: ["email", "email_verified"], groups: ["groups"] },
     findAccount: (_: unknown, sub: string) => ({
       accountId: sub,
-      claims: () => ({ sub, email: `${sub}@example.com`, email_verified: true, groups: groups[sub] }),
+      claims: () => ({
+        sub,
+        email: `${sub}@example.com`,
+        email_verified: true,
+        groups: groups[sub],
+      }),
     }),
   });
   server.on("request", provider.callback());

@@ -38,7 +38,9 @@ async function logInCtl(ui: Dashboard, context: string, authorize: () => Promise
   });
   try {
     const exited = once(login, "exit");
-    const [url] = await once(createInterface(login.stdout), "line", { signal: AbortSignal.timeout(60_000) });
+    const [url] = await once(createInterface(login.stdout), "line", {
+      signal: AbortSignal.timeout(60_000),
+    });
     await ui.page.goto(url);
     const code = await authorize();
     if (code) login.stdin.write(`${code}\n`);
@@ -174,7 +176,11 @@ export const steps: Steps = {
         if (route.request().method() !== "POST") return route.continue();
         callbacks++;
         const { host, origin } = new URL(setting("TEST_URL"));
-        const request = { headers: { host, origin }, data: route.request().postData(), ignoreHTTPSErrors: true };
+        const request = {
+          headers: { host, origin },
+          data: route.request().postData(),
+          ignoreHTTPSErrors: true,
+        };
         const send = () => cat.page.request.post(`${setting("TEST_OTHER_URL")}/api/login`, request);
         const response = await send();
         assert.match(await (await send()).text(), /invalid_grant/);

@@ -16,7 +16,7 @@ export const loginProblem = signal("");
 let loggingOut = false;
 
 addEventListener("storage", ({ key }) => {
- if (key === null || key === STORAGE_KEY) sessionKey.value = localStorage.getItem(STORAGE_KEY);
+  if (key === null || key === STORAGE_KEY) sessionKey.value = localStorage.getItem(STORAGE_KEY);
 });
 
 async function request<T>(endpoint: string, init?: RequestInit): Promise<T> {
@@ -61,7 +61,9 @@ async function returnFromProvider() {
   history.replaceState(null, "", returnTo);
   if (!secret) throw new Error("This login was started in another browser. Log in again.");
   if (!response.code) {
-    throw new Error(`The provider refused the login: ${response.error_description ?? response.error}`);
+    throw new Error(
+      `The provider refused the login: ${response.error_description ?? response.error}`,
+    );
   }
   await startSession({ oidc: { ...response, secret } });
 }
@@ -71,7 +73,8 @@ async function returnFromProvider() {
  * code from the browser history.
  */
 export async function logInFromUrl() {
-  if (location.pathname === "/login/callback") return returnFromProvider().catch(reportLoginProblem);
+  if (location.pathname === "/login/callback")
+    return returnFromProvider().catch(reportLoginProblem);
   const token = new URLSearchParams(location.hash.slice(1)).get("login");
   if (!token) return;
   history.replaceState(null, "", location.pathname + location.search);

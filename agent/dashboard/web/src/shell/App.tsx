@@ -35,13 +35,17 @@ function Shell() {
   const [menuOpen, setMenuOpen] = useState(false);
   const main = useRef<HTMLElement>(null);
   const { loaded, lost } = connection.value;
-  const identity = useQuery(async (options) => {
-    user.value = await api.tokens.whoAmI({}, options);
-    return true;
-  }, [], { intervalMs: IDENTITY_INTERVAL_MS, version: Boolean(lost) });
+  const identity = useQuery(
+    async (options) => {
+      user.value = await api.tokens.whoAmI({}, options);
+      return true;
+    },
+    [],
+    { intervalMs: IDENTITY_INTERVAL_MS, version: Boolean(lost) },
+  );
   useEffect(() => {
- if (identity.data && isEnrolled()) renewCookie();
- }, [identity.data]);
+    if (identity.data && isEnrolled()) renewCookie();
+  }, [identity.data]);
   useAbortableEffect(watchCluster, []);
 
   useLayoutEffect(() => {

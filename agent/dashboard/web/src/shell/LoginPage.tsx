@@ -1,6 +1,12 @@
 import type { ComponentChildren, JSX } from "preact";
 import { useAction, useQuery } from "@/api/hooks";
-import { fetchLoginOptions, goToProvider, loginProblem, reportLoginProblem, startSession } from "@/api/session";
+import {
+  fetchLoginOptions,
+  goToProvider,
+  loginProblem,
+  reportLoginProblem,
+  startSession,
+} from "@/api/session";
 import { Button } from "@/ui/Button";
 import { Card } from "@/ui/Card";
 import { InputField } from "@/ui/fields";
@@ -48,7 +54,11 @@ export function LoginPage() {
 function ProviderButton({ name }: { name: string }) {
   const { busy, run } = useAction();
   return (
-    <Button variant="primary" busy={busy} onClick={() => run(() => goToProvider().catch(reportLoginProblem))}>
+    <Button
+      variant="primary"
+      busy={busy}
+      onClick={() => run(() => goToProvider().catch(reportLoginProblem))}
+    >
       Log in with {name}
     </Button>
   );

@@ -72,8 +72,8 @@ export function Routes() {
       {isAdmin() && <Route path="/registries" component={RegistriesPage} />}
       <Route path="/secrets" component={SecretsPage} />
       <Route path="/configs" component={ConfigsPage} />
-<Route path="/account" component={AccountPage} />
-{isAdmin() && <Route path="/team/:tab?">{(params) => <TeamPage {...params} />}</Route>}
+      <Route path="/account" component={AccountPage} />
+      {isAdmin() && <Route path="/team/:tab?">{(params) => <TeamPage {...params} />}</Route>}
       {isAdmin() && <Route path="/tokens" component={TokensPage} />}
       <Route>
         <NotFound what="This page" />

@@ -52,7 +52,11 @@ export function Topbar({
           icon={dark ? SunIcon : MoonIcon}
           onClick={toggleTheme}
         />
-        <IconButton label="Log out" icon={LogOutIcon} onClick={() => (isEnrolled() ? openDialog(<LogOutDialog />) : logOut())} />
+        <IconButton
+          label="Log out"
+          icon={LogOutIcon}
+          onClick={() => (isEnrolled() ? openDialog(<LogOutDialog />) : logOut())}
+        />
       </div>
       {lost && <ConnectionNotice loaded={loaded} {...lost} />}
     </header>
@@ -61,8 +65,16 @@ export function Topbar({
 
 function LogOutDialog() {
   return (
-    <FormDialog title="Log out?" submitLabel="Log out" destructive onSubmit={() => logOut().then(() => "Logged out")}>
-      <p>To log in on this device again, you need a new link from an admin or from another of your devices.</p>
+    <FormDialog
+      title="Log out?"
+      submitLabel="Log out"
+      destructive
+      onSubmit={() => logOut().then(() => "Logged out")}
+    >
+      <p>
+        To log in on this device again, you need a new link from an admin or from another of your
+        devices.
+      </p>
     </FormDialog>
   );
 }

@@ -15,8 +15,10 @@ import {
   NetworkIcon,
   PackageIcon,
   ServerIcon,
+  UserIcon,
+  UsersIcon,
   WarehouseIcon,
-UserIcon, UsersIcon } from "lucide-preact";
+} from "lucide-preact";
 import { isAdmin } from "@/state/user";
 
 export interface Destination {
@@ -50,8 +52,13 @@ export function navigationSections(): Record<string, Destination[]> {
     Configuration: [
       { label: "Secrets", href: "/secrets", icon: LockIcon },
       { label: "Configs", href: "/configs", icon: FileTextIcon },
-      ...(isAdmin() ? [{ label: "Team", href: "/team", icon: UsersIcon }, { label: "Tokens", href: "/tokens", icon: KeyRoundIcon }] : []),
-{ label: "Account", href: "/account", icon: UserIcon },
+      ...(isAdmin()
+        ? [
+            { label: "Team", href: "/team", icon: UsersIcon },
+            { label: "Tokens", href: "/tokens", icon: KeyRoundIcon },
+          ]
+        : []),
+      { label: "Account", href: "/account", icon: UserIcon },
     ],
   };
 }

@@ -10,7 +10,8 @@ export const shortName = (name: string) => name.replace(/^(token|user):/, "");
 const role = () => user.value?.access?.role ?? UserRole.UNSPECIFIED;
 
 /** Returns whether a link has enrolled this browser. `ctl dashboard` has sessions of its own. */
-export const isEnrolled = () => user.value?.method === LoginMethod.INVITATION && location.protocol === "https:";
+export const isEnrolled = () =>
+  user.value?.method === LoginMethod.INVITATION && location.protocol === "https:";
 export const isAdmin = () => role() === UserRole.ADMIN;
 export const canDeploy = () => role() >= UserRole.DEPLOYER;
 

@@ -10,7 +10,11 @@ import { roleName } from "@/views/team/AccessFields";
 
 /** The browser's part of `ctl context login`. The code goes to no other host than 127.0.0.1. */
 export function CtlPage() {
-  const { challenge = "", device = "", port } = Object.fromEntries(new URLSearchParams(location.search));
+  const {
+    challenge = "",
+    device = "",
+    port,
+  } = Object.fromEntries(new URLSearchParams(location.search));
   const identity = useQuery((options) => api.tokens.whoAmI({}, options), []);
   const { busy, error, run } = useAction();
   const [remote, setRemote] = useState(false);
@@ -36,7 +40,8 @@ export function CtlPage() {
           <>
             <p>
               The command line on <strong>{device.slice(0, 64)}</strong> will act as{" "}
-              <strong>{shortName(name)}</strong>, with the {roleName(access?.role).toLowerCase()} role.
+              <strong>{shortName(name)}</strong>, with the {roleName(access?.role).toLowerCase()}{" "}
+              role.
             </p>
             <p class="muted">
               Continue only if you have just run <code>ctl context login</code> yourself.

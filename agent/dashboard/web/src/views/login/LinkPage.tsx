@@ -39,7 +39,7 @@ export function LinkPage() {
             logged in until you have been away for 90 days.
           </p>
           {sessionKey.value && (
-            <Notice tone="warning">This replaces the current login of this browser.</Notice>
+            <Notice tone="warning">This replaces any earlier login of this browser.</Notice>
           )}
           {action.error && <Notice tone="bad">{action.error}</Notice>}
           <Button variant="primary" busy={action.busy} onClick={() => action.run(accept)}>

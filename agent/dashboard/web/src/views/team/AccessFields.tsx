@@ -33,7 +33,9 @@ export function readAccess(field: (name: string) => string): Access {
     role: Number(field("role")),
     stacks: words(field("stacks")),
     // Only a path can contain spaces and commas.
-    grants: lines(field("grants")).flatMap((line) => (line.startsWith("bind=") ? line : words(line))),
+    grants: lines(field("grants")).flatMap((line) =>
+      line.startsWith("bind=") ? line : words(line),
+    ),
   });
 }
 
@@ -95,10 +97,13 @@ export function EditAccessDialog({ name, access, save }: EditAccessProps) {
     >
       <AccessFields access={access} />
       <p class="muted">
-        The change applies at once and closes their open terminals. Running services are not affected.
+        The change applies at once and closes their open terminals. Running services are not
+        affected.
       </p>
       {user.value?.name === name && (
-        <Notice tone="warning">These are your own permissions. Only an admin can raise them again.</Notice>
+        <Notice tone="warning">
+          These are your own permissions. Only an admin can raise them again.
+        </Notice>
       )}
     </FormDialog>
   );

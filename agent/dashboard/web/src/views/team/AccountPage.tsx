@@ -21,7 +21,11 @@ export function AccountPage() {
   if (!user.value) return null;
   const { name, access, method } = user.value;
   const addDevice = method === LoginMethod.INVITATION && (
-    <DialogButton variant="primary" icon={PlusIcon} dialog={<NewLinkDialog name={shortName(name)} />}>
+    <DialogButton
+      variant="primary"
+      icon={PlusIcon}
+      dialog={<NewLinkDialog name={shortName(name)} />}
+    >
       Add a device
     </DialogButton>
   );

@@ -13,7 +13,10 @@ import { Time } from "@/ui/text";
 export const POLL_INTERVAL_MS = 5000;
 
 const COLUMNS: Column<LoginSession>[] = [
-  { title: "User", cell: ({ user }) => shortName(user) + (user.startsWith("token:") ? " (token)" : "") },
+  {
+    title: "User",
+    cell: ({ user }) => shortName(user) + (user.startsWith("token:") ? " (token)" : ""),
+  },
   { title: "Device", cell: ({ device, current }) => device + (current ? " (this session)" : "") },
   { title: "Address", cell: ({ address }) => address },
   { title: "Logged in", cell: ({ createdAt }) => <Time value={createdAt} /> },
@@ -23,7 +26,9 @@ const COLUMNS: Column<LoginSession>[] = [
     title: "Actions",
     kind: "actions",
     cell: (session) => (
-      <DialogButton variant="quiet" dialog={<EndSessionDialog {...session} />}>End</DialogButton>
+      <DialogButton variant="quiet" dialog={<EndSessionDialog {...session} />}>
+        End
+      </DialogButton>
     ),
   },
 ];
@@ -36,11 +41,13 @@ function EndSessionDialog({ id, user, device, current }: LoginSession) {
   return (
     <FormDialog title="End this session?" submitLabel="End session" destructive onSubmit={end}>
       <p>
-        This logs {shortName(user)} out of {device || "this device"}, and closes its terminals and log
-        streams. An invited user needs a new link to log in there again.
+        This logs {shortName(user)} out of {device || "this device"}, and closes its terminals and
+        log streams. An invited user needs a new link to log in there again.
       </p>
       <Checkbox name="all" label={`End all sessions of ${shortName(user)}`} />
-      <small>Select this if the device was stolen, because it may have logged in other devices.</small>
+      <small>
+        Select this if the device was stolen, because it may have logged in other devices.
+      </small>
       {current && <Notice tone="warning">You are using this session.</Notice>}
     </FormDialog>
   );

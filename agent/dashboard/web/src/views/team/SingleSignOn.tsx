@@ -30,13 +30,18 @@ export function SingleSignOn() {
                 title="Single sign-on is off"
                 action={<DialogButton dialog={edit}>Connect a provider</DialogButton>}
               >
-                Let your team log in through an OpenID Connect provider. Rules decide who gets which role.
+                Let your team log in through an OpenID Connect provider. Rules decide who gets which
+                role.
               </Empty>
             </Card>
           );
         }
         const disconnect = (
-          <ReviewDialog title="Disconnect the provider and delete its rules?" label="Disconnect" change={{ previousProvider: provider }} />
+          <ReviewDialog
+            title="Disconnect the provider and delete its rules?"
+            label="Disconnect"
+            change={{ previousProvider: provider }}
+          />
         );
         return (
           <>
@@ -66,9 +71,14 @@ function Rules({ provider }: { provider: OidcProvider }) {
   });
   const actions = (rule: OidcRule) => (
     <>
-      <DialogButton variant="quiet" dialog={<RuleDialog provider={provider} rule={rule} />}>Edit</DialogButton>
+      <DialogButton variant="quiet" dialog={<RuleDialog provider={provider} rule={rule} />}>
+        Edit
+      </DialogButton>
       {rules.length > 1 && (
-        <DialogButton variant="quiet" dialog={<ReviewDialog title="Remove this rule?" label="Remove" change={without(rule)} />}>
+        <DialogButton
+          variant="quiet"
+          dialog={<ReviewDialog title="Remove this rule?" label="Remove" change={without(rule)} />}
+        >
           Remove
         </DialogButton>
       )}
@@ -79,7 +89,11 @@ function Rules({ provider }: { provider: OidcProvider }) {
     ...ACCESS_COLUMNS,
     { title: "Actions", kind: "actions", cell: actions },
   ];
-  const add = <DialogButton icon={PlusIcon} dialog={<RuleDialog provider={provider} />}>Add rule</DialogButton>;
+  const add = (
+    <DialogButton icon={PlusIcon} dialog={<RuleDialog provider={provider} />}>
+      Add rule
+    </DialogButton>
+  );
   return (
     <Card title="Rules" actions={add}>
       <Table rows={rules} columns={columns} rowKey={(rule) => String(rules.indexOf(rule))} />

@@ -34,11 +34,17 @@ function actions(account: UserAccount) {
     <>
       {method === LoginMethod.INVITATION && (
         <>
-          <DialogButton variant="quiet" dialog={edit}>Edit</DialogButton>
-          <DialogButton variant="quiet" dialog={<NewLinkDialog name={name} />}>New link</DialogButton>
+          <DialogButton variant="quiet" dialog={edit}>
+            Edit
+          </DialogButton>
+          <DialogButton variant="quiet" dialog={<NewLinkDialog name={name} />}>
+            New link
+          </DialogButton>
         </>
       )}
-      <DialogButton variant="quiet" dialog={<RemoveUserDialog account={account} />}>Remove</DialogButton>
+      <DialogButton variant="quiet" dialog={<RemoveUserDialog account={account} />}>
+        Remove
+      </DialogButton>
     </>
   );
 }
@@ -64,7 +70,13 @@ function Users() {
     <Card>
       <Loaded query={query}>
         {({ users }) => (
-          <Table rows={users} columns={COLUMNS} rowKey={({ name }) => name} searchText={({ name }) => name} empty={empty} />
+          <Table
+            rows={users}
+            columns={COLUMNS}
+            rowKey={({ name }) => name}
+            searchText={({ name }) => name}
+            empty={empty}
+          />
         )}
       </Loaded>
     </Card>
@@ -79,7 +91,11 @@ export function TeamPage({ tab }: { tab?: string }) {
   );
   return (
     <Page title="Team" description="Who can log in, and what they may do." actions={invite}>
-      <Tabs base="/team" selected={tab} tabs={{ Users: <Users />, Sessions: <Sessions />, SSO: <SingleSignOn /> }} />
+      <Tabs
+        base="/team"
+        selected={tab}
+        tabs={{ Users: <Users />, Sessions: <Sessions />, SSO: <SingleSignOn /> }}
+      />
     </Page>
   );
 }

@@ -8,13 +8,20 @@ import { Notice } from "@/ui/states";
 import { Time } from "@/ui/text";
 import { AccessFields, readAccess } from "./AccessFields";
 
-const LIFETIME_SECONDS = { "15 minutes": 900, "1 day": 86_400, "3 days": 259_200, "14 days": 1_209_600 };
+const LIFETIME_SECONDS = {
+  "15 minutes": 900,
+  "1 day": 86_400,
+  "3 days": 259_200,
+  "14 days": 1_209_600,
+};
 
 /** Returns the URL at which other users reach the dashboard. That of `ctl dashboard` is local. */
 export async function sharedUrl(): Promise<string> {
   const { publicUrl } = await api.ingress.getIngress({});
   if (publicUrl || location.protocol === "https:") return publicUrl || location.origin;
-  throw new Error('Other devices cannot reach this dashboard yet. Run "ctl dashboard publish HOST" first.');
+  throw new Error(
+    'Other devices cannot reach this dashboard yet. Run "ctl dashboard publish HOST" first.',
+  );
 }
 
 function LifetimeField({ initial }: { initial: keyof typeof LIFETIME_SECONDS }) {
@@ -22,7 +29,9 @@ function LifetimeField({ initial }: { initial: keyof typeof LIFETIME_SECONDS }) 
   return (
     <SelectField label="The link expires in" name="seconds">
       {Object.entries({ [initial]: first, ...others }).map(([label, seconds]) => (
-        <option key={label} value={String(seconds)}>{label}</option>
+        <option key={label} value={String(seconds)}>
+          {label}
+        </option>
       ))}
     </SelectField>
   );
@@ -37,7 +46,12 @@ export function InviteDialog() {
   };
   return (
     <FormDialog title="Invite a teammate" submitLabel="Create link" onSubmit={submit}>
-      <InputField label="Name" name="name" required hint="Shown in events, such as ann or ann@example.com." />
+      <InputField
+        label="Name"
+        name="name"
+        required
+        hint="Shown in events, such as ann or ann@example.com."
+      />
       <AccessFields />
       <LifetimeField initial="3 days" />
     </FormDialog>
@@ -72,14 +86,20 @@ function LinkDialog({ name, base, link }: { name: string; base: string; link?: L
         <pre class="code-block">{url}</pre>
         <footer>
           <CopyButton text={url} />
-          <Button variant="primary" onClick={closeDialog}>Done</Button>
+          <Button variant="primary" onClick={closeDialog}>
+            Done
+          </Button>
         </footer>
       </div>
     </Dialog>
   );
 }
 
-export function RemoveUserDialog({ account: { name, method, createdTokens } }: { account: UserAccount }) {
+export function RemoveUserDialog({
+  account: { name, method, createdTokens },
+}: {
+  account: UserAccount;
+}) {
   const remove = async () => {
     await api.users.removeUser({ name });
     return `Removed ${name}`;
@@ -87,11 +107,13 @@ export function RemoveUserDialog({ account: { name, method, createdTokens } }: {
   return (
     <FormDialog title={`Remove ${name}?`} submitLabel="Remove" destructive onSubmit={remove}>
       <p>
-        This logs {name} out on every device and closes their terminals and log streams. Their stacks keep running.
+        This logs {name} out on every device and closes their terminals and log streams. Their
+        stacks keep running.
       </p>
       {method === LoginMethod.OIDC && (
         <Notice tone="warning">
-          They can log in again while a rule matches. Change the rules under SSO, or their account at the provider.
+          They can log in again while a rule matches. Change the rules under SSO, or their account
+          at the provider.
         </Notice>
       )}
       {createdTokens.length > 0 && (
@@ -99,7 +121,9 @@ export function RemoveUserDialog({ account: { name, method, createdTokens } }: {
           {`The tokens that they created keep working: ${createdTokens.join(", ")}. See "ctl token ls".`}
         </Notice>
       )}
-      {user.value?.name === `user:${name}` && <Notice tone="warning">You are logged in as this user.</Notice>}
+      {user.value?.name === `user:${name}` && (
+        <Notice tone="warning">You are logged in as this user.</Notice>
+      )}
     </FormDialog>
   );
 }

@@ -22,11 +22,16 @@ export function sessionHours(provider?: OidcProvider): number {
 
 /** Returns the names of the users whom a change affects, with the effect on each. */
 async function preview(change: Change) {
-  const { changedUsers, removedUsers } = await api.users.setOidcProvider({ ...change, dryRun: true });
+  const { changedUsers, removedUsers } = await api.users.setOidcProvider({
+    ...change,
+    dryRun: true,
+  });
   return [
     ...removedUsers.map((name) => ({ name, effect: "is logged out" })),
     ...changedUsers.map(({ name, access }) => {
-      const scope = access?.stacks[0] ? ` (${[...access.stacks, ...access.grants].join(", ")})` : "";
+      const scope = access?.stacks[0]
+        ? ` (${[...access.stacks, ...access.grants].join(", ")})`
+        : "";
       return { name, effect: `gets the ${roleName(access?.role).toLowerCase()} role${scope}` };
     }),
   ];
@@ -42,19 +47,37 @@ async function reviewOrSave(change: Change) {
   return <ReviewDialog title="Apply this change?" label="Apply" change={change} />;
 }
 
-export function ReviewDialog({ title, label, change }: { title: string; label: string; change: Change }) {
+export function ReviewDialog({
+  title,
+  label,
+  change,
+}: {
+  title: string;
+  label: string;
+  change: Change;
+}) {
   const query = useQuery(() => preview(change), []);
   return (
-    <FormDialog title={title} submitLabel={label} destructive disabled={!query.data} onSubmit={() => save(change)}>
+    <FormDialog
+      title={title}
+      submitLabel={label}
+      destructive
+      disabled={!query.data}
+      onSubmit={() => save(change)}
+    >
       <Loaded query={query}>
         {(affected) => (
           <>
             {affected.length === 0 && <p>No current user is affected.</p>}
             {affected.map(({ name, effect }) => (
-              <p key={name}><strong>{name}</strong> {effect}.</p>
+              <p key={name}>
+                <strong>{name}</strong> {effect}.
+              </p>
             ))}
             {affected.some(({ name }) => user.value?.name === `user:${name}`) && (
-              <Notice tone="warning">You lose the admin role, so you may be unable to undo this change.</Notice>
+              <Notice tone="warning">
+                You lose the admin role, so you may be unable to undo this change.
+              </Notice>
             )}
           </>
         )}
@@ -96,7 +119,13 @@ export function RuleDialog({ provider, rule }: { provider: OidcProvider; rule?: 
   );
 }
 
-export function ProviderDialog({ provider, redirectUri }: { provider?: OidcProvider; redirectUri: string }) {
+export function ProviderDialog({
+  provider,
+  redirectUri,
+}: {
+  provider?: OidcProvider;
+  redirectUri: string;
+}) {
   const submit: SubmitHandler = (field) =>
     reviewOrSave({
       provider: create(OidcProviderSchema, {
@@ -112,24 +141,46 @@ export function ProviderDialog({ provider, redirectUri }: { provider?: OidcProvi
       clientSecret: field("secret").trim() || undefined,
     });
   return (
-    <FormDialog title={provider ? "Edit the provider" : "Connect a provider"} submitLabel="Save" onSubmit={submit}>
+    <FormDialog
+      title={provider ? "Edit the provider" : "Connect a provider"}
+      submitLabel="Save"
+      onSubmit={submit}
+    >
       <p>At the provider, register a web application with this redirect URI:</p>
       <pre class="code-block">{redirectUri}</pre>
-      <InputField label="Issuer URL" name="issuer" type="url" required defaultValue={provider?.issuer} />
+      <InputField
+        label="Issuer URL"
+        name="issuer"
+        type="url"
+        required
+        defaultValue={provider?.issuer}
+      />
       <InputField label="Client ID" name="client" required defaultValue={provider?.clientId} />
       <InputField
         label="Client secret"
         name="secret"
         type="password"
         autocomplete="new-password"
-        hint={provider ? "Leave empty to keep it. Enter it again if you change the issuer or the client ID." : "Leave empty for a public client."}
+        hint={
+          provider
+            ? "Leave empty to keep it. Enter it again if you change the issuer or the client ID."
+            : "Leave empty for a public client."
+        }
       />
       {!provider && <RuleFields />}
       <details>
         <summary>More options</summary>
         <div class="column">
-          <InputField label="Name on the login button" name="name" defaultValue={provider?.displayName} />
-          <InputField label="Additional scopes" name="scopes" defaultValue={provider?.scopes.join(" ")} />
+          <InputField
+            label="Name on the login button"
+            name="name"
+            defaultValue={provider?.displayName}
+          />
+          <InputField
+            label="Additional scopes"
+            name="scopes"
+            defaultValue={provider?.scopes.join(" ")}
+          />
           <InputField
             label="Session lifetime in hours"
             name="hours"
@@ -138,7 +189,13 @@ export function ProviderDialog({ provider, redirectUri }: { provider?: OidcProvi
             defaultValue={sessionHours(provider)}
             hint="A user whom you disable at the provider keeps access for up to this long."
           />
-          <TextField label="CA certificates" name="ca" rows={3} defaultValue={provider?.caPem} hint="In PEM format, if the provider has a private CA." />
+          <TextField
+            label="CA certificates"
+            name="ca"
+            rows={3}
+            defaultValue={provider?.caPem}
+            hint="In PEM format, if the provider has a private CA."
+          />
         </div>
       </details>
     </FormDialog>

@@ -36,17 +36,30 @@ function expiry({ expiresAt }: ApiToken) {
 
 const COLUMNS: Column<ApiToken>[] = [
   { title: "Name", cell: ({ name }) => name },
-...ACCESS_COLUMNS,
+  ...ACCESS_COLUMNS,
   { title: "Created by", cell: ({ createdBy }) => createdBy },
   { title: "Expires", cell: expiry },
   {
     title: "Actions",
     kind: "actions",
     cell: (token) => (
-<><DialogButton variant="quiet" dialog={<EditAccessDialog name={`token:${token.name}`} access={token.access} save={(change) => api.tokens.updateToken({ token: token.id, ...change })} />}>Edit</DialogButton>
-<DialogButton variant="quiet" dialog={<RevokeTokenDialog token={token} />}>
-        Revoke
-      </DialogButton></>
+      <>
+        <DialogButton
+          variant="quiet"
+          dialog={
+            <EditAccessDialog
+              name={`token:${token.name}`}
+              access={token.access}
+              save={(change) => api.tokens.updateToken({ token: token.id, ...change })}
+            />
+          }
+        >
+          Edit
+        </DialogButton>
+        <DialogButton variant="quiet" dialog={<RevokeTokenDialog token={token} />}>
+          Revoke
+        </DialogButton>
+      </>
     ),
   },
 ];

@@ -24,7 +24,7 @@ export function CreateTokenDialog() {
   return (
     <FormDialog title="Create a token" submitLabel="Create" onSubmit={submit}>
       <InputField label="Name" name="name" required />
-<AccessFields />
+      <AccessFields />
       <InputField
         label="Days until it expires"
         name="days"
