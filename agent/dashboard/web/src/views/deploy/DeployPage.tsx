@@ -11,6 +11,7 @@ import { lazyDialog } from "@/ui/lazyDialog";
 import { NotFound, Page } from "@/ui/Page";
 import { Loaded, Notice } from "@/ui/states";
 import { showToast } from "@/ui/Toasts";
+import { DeployFromGitButton } from "@/views/git/summary";
 import { Drift } from "@/views/stacks/Drift";
 import { DeployDialog } from "./DeployDialog";
 import { activeGitSource, type Draft, loadDraft, useDraft } from "./draft";
@@ -29,9 +30,12 @@ const VALIDATION_DELAY_MS = 400;
 export function DeployButton() {
   return (
     canDeploy() && (
-      <LinkButton variant="primary" icon={PlusIcon} href="/deploy">
-        Deploy a stack
-      </LinkButton>
+      <>
+        <DeployFromGitButton />
+        <LinkButton variant="primary" icon={PlusIcon} href="/deploy">
+          Deploy a stack
+        </LinkButton>
+      </>
     )
   );
 }

@@ -14,6 +14,7 @@ import { Loaded } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
 import { Time } from "@/ui/text";
 import { Diff } from "@/views/deploy/Diff";
+import { Commit } from "@/views/git/summary";
 import { RollbackStackDialog } from "./dialogs";
 
 export function Revisions({ stack }: { stack: Stack }) {
@@ -37,10 +38,12 @@ export function Revisions({ stack }: { stack: Stack }) {
     {
       title: "Changes",
       kind: "text",
-      cell: ({ description, origin }) => (
+      cell: ({ description, origin, commit }) => (
         <>
           {description}
-          <small>{origin}</small>
+          <small>
+            {origin} <Commit commit={commit} />
+          </small>
         </>
       ),
     },

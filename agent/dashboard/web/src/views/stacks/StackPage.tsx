@@ -9,11 +9,12 @@ import { LinkButton } from "@/ui/Button";
 import { Card } from "@/ui/Card";
 import { DialogButton } from "@/ui/Dialog";
 import { lazyDialog } from "@/ui/lazyDialog";
-import { NotFound, Page } from "@/ui/Page";
+import { Page } from "@/ui/Page";
 import { Notice } from "@/ui/states";
 import { Tabs } from "@/ui/Tabs";
 import { Rollout } from "@/views/deploy/Rollout";
 import { EventTable } from "@/views/events/EventTable";
+import { GitNotice, GitPanel, UndeployedStackPage } from "@/views/git/summary";
 import { ImageUpdates } from "@/views/images/ImageUpdates";
 import { RequestedRouteCheck } from "@/views/ingress/actions";
 import { RouteCard } from "@/views/ingress/RouteTable";
@@ -32,7 +33,8 @@ const CloneDialog = lazyDialog(async () => (await import("./CloneDialog")).Clone
 
 export function StackPage({ name, tab }: { name: string; tab?: string }) {
   const stack = cluster.stacks.named(name);
-  if (!stack) return <NotFound what={`Stack ${name}`} />;
+  if (!stack) return <UndeployedStackPage name={name} />;
+  const gitSource = cluster.gitSources.named(name);
   const services = servicesOfStack(stack.id);
 
   const actions = canManage(name) && !stack.removing && (
@@ -66,6 +68,7 @@ export function StackPage({ name, tab }: { name: string; tab?: string }) {
   );
   const overview = (
     <>
+      <GitNotice source={gitSource} />
       <Rollout stack={stack} />
       <RequestedRouteCheck />
       {stack.spec?.cloneOrigin && (
@@ -105,6 +108,7 @@ export function StackPage({ name, tab }: { name: string; tab?: string }) {
           Overview: overview,
           Logs: canReadLogs(name) && <LogViewer name={name} source={{ stack: name }} />,
           Source: canManage(name) && <StackSourceView stack={stack} />,
+          Git: gitSource && <GitPanel source={gitSource} />,
           Revisions: <Revisions stack={stack} />,
           Events: <EventTable about={{ stack: [name], service: services.map(nameOf) }} />,
         }}

@@ -13,6 +13,7 @@ import { Empty } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
 import { Time } from "@/ui/text";
 import { DeployButton } from "@/views/deploy/DeployPage";
+import { gitBadge, UndeployedSources } from "@/views/git/summary";
 
 function taskCounts(stack: Stack): string {
   const services = servicesOfStack(stack.id);
@@ -36,6 +37,7 @@ const COLUMNS: Column<LiveStack>[] = [
     ),
   },
   { title: "Revision", cell: ({ revision }) => `#${revision}` },
+  { title: "Git", cell: (stack) => gitBadge(nameOf(stack)) },
   {
     title: "Drift by",
     cell: ({ drift }) => <Tags values={[...new Set(drift.map(({ user }) => user))]} />,
@@ -55,6 +57,7 @@ export function StacksPage() {
       description="Applications deployed from compose files."
       actions={<DeployButton />}
     >
+      <UndeployedSources />
       <Card>
         <Table
           rows={cluster.stacks.list}

@@ -4,7 +4,7 @@ import { api } from "@/api/client";
 import { useQuery } from "@/api/hooks";
 import { SecretChoice, type Stack } from "@/generated";
 import { nameOf } from "@/model/objects";
-import { servicesOfStack } from "@/state/cluster";
+import { cluster, servicesOfStack } from "@/state/cluster";
 import { FormDialog } from "@/ui/Dialog";
 import { Checkbox, InputField } from "@/ui/fields";
 import { Loaded } from "@/ui/states";
@@ -34,6 +34,9 @@ export function RemoveStackDialog({ stack }: { stack: Stack }) {
         This deletes the stack's containers, networks, secrets, configs and revisions, including the
         stored compose source. It cannot be undone. To keep them, stop the stack instead.
       </p>
+      {cluster.gitSources.named(name) && (
+        <p>Its Git source is deleted too, with the variables and secret files that it stores.</p>
+      )}
       <RemovalNotice services={servicesOfStack(stack.id).map(nameOf)} />
       {authLoss.question}
       <InputField

@@ -1,0 +1,117 @@
+// Manages a stack from the repository that tests/tests/acceptance/git.rs serves.
+
+import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+import { writeFileSync } from "node:fs";
+import { createToken, ctl, setting } from "../cluster.ts";
+import { Dashboard, type Steps } from "../dashboard.ts";
+
+const COMPOSE = `services:
+  web:
+    build: .
+    command: sleep 1000
+    stop_grace_period: 0s
+    environment: [TEXT=$GREETING]
+    secrets: [key]
+    deploy: {update_config: {monitor: 1ms}}
+secrets: {key: {file: key.txt}}
+`;
+
+function commit(subject: string, command: string) {
+  const cwd = setting("TEST_GIT_DIR");
+  writeFileSync(`${cwd}/compose.yaml`, COMPOSE);
+  writeFileSync(`${cwd}/Dockerfile`, `FROM busybox\nRUN ${command}\n`);
+  execFileSync("git", ["add", "--all"], { cwd });
+  const author = ["-c", "user.name=Ann", "-c", "user.email=ann@example.com"];
+  execFileSync("git", [...author, "commit", "-qm", subject], { cwd });
+}
+
+async function act(ui: Dashboard, button: string, submit = button) {
+  await ui.button(button).click();
+  await ui.confirm(submit);
+}
+
+export const steps: Steps = {
+  "connect a repository over SSH": async (ui) => {
+    commit("Open the shop", "echo $((6 * 7)) items");
+    await ui.button("Deploy from Git").first().click();
+    await ui.field("Stack name").fill("shop");
+    await ui.field("Variables").fill("GREETING=hello");
+    await ui.field("Repository URL").fill(setting("TEST_GIT_SSH_URL"));
+    await ui.button("Fetch host keys").click();
+    await ui.sees(setting("TEST_GIT_FINGERPRINT"));
+    await ui.dialog.getByLabel("These fingerprints match").check();
+    await ui.capture("git-create");
+    await ui.confirm("Deploy");
+    await ui.sees("Add the deploy key");
+    assert.match(await ui.card("Deploy key").getByRole("textbox").inputValue(), /^ssh-ed25519 /);
+    await ui.capture("git-deploy-key");
+  },
+
+  "store a secret file and deploy over HTTP": async (ui) => {
+    await ui.button("Set secret file").click();
+    await ui.field("Path").fill("key.txt");
+    await ui.field("Content").fill("open sesame");
+    await ui.confirm("Save");
+    await ui.button("Settings").click();
+    await ui.field("Repository URL").fill(setting("TEST_GIT_URL"));
+    await ui.dialog.getByText("More settings").click();
+    await ui.field("Seconds between polls").fill("0");
+    await ui.capture("git-settings");
+    await ui.confirm("Save");
+    await ui.sees(/^Synced$/);
+    await ui.sees("42 items", ui.card("Build log"));
+    const shown = await ctl("exec", "shop_web", "sh", "-c", "echo $TEXT $(cat /run/secrets/key)");
+    assert.equal(shown, "hello open sesame");
+  },
+
+  "replace the webhook secret": async (ui) => {
+    await ui.button("Webhook").click();
+    const old = await ui.field("Secret").inputValue();
+    await ui.capture("git-webhook");
+    await act(ui, "Replace secret", "Replace");
+    assert.notEqual(await ui.field("Secret").inputValue(), old);
+    await ui.confirm("Done");
+  },
+
+  "approve a changed variable": async (ui) => {
+    await ctl("stack", "source", "update", "shop", "--require-approval");
+    await ui.button("Set variables").click();
+    await ui.field("Variables").fill("GREETING=welcome");
+    await ui.confirm("Save");
+    await ui.sees("A commit waits for approval");
+    await ui.capture("git-waiting");
+    await ui.button("Review").click();
+    await ui.sees("environment.TEXT", ui.dialog);
+    await ui.capture("git-review");
+    await ui.confirm("Approve");
+    await ui.sees(/^Synced$/);
+    assert.match(await ctl("exec", "shop_web", "env"), /TEXT=welcome/);
+  },
+
+  "resume with a broken commit": async (ui) => {
+    await act(ui, "Suspend");
+    commit("Break the build", "echo $((2 + 2)) errors; exit 3");
+    await act(ui, "Resume");
+    await ui.sees("The commit failed");
+    await ui.sees("4 errors", ui.card("Build log"));
+    await ui.capture("git-failed");
+  },
+
+  "show a viewer only the state": async (ui) => {
+    const browser = ui.page.context().browser();
+    assert(browser);
+    const viewer = await Dashboard.open(browser);
+    await viewer.logIn(await createToken("viewer", "viewer"));
+    await viewer.visit("/stacks/shop/git");
+    await viewer.sees("The commit failed");
+    assert.doesNotMatch(await viewer.page.locator("main").innerText(), /errors|Sync now/);
+    await viewer.page.close();
+  },
+
+  "disconnect, and keep the history": async (ui) => {
+    await act(ui, "Disconnect");
+    await ui.visit("/stacks/shop/revisions");
+    await ui.sees("Open the shop", ui.row("#1"));
+  },
+};

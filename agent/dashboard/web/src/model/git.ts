@@ -1,0 +1,35 @@
+// Parses the inputs of the forms for Git sources.
+
+/** Returns `HOST` or `HOST:PORT` for an ssh:// or scp-style URL, and "" for any other URL. */
+export function sshServer(url: string): string {
+  const pattern = url.includes("://")
+    ? /^ssh:\/\/(?:[^@/]+@)?([^/]+)/
+    : /^(?:[^@/]+@)?(\[.+\]|[^:/]+):/;
+  return url.match(pattern)?.[1] ?? "";
+}
+
+/** Returns the fingerprint of a `TYPE BASE64` key as `ssh-keygen -l` prints it. */
+export async function fingerprint(key: string): Promise<string> {
+  const [type, data = ""] = key.split(" ");
+  const bytes = Uint8Array.from(atob(data), (character) => character.charCodeAt(0));
+  const digest = new Uint8Array(await crypto.subtle.digest("SHA-256", bytes));
+  return `SHA256:${btoa(String.fromCharCode(...digest)).replace(/=+$/, "")} (${type})`;
+}
+
+export function splitList(text: string): string[] {
+  return text
+    .split(/[,\n]/)
+    .map((entry) => entry.trim())
+    .filter(Boolean);
+}
+
+/** Parses `NAME=VALUE` lines. Apart from enclosing quotes, values are taken literally. */
+export function parseVariables(text: string): Record<string, string> {
+  const entries = text.split(/\r?\n/).flatMap((line, index) => {
+    if (/^\s*(#|$)/.test(line)) return [];
+    const match = line.trim().match(/^(?:export +)?([\w.-]+) *= *(["']?)(.*)\2$/);
+    if (!match) throw new Error(`Line ${index + 1} of the variables is not NAME=VALUE.`);
+    return [[match[1], match[3]]];
+  });
+  return Object.fromEntries(entries);
+}

@@ -1,0 +1,122 @@
+// The variables and secret files of a Git source. The API never returns their values.
+
+import { PlusIcon, Trash2Icon } from "lucide-preact";
+import { useState } from "preact/hooks";
+import { api } from "@/api/client";
+import type { GitSource } from "@/generated";
+import { parseVariables } from "@/model/git";
+import { Card } from "@/ui/Card";
+import { DialogButton, FormDialog, type SubmitHandler } from "@/ui/Dialog";
+import { InputField, TextField } from "@/ui/fields";
+import { type Column, Table } from "@/ui/Table";
+
+const EFFECT = "The newest commit is deployed again with this change, unless syncing is suspended.";
+
+interface StoredValue {
+  stack: string;
+  kind: "Variable" | "Secret file";
+  name: string;
+}
+
+const COLUMNS: Column<StoredValue>[] = [
+  { title: "Name", cell: ({ name }) => <code>{name}</code> },
+  { title: "Type", cell: ({ kind }) => kind },
+  {
+    title: "Actions",
+    kind: "actions",
+    cell: (value) => (
+      <DialogButton variant="quiet" icon={Trash2Icon} dialog={<DeleteDialog {...value} />}>
+        Delete
+      </DialogButton>
+    ),
+  },
+];
+
+export function StoredValues({ source: { stack, variables, secretFiles } }: { source: GitSource }) {
+  const rows = [
+    ...variables.map((name): StoredValue => ({ stack, kind: "Variable", name })),
+    ...secretFiles.map((name): StoredValue => ({ stack, kind: "Secret file", name })),
+  ];
+  const actions = (
+    <span class="row">
+      <DialogButton icon={PlusIcon} dialog={<VariablesDialog stack={stack} />}>
+        Set variables
+      </DialogButton>
+      <DialogButton icon={PlusIcon} dialog={<SecretFileDialog stack={stack} />}>
+        Set secret file
+      </DialogButton>
+    </span>
+  );
+  const empty = <p class="card-body muted">Store values here that do not belong in Git.</p>;
+  return (
+    <Card title="Variables and secret files" actions={actions}>
+      <Table rows={rows} columns={COLUMNS} rowKey={({ kind, name }) => kind + name} empty={empty} />
+    </Card>
+  );
+}
+
+export function VariablesField({ required }: { required?: boolean }) {
+  return (
+    <TextField
+      label="Variables"
+      name="variables"
+      rows={3}
+      required={required}
+      hint="One NAME=VALUE per line. Values are stored encrypted, and are not shown here again."
+    />
+  );
+}
+
+function VariablesDialog({ stack }: { stack: string }) {
+  const save: SubmitHandler = async (field) => {
+    await api.gitSources.setGitSource({ stack, setVariables: parseVariables(field("variables")) });
+    return "Saved the variables";
+  };
+  return (
+    <FormDialog title="Set variables" submitLabel="Save" onSubmit={save}>
+      <VariablesField required />
+      <p>Other variables keep their values. {EFFECT}</p>
+    </FormDialog>
+  );
+}
+
+function SecretFileDialog({ stack }: { stack: string }) {
+  const [file, setFile] = useState<File>();
+  const save: SubmitHandler = async (field) => {
+    const path = field("path").trim().replace(/^\.\//, "");
+    const content = new Uint8Array(await (file ?? new Blob([field("content")])).arrayBuffer());
+    await api.gitSources.setGitSource({ stack, setSecretFiles: { [path]: content } });
+    return `Saved ${path}`;
+  };
+  return (
+    <FormDialog title="Set a secret file" submitLabel="Save" onSubmit={save}>
+      <InputField
+        label="Path"
+        name="path"
+        required
+        hint="Where the compose file expects it, such as secrets/db_password.txt."
+      />
+      <TextField label="Content" name="content" required disabled={Boolean(file)} />
+      <InputField
+        label="Or upload a file"
+        type="file"
+        onChange={(event) => setFile(event.currentTarget.files?.[0])}
+      />
+      <p>{EFFECT}</p>
+    </FormDialog>
+  );
+}
+
+function DeleteDialog({ stack, kind, name }: StoredValue) {
+  const remove = async () => {
+    const change =
+      kind === "Variable" ? { removeVariables: [name] } : { removeSecretFiles: [name] };
+    await api.gitSources.setGitSource({ stack, ...change });
+    return `Deleted ${name}`;
+  };
+  return (
+    <FormDialog title={`Delete ${name}?`} submitLabel="Delete" destructive onSubmit={remove}>
+      <p>{EFFECT}</p>
+    </FormDialog>
+  );
+}

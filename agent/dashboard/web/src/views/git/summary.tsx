@@ -1,0 +1,89 @@
+// The parts of the Git views that other pages show. The rest loads on demand.
+
+import { GitBranchIcon } from "lucide-preact";
+import { Link } from "wouter-preact";
+import { type GitCommit, type GitSource, GitSourceState } from "@/generated";
+import { sentenceCase } from "@/model/format";
+import { paths } from "@/model/paths";
+import { cluster } from "@/state/cluster";
+import type { Status, Tone } from "@/state/status";
+import { Badge } from "@/ui/Badge";
+import { DialogButton } from "@/ui/Dialog";
+import { lazy } from "@/ui/lazy";
+import { lazyDialog } from "@/ui/lazyDialog";
+import { NotFound, Page } from "@/ui/Page";
+import { Notice } from "@/ui/states";
+
+export const GitPanel = lazy(async () => (await import("./GitPanel")).GitPanel);
+const SourceDialog = lazyDialog(async () => (await import("./SourceDialog")).SourceDialog);
+
+const TONES: Partial<Record<GitSourceState, Tone>> = {
+  [GitSourceState.PENDING]: "busy",
+  [GitSourceState.BUILDING]: "busy",
+  [GitSourceState.DEPLOYING]: "busy",
+  [GitSourceState.SYNCED]: "good",
+  [GitSourceState.AWAITING_APPROVAL]: "warning",
+  [GitSourceState.RETRYING]: "warning",
+  [GitSourceState.SUSPENDED]: "warning",
+  [GitSourceState.FAILED]: "bad",
+  [GitSourceState.UNREACHABLE]: "bad",
+};
+
+export function gitStatus({ state }: GitSource): Status {
+  return { tone: TONES[state] ?? "neutral", label: sentenceCase(GitSourceState[state]) };
+}
+
+export function Commit({ commit }: { commit?: GitCommit }) {
+  if (!commit) return null;
+  return (
+    <span title={commit.author && `By ${commit.author}`}>
+      <code title={commit.id}>{commit.id.slice(0, 7)}</code> {commit.subject}
+    </span>
+  );
+}
+
+export function DeployFromGitButton() {
+  return (
+    <DialogButton icon={GitBranchIcon} dialog={<SourceDialog />}>
+      Deploy from Git
+    </DialogButton>
+  );
+}
+
+export function gitBadge(stack: string) {
+  const source = cluster.gitSources.named(stack);
+  return source && <Badge {...gitStatus(source)} />;
+}
+
+/** Points to the Git tab, unless the stack runs its newest commit. */
+export function GitNotice({ source }: { source?: GitSource }) {
+  if (!source || source.state === GitSourceState.SYNCED) return null;
+  const { tone, label } = gitStatus(source);
+  return (
+    <Notice tone={tone} title={`Git source of ${source.stack}: ${label.toLowerCase()}`}>
+      <Link href={`${paths.stack(source.stack)}/git`}>Show the sync</Link>
+    </Notice>
+  );
+}
+
+/** Lists the sources that have not created their stacks yet. */
+export function UndeployedSources() {
+  return cluster.gitSources.list
+    .filter(({ stack }) => !cluster.stacks.named(stack))
+    .map((source) => <GitNotice key={source.id} source={source} />);
+}
+
+/** The page of a stack that does not exist, but may have a source. */
+export function UndeployedStackPage({ name }: { name: string }) {
+  const source = cluster.gitSources.named(name);
+  if (!source) return <NotFound what={`Stack ${name}`} />;
+  return (
+    <Page
+      title={name}
+      parent={{ label: "Stacks", href: "/stacks" }}
+      status={{ tone: "neutral", label: "Not deployed yet" }}
+    >
+      <GitPanel source={source} />
+    </Page>
+  );
+}
