@@ -51,7 +51,7 @@ impl WaitingCommit {
         let sync = source.sync.filter(|sync| sync.state() == GitSourceState::AwaitingApproval);
         let sync = sync
             .with_context(|| format!("no commit of {stack} waits for approval (state: {state})"))?;
-        let id = sync.commit.as_ref().map_or("", |commit| &commit.id);
+        let id = sync.commit_id();
         let expected = self.commit.as_deref().unwrap_or_default();
         ensure!(
             id.starts_with(expected),

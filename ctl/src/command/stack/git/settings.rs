@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use clap::Args;
 use shoal_compose::dotenv;
 use shoal_proto::api::time::proto_duration;
@@ -14,7 +14,6 @@ use shoal_proto::v1::{GitSourceSpec, SetGitSourceRequest};
 
 use crate::command::login;
 use crate::host::untrusted_path::{UntrustedDirs, read_text};
-use crate::ui::output;
 
 const HEADING: &str = "Git Options";
 
@@ -100,7 +99,7 @@ impl SourceSettings {
     pub(super) fn request(&self) -> anyhow::Result<SetGitSourceRequest> {
         let mut set_secret_files = BTreeMap::new();
         for (path, file) in self.secret_file.iter().map(|text| split_secret_file(text)) {
-            set_secret_files.insert(path.trim_start_matches("./").to_owned(), read(file)?);
+            set_secret_files.insert(path.to_owned(), read(file)?);
         }
         Ok(SetGitSourceRequest {
             token: self.git_token_file.as_deref().map(read_token).transpose()?,
@@ -116,7 +115,8 @@ impl SourceSettings {
         for file in &self.var_file {
             let unset = dotenv::parse(&read_string(file)?, &mut variables, &lookup);
             if let Some(unset) = unset.map_err(|rule| anyhow!("{file}: {rule}"))? {
-                output::note(format!("warning: {file}:{}: {}", unset.line, unset.message));
+                // This is usually a password with a `$`, which would be stored truncated.
+                bail!("{file}:{}: the value refers to an unset variable; to keep a \"$\", put the value in single quotes, or pass it with --var", unset.line);
             }
         }
         for text in &self.var {
@@ -134,8 +134,8 @@ impl SourceSettings {
 fn relocate(spec: &mut GitSourceSpec, location: &str) -> anyhow::Result<()> {
     let (url, fragment) = location.split_once('#').unwrap_or((location, ""));
     let (reference, directory) = fragment.split_once(':').unwrap_or((fragment, ""));
-    let server = |url: GitUrl| (url.scheme, url.host, url.port);
-    if Some(server(url.parse()?)) != spec.url.parse().ok().map(server) {
+    let new: GitUrl = url.parse()?;
+    if !spec.url.parse::<GitUrl>().is_ok_and(|old| old.has_same_server(&new)) {
         (spec.username, spec.ca_pem, spec.host_keys) = Default::default();
     }
     [spec.url, spec.reference, spec.directory] = [url, reference, directory].map(str::to_owned);
