@@ -156,7 +156,9 @@ pub(super) async fn print_log(client: &Client, stack: String, follow: bool) -> a
         if !follow || !is_active(source.state()) {
             // The log ends before the rollout, whose result only the source has.
             let sync = source.sync.as_ref();
-            if !sync.is_some_and(|sync| sync.state() == GitSourceState::Failed && sync.rollout_number == 0) {
+            if !sync.is_some_and(|sync| {
+                sync.state() == GitSourceState::Failed && sync.rollout_number == 0
+            }) {
                 output::lines(&output::capitalized(&show::explain(&source)))?;
             }
             return Ok(());

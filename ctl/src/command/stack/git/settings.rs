@@ -116,7 +116,10 @@ impl SourceSettings {
             let unset = dotenv::parse(&read_string(file)?, &mut variables, &lookup);
             if let Some(unset) = unset.map_err(|rule| anyhow!("{file}: {rule}"))? {
                 // This is usually a password with a `$`, which would be stored truncated.
-                bail!("{file}:{}: the value refers to an unset variable; to keep a \"$\", put the value in single quotes, or pass it with --var", unset.line);
+                bail!(
+                    "{file}:{}: the value refers to an unset variable; to keep a \"$\", put the value in single quotes, or pass it with --var",
+                    unset.line
+                );
             }
         }
         for text in &self.var {
