@@ -5,7 +5,7 @@ const ImageUpdateCard = lazy(async () => (await import("./ImageUpdateCard")).Ima
 
 /** Shows the services that follow their tags, if there are any. Both filters are optional. */
 export function ImageUpdates({ stack = "", service = "" }: { stack?: string; service?: string }) {
-  const followers = cluster.services.all.filter(
+  const followers = cluster.services.list.filter(
     (one) =>
       one.spec?.imageUpdate &&
       (!stack || stackNameOf(one) === stack) &&
