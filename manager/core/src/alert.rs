@@ -41,9 +41,14 @@ fn key(alert: &Alert) -> ProblemKey {
     (alert.condition, alert.subject.id.clone())
 }
 
-/// Returns whether the alert is announced again for each Git commit that its summary names.
-fn is_per_commit(condition: AlertCondition) -> bool {
-    matches!(condition, AlertCondition::SyncFailed | AlertCondition::ApprovalRequired)
+/// Returns whether the alert is announced again for each commit or image that its summary names.
+fn is_per_version(condition: AlertCondition) -> bool {
+    matches!(
+        condition,
+        AlertCondition::SyncFailed
+            | AlertCondition::ApprovalRequired
+            | AlertCondition::ImageUpdateFailed
+    )
 }
 
 /// The leader's timers. Losing them only delays a new alert or hastens a recovery message.
@@ -94,7 +99,7 @@ impl Evaluator {
                 Some(old) => {
                     (alert.id, alert.meta) = (old.id, old.meta.clone());
                     alert.silenced = old.silenced && silence::covers(store, &alert, now);
-                    let is_new = is_per_commit(alert.condition) && alert.summary != old.summary;
+                    let is_new = is_per_version(alert.condition) && alert.summary != old.summary;
                     let is_due = old.silenced || is_new;
                     if is_due && !silence::covers(store, &alert, now) {
                         notifications.push(outbox::raised(&alert));
@@ -132,8 +137,8 @@ impl Evaluator {
 
     /// Counts the end of a problem. Returns when to announce it, or `None` for immediately.
     fn record_recovery(&mut self, key: ProblemKey, now: SystemTime) -> Option<SystemTime> {
-        // Holding it back would hide the next commit's alert.
-        if is_per_commit(key.0) {
+        // Holding it back would hide the next version's alert.
+        if is_per_version(key.0) {
             return None;
         }
         let earlier = self.recoveries.get(&key).map_or(0, |(count, _)| *count);

@@ -1,16 +1,16 @@
-//! Automatic image updates on three managers, from a real registry and under load.
+//! Automatic image updates of a Git stack on three managers, from a real registry and under load.
 
 use shoal_tests::traffic_generator::{Client, ClientMode};
 use shoal_tests::{
-    Agent, BrowserLab, HttpReceiver, Registry, TestCluster, serial_guard, skip, until,
+    Agent, BrowserLab, GitServer, HttpReceiver, Registry, TestCluster, serial_guard, skip, until,
 };
 
 use crate::image::updates::push;
 
-const REGISTRY: &str = "192.0.2.19:5998";
+const REGISTRY: &str = "192.0.2.17:5998";
 const COMPOSE: &str = r#"
 x-app: &app
-  image: 192.0.2.19:5998/app:1
+  image: 192.0.2.17:5998/app:1
   x-shoal-image-update: {mode: auto, interval: 5s}
 services:
   migrate:
@@ -43,15 +43,19 @@ fn new_image_updates_and_a_broken_one_is_rolled_back_once() {
     let config = format!("[registries.{REGISTRY:?}]\nhttp = true\n");
     let mut cluster = TestCluster::start_prepared(3, 0, &[], |agent| agent.write_config(&config));
     let (outside, mut registry, hook) =
-        (cluster.switch.host(9), Registry::new(), HttpReceiver::default());
+        (cluster.switch.host(7), Registry::new(), HttpReceiver::default());
     assert_eq!(registry.serve_external(&outside), REGISTRY);
     cluster.managers.iter().for_each(|agent| hook.listen(&agent.host, 9000));
     let leader = cluster.leader(&cluster.managers[0]).unwrap();
     let mut leader = cluster.managers.remove(leader);
     let agent = &cluster.managers[0];
     agent.must(&["notify", "add", "ops", "http://127.0.0.1:9000/hook", "--stack", "shop"]);
+    agent.must(&["cluster", "update", "--node-down-after", "5m"]);
     push(&registry, "one");
-    agent.must(&["stack", "deploy", "-f", &agent.file("compose.yml", COMPOSE), "shop"]);
+    let server = GitServer::start(&cluster.switch);
+    let repository = server.repository("shop");
+    repository.commit("first", &[("compose.yml", COMPOSE)]);
+    agent.must(&["stack", "deploy", "--git", &repository.url, "--grant", "port=8080", "shop"]);
     let target = format!("{}:8080", agent.host.address());
     let client = Client::start(&outside, &target, ClientMode::ReconnectLongTimeout);
 
@@ -72,6 +76,11 @@ fn new_image_updates_and_a_broken_one_is_rolled_back_once() {
     let alerts: Vec<_> =
         sent.iter().flat_map(|one| one.json()["alerts"].as_array().unwrap().clone()).collect();
     assert!(alerts.len() == 1 && alerts[0]["condition"] == "image_update_failed", "{alerts:#?}");
+
+    let changed = format!("{COMPOSE}    environment: [COLOR=red]\n");
+    repository.commit("second", &[("compose.yml", &changed)]);
+    agent.must(&["stack", "sync", "shop"]);
+    await_state(agent, "rejected", &second);
 
     let third = push(&registry, "three");
     await_state(agent, "current", &third);

@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use shoal_proto::v1::GitSourceState::{Building, Pending};
+
 use crate::orchestrator::one_shots;
 use crate::revision::replicas;
 use crate::store::{Service, Stack, Store};
@@ -33,10 +35,13 @@ pub(super) fn automatic(store: &Store, stack: &Stack, group: &[&Arc<Service>]) -
 /// Checks that the services of `group` can be updated now.
 pub(super) fn requested(store: &Store, stack: &Stack, group: &[&Arc<Service>]) -> Result<(), Hold> {
     let restore = store.latest_restore(&stack.spec.name);
+    // The commit may have settings that the new image needs.
+    let sync = store.git_source(&stack.spec.name).map(|source| source.state());
     let activities = [
         (stack.removing, "being removed"),
         (stack.cutover.is_some(), "being migrated"),
         (stack.rollout.as_ref().is_some_and(|one| one.is_active()), "being deployed"),
+        (matches!(sync, Some(Pending | Building)), "being synced from Git"),
         (restore.is_some_and(|one| one.plan.is_some()), "being restored"),
     ];
     if let Some((_, activity)) = activities.into_iter().find(|(applies, _)| *applies) {
