@@ -105,7 +105,8 @@ impl Export {
         }
         for summary in client.list(ListStacksRequest::default()).await? {
             if summary.stack.and_then(|one| one.spec).is_some_and(|spec| spec.name == *stack) {
-                for drift in summary.drift {
+                // The stored project includes the changes from the editor.
+ for drift in summary.drift.into_iter().filter(|drift| !drift.uploaded) {
                     output::note(format!(
                         "warning: not in the export, so its deploy would undo: {}",
                         drift.description
