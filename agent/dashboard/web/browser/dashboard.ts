@@ -101,8 +101,8 @@ export class Dashboard {
   }
 
   /** Replaces the text in the compose editor. */
-  async edit(text: string) {
-    await this.page.getByRole("textbox", { name: "compose.yaml" }).press("Control+a");
+  async edit(text: string, file = "compose.yaml") {
+    await this.page.getByRole("textbox", { name: file }).press("Control+a");
     await this.page.keyboard.insertText(text);
   }
 

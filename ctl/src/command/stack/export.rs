@@ -106,7 +106,7 @@ impl Export {
         for summary in client.list(ListStacksRequest::default()).await? {
             if summary.stack.and_then(|one| one.spec).is_some_and(|spec| spec.name == *stack) {
                 // The stored project includes the changes from the editor.
- for drift in summary.drift.into_iter().filter(|drift| !drift.uploaded) {
+                for drift in summary.drift.into_iter().filter(|drift| !drift.uploaded) {
                     output::note(format!(
                         "warning: not in the export, so its deploy would undo: {}",
                         drift.description

@@ -114,7 +114,7 @@ export const steps: Steps = {
   "change a mounted file, and roll back": async (ui) => {
     await ui.visit("/services/wiki_web/settings");
     await ui.link("site/page.txt").click();
-    await ui.field("site/page.txt").fill("second");
+    await ui.edit("second", "site/page.txt");
     await ui.button("Review plan").click();
     await deployPlan(ui);
     assert.equal(await ctl("exec", "wiki_web.1", "cat", "/page.txt"), "second");
@@ -192,7 +192,7 @@ export const steps: Steps = {
   "decide about a secret that was rotated by hand": async (ui) => {
     await ctl("secret", "update", "ledger_login", writeFile("login", "rotated"));
     await ui.visit("/deploy/ledger?file=.env");
-    await ui.field(".env").fill("KEY=key\nLOGIN=second\n");
+    await ui.edit("KEY=key\nLOGIN=second\n", ".env");
     await ui.button("Review plan").click();
     await ui.field("Secret ledger_login").selectOption("Use the project's value");
     await deployPlan(ui);

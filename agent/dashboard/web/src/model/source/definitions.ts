@@ -1,7 +1,7 @@
 // Finds the compose files that define a service or volume.
 
 import type { ComposeProject } from "@/generated";
-import { composeFilesOf, joinPath, readFile, withFile } from "./files";
+import { composeFilesOf, joinPath, readFile, storedPath, withFile } from "./files";
 import { editYaml } from "./yamlEdit";
 import { asList, getIn, type Path, readYaml, type Value } from "./yamlValue";
 
@@ -27,7 +27,7 @@ function roots(
     const value = readYaml(readFile(project, file));
     const included = asList(getIn(value, ["include"])).flatMap((entry) => {
       const paths = asList(getIn(entry, ["path"]) ?? entry).map((path) =>
-        joinPath(directory, String(path)),
+        storedPath(project, directory, String(path)),
       );
       const own = getIn(entry, ["project_directory"]);
       return roots(

@@ -40,6 +40,16 @@ export function joinPath(directory: string, path: string): string {
   return (whole.startsWith("/") ? "/" : "") + parts.join("/");
 }
 
+/** Returns the stored path of a referenced file, which is absolute outside the project directory. */
+export function storedPath(project: ComposeProject, directory: string, reference: string): string {
+  const path = joinPath(directory, reference);
+  const [, suffix] = path.match(/^\.\.(?:\/\.\.)*(\/.*)/) ?? [];
+  const [match, other] = project.files.filter(
+    (file) => suffix && file.path.startsWith("/") && file.path.endsWith(suffix),
+  );
+  return match && !other ? match.path : path;
+}
+
 /** Returns a copy of `project` with the file `from` renamed, or deleted if there is no new path. */
 export function withoutFile(project: ComposeProject, from: string, to?: string): ComposeProject {
   const rename = (path: string) => (path !== from ? [path] : to ? [to] : []);

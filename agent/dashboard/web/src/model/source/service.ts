@@ -2,7 +2,7 @@
 
 import type { ComposeProject } from "@/generated";
 import { child, type Definition, definitionsOf, placeOf, write } from "./definitions";
-import { changedFiles, joinPath, readFile, withFile } from "./files";
+import { changedFiles, readFile, storedPath, withFile } from "./files";
 import { assigns, editEnvFile, escapeDollars, setVariable, solveTemplate } from "./variables";
 import { asList, getIn, isMapping, isSame, type Mapping, setIn, type Value } from "./yamlValue";
 
@@ -62,7 +62,7 @@ function definitionsOfVariable(project: ComposeProject, service: string, name: s
   const envFiles = definitionsOf(project, "services", service, "env_file").flatMap(
     ({ directory, value }) =>
       asList(value).map((entry) => ({
-        path: joinPath(directory, String(getIn(entry, ["path"]) ?? entry)),
+        path: storedPath(project, directory, String(getIn(entry, ["path"]) ?? entry)),
         raw: getIn(entry, ["format"]) === "raw",
       })),
   );

@@ -11,22 +11,19 @@ const SKIPPED = /(^|\/)(\.git|node_modules|\.DS_Store)(\/|$)/;
 /** The default compose files, in order of preference. */
 const DEFAULT_NAMES = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
 
-/** Selects the compose files among uploaded `paths`, in merge order. */
-function findComposeFiles(project: ComposeProject, paths: string[]): string[] {
-  const main = DEFAULT_NAMES.find((name) => paths.includes(name));
-  if (main) {
-    const override = paths.find((path) => /^(docker-)?compose\.override\.ya?ml$/.test(path));
-    return override ? [main, override] : [main];
-  }
+const OVERRIDE_NAME = /^(docker-)?compose\.override\.ya?ml$/;
+
+/** Returns the compose file among uploaded `paths` that have no default name. */
+function findByContent(project: ComposeProject, paths: string[]): string | undefined {
   const found = paths.filter(
     (path) => /^[^/]*\.ya?ml$/.test(path) && /^(services|include):/m.test(readFile(project, path)),
   );
   if (found.length > 1)
     throw new Error(`Upload the main compose file first: ${found.join(" or ")}`);
-  return found;
+  return found[0];
 }
 
-/** Adds or replaces files. If the project's compose file is still empty, the upload supplies it. */
+/** Adds or replaces files. An uploaded compose file replaces the project's main file. */
 export async function withUploads(project: ComposeProject, files: File[]): Promise<ComposeProject> {
   const uploads = files
     .map((file) => ({ file, path: file.webkitRelativePath?.replace(/^[^/]*\//, "") || file.name }))
@@ -42,12 +39,16 @@ export async function withUploads(project: ComposeProject, files: File[]): Promi
   let result = project;
   for (const { path, file } of uploads)
     result = withFile(result, path, new Uint8Array(await file.arrayBuffer()));
-  const [main = ""] = composeFilesOf(project);
-  if (readFile(project, main).trim()) return result;
-  const composeFiles = findComposeFiles(
-    result,
-    uploads.map(({ path }) => path),
-  );
-  if (composeFiles.length === 0) return result;
-  return { ...(composeFiles.includes(main) ? result : withoutFile(result, main)), composeFiles };
+  const paths = uploads.map(({ path }) => path);
+  const [old = "", ...others] = composeFilesOf(project);
+  const isBlank = !readFile(project, old).trim();
+  // The user may have chosen to deploy these files without their override file.
+  if (!isBlank && paths.includes(old)) return result;
+  const main =
+    DEFAULT_NAMES.find((name) => paths.includes(name) && !others.includes(name)) ??
+    (isBlank ? findByContent(result, paths) : undefined) ??
+    old;
+  const overrides = paths.filter((path) => OVERRIDE_NAME.test(path));
+  const composeFiles = [...new Set([main, ...others, ...overrides])];
+  return { ...(main === old ? result : withoutFile(result, old)), composeFiles };
 }

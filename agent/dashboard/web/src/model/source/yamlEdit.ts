@@ -49,7 +49,7 @@ export function editYaml(source: string, path: Path, value: Value, shared = fals
   const original = readYaml(text);
   for (let pass = 0; pass < MAX_PASSES; pass++) {
     const document = parseYaml(text);
-    const current = toValue(document, document.contents);
+    const current = toValue(document.contents);
     const wanted = setIn(shared ? current : original, path, value);
     if (isSame(current, wanted)) return bom + text;
     if (!document.contents) break;
@@ -74,12 +74,12 @@ class Pass {
   }
 
   change(source: ParsedNode, wanted: Value): string {
-    const node = (this.shared && resolve(this.document, source)) || source;
+    const node = (this.shared && resolve(source)) || source;
     if (node.tag === RESET_TAG) {
       const tag = this.text.lastIndexOf(RESET_TAG, node.range[0]);
       return this.splice(tag, tag + RESET_TAG.length, "!override");
     }
-    const current = toValue(this.document, node);
+    const current = toValue(node);
     const key = firstDifference(current, wanted) ?? "";
     if (isMap(node) && isMapping(wanted)) return this.changeEntry(node, key, getIn(wanted, [key]));
     if (isSeq(node) && Array.isArray(wanted)) return this.changeItem(node, Number(key), wanted);
@@ -93,7 +93,7 @@ class Pass {
   }
 
   changeEntry(map: YAMLMap.Parsed, key: string, wanted: Value): string {
-    const found = entriesOf(this.document, map).get(key);
+    const found = entriesOf(map).get(key);
     const old = found?.entry.value;
     if (found && (found.owner === map || this.shared)) {
       if (old && wanted !== undefined) return this.change(old, wanted);

@@ -1,14 +1,13 @@
 // Reads YAML as plain values, with aliases and merge keys resolved.
 
 import {
-  type Document,
-  isAlias,
   isMap,
   isScalar,
   isSeq,
   type Pair,
   type ParsedNode,
   parseDocument,
+  visit,
   type YAMLMap,
 } from "yaml";
 
@@ -22,6 +21,9 @@ export const MERGE_KEY = "<<";
 /** Compose's tag for removing an inherited value. */
 export const RESET_TAG = "!reset";
 
+/** The node that each alias refers to. The library would search the document for every lookup. */
+const aliasTargets = new WeakMap<object, ParsedNode>();
+
 export function parseYaml(text: string) {
   const document = parseDocument(text, { uniqueKeys: false });
   const [error] = document.errors;
@@ -29,6 +31,18 @@ export function parseYaml(text: string) {
     throw new Error(
       `A form cannot edit the YAML near line ${error.linePos?.[0].line}. Use the editor.`,
     );
+  const anchors = new Map<string, ParsedNode>();
+  visit(document, {
+    Alias(_, alias) {
+      const target = anchors.get(alias.source);
+      if (!target)
+        throw new Error(`The change would remove the anchor &${alias.source}. Use the editor.`);
+      aliasTargets.set(alias, target);
+    },
+    Value(_, node) {
+      if (node.anchor) anchors.set(node.anchor, node as ParsedNode);
+    },
+  });
   return document;
 }
 
@@ -41,49 +55,42 @@ export function asList(value: Value): Value[] {
   return Array.isArray(value) ? value : value == null ? [] : [value];
 }
 
-export function resolve(document: Document, node: ParsedNode | null): ParsedNode | null {
-  if (!isAlias(node)) return node;
-  const target = node.resolve(document);
-  if (!target)
-    throw new Error(`The change would remove the anchor &${node.source}. Use the editor.`);
-  return target as ParsedNode;
+export function resolve(node: ParsedNode | null): ParsedNode | null {
+  return node && (aliasTargets.get(node) ?? node);
 }
 
 /** Returns a mapping's own and merged entries, each with the mapping that contains it. */
-export function entriesOf(document: Document, owner: YAMLMap.Parsed) {
+export function entriesOf(owner: YAMLMap.Parsed) {
   const entries = new Map<string, { owner: YAMLMap.Parsed; entry: Entry }>();
   for (const entry of owner.items) {
-    const key = String(toValue(document, entry.key));
+    const key = String(toValue(entry.key));
     if (key !== MERGE_KEY) {
       entries.set(key, { owner, entry });
       continue;
     }
-    const merged = resolve(document, entry.value);
+    const merged = resolve(entry.value);
     for (const item of isSeq(merged) ? merged.items : [merged]) {
-      const base = resolve(document, item);
-      for (const [name, found] of isMap(base) ? entriesOf(document, base) : [])
+      const base = resolve(item);
+      for (const [name, found] of isMap(base) ? entriesOf(base) : [])
         if (!entries.has(name)) entries.set(name, found);
     }
   }
   return entries;
 }
 
-export function toValue(document: Document, source: ParsedNode | null): Value {
-  const node = resolve(document, source);
+export function toValue(source: ParsedNode | null): Value {
+  const node = resolve(source);
   if (node?.tag === RESET_TAG) return undefined;
-  if (isSeq(node)) return node.items.map((item) => toValue(document, item));
+  if (isSeq(node)) return node.items.map((item) => toValue(item));
   if (isMap(node)) {
-    const entries = [...entriesOf(document, node)];
-    return Object.fromEntries(
-      entries.map(([key, { entry }]) => [key, toValue(document, entry.value)]),
-    );
+    const entries = [...entriesOf(node)];
+    return Object.fromEntries(entries.map(([key, { entry }]) => [key, toValue(entry.value)]));
   }
   return isScalar(node) && node.value !== null ? node.source : null;
 }
 
 export function readYaml(text: string): Value {
-  const document = parseYaml(text);
-  return toValue(document, document.contents);
+  return toValue(parseYaml(text).contents);
 }
 
 export function getIn(value: Value, [key, ...rest]: Path): Value {

@@ -2,7 +2,14 @@ import { useState } from "preact/hooks";
 import { useQuery } from "@/api/hooks";
 import type { ClusterVolume } from "@/generated";
 import { type DataReference, readBackup, setBackup } from "@/model/source/backup";
-import { getIn, isMapping, isSame, setIn, type Value } from "@/model/source/yamlValue";
+import {
+  getIn,
+  isMapping,
+  isSame,
+  type Mapping,
+  setIn,
+  type Value,
+} from "@/model/source/yamlValue";
 import { cluster, servicesOfStack } from "@/state/cluster";
 import { FormDialog, type SubmitHandler } from "@/ui/Dialog";
 import { InputField, SelectField } from "@/ui/fields";
@@ -12,7 +19,11 @@ import { loadSource, reviewEdit } from "./review";
 
 /** The keys of `x-shoal-backup` that the form edits. It keeps the others. */
 const FIELDS = [
-  { name: "schedule", label: "Schedule", hint: "Five cron fields, or @hourly, @daily or @weekly." },
+  {
+    name: "schedule",
+    label: "Schedule",
+    hint: "Five cron fields, or @hourly, @daily or @weekly. Defaults to the cluster's schedule.",
+  },
   { name: "time_zone", label: "Time zone", hint: "A name such as Europe/Berlin." },
   { name: "keep.daily", label: "Daily snapshots to keep" },
   { name: "keep.weekly", label: "Weekly snapshots to keep" },
@@ -33,13 +44,21 @@ function referenceTo(volume: ClusterVolume, stackName: string): DataReference {
   return { key: stack?.spec?.volumes.find(({ name }) => name === volume.source)?.key, mounts };
 }
 
-function withFields(policy: Value, field: (name: string) => string): Value {
+function withFields(
+  policy: Value,
+  field: (name: string) => string,
+  clusterRules: Mapping = {},
+): Value {
   let result: Value = isMapping(policy) ? policy : {};
   for (const { name } of FIELDS) {
     const text = field(name).trim();
     result = setIn(result, name.split("."), /^\d+$/.test(text) ? Number(text) : text || undefined);
   }
   if (isSame(getIn(result, ["keep"]), null)) result = setIn(result, ["keep"], undefined);
+  // A volume's first retention rule would otherwise end all of the cluster's rules.
+  else if (!getIn(policy, ["keep"]) && !getIn(policy, ["repository"]))
+    for (const [rule, count] of Object.entries(clusterRules))
+      result = setIn(result, ["keep", rule], getIn(result, ["keep", rule]) ?? count);
   return isSame(result, null) || result;
 }
 
@@ -61,7 +80,7 @@ export function BackupDialog({ volume, stack }: { volume: ClusterVolume; stack: 
       const value =
         mode === "cluster"
           ? undefined
-          : mode === "own" && withFields(readBackup(project, data), field);
+          : mode === "own" && withFields(readBackup(project, data), field, coverage?.policy?.keep);
       return setBackup(project, data, value);
     });
   return (
@@ -77,7 +96,6 @@ export function BackupDialog({ volume, stack }: { volume: ClusterVolume; stack: 
             <SelectField
               label="Policy"
               value={mode}
-              hint={mode === "own" ? "Empty fields follow the cluster's policy." : undefined}
               onChange={(event) => choose(event.currentTarget.value)}
             >
               <option value="cluster">The cluster's policy</option>
