@@ -4,9 +4,9 @@
 
 import { execFileSync } from "node:child_process";
 import { globSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
-import { basename, join, resolve } from "node:path";
+import { basename, join, relative, resolve } from "node:path";
 import { gzipSync } from "node:zlib";
-import { build, type Metafile } from "esbuild";
+import { build, type Metafile, type Plugin } from "esbuild";
 
 const PROTO_DIR = "../../../proto/proto";
 const APACHE_LICENSE = "../../../LICENSE";
@@ -28,6 +28,26 @@ function generateClient() {
     modules.map((path) => `export * from "./${path}";\n`).join(""),
   );
 }
+
+/**
+ * Keeps the code of the first load in one file. esbuild creates a file for each set of entry points
+ * that share code, so this makes every module that loads on demand import the whole shell.
+ */
+const singleShellChunk: Plugin = {
+  name: "single-shell-chunk",
+  setup({ onResolve, onLoad }) {
+    const namespace = "on-demand";
+    onResolve({ filter: /^(@\/|\.)/ }, ({ kind, path, resolveDir }) => {
+      if (kind !== "dynamic-import") return undefined;
+      const source = path.startsWith("@/") ? join("src", path.slice(2)) : join(resolveDir, path);
+      return { namespace, path: relative("src", source) };
+    });
+    onLoad({ filter: /./, namespace }, ({ path }) => ({
+      contents: `import "./shell/App"; export * from "./${path}";`,
+      resolveDir: resolve("src"),
+    }));
+  },
+};
 
 /** Returns the output file of an entry point. */
 function outputOf({ outputs }: Metafile, source: string): string {
@@ -86,6 +106,7 @@ const { metafile } = await build({
   // File names are hashes of the input paths too, so a linked `node_modules` must not change them.
   preserveSymlinks: true,
   splitting: true,
+  plugins: [singleShellChunk],
   minify: true,
   legalComments: "none",
   metafile: true,
@@ -95,6 +116,11 @@ let page = readFileSync("src/index.html", "utf8");
 for (const source of entryPoints) {
   page = page.replace(source, `/assets/${basename(outputOf(metafile, source))}`);
 }
+const [, ...chunks] = new Set(withStaticImports(metafile, outputOf(metafile, "src/main.tsx")));
+const preloads = chunks.map(
+  (path) => `  <link rel="modulepreload" href="/assets/${basename(path)}">\n  `,
+);
+page = page.replace("</head>", `${preloads.join("")}</head>`);
 writeFileSync(join(outdir, "index.html"), page);
 writeFileSync(join(outdir, "licenses.txt"), licenseNotices(metafile));
 

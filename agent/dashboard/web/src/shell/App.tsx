@@ -12,14 +12,16 @@ import { DialogHost } from "@/ui/Dialog";
 import { lazy } from "@/ui/lazy";
 import { Loaded, Loading, Notice } from "@/ui/states";
 import { Toasts } from "@/ui/Toasts";
+import { OverviewPage } from "@/views/overview/OverviewPage";
 import { LoginPage } from "./LoginPage";
-import { Routes } from "./Routes";
 import { Sidebar } from "./Sidebar";
 import { Topbar } from "./Topbar";
 
 /** A change of role also interrupts the watch, which reloads the identity sooner. */
 const IDENTITY_INTERVAL_MS = 60_000;
 
+const loadRoutes = async () => (await import("./Routes")).Routes;
+const Routes = lazy(loadRoutes);
 const LinkPage = lazy(async () => (await import("@/views/login/LinkPage")).LinkPage);
 const CtlPage = lazy(async () => (await import("@/views/login/CtlPage")).CtlPage);
 
@@ -47,6 +49,14 @@ function Shell() {
     if (identity.data && isEnrolled()) renewCookie();
   }, [identity.data]);
   useAbortableEffect(watchCluster, []);
+  // Loads the other pages before they are needed, so that they also open during an outage.
+  useAbortableEffect((signal) => {
+    // `Routes` reports a failure when it is rendered.
+    const preload = () => loadRoutes().catch(() => {});
+    if (path !== "/") preload();
+    for (const type of ["pointermove", "keydown"])
+      addEventListener(type, preload, { once: true, signal });
+  }, []);
 
   useLayoutEffect(() => {
     setMenuOpen(false);
@@ -64,9 +74,7 @@ function Shell() {
       <Topbar menuOpen={menuOpen} onToggleMenu={() => setMenuOpen(!menuOpen)} />
       <main id="content" class="column" ref={main} tabIndex={-1} data-stale={Boolean(lost)}>
         {loaded && identity.data ? (
-          <ErrorBoundary path={path}>
-            <Routes />
-          </ErrorBoundary>
+          <ErrorBoundary path={path}>{path === "/" ? <OverviewPage /> : <Routes />}</ErrorBoundary>
         ) : (
           <Card>
             <Loaded query={identity}>{() => <Loading />}</Loaded>

@@ -1,42 +1,36 @@
+// All pages except the overview. They load together, on demand.
+
 import { Route, Switch } from "wouter-preact";
 import { isAdmin } from "@/state/user";
-import { lazy } from "@/ui/lazy";
 import { NotFound } from "@/ui/Page";
+import { AlertsPage } from "@/views/alerts/AlertsPage";
+import { BackupsPage } from "@/views/backups/BackupsPage";
+import { ContainerPage, ContainersPage } from "@/views/containers/pages";
 import { DeployPage } from "@/views/deploy/DeployPage";
 import { EventsPage } from "@/views/events/EventsPage";
+import { ImagesPage } from "@/views/images/ImagesPage";
 import { IngressPage } from "@/views/ingress/IngressPage";
 import { NetworkPage } from "@/views/networks/NetworkPage";
 import { NetworksPage } from "@/views/networks/NetworksPage";
-import { OverviewPage } from "@/views/overview/OverviewPage";
+import { NodePage } from "@/views/nodes/NodePage";
+import { NodesPage } from "@/views/nodes/NodesPage";
 import { ConfigsPage, SecretsPage } from "@/views/payloads/pages";
+import { RegistriesPage } from "@/views/registries/RegistriesPage";
 import { ServicePage } from "@/views/services/ServicePage";
 import { ServicesPage } from "@/views/services/ServicesPage";
 import { StackPage } from "@/views/stacks/StackPage";
 import { StacksPage } from "@/views/stacks/StacksPage";
 import { TaskPage } from "@/views/tasks/TaskPage";
+import { AccountPage } from "@/views/team/AccountPage";
+import { TeamPage } from "@/views/team/TeamPage";
 import { TokensPage } from "@/views/tokens/TokensPage";
-
-const AlertsPage = lazy(async () => (await import("@/views/alerts/AlertsPage")).AlertsPage);
-const ContainerPage = lazy(async () => (await import("@/views/containers/pages")).ContainerPage);
-const ContainersPage = lazy(async () => (await import("@/views/containers/pages")).ContainersPage);
-const ImagesPage = lazy(async () => (await import("@/views/images/ImagesPage")).ImagesPage);
-const NodePage = lazy(async () => (await import("@/views/nodes/NodePage")).NodePage);
-const NodesPage = lazy(async () => (await import("@/views/nodes/NodesPage")).NodesPage);
-const RegistriesPage = lazy(
-  async () => (await import("@/views/registries/RegistriesPage")).RegistriesPage,
-);
-const TeamPage = lazy(async () => (await import("@/views/team/TeamPage")).TeamPage);
-const AccountPage = lazy(async () => (await import("@/views/team/AccountPage")).AccountPage);
-
-const BackupsPage = lazy(async () => (await import("@/views/backups/BackupsPage")).BackupsPage);
-const FilesPage = lazy(async () => (await import("@/views/volumes/FilesPage")).FilesPage);
-const VolumePage = lazy(async () => (await import("@/views/volumes/VolumePage")).VolumePage);
-const VolumesPage = lazy(async () => (await import("@/views/volumes/VolumesPage")).VolumesPage);
+import { FilesPage } from "@/views/volumes/FilesPage";
+import { VolumePage } from "@/views/volumes/VolumePage";
+import { VolumesPage } from "@/views/volumes/VolumesPage";
 
 export function Routes() {
   return (
     <Switch>
-      <Route path="/" component={OverviewPage} />
       <Route path="/alerts/:tab?">{(params) => <AlertsPage {...params} />}</Route>
       <Route path="/events" component={EventsPage} />
       <Route path="/stacks" component={StacksPage} />

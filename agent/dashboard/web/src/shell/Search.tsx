@@ -38,7 +38,8 @@ const KEYWORDS: Record<string, string> = {
   "/ingress": "domains certificates routes maintenance",
   "/nodes": "add join servers",
   "/registries": "registry logins",
-  "/volumes": "backups snapshots restore",
+  "/team": "users invite roles sessions oidc sso",
+  "/volumes": "files snapshots restore",
 };
 
 type Result = Destination & { kind: string };

@@ -1,17 +1,16 @@
-import { ListChecksIcon, PlusIcon } from "lucide-preact";
+import { ListChecksIcon } from "lucide-preact";
 import { useState } from "preact/hooks";
 import { api } from "@/api/client";
 import { useAction, useDebounced, useQuery } from "@/api/hooks";
 import type { ComposeProject, ProjectDiagnostic } from "@/generated";
 import { paths } from "@/model/paths";
 import { canDeploy, canManage } from "@/state/user";
-import { Button, LinkButton } from "@/ui/Button";
+import { Button } from "@/ui/Button";
 import { openDialog } from "@/ui/Dialog";
 import { lazyDialog } from "@/ui/lazyDialog";
 import { NotFound, Page } from "@/ui/Page";
 import { Loaded, Notice } from "@/ui/states";
 import { showToast } from "@/ui/Toasts";
-import { DeployFromGitButton } from "@/views/git/summary";
 import { Drift } from "@/views/stacks/Drift";
 import { DeployDialog } from "./DeployDialog";
 import { activeGitSource, type Draft, loadDraft, useDraft } from "./draft";
@@ -26,19 +25,6 @@ const CommitDialog = lazyDialog(
 );
 
 const VALIDATION_DELAY_MS = 400;
-
-export function DeployButton() {
-  return (
-    canDeploy() && (
-      <>
-        <DeployFromGitButton />
-        <LinkButton variant="primary" icon={PlusIcon} href="/deploy">
-          Deploy a stack
-        </LinkButton>
-      </>
-    )
-  );
-}
 
 export function DeployPage({ stack = "" }: { stack?: string }) {
   return (stack ? canManage(stack) : canDeploy()) ? (

@@ -1,7 +1,7 @@
 import { cluster } from "@/state/cluster";
 import { Card } from "@/ui/Card";
 import { Page } from "@/ui/Page";
-import { DeployButton } from "@/views/deploy/DeployPage";
+import { DeployButton } from "@/views/deploy/DeployButton";
 import { ServiceTable } from "./ServiceTable";
 
 export function ServicesPage() {

@@ -12,7 +12,7 @@ import { Page } from "@/ui/Page";
 import { Empty } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
 import { Time } from "@/ui/text";
-import { DeployButton } from "@/views/deploy/DeployPage";
+import { DeployButton } from "@/views/deploy/DeployButton";
 import { gitBadge, UndeployedSources } from "@/views/git/summary";
 
 function taskCounts(stack: Stack): string {
