@@ -20,6 +20,7 @@ mod floating_address;
 mod gateways;
 mod git;
 mod git_fetch;
+mod git_sources;
 mod grpcurl;
 mod host_path_backups;
 mod hosts;

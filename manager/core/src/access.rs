@@ -132,7 +132,7 @@ impl<'a> Policy<'a> {
     }
 
     /// Returns whether the user manages the named stack, which need not exist.
-    fn manages(&self, stack: &str) -> bool {
+    pub(crate) fn manages(&self, stack: &str) -> bool {
         self.access.role() == UserRole::Deployer
             && self.access.stacks.iter().any(|pattern| grant::matches(pattern, stack))
     }

@@ -25,8 +25,8 @@ pub(super) struct Shared {
     /// Wakes the loop.
     pub(super) waker: Option<Waker>,
     pub(super) polled_at: BTreeMap<GitSourceId, Timestamp>,
-    /// The log of each source's latest sync, by source and sync number.
-    pub(super) logs: BTreeMap<(GitSourceId, u64), SyncLog>,
+    /// The log of each source's latest [attempt](GitSource::attempt).
+    pub(super) logs: BTreeMap<(GitSourceId, (u64, u32)), SyncLog>,
 }
 
 impl GitHandle {
@@ -47,6 +47,6 @@ impl GitHandle {
 
     /// Returns the log of the source's latest sync, if this leader has run it.
     pub(crate) fn log(&self, source: &GitSource) -> Option<SyncLog> {
-        self.shared.lock().logs.get(&(source.id, source.sync_number())).cloned()
+        self.shared.lock().logs.get(&(source.id, source.attempt())).cloned()
     }
 }

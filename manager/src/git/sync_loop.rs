@@ -31,7 +31,7 @@ enum Outcome {
 
 /// The job of a source. Dropping it cancels the job.
 struct StartedJob {
-    sync_number: u64,
+    attempt: (u64, u32),
     task: AbortHandle,
     result: Option<JobResult>,
 }
@@ -75,14 +75,14 @@ impl SyncLoop {
     /// Cancels the jobs, and frees the logs, of the syncs that were replaced or removed.
     fn prune(&mut self, store: &Store) {
         let current =
-            |id, number| store.git_source_by_id(id).filter(|one| one.sync_number() == number);
+            |id, attempt| store.git_source_by_id(id).filter(|one| one.attempt() == attempt);
         self.jobs.retain(|id, job| {
-            current(*id, job.sync_number)
+            current(*id, job.attempt)
                 .is_some_and(|source| !matches!(source.sync_state(), Pending | Canceled))
         });
         self.heads.retain(|id, _| store.git_source_by_id(*id).is_some());
         let mut shared = self.git.shared.lock();
-        shared.logs.retain(|(id, number), _| current(*id, *number).is_some());
+        shared.logs.retain(|(id, attempt), _| current(*id, *attempt).is_some());
         shared.polled_at.retain(|id, _| store.git_source_by_id(*id).is_some());
     }
 
@@ -154,9 +154,9 @@ impl SyncLoop {
     }
 
     fn start_job(&mut self, source: &GitSource, store: &Store) {
-        let (id, sync_number) = (source.id, source.sync_number());
-        let log = self.git.log(source).unwrap_or_else(|| SyncLog::new(&source.secrets));
-        self.git.shared.lock().logs.insert((id, sync_number), log.clone());
+        let (id, attempt) = (source.id, source.attempt());
+        let log = SyncLog::new(&source.secrets);
+        self.git.shared.lock().logs.insert((id, attempt), log.clone());
         let own = self.env.raft().status().id;
         let leader = store.nodes().find(|node| node.raft_id.is_some_and(|id| id.get() == own));
         let job = SyncJob::new(source, leader.map_or("", |node| &node.spec.name), log.clone());
@@ -167,7 +167,7 @@ impl SyncLoop {
             let state = env.raft().store().git_source_by_id(id).map(|source| source.sync_state());
             Outcome::Synced(log.finish(error.filter(|_| state == Some(Building))))
         });
-        self.jobs.insert(id, StartedJob { sync_number, task, result: None });
+        self.jobs.insert(id, StartedJob { attempt, task, result: None });
     }
 
     fn collect(&mut self, task: tokio::task::Id, outcome: Outcome) {

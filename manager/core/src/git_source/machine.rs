@@ -164,6 +164,7 @@ pub fn advance(store: &Store, source: &mut GitSource, job: Job<'_>, context: &Co
     match (obstacle(store, &source.status.stack), job) {
         (Some(Obstacle::Hold(reason)), _) => reason.clone_into(&mut source.status.hold),
         (None, Job::Available) => {
+            source.log.clear();
             let sync = enter(source, Building, context);
             sync.attempts += 1;
             sync.error.clear();

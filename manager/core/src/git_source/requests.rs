@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use shoal_proto::v1::{
-    GitSourceState, GitSync, GitSyncChoices, ReviewGitSyncRequest, SyncGitSourceRequest,
+    Access, GitSourceState, GitSync, GitSyncChoices, ReviewGitSyncRequest, SyncGitSourceRequest,
+    UserRole,
 };
 
 use super::{Caller, SourceError, cancel, enter, find, queue, validate};
@@ -115,19 +116,28 @@ pub fn suspend_after_rollback(
     ))
 }
 
-/// Suspends the sources whose URL was set by a deployer that `changes` removes. That deployer could
-/// otherwise keep deploying by pushing to the repository.
+/// Suspends the sources whose URL was set by a deployer from whom `changes` takes the stack. That
+/// deployer could otherwise keep deploying by pushing to the repository.
 pub fn suspend_for_revoked_tokens(store: &Store, context: &Context<'_>, changes: &mut Changes) {
-    let revoked = changes.as_slice().iter().filter_map(|change| match change {
-        Change::Delete { key: Key::Token(id), .. } => store.token(*id),
-        _ => None,
+    let edited = changes.as_slice().iter().filter_map(|change| {
+        let (id, access) = match change {
+            Change::Delete { key: Key::Token(id), .. } => (*id, Access::default()),
+            Change::Put { object: Object::Token(new), .. } => (new.id, new.access.clone()),
+            _ => return None,
+        };
+        let old = store.token(id).filter(|old| old.access != access)?;
+        (access.role() != UserRole::Admin).then(|| (old.author_name(), access))
     });
-    let revoked: Vec<_> = revoked.collect();
-    for token in revoked {
+    for (user, access) in Vec::from_iter(edited) {
+        let policy = Policy::new(store, &access);
         for source in store.git_sources().filter(|source| source.owner.is_some()) {
-            let user = source.status.configured_by.as_str();
-            if user.strip_prefix("token:").unwrap_or(user) == token.name {
-                suspend(source, format!("{user}, who set the URL, was removed"), context, changes);
+            if source.status.configured_by == user && !policy.manages(&source.status.stack) {
+                suspend(
+                    source,
+                    format!("{user} set the URL and has lost access"),
+                    context,
+                    changes,
+                );
             }
         }
     }

@@ -77,6 +77,12 @@ impl GitSource {
         self.status.sync.as_ref().map_or(0, |sync| sync.number)
     }
 
+    /// Returns the numbers of the latest sync and of its latest attempt.
+    #[must_use]
+    pub fn attempt(&self) -> (u64, u32) {
+        self.status.sync.as_ref().map_or((0, 0), |sync| (sync.number, sync.attempts))
+    }
+
     /// Returns the state of the latest sync.
     #[must_use]
     pub fn sync_state(&self) -> GitSourceState {

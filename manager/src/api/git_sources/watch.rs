@@ -21,7 +21,7 @@ pub(crate) type Responses =
 #[derive(Default)]
 struct Cursor {
     version: u64,
-    sync_number: u64,
+    attempt: (u64, u32),
     log_offset: usize,
     is_over: bool,
 }
@@ -39,8 +39,7 @@ impl Cursor {
         let store = api.shared.raft.store();
         let source =
             git_source::find(&store, &request.stack).map_err(|error| api.source_status(error))?;
-        let is_new =
-            std::mem::replace(&mut self.sync_number, source.sync_number()) != self.sync_number;
+        let is_new = std::mem::replace(&mut self.attempt, source.attempt()) != self.attempt;
         if is_new {
             self.log_offset = 0;
         }

@@ -56,7 +56,8 @@ fn source_of_a_deployer_shares_its_quota_and_ends_with_its_token() {
     site.poll("first");
     assert!(matches!(site.submit(site.request(&app("1"))), Err(SourceError::Denied(_))));
     let id = shoal_proto::TokenId::from_bits(1).to_string();
-    let token = Some(v1::ApiToken { id, name: "ci".to_owned(), ..Default::default() });
+    let access = Some(access(&[]));
+    let token = Some(v1::ApiToken { id, access, name: "ci".to_owned(), ..Default::default() });
     site.cluster
         .put(store::Token::try_from(v1::StoredToken { token, ..Default::default() }).unwrap());
     site.cluster.commit(|store, context, changes| {

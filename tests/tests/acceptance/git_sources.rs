@@ -1,0 +1,178 @@
+//! Git sources together with roles, data, rollbacks and leader changes (decision 0127).
+
+use shoal_tests::{
+    Agent, GitFixture, GitRepository, GitServer, Laptop, Output, TestCluster, until,
+};
+
+const SERVICE: &str = "command: [sleep, '1000'], init: true, stop_grace_period: 0s, \
+                       deploy: {update_config: {monitor: 1ms}}";
+
+/// Commits a project whose service `web` also has `keys`. Returns the short ID.
+fn push(repository: &GitRepository, keys: &str, rest: &str) -> String {
+    let file = format!("services: {{web: {{{SERVICE}, {keys}}}}}\n{rest}");
+    repository.commit("Change", &[("compose.yaml", &file)])[..7].to_owned()
+}
+
+/// Runs the command in `line`, checks its exit code and output, and returns the output.
+#[track_caller]
+fn check(ctl: impl Fn(&[&str]) -> Output, code: i32, line: &str, text: &str) -> String {
+    let output = ctl(&Vec::from_iter(line.split(' ')));
+    let all = output.stdout + &output.stderr;
+    assert!(output.code == code && all.contains(text), "{line}: exit code {}: {all}", output.code);
+    all
+}
+
+fn await_state(agent: &Agent, state: &str) {
+    until(state, || agent.ctl(&["stack", "ls"]).stdout, |list| list.contains(state));
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn commits_that_lose_data_wait_for_approval() {
+    let GitFixture { agent, server, .. } = &GitFixture::start();
+    let expect = |code, line: &str, text: &str| check(|args| agent.ctl(args), code, line, text);
+    let repository = server.repository("shop");
+    repository.commit("Add files", &[("old/file", "old"), ("new/file", "new")]);
+    let backup = "x-shoal-backup: {repository: /srv/backups, password_secret: password}";
+    let change = |mounts: &str, policy: &str| {
+        let rest = format!(
+            "volumes: {{data: {{{policy}}}, typo: {{}}}}\n\
+             secrets: {{key: {{environment: KEY}}, password: {{environment: PASSWORD}}}}"
+        );
+        push(&repository, &format!("image: busybox, secrets: [key], volumes: [{mounts}]"), &rest)
+    };
+    let mounts = "'data:/data', './old:/files', /cache";
+    change(mounts, backup);
+    let flags = "--poll-interval 0 --var KEY=one --var PASSWORD=backups --grant backup=*";
+    expect(0, &format!("stack deploy shop --git {} {flags}", repository.url), "revision 1");
+    let tasks = agent.running("shop");
+
+    let mut commit = String::new();
+    for (mounts, policy, consequence) in [
+        (mounts, "", "removes the backup policy of volume shop_data"),
+        ("'typo:/data', './old:/files', /cache", backup, "empty or other data at /data"),
+        ("'data:/data', './old:/files'", backup, "deletes the anonymous volume at /cache"),
+        ("'data:/data', './new:/files', /cache", backup, "empty or other data at /files"),
+    ] {
+        commit = change(mounts, policy);
+        expect(2, "stack sync shop", consequence);
+    }
+    assert_eq!(agent.running("shop"), tasks);
+    assert!(!expect(0, "volume ls", "old").contains("new"), "a waiting commit has made a volume");
+    expect(0, &format!("stack source approve shop --commit {commit}"), "revision 2");
+    expect(0, "exec shop_web cat /files/file", "new");
+
+    expect(0, &format!("secret update shop_key {}", agent.file("key", "rotated")), "");
+    expect(2, "stack source update shop --var KEY=two", "replaces secret shop_key");
+    expect(0, "stack sync shop --keep-secrets", "");
+    expect(0, "exec shop_web cat /run/secrets/key", "rotated");
+    expect(2, "stack sync shop", "replaces secret shop_key");
+    expect(0, &format!("stack source approve shop --commit {commit}"), "");
+    expect(0, "exec shop_web cat /run/secrets/key", "two");
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn syncs_do_not_undo_what_an_operator_has_done() {
+    let GitFixture { agent, server, .. } = &GitFixture::start();
+    let expect = |code, line: &str, text: &str| check(|args| agent.ctl(args), code, line, text);
+    let repository = server.repository("shop");
+    let version =
+        |number| push(&repository, &format!("image: busybox, environment: [V={number}]"), "");
+    version(1);
+    expect(0, &format!("stack deploy shop --poll-interval 1s --git {}", repository.url), "");
+
+    expect(0, "stack stop shop", "");
+    let second = version(2);
+    await_state(agent, "held");
+    expect(1, "stack sync shop", "the stack is stopped");
+    assert!(agent.running("shop").is_empty());
+    expect(0, "stack start shop", "");
+    await_state(agent, &format!("{second} synced"));
+
+    let manual = format!("stack deploy shop -f {}/compose.yaml", repository.dir.display());
+    expect(1, &manual, "ctl stack source suspend shop");
+    for rollback in ["stack rollback shop", "service rollback shop_web"] {
+        expect(0, rollback, "syncing from Git is suspended");
+        expect(1, "stack sync shop", "rolled back by");
+        expect(0, "exec shop_web env", "V=1");
+        expect(0, "stack source resume shop", &second);
+    }
+
+    let tasks = agent.running("shop");
+    repository.git(&["update-ref", "-d", "refs/heads/main"]);
+    await_state(agent, "unreachable");
+    repository.git(&["update-ref", "refs/heads/main", &second]);
+    await_state(agent, "synced");
+    assert_eq!(agent.running("shop"), tasks);
+
+    expect(0, "stack clone shop copy", "");
+    expect(1, "stack sync copy", "has no Git source");
+    expect(0, "events --since 1h --until 0s -f type=source", "state.new=held");
+    expect(0, "stack rm shop --force", "");
+    expect(1, "stack sync shop", "has no Git source");
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn neither_a_commit_nor_a_deployer_gains_permissions() {
+    let GitFixture { agent, server, switch } = &GitFixture::start();
+    let expect = |code, line: &str, text: &str| check(|args| agent.ctl(args), code, line, text);
+    let repository = server.repository("shop");
+    push(&repository, "image: busybox, privileged: true", "");
+    let deploy = format!("stack deploy --poll-interval 0 --git {}", repository.url);
+    expect(1, &format!("{deploy} shop"), "ctl stack source update shop --grant host");
+
+    let user = |number, name, role: &[&str]| {
+        let mut laptop = Laptop::new(switch.host(number));
+        laptop.set_env("SHOAL_HOST", &agent.api_url());
+        laptop.set_env("SHOAL_TOKEN", &agent.create_token(name, role));
+        move |code, line: &str, text: &str| check(|args| laptop.ctl(args), code, line, text)
+    };
+    let viewer = user(50, "wall", &["--role", "viewer"]);
+    let deployer = user(51, "ci", &["--role", "deployer", "--stack", "shop*"]);
+    assert!(!viewer(0, "stack source ls --format json", "shop").contains("privileged"));
+    viewer(1, "stack source logs shop", "permission denied");
+    viewer(1, "stack source webhook shop", "permission denied");
+    deployer(0, "stack source logs shop", "privileged");
+    deployer(1, "stack source update shop --grant host", "needs the admin role");
+    deployer(1, &format!("{deploy} other"), "permission denied");
+
+    expect(0, "stack source update shop --grant host", "revision 1");
+    expect(0, "stack history shop", "git:shop");
+    deployer(1, "stack source update shop --var A=1", "needs the grant host");
+    push(&repository, "image: busybox", "");
+    deployer(0, "stack sync shop", "revision 2");
+    deployer(0, &format!("{deploy} shop2"), "revision 1");
+    expect(0, "token revoke ci", "");
+    expect(1, "stack sync shop2", "token:ci set the URL");
+    expect(0, "stack sync shop", "revision 2");
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn losing_the_leader_during_a_build_or_a_rollout_deploys_the_commit_once() {
+    let mut cluster = TestCluster::start(3, 0);
+    let server = GitServer::start(&cluster.switch);
+    let repository = server.repository("shop");
+    push(&repository, "build: .", "");
+    for (revision, state) in [(1, "building"), (2, "deploying")] {
+        let find = || cluster.leader(&cluster.managers[0]);
+        let leader = until("there is a leader", find, Option::is_some).unwrap();
+        let dockerfile = format!("FROM busybox\nRUN sleep 3; echo {revision} $(date) > /version");
+        let commit = repository.commit("Build", &[("Dockerfile", &dockerfile)]);
+        let agent = &cluster.managers[(leader + 1) % 3];
+        agent.must(&["stack", "deploy", "-d", "shop", "--monitor=5s", "--git", &repository.url]);
+        until(state, || agent.must(&["stack", "source", "ls"]), |list| list.contains(state));
+        cluster.managers[leader].kill("KILL");
+        let find = || cluster.leader(&cluster.managers[(leader + 1) % 3]);
+        until("another manager leads", find, |new| new.is_some_and(|new| new != leader));
+        cluster.managers[leader].restart();
+
+        let agent = &cluster.managers[(leader + 1) % 3];
+        await_state(agent, &format!("{commit:.7} synced"));
+        let history = agent.must(&["stack", "history", "shop"]);
+        assert_eq!(history.lines().count(), 1 + revision, "{history}");
+        assert!(agent.must(&["stack", "source", "logs", "shop"]).contains("RUN sleep 3"));
+    }
+}
