@@ -65,6 +65,27 @@ export const steps: Steps = {
     assert.equal(shown, "hello open sesame");
   },
 
+  "get the change to commit from a form": async (ui) => {
+    await ui.visit("/services/shop_web/settings");
+    await ui.button("Change TEXT").click();
+    await ui.field("Value").fill("hi");
+    await ui.confirm("Review");
+    await ui.field("Apply the change to").selectOption("Only this service");
+    await ui.sees("environment: [TEXT=hi]", ui.dialog);
+    await ui.capture("git-patch");
+    const [patch] = await Promise.all([
+      ui.page.waitForEvent("download"),
+      ui.button("Download patch").click(),
+    ]);
+    execFileSync("git", ["apply", "--check", await patch.path()], { cwd: setting("TEST_GIT_DIR") });
+
+    await ui.field("Apply the change to").selectOption({ index: 0 });
+    await ui.confirm("Save and sync");
+    await ui.page.getByText("TEXT=hi").waitFor({ state: "attached" });
+    await ui.visit("/stacks/shop/git");
+    await ui.sees(/^Synced$/);
+  },
+
   "replace the webhook secret": async (ui) => {
     await ui.button("Webhook").click();
     const old = await ui.field("Secret").inputValue();

@@ -5,18 +5,22 @@ import { changedFiles, joinPath } from "./files";
 import { formatPatch } from "./patch";
 
 export function gitChange(git: GitSource, from: ComposeProject, to: ComposeProject) {
-  const isSecret = ({ path }: { path: string }) => git.secretFiles.includes(path);
-  const committed = (project: ComposeProject) => ({
-    ...project,
-    files: project.files.filter((file) => !isSecret(file)),
-  });
+  const { directory = "", composeFiles = [] } = git.spec ?? {};
+  const projectDirectory = joinPath(directory, composeFiles[0]?.replace(/[^/]*$/, "") ?? "");
   // A file outside the project directory has an absolute path, whose first component is the checkout.
   const inRepository = (path: string) =>
-    path.startsWith("/")
-      ? path.replace(/^\/[^/]*\//, "")
-      : joinPath(git.spec?.directory ?? "", path);
+    path.startsWith("/") ? path.replace(/^\/[^/]*\//, "") : joinPath(projectDirectory, path);
+  const secretName = (path: string) =>
+    git.secretFiles.find((name) => joinPath(directory, name) === inRepository(path));
+  const committed = (project: ComposeProject) => ({
+    ...project,
+    files: project.files.filter((file) => !secretName(file.path)),
+  });
 
-  const files = changedFiles(from, to).filter(isSecret);
+  const files = changedFiles(from, to).flatMap((change) => {
+    const path = secretName(change.path);
+    return path ? [{ ...change, path }] : [];
+  });
   const variables = Object.entries(to.variables).filter(
     ([name, value]) => from.variables[name] !== value,
   );

@@ -4,6 +4,7 @@ import { api } from "@/api/client";
 import { useAction } from "@/api/hooks";
 import { DiffAction, SecretChoice } from "@/generated";
 import { cluster } from "@/state/cluster";
+import { isStopped } from "@/state/status";
 import { FormDialog, type SubmitHandler } from "@/ui/Dialog";
 import { Checkbox, SelectField } from "@/ui/fields";
 import { Notice, Notices } from "@/ui/states";
@@ -52,6 +53,13 @@ export function DeployDialog({ planned: initial, onDeployed, children }: Props) 
     return `Deploying ${stack}`;
   };
 
+  const stopped = (plan?.changes ?? [])
+    .filter(({ kind, name, action }) => {
+      const service =
+        kind === "service" && action === DiffAction.UPDATE && cluster.services.named(name);
+      return service && isStopped(service);
+    })
+    .map(({ name }) => name);
   const unmirrored = plan?.removedMirrors.join(", ");
   const orphans = initial.plan?.orphanedServices.join(", ");
   const conflict =
@@ -77,6 +85,9 @@ export function DeployDialog({ planned: initial, onDeployed, children }: Props) 
         <Notice tone="warning">
           Syncing from Git is suspended. Resuming it undoes this change, unless you also commit it.
         </Notice>
+      )}
+      {stopped.length > 0 && (
+        <Notice tone="warning">A deploy also starts stopped services: {stopped.join(", ")}</Notice>
       )}
       {children?.(draft, replan)}
       {conflictingSecrets && (
