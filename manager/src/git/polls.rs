@@ -16,7 +16,7 @@ const FIRST_POLL_PERIOD: Duration = Duration::from_secs(10);
 const FIRST_RETRY_DELAY: Duration = Duration::from_secs(5);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(300);
 
-/// What the sources of a remote need.
+/// The combined needs of the sources that share a remote.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Demand {
     /// The shortest of their poll intervals.

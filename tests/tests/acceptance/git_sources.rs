@@ -164,7 +164,7 @@ fn losing_the_leader_during_a_build_or_a_rollout_deploys_the_commit_once() {
         let agent = &cluster.managers[(leader + 1) % 3];
         agent.must(&["stack", "deploy", "-d", "shop", "--monitor=5s", "--git", &repository.url]);
         until(state, || agent.must(&["stack", "source", "ls"]), |list| list.contains(state));
-        cluster.managers[leader].kill("KILL");
+        cluster.managers[leader].kill("-9");
         let find = || cluster.leader(&cluster.managers[(leader + 1) % 3]);
         until("another manager leads", find, |new| new.is_some_and(|new| new != leader));
         cluster.managers[leader].restart();

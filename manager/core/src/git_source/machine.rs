@@ -47,7 +47,7 @@ pub struct JobResult {
     pub log: String,
 }
 
-/// What this leader can do for a source's latest sync.
+/// The state of this leader's job for a source's latest sync.
 #[derive(Debug, Clone, Copy)]
 pub enum Job<'a> {
     /// No job runs, and one may start.

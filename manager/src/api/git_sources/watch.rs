@@ -17,7 +17,7 @@ const BATCH_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) type Responses =
     Pin<Box<dyn Stream<Item = Result<WatchGitSyncResponse, Status>> + Send>>;
 
-/// What a client has received.
+/// The position of a client in the stream.
 #[derive(Default)]
 struct Cursor {
     version: u64,

@@ -1,4 +1,4 @@
-//! What a deployer can do with a source.
+//! The limits of a deployer who uses a source.
 
 use super::*;
 
