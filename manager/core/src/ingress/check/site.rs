@@ -44,7 +44,7 @@ impl Check<'_> {
             };
             let message = format!("issued by {}, valid for {left}", certificate.issuer);
             let is_internal = certificate.tls() == RouteTls::Internal;
-            let advice = "Clients must trust the certificate that `ctl ingress ca` prints.";
+            let advice = "Clients must trust the certificate from `ctl ingress ca`.";
             add(Outcome::Ok, &message, if is_internal { advice } else { "" });
             if let Some(failing) = failing {
                 add(Outcome::Warning, &failing.error, &renewal_advice(failing));

@@ -71,14 +71,18 @@ const COLUMNS: Column<RouteRow>[] = [
   {
     title: "URL",
     kind: "text",
-    cell: ({ url }) =>
-      /^https?:\/\/[^*]/.test(url) ? (
-        <a href={url} target="_blank" rel="noreferrer">
-          {url}
-        </a>
-      ) : (
-        url
-      ),
+    cell: (row) => (
+      <>
+        {/^https?:\/\/[^*]/.test(row.url) ? (
+          <a href={row.url} target="_blank" rel="noreferrer">
+            {row.url}
+          </a>
+        ) : (
+          row.url
+        )}
+        <small>{routeOptions(row)}</small>
+      </>
+    ),
   },
   { title: "Status", cell: (row) => <Badge {...routeStatus(row)} /> },
   {
@@ -90,7 +94,6 @@ const COLUMNS: Column<RouteRow>[] = [
         </Link>
       ),
   },
-  { title: "Options", kind: "text", cell: routeOptions },
   trafficColumn("Requests/s", formatNumber, (traffic) => traffic.requestsPerSecond),
   trafficColumn(
     "4xx",

@@ -1,4 +1,4 @@
-import { ConstructionIcon, DownloadIcon, StethoscopeIcon } from "lucide-preact";
+import { DownloadIcon, StethoscopeIcon } from "lucide-preact";
 import { api } from "@/api/client";
 import { useQuery } from "@/api/hooks";
 import type { RouteStatus } from "@/generated";
@@ -21,24 +21,16 @@ const RouteCheckCard = lazy(async () => (await import("./RouteCheck")).RouteChec
 
 export function RouteActions({ status }: { status: RouteStatus }) {
   return (
-    <>
-      <DialogButton
-        variant="quiet"
-        icon={StethoscopeIcon}
-        dialog={<RouteCheckDialog url={status.url} />}
-      >
+    <div class="row">
+      <DialogButton variant="quiet" dialog={<RouteCheckDialog url={status.url} />}>
         Check
       </DialogButton>
       {status.stack && canManage(status.stack) && (
-        <DialogButton
-          variant="quiet"
-          icon={ConstructionIcon}
-          dialog={<MaintenanceDialog status={status} />}
-        >
+        <DialogButton variant="quiet" dialog={<MaintenanceDialog status={status} />}>
           Maintenance
         </DialogButton>
       )}
-    </>
+    </div>
   );
 }
 
