@@ -96,9 +96,8 @@ fn repository(remote: &GitRemote) -> Result<RemoteRepository, GitError> {
     let GitRemote { url, username, token, ca_pem, private_key, host_keys, is_trusted } =
         remote.clone();
     let parts = url.parse::<GitUrl>().map_err(|error| GitError::Permanent(error.to_string()))?;
-    let user = [username.as_str(), parts.user.as_str()].into_iter().find(|name| !name.is_empty());
-    let credentials = format!("{}:{token}", user.unwrap_or(DEFAULT_USER));
-    let basic_auth = (!token.is_empty()).then(|| STANDARD.encode(credentials));
+    let user = if username.is_empty() { DEFAULT_USER } else { &username };
+    let basic_auth = (!token.is_empty()).then(|| STANDARD.encode(format!("{user}:{token}")));
     Ok(RemoteRepository { url, parts, basic_auth, ca_pem, private_key, host_keys, is_trusted })
 }
 

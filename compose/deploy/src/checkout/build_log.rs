@@ -25,7 +25,7 @@ impl BuildLog {
     /// Logs an event of the build `job`, whose name is empty if it is the only build.
     pub(super) fn add(&mut self, job: &str, progress: Progress) {
         let write = |label: &str, line: &[u8]| {
-            (self.log)(&format!("{label} {}", String::from_utf8_lossy(line).trim_end()));
+            (self.log)(&format!("{label} {}", plain(&String::from_utf8_lossy(line))));
         };
         match progress {
             Progress::Step(step) => {
@@ -64,4 +64,12 @@ impl BuildLog {
             | Progress::Done(_) => {}
         }
     }
+}
+
+/// Returns the last state of a line that was redrawn, without colors (ECMA-48, section 5.4).
+fn plain(line: &str) -> String {
+    let mut parts = line.trim_end().rsplit('\r').next().unwrap_or_default().split("\x1b[");
+    let first = parts.next();
+    let rest = parts.filter_map(|part| Some(part.split_once(|end| ('@'..='~').contains(&end))?.1));
+    first.into_iter().chain(rest).collect()
 }

@@ -89,7 +89,9 @@ pub(super) async fn run(
     let tags: Vec<String> = jobs.iter().map(tag).collect();
     let built = built.map_err(|error| match error {
         BuildError::Failed { job, error } => {
-            Status::new(error.code(), format!("cannot build {}: {}", tags[job], error.message()))
+            // The other lines can repeat a step's output, in which only the log masks variables.
+            let cause = error.message().lines().next().unwrap_or_default();
+            Status::new(error.code(), format!("cannot build {}: {cause}", tags[job]))
         }
         other => Status::invalid_argument(other.to_string()),
     })?;

@@ -191,7 +191,7 @@ fn build_output_is_logged_in_whole_bounded_lines() {
     let sink = Arc::clone(&lines);
     let mut log =
         build_log::BuildLog::new(Arc::new(move |line: &str| sink.lock().push(line.to_owned())));
-    for data in ["sec", "ret\n", &"x".repeat(1 << 20), "\n"] {
+    for data in ["10%\r\x1b[1;32msec", "ret\x1b[0m\r\n", &"x".repeat(1 << 20), "\n"] {
         let output = shoal_proto::v1::BuildLog { step: 2, data: data.into(), is_stderr: false };
         log.add("web", Progress::Log(output));
     }
