@@ -35,6 +35,10 @@ pub(crate) fn find_program(name: &str) -> Option<PathBuf> {
 /// and TLS.
 pub(super) fn needed_by(program: &Path, has_network: bool) -> io::Result<BTreeSet<PathBuf>> {
     let mut paths = libraries_of(program)?;
+    // Before glibc 2.34, reading /etc/passwd needs a module that ldd(1) does not list.
+    let libc = paths.iter().find(|path| has_network && path.ends_with("libc.so.6"));
+    let module = libc.map(|libc| libc.with_file_name("libnss_files.so.2"));
+    paths.extend(module.filter(|path| path.exists()));
     let optional = NETWORK_PATHS.into_iter().filter(|_| has_network).chain([LOADER_CACHE]);
     paths.extend(optional.map(PathBuf::from).filter(|path| path.exists()));
     paths.insert(program.to_owned());
