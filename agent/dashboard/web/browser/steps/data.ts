@@ -60,7 +60,7 @@ export const steps: Steps = {
     await ui.confirm("Save");
     await ui.sees(await ctl("backup", "key"), ui.dialog);
     await ui.capture("recovery-key");
-    await ui.confirm("Done");
+    await ui.confirm("Close");
     await ui.sees("30 2 * * *");
     await ui.sees("Complete", ui.card("History"));
     await ui.field("Backups of").selectOption("notes");

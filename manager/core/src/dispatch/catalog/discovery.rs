@@ -47,7 +47,7 @@ pub(crate) fn frontend(store: &Store, service: &Service) -> ServiceFrontend {
 }
 
 /// Returns the part of the cluster object or of a certificate that the ingress proxies need.
-pub(super) fn http_ingress(object: &Object) -> Option<Change> {
+pub(crate) fn http_ingress(object: &Object) -> Option<Change> {
     match object {
         Object::Cluster(cluster) => {
             crate::floating_address::node_settings(cluster.state.ingress.as_ref()?)

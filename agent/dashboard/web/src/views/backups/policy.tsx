@@ -1,9 +1,10 @@
 import { useState } from "preact/hooks";
 import { api } from "@/api/client";
 import type { BackupPolicy } from "@/generated";
-import { Button, CopyButton } from "@/ui/Button";
-import { closeDialog, Dialog, FormDialog, openDialog, type SubmitHandler } from "@/ui/Dialog";
+import { CopyButton } from "@/ui/Button";
+import { FormDialog, openDialog, type SubmitHandler } from "@/ui/Dialog";
 import { InputField, TextField } from "@/ui/fields";
+import { ResultDialog } from "@/ui/ResultDialog";
 import { Notice, Notices } from "@/ui/states";
 
 const RULES = ["last", "hourly", "daily", "weekly", "monthly", "yearly"];
@@ -43,7 +44,7 @@ export function PolicyDialog({ policy }: { policy?: BackupPolicy }) {
       recoveryKey: field("key").trim(),
     });
     if (recoveryKey || warnings.length > 0)
-      openDialog(<ResultDialog recoveryKey={recoveryKey} warnings={warnings} />);
+      openDialog(<KeyDialog recoveryKey={recoveryKey} warnings={warnings} />);
     return started ? "Saved the policy, and started the first backup" : "Saved the backup policy";
   };
   return (
@@ -101,34 +102,25 @@ export function PolicyDialog({ policy }: { policy?: BackupPolicy }) {
   );
 }
 
-function ResultDialog({ recoveryKey, warnings }: { recoveryKey: string; warnings: string[] }) {
+function KeyDialog({ recoveryKey, warnings }: { recoveryKey: string; warnings: string[] }) {
   const title = recoveryKey ? "Recovery key" : "The policy is saved";
   return (
-    <Dialog label={title}>
-      <div class="dialog-body">
-        <h2>{title}</h2>
-        {recoveryKey && (
-          <>
-            <p>Store this key outside the cluster. No backup can be read without it.</p>
-            <pre class="code-block">{recoveryKey}</pre>
-          </>
-        )}
-        <Notices tone="warning" messages={warnings} />
-        <footer>
-          {recoveryKey && <CopyButton text={recoveryKey} />}
-          <Button variant="primary" onClick={closeDialog}>
-            Done
-          </Button>
-        </footer>
-      </div>
-    </Dialog>
+    <ResultDialog title={title} actions={recoveryKey && <CopyButton text={recoveryKey} />}>
+      {recoveryKey && (
+        <>
+          <p>Store this key outside the cluster. No backup can be read without it.</p>
+          <pre class="code-block">{recoveryKey}</pre>
+        </>
+      )}
+      <Notices tone="warning" messages={warnings} />
+    </ResultDialog>
   );
 }
 
 export function ShowKeyDialog() {
   const show = async () => {
     const { key } = await api.backupPolicies.getBackupKey({});
-    openDialog(<ResultDialog recoveryKey={key} warnings={[]} />);
+    openDialog(<KeyDialog recoveryKey={key} warnings={[]} />);
     return "This access was recorded as an event";
   };
   return (
