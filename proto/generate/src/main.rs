@@ -39,8 +39,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "shoal.v1.RegistryAuth",
         "shoal.v1.BuildSecret",
         "shoal.v1.BackupSecrets",
-        "shoal.v1.GitSecrets",
-        "shoal.v1.SetGitSourceRequest",
         "shoal.v1.ClusterRepository",
         "shoal.v1.DnsAccount",
         "shoal.v1.SetDnsProviderRequest",

@@ -31,8 +31,6 @@ opaque!(
     BackupSecrets,
     ClusterRepository,
     DnsAccount,
-    GitSecrets,
-    SetGitSourceRequest,
     SetDnsProviderRequest,
     GetBackupKeyResponse,
     RestoreClusterRequest,

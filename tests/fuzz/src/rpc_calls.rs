@@ -18,7 +18,7 @@ use crate::random_message::{Call, Dictionary, Schema};
 pub const CLUSTER_SERVICES: [&str; 7] =
     ["Dispatcher", "NodeCa", "Raft", "Control", "Blobs", "VolumeTransfer", "Audit"];
 /// Services exposed to users on the node's local socket.
-pub const LOCAL_SERVICES: [&str; 20] = [
+pub const LOCAL_SERVICES: [&str; 21] = [
     "Alerts",
     "BackupPolicies",
     "BackupRuns",
