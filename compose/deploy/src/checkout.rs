@@ -7,7 +7,8 @@ mod build_log;
 mod builds;
 mod context;
 mod source;
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests;
 mod tree;
 

@@ -64,7 +64,7 @@ fn commit_has_the_files_of_a_checkout() {
     symlink("run", repository.dir.join("app/link")).unwrap();
     // A large repository is kept for the next fetch.
     let random = format!("head -c 2000000 /dev/urandom > {}/www/large", repository.dir.display());
-    server.host.run("sh", &["-c", &random]);
+    assert_eq!(server.host.run("sh", &["-c", &random]), "");
     repository.commit("Add a script", &[]);
     assert_output(deploy(agent, &format!("{}#:deploy", repository.url), &[]), 0, "built 42");
     let script =
