@@ -38,7 +38,7 @@ impl Api {
         use SourceError::{Grants, Invalid, NoSuchEntry, Url};
         let message = error.to_string();
         match (error, &self.user) {
-            (SourceError::Denied(denied), Some(user)) => denied_status(denied, user),
+            (SourceError::Denied(denied), Some(user)) => denied_status(*denied, user),
             (SourceError::Conflict(conflict), _) => ProposeError::Conflict(conflict).into(),
             (SourceError::Missing(stack), _) => {
                 Status::not_found(message).with_object(ErrorReason::NotFound, "source", &stack)

@@ -176,3 +176,20 @@ fn losing_the_leader_during_a_build_or_a_rollout_deploys_the_commit_once() {
         assert!(agent.must(&["stack", "source", "logs", "shop"]).contains("RUN sleep 3"));
     }
 }
+
+#[test]
+#[ignore = "make acceptance"]
+fn moving_a_local_project_to_git_asks_before_leaving_its_data_behind() {
+    let GitFixture { agent, server, .. } = &GitFixture::start();
+    let expect = |code, line: &str, text: &str| check(|args| agent.ctl(args), code, line, text);
+    let repository = server.repository("shop");
+    let commit = push(&repository, "image: busybox, volumes: ['./db:/data']", "");
+    let local = agent.file("shop.yml", &repository.git(&["show", "HEAD:compose.yaml"]));
+    expect(0, &format!("stack deploy shop -f {local}"), "");
+    expect(0, "exec shop_web touch /data/orders", "");
+    expect(2, &format!("stack deploy shop --git {}", repository.url), "other data at /data");
+    expect(0, "exec shop_web ls /data", "orders");
+    expect(0, &format!("stack source approve shop --commit {commit}"), "revision 2");
+    expect(0, "stack rollback shop", "suspended");
+    expect(0, "exec shop_web ls /data", "orders");
+}

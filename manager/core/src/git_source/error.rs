@@ -45,9 +45,15 @@ pub enum SourceError {
     #[error(transparent)]
     Grants(#[from] TokenError),
     #[error(transparent)]
-    Denied(#[from] Denied),
+    Denied(Box<Denied>),
     #[error(transparent)]
     Paused(#[from] PausedError),
     #[error(transparent)]
     Conflict(#[from] Conflict),
+}
+
+impl From<Denied> for SourceError {
+    fn from(denied: Denied) -> Self {
+        Self::Denied(Box::new(denied))
+    }
 }
