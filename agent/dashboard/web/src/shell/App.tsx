@@ -48,7 +48,12 @@ function Shell() {
   useEffect(() => {
     if (identity.data && isEnrolled()) renewCookie();
   }, [identity.data]);
-  useAbortableEffect(watchCluster, []);
+  // Connects before the first paint, because the overview waits for the whole state.
+  useLayoutEffect(() => {
+    const controller = new AbortController();
+    watchCluster(controller.signal);
+    return () => controller.abort();
+  }, []);
   // Loads the other pages before they are needed, so that they also open during an outage.
   useAbortableEffect((signal) => {
     // `Routes` reports a failure when it is rendered.
