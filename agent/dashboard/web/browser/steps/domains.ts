@@ -81,12 +81,22 @@ export const steps: Steps = {
     await ui.confirm("Start");
   },
 
+  "give a second domain the rules of the first": async (ui) => {
+    await ui.visit("/services/notes_web/settings");
+    await ui.button("Add domain").click();
+    await ui.field("Domain").fill("memo.localhost");
+    await ui.capture("second-domain");
+    await ui.confirm("Review");
+    await deployPlan(ui);
+    await ui.sees("forward auth", ui.row("memo.localhost"));
+  },
+
   "remove a domain": async (ui) => {
     await ui.visit("/services/notes_web/settings");
     await ui.button("Remove notes.localhost/").click();
     await ui.confirm("Review");
     await deployPlan(ui);
-    await ui.visit("/services/notes_web/settings");
-    await ui.sees("No domains");
+    await ui.row("memo.localhost").waitFor();
+    await ui.row("notes.localhost").waitFor({ state: "detached" });
   },
 };

@@ -3,7 +3,7 @@
 import type { ComposeProject } from "@/generated";
 import { composeFilesOf, joinPath, readFile, storedPath, withFile } from "./files";
 import { editYaml } from "./yamlEdit";
-import { asList, getIn, type Path, readYaml, type Value } from "./yamlValue";
+import { asList, getIn, isSame, type Path, readYaml, type Value } from "./yamlValue";
 
 /** What one compose file says at one path. */
 export interface Definition {
@@ -68,4 +68,17 @@ export function write(
   shared = false,
 ) {
   return withFile(project, file, editYaml(readFile(project, file), path, value, shared));
+}
+
+/** Writes a collection, or removes its key if it is empty. */
+export function writeRest(project: ComposeProject, place: Definition, rest: Value): ComposeProject {
+  // An earlier file's entries would return if this removed an `!override`.
+  const isOnlyDefinition = definitionsOf(project, ...place.path).length === 1;
+  return write(project, place, isOnlyDefinition && isSame(rest, null) ? undefined : rest);
+}
+
+export function notFound(what: string): Error {
+  return new Error(
+    `The service's own definition does not name ${what}. It may come from extends, a variable or a change by hand. Use the editor.`,
+  );
 }

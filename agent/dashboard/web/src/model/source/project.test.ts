@@ -8,9 +8,11 @@ import { readBackup, setBackup } from "./backup";
 import { suggest } from "./completion";
 import { changedFiles, fileText, withFile } from "./files";
 import { gitChange } from "./git";
-import { addRoute, removeEnvironment, removeRoute, setEnvironment, setImage } from "./service";
+import { addRoutes, copyRoutes, removeRoute } from "./routes";
+import { removeEnvironment, setEnvironment, setImage } from "./service";
+import { rewriteTemplate, solveTemplate } from "./template";
 import { withUploads } from "./upload";
-import { editEnvFile, solveTemplate } from "./variables";
+import { editEnvFile } from "./variables";
 
 const web = (settings: string) => `services: {web: {${settings}}}`;
 
@@ -70,14 +72,43 @@ test("an env file keeps its other assignments", () => {
   assert.equal(editEnvFile(`A='2\n3'\n${other}`, "A"), other);
 });
 
-test("a new route can inherit access rules", () => {
-  const route = "{host: a.org, port: 80, basic_auth: users}";
-  const project = projectOf({ main: web(`x-shoal-ingress: ${route}`) });
-  const added = addRoute(project, "web", { host: "b.org", port: 80 }, true);
+test("a second domain gets every path with its own rules", () => {
+  const [root, admin] = [
+    '"${HOST:-a}:80"',
+    '{host: "${HOST:-a}", path: /admin, port: 80, basic_auth: users}',
+  ];
+  const project = projectOf({ main: web(`x-shoal-ingress: [${root}, ${admin}]`) });
+  const added = copyRoutes(project, "web", "a.org", 2, { host: "b.org" });
   assert.deepEqual(changes(project, removeRoute(added, "web", "a.org", "/")), {
-    main: web(`x-shoal-ingress: [${route.replace("a.org", "b.org")}]`),
+    main: web(
+      `x-shoal-ingress: [${admin}, "b.org:80", {host: b.org, path: /admin, port: 80, basic_auth: users}]`,
+    ),
   });
-  assert.throws(() => addRoute(project, "web", { host: "a.org", port: 81 }, false), /already/);
+  assert.throws(() => copyRoutes(project, "web", "a.org", 3, { host: "b.org" }), /a route of/);
+  assert.throws(() => addRoutes(added, "web", [{ host: "b.org", port: 81 }]), /already/);
+});
+
+test("an edit keeps the references that it does not change", () => {
+  assert.equal(
+    rewriteTemplate("pg://u:$PW@db", "pg://u:s@db", "my://v:s@db?ssl"),
+    "my://v:${PW}@db?ssl",
+  );
+  assert.equal(rewriteTemplate("$U:$PW@db", "u:s:t@db", "u:s:t@db2"), "${U}:${PW}@db2");
+  assert.equal(rewriteTemplate("a:$TAG", "a:1", "b:1"), "b:${TAG}");
+  assert.equal(rewriteTemplate("a:$TAG", "a:1", "b:10"), "b:10");
+  for (const main of [web("env_file: .env"), web("environment: [URL]")]) {
+    const project = projectOf({ main, ".env": "PW=s\nURL=u:$PW@db" });
+    const [edit] = setEnvironment(project, "web", "URL", "u:s@db", "u:s@db/x");
+    assert.deepEqual(changes(project, edit?.project), { ".env": 'PW=s\nURL="u:${PW}@db/x"' });
+  }
+});
+
+test("a variable that other settings refer to stays in its env file", () => {
+  const project = projectOf({
+    main: web('env_file: .env, volumes: ["${DATA:-./data}:/d"]'),
+    ".env": "DATA=/srv",
+  });
+  assert.throws(() => removeEnvironment(project, "web", "DATA"), /refer to it/);
 });
 
 test("a backup policy converts a bind mount to the long syntax", () => {

@@ -12,12 +12,13 @@ import {
 } from "@/generated";
 import { plural, shortImage } from "@/model/format";
 import { nameOf, replicaVolumes } from "@/model/objects";
-import { cluster, type LiveService } from "@/state/cluster";
+import { cluster, type LiveService, stackNameOf } from "@/state/cluster";
 import { isJob, isStopped } from "@/state/status";
 import { DialogButton, FormDialog, type SubmitHandler } from "@/ui/Dialog";
 import { InputField, SelectField } from "@/ui/fields";
 import { lazyDialog } from "@/ui/lazyDialog";
 import { Loaded, Notice } from "@/ui/states";
+import { GitRollbackNotice } from "@/views/deploy/GitRollbackNotice";
 import { SecretChoiceField } from "@/views/deploy/SecretChoiceField";
 import { useAuthLoss } from "@/views/ingress/authLoss";
 import { RunStateButton } from "./RunStateButton";
@@ -197,6 +198,7 @@ function RollbackDialog({ name }: { name: string }) {
       disabled={!earlier.data?.length}
       onSubmit={rollBack}
     >
+      <GitRollbackNotice stack={stackNameOf(cluster.services.named(name))} />
       <Loaded query={earlier}>
         {(revisions) =>
           revisions.length === 0 ? (

@@ -2,12 +2,12 @@ import { useState } from "preact/hooks";
 import { navigate } from "wouter-preact/use-browser-location";
 import type { HttpRoute, Service } from "@/generated";
 import { nameOf } from "@/model/objects";
-import { addRoute, removeRoute } from "@/model/source/service";
+import { addRoutes, copyRoutes, removeRoute } from "@/model/source/routes";
 import { cluster, stackNameOf } from "@/state/cluster";
 import { isJob } from "@/state/status";
 import { canManage } from "@/state/user";
 import { FormDialog, type SubmitHandler } from "@/ui/Dialog";
-import { Checkbox, InputField, SelectField } from "@/ui/fields";
+import { InputField, SelectField } from "@/ui/fields";
 import { Notice } from "@/ui/states";
 import { reviewEdit } from "./review";
 
@@ -20,26 +20,42 @@ function routableServices(): Service[] {
   );
 }
 
+function isRestricted({ allow, basicAuth, forwardAuth }: HttpRoute): boolean {
+  return Boolean(allow.length > 0 || basicAuth || forwardAuth);
+}
+
+function routesOfHost(host: string): HttpRoute[] {
+  return cluster.services.list
+    .flatMap(({ spec }) => spec?.routes ?? [])
+    .filter((route) => route.host === host);
+}
+
 export function AddDomainDialog({ service: fixed }: { service?: Service }) {
   const [service, setService] = useState(fixed);
   const { routes = [], ports = [] } = service?.spec ?? {};
-  const restricted = routes.find(
-    ({ allow, basicAuth, forwardAuth }) => allow.length > 0 || basicAuth || forwardAuth,
+  const hosts = [...new Set(routes.filter(({ redirect }) => !redirect).map(({ host }) => host))];
+  const [chosen, choose] = useState<string>();
+  const original = [...hosts, ""].find((host) => host === chosen) ?? hosts[0] ?? "";
+  const copied = routes.filter(({ host }) => host === original);
+  const foreign = routesOfHost(original).filter(
+    ({ path }) => !copied.some((route) => route.path === path),
   );
   const choices = fixed ? [fixed] : routableServices();
 
   const submit: SubmitHandler = async (field) => {
     const [, host, path] = field("domain").trim().replace(/\/+$/, "").match(ADDRESS) ?? [];
     if (!host) throw new Error("Enter a host name without a port, such as shop.example.com");
-    const route = {
-      host: host.toLowerCase(),
-      path,
-      port: Number(field("port")),
-      tls: field("tls") || undefined,
-    };
+    if (original && path) throw new Error('To add a single path, set Routes to "A new route"');
+    const [name, route] = [
+      service?.shortName ?? "",
+      { host: host.toLowerCase(), tls: field("tls") || undefined },
+    ];
     return reviewEdit(
       stackNameOf(service),
-      (project) => addRoute(project, service?.shortName ?? "", route, Boolean(field("restricted"))),
+      (project) =>
+        original
+          ? copyRoutes(project, name, original, copied.length, route)
+          : addRoutes(project, name, [{ ...route, path, port: field("port") }]),
       () => navigate(`?check=${encodeURIComponent(route.host + (path ?? ""))}`, { replace: true }),
     );
   };
@@ -71,16 +87,44 @@ export function AddDomainDialog({ service: fixed }: { service?: Service }) {
           ))}
         </SelectField>
       )}
-      <InputField
-        label="Container port"
-        name="port"
-        type="number"
-        min={1}
-        max={65535}
-        required
-        defaultValue={routes.find(({ port }) => port)?.port ?? ports[0]?.targetPort ?? ""}
-        hint="The port on which the service speaks HTTP. It need not be published."
-      />
+      {hosts.length > 0 && (
+        <SelectField
+          label="Routes"
+          value={original}
+          onChange={(event) => choose(event.currentTarget.value)}
+        >
+          {hosts.map((host) => (
+            <option key={host} value={host}>
+              The same paths and rules as {host}
+            </option>
+          ))}
+          <option value="">A new route</option>
+        </SelectField>
+      )}
+      {foreign.length > 0 && (
+        <Notice tone="warning">
+          Other services serve {foreign.map(({ path }) => path).join(", ")} of {original}. Add the
+          domain to them too.
+        </Notice>
+      )}
+      {!original && routes.some(isRestricted) && (
+        <Notice tone="warning">
+          The new route is public. The access rules of the service's other routes do not apply to
+          it.
+        </Notice>
+      )}
+      {!original && (
+        <InputField
+          label="Container port"
+          name="port"
+          type="number"
+          min={1}
+          max={65535}
+          required
+          defaultValue={routes.find(({ port }) => port)?.port ?? ports[0]?.targetPort ?? ""}
+          hint="The port on which the service speaks HTTP. It need not be published."
+        />
+      )}
       <SelectField
         label="Certificate"
         name="tls"
@@ -90,24 +134,15 @@ export function AddDomainDialog({ service: fixed }: { service?: Service }) {
         <option value="internal">Internal CA</option>
         <option value="none">None (plain HTTP)</option>
       </SelectField>
-      {restricted && (
-        <Checkbox
-          label={`Restrict access as for ${restricted.host}${restricted.path}`}
-          name="restricted"
-          defaultChecked
-        />
-      )}
     </FormDialog>
   );
 }
 
-export function RemoveDomainDialog({
-  service,
-  route: { host, path },
-}: {
-  service: Service;
-  route: HttpRoute;
-}) {
+export function RemoveDomainDialog({ service, route }: { service: Service; route: HttpRoute }) {
+  const { host, path } = route;
+  const [fallback] = routesOfHost(host)
+    .filter((other) => path.startsWith(other.path.replace(/\/?$/, "/")) && other.path !== path)
+    .sort((a, b) => b.path.length - a.path.length);
   const submit = () =>
     reviewEdit(stackNameOf(service), (project) =>
       removeRoute(project, service.shortName, host, path),
@@ -118,6 +153,13 @@ export function RemoveDomainDialog({
         This removes the route and its access rules from {nameOf(service)}. The service keeps
         running.
       </p>
+      {fallback && (
+        <Notice tone={isRestricted(route) ? "bad" : "neutral"}>
+          Requests for {path} will use the route {host}
+          {fallback.path}
+          {isRestricted(fallback) ? " and its access rules." : ", which is public."}
+        </Notice>
+      )}
     </FormDialog>
   );
 }

@@ -8,6 +8,7 @@ import { cluster, servicesOfStack } from "@/state/cluster";
 import { FormDialog } from "@/ui/Dialog";
 import { Checkbox, InputField } from "@/ui/fields";
 import { Loaded } from "@/ui/states";
+import { GitRollbackNotice } from "@/views/deploy/GitRollbackNotice";
 import { PlanView, RemovalNotice, removedServices } from "@/views/deploy/PlanView";
 import { showRollout } from "@/views/deploy/Rollout";
 import { SecretChoiceField } from "@/views/deploy/SecretChoiceField";
@@ -81,6 +82,7 @@ export function RollbackStackDialog({ stack, revision }: { stack: string; revisi
       disabled={!preview.data || authLoss.blocks}
       onSubmit={rollBack}
     >
+      <GitRollbackNotice stack={stack} />
       <Loaded query={preview}>
         {({ plan, restoredRevision, changedSecrets }) => (
           <>

@@ -1,0 +1,78 @@
+// Changes `x-shoal-ingress` of a service in the compose source.
+
+import type { ComposeProject } from "@/generated";
+import { definitionsOf, notFound, placeOf, write, writeRest } from "./definitions";
+import { matchTemplate } from "./template";
+import { asList, isMapping, type Mapping, type Value } from "./yamlValue";
+
+const KEY = "x-shoal-ingress";
+const SHORT_SYNTAX = /^((?:\$\{[^}]*\}|[^/:])*)(\/[^:]*)?:(.*)$/;
+
+function longSyntax(route: Value): Mapping {
+  if (isMapping(route)) return route;
+  const [, host, path, port] = String(route).match(SHORT_SYNTAX) ?? [];
+  return { host, path, port };
+}
+
+const hostOf = ({ host }: Mapping) => String(host).toLowerCase();
+const keyOf = (route: Mapping) => hostOf(route) + String(route.path ?? "").replace(/\/+$/, "");
+
+/** Returns the service's routes. A later file replaces a route with the same host and path. */
+function routesOf(project: ComposeProject, service: string): Mapping[] {
+  const routes = definitionsOf(project, "services", service, KEY).flatMap(({ value }) =>
+    asList(value).map(longSyntax),
+  );
+  return [...new Map(routes.map((route) => [keyOf(route), route])).values()];
+}
+
+/** Returns how the source writes a deployed host, which may be with a variable. */
+function sourceHost(routes: Mapping[], host: string): string {
+  const hosts = new Set(routes.map(hostOf));
+  const [match, other] = hosts.has(host)
+    ? [host]
+    : [...hosts].filter((template) => matchTemplate(template, host));
+  if (!match || other) throw notFound(host);
+  return match;
+}
+
+export function addRoutes(project: ComposeProject, service: string, routes: Mapping[]) {
+  const existing = routesOf(project, service).map(keyOf);
+  const added = routes.map((route) => {
+    if (existing.includes(keyOf(route)))
+      throw new Error(`The service already has a route for ${keyOf(route)}.`);
+    const { host, path, port, ...options } = route;
+    return Object.values(options).every((value) => value === undefined)
+      ? `${host}${path ?? ""}:${port}`
+      : { ...route, port: Number(port) || port };
+  });
+  const place = placeOf(project, ["services", service], KEY);
+  return write(project, place, [...asList(place.value), ...added]);
+}
+
+/** Repeats all `count` routes of the host `from` with `changes`, so that each path keeps its rules. */
+export function copyRoutes(
+  project: ComposeProject,
+  service: string,
+  from: string,
+  count: number,
+  changes: Mapping,
+) {
+  const routes = routesOf(project, service);
+  const host = sourceHost(routes, from);
+  const copies = routes
+    .filter((route) => hostOf(route) === host)
+    .map((route) => ({ ...route, ...changes }));
+  if (copies.length !== count) throw notFound(`a route of ${from}`);
+  return addRoutes(project, service, copies);
+}
+
+export function removeRoute(project: ComposeProject, service: string, host: string, path: string) {
+  const key = keyOf({ host: sourceHost(routesOf(project, service), host), path });
+  let result = project;
+  for (const place of definitionsOf(project, "services", service, KEY)) {
+    const rest = asList(place.value).filter((route) => keyOf(longSyntax(route)) !== key);
+    if (rest.length < asList(place.value).length) result = writeRest(result, place, rest);
+  }
+  if (result === project) throw notFound(host + path);
+  return result;
+}
