@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use shoal_proto::api::time::std_duration;
+use shoal_proto::api::time::{std_duration, system_time};
 use shoal_proto::spec::image_name;
 use shoal_proto::v1::{
     self, ImageOrigin, ImageRejection, ImageUpdateMode, ImageUpdatePolicy, ImageUpdateState,
@@ -25,6 +25,10 @@ const MAX_PERIOD: Duration = Duration::from_secs(30 * 86_400);
 const MAX_SCHEDULE_LEN: usize = 256;
 /// Maximum number of rejected digests per service. The oldest are dropped first.
 const MAX_REJECTED: usize = 20;
+/// Stands for the digest that the next check finds.
+const NEXT_DIGEST: &str = "*";
+/// Time after which an image that never started gets its second attempt.
+const RETRY_DELAY: Duration = Duration::from_secs(3600);
 
 /// An invalid policy.
 #[derive(Debug, thiserror::Error)]
@@ -111,7 +115,8 @@ pub(crate) fn of(service: &Service) -> Option<&ImageUpdatePolicy> {
 pub(crate) fn rejection<'a>(service: &'a Service, digest: &str) -> Option<&'a RejectedImage> {
     let status = &service.image_update;
     let alias = if digest == status.digest { status.same_as.as_str() } else { digest };
-    status.rejected.iter().find(|one| one.digest == digest || one.digest == alias)
+    let mut active = status.rejected.iter().filter(|one| one.reason() != ImageRejection::Expired);
+    active.find(|one| one.digest == digest || one.digest == alias)
 }
 
 /// Returns how the image of a service with a policy relates to its tag.
@@ -125,7 +130,7 @@ pub(crate) fn state(store: &Store, service: &Service) -> ImageUpdateState {
         ImageUpdateState::Error
     } else if is_current(service) {
         ImageUpdateState::Current
-    } else if rejection(service, &status.digest).is_some() {
+    } else if rejection(service, &status.digest).is_some() || !status.hazard.is_empty() {
         ImageUpdateState::Rejected
     } else {
         ImageUpdateState::Available
@@ -167,6 +172,31 @@ pub(crate) fn reject_rolled_back(store: &Store, context: &Context<'_>, changes: 
             && let Some(old) = store.service(new.id).filter(|old| leaves_digest(old, new))
         {
             reject(Arc::make_mut(new), digest(&old.spec), ImageRejection::RolledBack, "", context);
+        }
+    }
+}
+
+/// Keeps a restored service from taking its tag's present image, which may be why it was restored.
+pub(crate) fn reject_latest(service: &mut Service, context: &Context<'_>) {
+    if service.spec.image_update.is_some() {
+        reject(service, NEXT_DIGEST, ImageRejection::Replaced, "", context);
+    }
+}
+
+/// Updates the rejections of a service after a successful check.
+pub(crate) fn review_rejections(service: &mut Service, now: SystemTime) {
+    // The tag has left these digests too. If it returns to one, that is the publisher's rollback.
+    if is_current(service) {
+        service.image_update.rejected.retain(|one| one.reason() != ImageRejection::Replaced);
+    }
+    let status = &mut *service.image_update;
+    for one in &mut status.rejected {
+        if one.digest == NEXT_DIGEST {
+            one.digest.clone_from(&status.digest);
+        }
+        let is_old = one.rejected_at.is_some_and(|at| system_time(&at) + RETRY_DELAY <= now);
+        if is_old && one.reason() == ImageRejection::NotStarted {
+            one.set_reason(ImageRejection::Expired);
         }
     }
 }

@@ -57,11 +57,7 @@ fn describe(store: &Store, service: &Service, now: SystemTime) -> Option<ImageUp
     let (state, status) = (image_policy::state(store, service), &service.image_update);
     let message = match state {
         Error => error(service).to_owned(),
-        Rejected => match image_policy::rejection(service, &status.digest)?.reason() {
-            ImageRejection::Failed => "the update failed and was rolled back".to_owned(),
-            ImageRejection::RolledBack => "a user rolled it back".to_owned(),
-            _ => "a later change replaced it".to_owned(),
-        },
+        Rejected => objection(service).to_owned(),
         Available if is_due(store, service, now) => {
             let group = group(store, stack, service, |one| is_due(store, one, now));
             hold::automatic(store, stack, &group)
@@ -83,6 +79,18 @@ fn describe(store: &Store, service: &Service, now: SystemTime) -> Option<ImageUp
         message,
         next_window: image_policy::next_window(policy, now).map(timestamp),
     })
+}
+
+/// Explains why the tag's image is rejected.
+fn objection(service: &Service) -> &str {
+    let status = &service.image_update;
+    match image_policy::rejection(service, &status.digest).map(|one| one.reason()) {
+        _ if !status.hazard.is_empty() => &status.hazard,
+        Some(ImageRejection::Failed) => "the update failed and was rolled back",
+        Some(ImageRejection::NotStarted) => "the image did not start, and is skipped for an hour",
+        Some(ImageRejection::RolledBack) => "a user rolled the new image back",
+        _ => "a restore or another change chose an earlier image",
+    }
 }
 
 fn error(service: &Service) -> &str {

@@ -10195,7 +10195,7 @@ pub struct CheckImageTagRequest {
     /// Digests that were vetted before. If the tag has one of them, no manifest is downloaded.
     #[prost(string, repeated, tag = "4")]
     pub vetted: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Digests that services run. The new image must not drop any of their platforms.
+    /// Digests that services run.
     #[prost(string, repeated, tag = "5")]
     pub running: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Further digests to compare with.
@@ -10213,7 +10213,7 @@ impl ::prost::Name for CheckImageTagRequest {
     }
 }
 /// The image of a tag, which satisfies the node's signature policy.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CheckImageTagResponse {
     /// Digest of the manifest or index.
     #[prost(string, tag = "1")]
@@ -10221,6 +10221,12 @@ pub struct CheckImageTagResponse {
     /// The compared digests that have the same manifest for each platform.
     #[prost(string, repeated, tag = "2")]
     pub same_as: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The volume or platform that the image lacks, by the running digest that has it.
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub hazards: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 impl ::prost::Name for CheckImageTagResponse {
     const NAME: &'static str = "CheckImageTagResponse";
@@ -13893,7 +13899,7 @@ impl ::prost::Name for ImageUpdatePolicy {
 /// A digest that a service has run, and does not return to automatically.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RejectedImage {
-    /// Digest of the manifest or index.
+    /// Digest of the manifest or index, or "*" for the digest that the next check finds.
     #[prost(string, tag = "1")]
     pub digest: ::prost::alloc::string::String,
     /// The cause.
@@ -13931,6 +13937,9 @@ pub struct ImageUpdateStatus {
     /// Up to 20 digests, oldest first.
     #[prost(message, repeated, tag = "4")]
     pub rejected: ::prost::alloc::vec::Vec<RejectedImage>,
+    /// Why an update to `digest` needs confirmation.
+    #[prost(string, tag = "5")]
+    pub hazard: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ImageUpdateStatus {
     const NAME: &'static str = "ImageUpdateStatus";
@@ -13957,6 +13966,9 @@ pub struct ImageChange {
     /// Origin of the previous image.
     #[prost(enumeration = "ImageOrigin", tag = "4")]
     pub previous_origin: i32,
+    /// Whether the image was tried before.
+    #[prost(bool, tag = "5")]
+    pub retried: bool,
 }
 impl ::prost::Name for ImageChange {
     const NAME: &'static str = "ImageChange";
@@ -14143,6 +14155,10 @@ pub enum ImageRejection {
     RolledBack = 2,
     /// Another change, such as a restore, replaced the digest. Lasts until the service is up to date.
     Replaced = 3,
+    /// An update failed before it created a container, as when a pull fails. Lasts for an hour.
+    NotStarted = 4,
+    /// That hour has passed, and the digest gets one more attempt.
+    Expired = 5,
 }
 impl ImageRejection {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -14155,6 +14171,8 @@ impl ImageRejection {
             Self::Failed => "IMAGE_REJECTION_FAILED",
             Self::RolledBack => "IMAGE_REJECTION_ROLLED_BACK",
             Self::Replaced => "IMAGE_REJECTION_REPLACED",
+            Self::NotStarted => "IMAGE_REJECTION_NOT_STARTED",
+            Self::Expired => "IMAGE_REJECTION_EXPIRED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -14164,6 +14182,8 @@ impl ImageRejection {
             "IMAGE_REJECTION_FAILED" => Some(Self::Failed),
             "IMAGE_REJECTION_ROLLED_BACK" => Some(Self::RolledBack),
             "IMAGE_REJECTION_REPLACED" => Some(Self::Replaced),
+            "IMAGE_REJECTION_NOT_STARTED" => Some(Self::NotStarted),
+            "IMAGE_REJECTION_EXPIRED" => Some(Self::Expired),
             _ => None,
         }
     }
@@ -14179,9 +14199,9 @@ pub enum ImageUpdateState {
     Available = 2,
     /// An update or its rollback is in progress.
     Updating = 3,
-    /// The tag has an image that failed or was rolled back.
+    /// The tag has an image that failed, was rolled back, or lacks a volume or platform.
     Rejected = 4,
-    /// The tag cannot be checked, or its image lacks a required signature or platform.
+    /// The tag cannot be checked, or its image lacks a required signature or runs on no node.
     Error = 5,
 }
 impl ImageUpdateState {

@@ -188,7 +188,7 @@ impl Environment for SimEnvironment {
         let digest = format!("sha256:{:064x}", 1);
         CheckOutcome::Resolved(shoal_proto::v1::CheckImageTagResponse {
             digest,
-            same_as: Vec::new(),
+            ..Default::default()
         })
     }
 

@@ -17,7 +17,13 @@ pub(crate) fn push(registry: &Registry, version: &str) -> String {
     assert!(packed.unwrap().success());
     let script =
         format!("[ {version} != broken ] && echo {version} >/index.html && exec httpd -f -h /");
-    registry.put("app", "1", &[layer], &json!({"Cmd": ["sh", "-c", script]}))
+    let volume = if version == "moved" { "/srv" } else { "/data" };
+    registry.put(
+        "app",
+        "1",
+        &[layer],
+        &json!({"Cmd": ["sh", "-c", script], "Volumes": {volume: {}}}),
+    )
 }
 
 fn check(agent: &Agent) -> String {
@@ -70,6 +76,10 @@ fn only_a_different_and_signed_image_is_announced_and_applied() {
     assert_eq!(page(), "one\n");
     agent.must(&apply);
     assert_eq!(page(), "two\n");
+
+    registry.sign("app", &push(&registry, "moved"));
+    let refused = agent.expect_exit(1, &apply).stderr;
+    assert!(refused.contains("lacks the volume /data"), "{refused}");
 
     registry.sign("app", &push(&registry, "broken"));
     agent.expect_exit(1, &apply);

@@ -1,18 +1,20 @@
 //! Finds out whether a tag has a new image that may run, without pulling it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
+use shoal_files::truncate_text::excerpt;
 use shoal_proto::spec::platform::Platform;
 use shoal_proto::v1::{CheckImageTagRequest, CheckImageTagResponse};
 
 use crate::error::ImageError;
 use crate::oci::digest::Digest;
-use crate::oci::manifest::{self, Document, Index};
+use crate::oci::manifest::{self, Document, ManifestError};
 use crate::oci::reference::Reference;
 use crate::registry::{Fetched, RegistryCredentials, Sources};
 use crate::signature;
-use crate::store::ImageStore;
+use crate::store::{ImageStore, Inner};
 use crate::transfer::source_chain::SourceChain;
 
 /// Time limit for reading the earlier images. One that no source provides counts as different.
@@ -22,26 +24,90 @@ const MAX_CONCURRENT_READS: usize = 4;
 /// The top document of an image.
 struct Top {
     digest: Digest,
-    /// `None` if the document is a single manifest.
-    index: Option<Index>,
+    document: Document,
 }
 
 impl Top {
     fn parse(reference: &Reference, fetched: Fetched) -> Result<Self, ImageError> {
-        let invalid =
-            |source| ImageError::Manifest { image: reference.familiar(), what: "manifest", source };
         let document = manifest::read(fetched.content_type.as_deref(), &fetched.bytes);
-        let index = match document.map_err(invalid)? {
-            Document::Index(index) => Some(index),
-            Document::Manifest(_) => None,
-        };
-        Ok(Self { digest: fetched.digest, index })
+        let document = document.map_err(|source| invalid(reference, "manifest", source))?;
+        Ok(Self { digest: fetched.digest, document })
     }
 
     /// Returns the manifest that a node of `platform` would pull.
     fn manifest(&self, platform: &Platform) -> Option<&Digest> {
-        let Some(index) = &self.index else { return Some(&self.digest) };
+        let Document::Index(index) = &self.document else { return Some(&self.digest) };
         index.choose_for_node(platform).map(|blob| &blob.digest)
+    }
+}
+
+fn invalid(reference: &Reference, what: &'static str, source: ManifestError) -> ImageError {
+    ImageError::Manifest { image: reference.familiar(), what, source }
+}
+
+/// Reads the documents of one repository's images.
+struct Reader<'a> {
+    store: &'a Arc<Inner>,
+    reference: &'a Reference,
+    credentials: &'a RegistryCredentials,
+    platforms: &'a [Platform],
+}
+
+impl Reader<'_> {
+    fn chain(&self) -> SourceChain {
+        SourceChain::new(self.store, self.reference, self.credentials)
+    }
+
+    async fn top(&self, digest: &Digest) -> Result<Top, ImageError> {
+        Top::parse(self.reference, self.chain().document(Err(digest)).await?)
+    }
+
+    /// Returns the paths that an image declares with `VOLUME`, for the first platform that it has.
+    async fn volumes(&self, top: &Top) -> Result<Vec<String>, ImageError> {
+        let Some(digest) = self.platforms.iter().find_map(|one| top.manifest(one)) else {
+            return Ok(Vec::new());
+        };
+        let document = match *digest == top.digest {
+            true => top.document.clone(),
+            false => self.top(digest).await?.document,
+        };
+        let Document::Manifest(own) = document else { return Ok(Vec::new()) };
+        let chain = self.chain();
+        chain.set_manifest(digest);
+        let config = manifest::read_config(&chain.config(&own.config).await?.0);
+        let (config, _) =
+            config.map_err(|source| invalid(self.reference, "configuration", source))?;
+        let paths = config.config().iter().flat_map(|run| run.volumes()).flatten();
+        Ok(paths.map(|path| path.trim_end_matches('/').to_owned()).collect())
+    }
+
+    /// Describes what `old` has and `new` lacks. A database whose `VOLUME` has moved would start
+    /// healthy on an empty directory.
+    async fn hazard(&self, old: &Top, new: &Top) -> Result<Option<String>, ImageError> {
+        let is_dropped =
+            |one: &&Platform| old.manifest(one).is_some() && new.manifest(one).is_none();
+        if let (Document::Index(_), Some(platform)) =
+            (&old.document, self.platforms.iter().find(is_dropped))
+        {
+            return Ok(Some(format!("the new image has no variant for {platform}")));
+        }
+        let before = self.volumes(old).await.unwrap_or_default();
+        let after = if before.is_empty() { Vec::new() } else { self.volumes(new).await? };
+        Ok(before.iter().find(|path| !after.contains(path)).map(|path| {
+            format!(
+                "the new image lacks the volume {}, and may start without its data",
+                excerpt(path)
+            )
+        }))
+    }
+
+    async fn earlier(&self, request: &CheckImageTagRequest) -> Vec<Top> {
+        let known = request.running.iter().chain(&request.others);
+        let digests: Vec<Digest> = known.filter_map(|one| one.parse().ok()).collect();
+        let reads = stream::iter(digests).map(|digest| async move { self.top(&digest).await.ok() });
+        let reads = reads.buffer_unordered(MAX_CONCURRENT_READS);
+        let all: Vec<_> = reads.take_until(tokio::time::sleep(COMPARE_TIMEOUT)).collect().await;
+        all.into_iter().flatten().collect()
     }
 }
 
@@ -52,7 +118,7 @@ impl ImageStore {
     /// # Errors
     ///
     /// Fails if the registry does not provide the tag, or if its image lacks a required signature or
-    /// platform. Publishers often add both after the first push.
+    /// all platforms. Publishers often add both after the first push.
     pub async fn check_tag(
         &self,
         reference: &Reference,
@@ -60,28 +126,21 @@ impl ImageStore {
         credentials: &RegistryCredentials,
     ) -> Result<CheckImageTagResponse, ImageError> {
         let digest = self.resolve_remote(reference, credentials).await?;
-        let mut found = CheckImageTagResponse { digest: digest.to_string(), same_as: Vec::new() };
+        let mut found = CheckImageTagResponse { digest: digest.to_string(), ..Default::default() };
         if request.vetted.contains(&found.digest) {
             return Ok(found);
         }
         // The registry must supply the document itself. It could name any image that a node has.
         let sources = Sources::new(&self.inner.registries, reference, credentials);
         let new = Top::parse(reference, sources.document(Err(&digest)).await?)?;
-        let earlier = self.read_earlier(reference, request, credentials).await;
         let platforms: Vec<Platform> = request.platforms.iter().map(Platform::from).collect();
         let manifests: Vec<&Digest> =
             platforms.iter().filter_map(|one| new.manifest(one)).collect();
-        for wanted in platforms.iter().filter(|one| new.manifest(one).is_none()) {
-            let runs_there = |old: &Top| {
-                request.running.contains(&old.digest.to_string())
-                    && old.index.is_some()
-                    && old.manifest(wanted).is_some()
-            };
-            if manifests.is_empty() || earlier.iter().any(runs_there) {
-                let available = new.index.iter().flat_map(Index::platforms).collect();
-                let (image, wanted) = (reference.familiar(), wanted.clone());
-                return Err(ImageError::NoPlatform { image, wanted, available });
-            }
+        if let (Document::Index(index), Some(wanted)) = (&new.document, platforms.first())
+            && manifests.is_empty()
+        {
+            let (image, wanted) = (reference.familiar(), wanted.clone());
+            return Err(ImageError::NoPlatform { image, wanted, available: index.platforms() });
         }
         let signers = self.inner.registries.signers(reference);
         if !signers.is_empty() {
@@ -91,32 +150,18 @@ impl ImageStore {
                 signature::check(&self.inner, &sources, reference, &signed, signers).await?;
             }
         }
-        for old in earlier.iter().filter(|_| !platforms.is_empty()) {
-            if platforms.iter().all(|one| old.manifest(one) == new.manifest(one)) {
-                found.same_as.push(old.digest.to_string());
+        let reader = Reader { store: &self.inner, reference, credentials, platforms: &platforms };
+        for old in reader.earlier(request).await {
+            let name = old.digest.to_string();
+            if !platforms.is_empty()
+                && platforms.iter().all(|one| old.manifest(one) == new.manifest(one))
+            {
+                found.same_as.push(name);
+            } else if request.running.contains(&name) {
+                let hazard = reader.hazard(&old, &new).await?;
+                found.hazards.extend(hazard.map(|text| (name, text)));
             }
         }
         Ok(found)
-    }
-
-    async fn read_earlier(
-        &self,
-        reference: &Reference,
-        request: &CheckImageTagRequest,
-        credentials: &RegistryCredentials,
-    ) -> Vec<Top> {
-        let chain = &SourceChain::new(&self.inner, reference, credentials);
-        let digests: Vec<Digest> = request
-            .running
-            .iter()
-            .chain(&request.others)
-            .filter_map(|one| one.parse().ok())
-            .collect();
-        let reads = stream::iter(digests).map(|digest| async move {
-            Top::parse(reference, chain.document(Err(&digest)).await.ok()?).ok()
-        });
-        let reads = reads.buffer_unordered(MAX_CONCURRENT_READS);
-        let all: Vec<_> = reads.take_until(tokio::time::sleep(COMPARE_TIMEOUT)).collect().await;
-        all.into_iter().flatten().collect()
     }
 }

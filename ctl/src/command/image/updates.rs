@@ -59,7 +59,7 @@ pub(crate) struct Selection {
 pub(crate) struct Apply {
     /// Service name or ID
     service: String,
-    /// Use the image even if it has failed or was rolled back
+    /// Use the image even if it is rejected
     #[arg(long)]
     retry: bool,
     /// Exit immediately instead of waiting for the result

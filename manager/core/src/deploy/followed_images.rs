@@ -26,8 +26,9 @@ pub fn keep_followed_images(
             image_policy::of(old).is_some() && !is_local(&old.spec) && tag(&old.spec) == followed
         });
         let Some(old) = peers.max_by_key(|old| old.spec.name == new.name) else { continue };
-        let is_rejected = image_policy::rejection(old, digest(new))
-            .is_some_and(|one| one.reason() != ImageRejection::Replaced);
+        let is_rejected = image_policy::rejection(old, digest(new)).is_some_and(|one| {
+            matches!(one.reason(), ImageRejection::Failed | ImageRejection::RolledBack)
+        });
         if is_rejected {
             warnings.push(format!(
                 "service {0} keeps its image, because the latest image of {followed} ({1}) was \

@@ -2,14 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use prost::Message as _;
 use shoal_proto::StackId;
 use shoal_proto::spec::image_name;
 use shoal_proto::spec::platform::Platform;
 use shoal_proto::v1::{
-    AlertCondition, CheckImageTagRequest, CheckImageTagResponse, ImageNotice, ImageRejection,
-    ImageUpdateMode, ImageUpdateState, Notification, RegistryAuth,
+    AlertCondition, CheckImageTagRequest, CheckImageTagResponse, ImageNotice, ImageUpdateMode,
+    Notification, RegistryAuth,
 };
 
 use crate::alert::{outbox, silence};
@@ -119,14 +120,14 @@ pub fn record(
         let Some(old) = old else { continue };
         let stack = old.stack.and_then(|id| store.stack(id));
         let Some((policy, stack)) = image_policy::of(old).zip(stack) else { continue };
-        let new = with_outcome(old, outcome);
+        let new = with_outcome(old, outcome, context.now);
         let (known, name) = (&old.image_update.digest, &old.spec.name);
         if let CheckOutcome::Resolved(found) = outcome
-            && policy.mode() == ImageUpdateMode::Notify
+            && (policy.mode() == ImageUpdateMode::Notify || !new.image_update.hazard.is_empty())
             && found.digest != *known
             && !found.same_as.contains(known)
             && !image_policy::is_current(&new)
-            && image_policy::state(store, &new) != ImageUpdateState::Rejected
+            && image_policy::rejection(&new, &found.digest).is_none()
             && !silence::applies(
                 store,
                 &stack.spec.name,
@@ -153,28 +154,30 @@ pub fn record(
     outbox::publish(store, &notifications, context, changes);
 }
 
-fn with_outcome(old: &Service, outcome: &CheckOutcome) -> Service {
+fn with_outcome(old: &Service, outcome: &CheckOutcome, now: SystemTime) -> Service {
     let mut new = old.clone();
     let (status, running) = (&mut *new.image_update, digest(&old.spec));
     let found = match outcome {
         CheckOutcome::Resolved(found) => found,
         CheckOutcome::Failed(error) => {
-            status.error = truncate(error, MAX_ERROR_LEN).replace(char::is_control, " ");
+            status.error = one_line(error);
             return new;
         }
     };
     status.error.clear();
     if found.digest == running {
-        (status.digest, status.same_as) = (String::new(), String::new());
+        (status.digest, status.same_as, status.hazard) = Default::default();
     } else if found.digest != status.digest {
+        status.hazard = found.hazards.get(running).map(|text| one_line(text)).unwrap_or_default();
         let rejected = old.image_update.rejected.iter().map(|one| one.digest.as_str());
         let mut known = std::iter::once(running).chain(rejected);
         let same = known.find(|known| found.same_as.iter().any(|one| one == known));
         (status.digest, status.same_as) = (found.digest.clone(), same.unwrap_or("").to_owned());
     }
-    // The tag has left these digests too. If it returns to one, that is the publisher's rollback.
-    if image_policy::is_current(&new) {
-        new.image_update.rejected.retain(|one| one.reason() != ImageRejection::Replaced);
-    }
+    image_policy::review_rejections(&mut new, now);
     new
+}
+
+fn one_line(text: &str) -> String {
+    truncate(text, MAX_ERROR_LEN).replace(char::is_control, " ")
 }

@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
-use shoal_proto::v1::GitSourceState::{Building, Pending};
+use shoal_proto::v1::GitSourceState::{Building, Pending, Retrying};
 
-use crate::orchestrator::one_shots;
+use crate::ingress::health::ready_tasks;
+use crate::orchestrator::{counts, one_shots};
 use crate::revision::replicas;
 use crate::store::{Service, Stack, Store};
 
@@ -41,7 +42,7 @@ pub(super) fn requested(store: &Store, stack: &Stack, group: &[&Arc<Service>]) -
         (stack.removing, "being removed"),
         (stack.cutover.is_some(), "being migrated"),
         (stack.rollout.as_ref().is_some_and(|one| one.is_active()), "being deployed"),
-        (matches!(sync, Some(Pending | Building)), "being synced from Git"),
+        (matches!(sync, Some(Pending | Building | Retrying)), "being synced from Git"),
         (restore.is_some_and(|one| one.plan.is_some()), "being restored"),
     ];
     if let Some((_, activity)) = activities.into_iter().find(|(applies, _)| *applies) {
@@ -77,6 +78,8 @@ pub(super) fn requested(store: &Store, stack: &Stack, group: &[&Arc<Service>]) -
                 "has not finished its run"
             } else if (is_member && !is_idle(service) || is_awaited) && lacks_node(store, service) {
                 "has a task that no node can run"
+            } else if is_awaited && !is_member && is_down(store, service) {
+                "is not healthy"
             } else {
                 continue;
             };
@@ -94,4 +97,8 @@ fn is_unfinished_job(service: &Service) -> bool {
 
 fn lacks_node(store: &Store, service: &Service) -> bool {
     store.service_tasks(service.id).any(|task| task.is_live() && task.node.is_none())
+}
+
+fn is_down(store: &Store, service: &Service) -> bool {
+    counts(store, service).desired > 0 && ready_tasks(store, service).next().is_none()
 }

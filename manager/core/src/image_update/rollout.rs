@@ -41,8 +41,8 @@ pub enum ApplyError {
     Check(String),
     #[error("its tag has moved again; review the new image and try again")]
     Moved,
-    #[error("the tag's image was rolled back before; add --retry to use it anyway")]
-    Rejected,
+    #[error("{0}; add --retry to use the image anyway")]
+    Rejected(String),
     #[error("{0}; try again when that has changed")]
     Held(#[from] Hold),
     #[error(transparent)]
@@ -69,7 +69,9 @@ pub fn apply(
         // The request's own check can have started an automatic update.
         Updating => return Ok(Some(DeploySummary::default())),
         Error => return Err(ApplyError::Check(super::error(service).to_owned())),
-        Rejected if !request.retry => return Err(ApplyError::Rejected),
+        Rejected if !request.retry => {
+            return Err(ApplyError::Rejected(super::objection(service).to_owned()));
+        }
         _ if !request.digest.is_empty() && request.digest != service.image_update.digest => {
             return Err(ApplyError::Moved);
         }
@@ -97,6 +99,11 @@ pub(super) fn start(
         image: format!("{}@{}", tag(&service.spec), service.image_update.digest),
         previous_image: service.image().to_owned(),
         previous_origin: service.spec.task().image_origin,
+        retried: service
+            .image_update
+            .rejected
+            .iter()
+            .any(|one| one.digest == service.image_update.digest),
     };
     let images: Vec<ImageChange> = group.iter().map(change).collect();
     let wanted = group.iter().zip(&images).map(|(service, change)| {
@@ -149,6 +156,12 @@ pub(crate) fn undo(
     // A user who stops or removes a service fails the rollout, which is not the image's fault.
     let is_interrupted =
         rollout.services.iter().any(|one| find(&one.id).is_none_or(|one| one.is_stopped()));
+    let was_tested = members().any(|(service, change)| {
+        let mut tasks = store.service_tasks(service.id);
+        change.retried
+            || tasks.any(|task| task.spec.container().image == change.image && task.had_container())
+    });
+    let reason = if was_tested { ImageRejection::Failed } else { ImageRejection::NotStarted };
     let detail = truncate(rollout.reasons.first().map_or("", String::as_str), MAX_DETAIL_LEN);
     for (old, change) in members() {
         let name = &old.spec.name;
@@ -168,7 +181,7 @@ pub(crate) fn undo(
         if is_interrupted && !is_manual {
             new.image_update.rejected.retain(|one| one.digest != digest);
         } else if !is_manual {
-            image_policy::reject(new, digest, ImageRejection::Failed, &detail, context);
+            image_policy::reject(new, digest, reason, &detail, context);
         }
     }
     let author = rollout.author.as_ref();

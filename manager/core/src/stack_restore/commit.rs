@@ -105,6 +105,9 @@ fn deploy_revision(
     }
     // An existing service keeps its login, which is more likely to be valid.
     for name in &summary.created {
+        if let Some(new) = changes.service_mut(name) {
+            crate::image_policy::reject_latest(new, context);
+        }
         let login = plan.logins.get(name).and_then(|data| RegistryAuth::decode(&data[..]).ok());
         registry_auth::set_for_service(store, name, login.as_ref(), context, changes);
     }

@@ -69,6 +69,8 @@ struct Site {
     cluster: Cluster,
     /// An image whose tasks fail.
     broken: &'static str,
+    /// An image that cannot be pulled.
+    unavailable: &'static str,
     /// The images of the tasks that have started since the last request, in order.
     started: Vec<String>,
     /// Number of web tasks that must run at all times.
@@ -195,6 +197,7 @@ impl Site {
         let state = match task.state() {
             state if state.is_terminal() || task.node.is_none() => return None,
             _ if task.is_live() && task.held_until(self.cluster.now).is_some() => return None,
+            _ if image(task) == self.unavailable => TaskState::Rejected,
             state if state < task.desired => task.desired.min(TaskState::Shutdown),
             TaskState::Running if is_migration && is_due && is_broken => TaskState::Failed,
             TaskState::Running if is_migration && is_due => TaskState::Complete,

@@ -36,7 +36,7 @@ impl Scan<'_> {
                     CHECK_GRACE_PERIOD;
             }
             if let Some(failed) = image_policy::rejection(service, &status.digest)
-                && failed.reason() == ImageRejection::Failed
+                && matches!(failed.reason(), ImageRejection::Failed | ImageRejection::NotStarted)
                 && self.is_recent(failed.rejected_at)
                 && image_policy::state(store, service) != ImageUpdateState::Updating
                 && reported.insert((ImageUpdateFailed, tag.clone()))

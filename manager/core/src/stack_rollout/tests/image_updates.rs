@@ -1,5 +1,6 @@
 //! Image updates of the migration and the web service, which share the tag `app:1`.
 
+mod caution;
 mod polling;
 
 use shoal_proto::v1::{
@@ -29,7 +30,11 @@ fn following(mut spec: StackSpec, digest: &str, policy: &ImageUpdatePolicy) -> S
 
 fn resolved(digest: &str, same_as: &[&str]) -> CheckOutcome {
     let same_as = same_as.iter().map(|one| (*one).to_owned()).collect();
-    CheckOutcome::Resolved(CheckImageTagResponse { digest: digest.to_owned(), same_as })
+    CheckOutcome::Resolved(CheckImageTagResponse {
+        digest: digest.to_owned(),
+        same_as,
+        ..Default::default()
+    })
 }
 
 impl Site {
@@ -135,7 +140,7 @@ fn broken_image_is_tried_once() {
         assert!(site.alerts_of(&mut Evaluator::default()).is_empty());
         site.push("b");
         assert_eq!(site.serving(), ["app:1@c"; 2]);
-        assert!(matches!(site.apply_image(false), Err(ApplyError::Rejected)));
+        assert!(matches!(site.apply_image(false), Err(ApplyError::Rejected(_))));
         site.broken = "";
         assert_eq!(site.apply_image(true).unwrap(), Succeeded);
         assert_eq!(site.serving(), ["app:1@b"; 2]);

@@ -108,7 +108,7 @@ function ApplyDialog({ update, all }: { update: ImageUpdate; all: ImageUpdate[] 
   };
   return (
     <FormDialog title={`Update ${names}?`} submitLabel="Update" onSubmit={apply}>
-      {retry && <Notice tone="warning">This image was rolled back before.</Notice>}
+      {retry && <Notice tone="warning">{capitalize(update.message)}</Notice>}
       <p>
         The new image of <code>{tag}</code> is <code>{shortId(digest)}</code>. If it fails, the
         previous image is restored. Changes that it makes to data are not undone.
