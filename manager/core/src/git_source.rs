@@ -43,6 +43,17 @@ pub fn find<'a>(store: &'a Store, stack: &str) -> Result<&'a Arc<GitSource>, Sou
     store.git_source(stack).ok_or_else(|| SourceError::Missing(stack.to_owned()))
 }
 
+/// Returns a note for the cluster's status about each suspended source.
+#[must_use]
+pub fn status_notes(store: &Store) -> Vec<String> {
+    let suspended = store.git_sources().filter(|one| one.is_suspended() && !store.is_paused());
+    let notes = suspended.map(|source| {
+        let (stack, reason) = (&source.status.stack, &source.status.suspension);
+        format!("stack {stack} does not sync from Git ({reason}) until `ctl stack source resume {stack}`")
+    });
+    notes.collect()
+}
+
 /// Moves the latest sync to `state`, and returns it for further changes.
 fn enter<'a>(
     source: &'a mut GitSource,

@@ -73,6 +73,11 @@ pub fn begin(
     for service in store.services().filter(|one| is_cloned(store, one) && recovery.is_isolated()) {
         changes.update(context, with_state(store, service, RunState::Stopped, context));
     }
+    // The newest commit may be the reason for the restore.
+    for source in store.git_sources().filter(|source| !source.is_suspended()) {
+        let reason = "the cluster was restored from a backup".to_owned();
+        crate::git_source::suspend(source, reason, context, &mut changes);
+    }
     cluster.state.recovery = Some(recovery);
     crate::floating_address::suspend(&mut cluster.state);
     edit(&mut cluster.state);

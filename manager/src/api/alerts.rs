@@ -226,6 +226,7 @@ fn status(store: &Store, unreachable: &BTreeSet<u64>) -> GetClusterStatusRespons
             shoal_core::recovery::drill_notes(store),
             shoal_core::edge::port_warnings(store, store.services()),
             shoal_core::ingress::maintenance::notes(store),
+            shoal_core::git_source::status_notes(store),
             shoal_core::image_update::status_notes(store),
             shoal_core::node_shutdown::notes(store),
             shoal_core::orchestrator::single_node_notes(store),

@@ -183,11 +183,15 @@ fn moving_a_local_project_to_git_asks_before_leaving_its_data_behind() {
     let GitFixture { agent, server, .. } = &GitFixture::start();
     let expect = |code, line: &str, text: &str| check(|args| agent.ctl(args), code, line, text);
     let repository = server.repository("shop");
-    let commit = push(&repository, "image: busybox, volumes: ['./db:/data']", "");
+    let commit =
+        push(&repository, "image: busybox, volumes: ['./db:/data'], hostname: '${NAME:-none}'", "");
     let local = agent.file("shop.yml", &repository.git(&["show", "HEAD:compose.yaml"]));
-    expect(0, &format!("stack deploy shop -f {local}"), "");
+    let variables = agent.file("local.env", "NAME=shop");
+    expect(0, &format!("stack deploy shop -f {local} --env-file {variables}"), "");
     expect(0, "exec shop_web touch /data/orders", "");
-    expect(2, &format!("stack deploy shop --git {}", repository.url), "other data at /data");
+    expect(2, &format!("stack deploy shop --git {}", repository.url), "unsets variable NAME");
+    let waiting = expect(2, "stack source update shop --var NAME=shop", "other data at /data");
+    assert!(!waiting.contains("unsets"), "{waiting}");
     expect(0, "exec shop_web ls /data", "orders");
     expect(0, &format!("stack source approve shop --commit {commit}"), "revision 2");
     expect(0, "stack rollback shop", "suspended");

@@ -3,6 +3,8 @@
 //!
 //! An approval is compared with these descriptions, so they must not contain times or counts.
 
+mod settings;
+
 use std::collections::BTreeSet;
 
 use shoal_proto::spec::image_name;
@@ -28,9 +30,13 @@ pub(super) fn of_deploy(
     let name = &source.status.stack;
     if let Some((old, new)) = before.stack_by_name(name).zip(after.stack_by_name(name)) {
         review.backups(old, new);
+        if old.spec.source != new.spec.source {
+            review.lost_variables(old, request);
+        }
         for service in before.stack_services(old.id).filter(|service| !service.removing) {
             if let Some(next) = after.service(service.id).filter(|next| !next.removing) {
                 review.updated_service(service, next);
+                review.run_settings(service, next);
                 continue;
             }
             review.removed_service(service, summary);

@@ -96,3 +96,16 @@ fn approval_covers_one_commit_and_the_reviewed_consequences() {
     site.review(ADMIN, site.sync().number, false).unwrap();
     assert_eq!((site.poll("third"), site.revision()), (Rejected, 1));
 }
+
+#[test]
+fn starting_a_service_that_was_scaled_to_zero_by_hand_needs_approval() {
+    let mut idle = app("1");
+    crate::revision::set_replicas(declared(&mut idle, "db"), 0);
+    let mut site = Site::new().running(&idle);
+    assert_eq!(site.push("start", &app("1")), Synced);
+    site.cluster.commit(|store, context, changes| {
+        deploy::scale_service(store.service_by_name("app_db").unwrap(), 0, context, changes)
+            .unwrap();
+    });
+    assert_waits(&site, &app("1"), "starts service app_db");
+}

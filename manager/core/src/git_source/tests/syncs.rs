@@ -154,3 +154,15 @@ fn sync_and_its_rollback_start_nothing_that_is_stopped() {
     assert_eq!((site.push("third", &app("broken")), site.sync().rolled_back), (Failed, true));
     assert!(site.cluster.store.service_by_name("app_db").unwrap().is_stopped());
 }
+
+#[test]
+fn restored_cluster_does_not_deploy_the_newest_commit() {
+    let mut site = Site::new().running(&app("1"));
+    site.cluster.store = site.cluster.with(|store, context| {
+        let mut store = store.clone();
+        crate::recovery::begin(&mut store, v1::ClusterRecovery::default(), |_| {}, context)
+            .unwrap();
+        store
+    });
+    assert_eq!(site.poll("second"), Suspended);
+}
