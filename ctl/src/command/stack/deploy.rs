@@ -46,6 +46,7 @@ const MAX_STATE_AGE: Duration = Duration::from_secs(30);
 #[command(
     after_help = "Examples:\n  ctl stack deploy -f app.yml\n  ctl stack deploy -f app.yml shop\n  cat app.yml | ctl stack deploy -f - shop\n  ctl stack deploy --git https://git.example.com/acme/shop.git#main:deploy shop"
 )]
+#[group(skip)]
 pub(crate) struct Deploy {
     #[command(flatten)]
     files: Files,
