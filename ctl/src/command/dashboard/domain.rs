@@ -87,6 +87,10 @@ async fn publish(
     let tls = args.tls.map(|name| if name == "acme" { RouteTls::Acme } else { RouteTls::Internal });
     let request = SetDashboardDomainRequest { host: host.clone(), tls: tls.map(Into::into) };
     client.ingress.set_dashboard_domain(request).await?;
+    let (old, new) = (&before.public_url, ingress(client).await?.public_url);
+    if !old.is_empty() && *old != new {
+        output::note(format!("Links and single sign-on now use {new} instead of {old}"));
+    }
     let status = wait(client, args.detach).await.with_context(|| {
         format!("the domain is set, but may not work yet (see \"ctl ingress check {host}\")")
     })?;
@@ -103,10 +107,6 @@ async fn publish(
     }
     if status.route.is_some_and(|route| route.tls() == RouteTls::Internal) {
         output::note("Browsers must trust the certificate that \"ctl ingress ca\" prints");
-    }
-    let (old, new) = (&before.public_url, ingress(client).await?.public_url);
-    if !old.is_empty() && *old != new {
-        output::note(format!("Links and single sign-on now use {new} instead of {old}"));
     }
     Ok(())
 }

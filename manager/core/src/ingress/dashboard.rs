@@ -24,8 +24,8 @@ pub enum DomainError {
     Outdated(String),
     /// A stack routes or reserves the host, or a wildcard that matches it.
     #[error(
-        "{owner} routes or reserves {host}, or a wildcard that matches it; choose another host, \
-         such as admin.{host}"
+        "{owner} routes or reserves {host}, or a wildcard that matches it; remove the route and \
+         its reservation (\"ctl stack release\"), or choose another host, such as admin.{host}"
     )]
     Routed {
         /// The host.
@@ -161,6 +161,10 @@ pub fn set(
             certificates::renew_now(store, host, context, changes)?;
         }
         return Ok(());
+    }
+    let former = old.filter(|old| old.host != host).map(|old| format!("https://{}:", old.host));
+    if former.is_some_and(|prefix| cluster.state.dashboard_url.starts_with(&prefix)) {
+        cluster.state.dashboard_url.clear();
     }
     let ingress = cluster.state.ingress.get_or_insert_default();
     // The domain reaches the nodes as a part of the settings.

@@ -5,6 +5,7 @@ use shoal_proto::v1::assignment_change::Change;
 
 use super::dns::{cluster, order, remove, request, set};
 use super::{assert_rejected, deploy, plan, propose, stack};
+use crate::deploy::release_reservations;
 use crate::dispatch::catalog::discovery::http_ingress;
 use crate::ingress::{IngressError, dashboard, share};
 use crate::store::Object;
@@ -47,6 +48,11 @@ fn key_never_passes_between_managers_and_proxies() {
     assert!(order(cluster, true) == [HOST] && proxies_have_a_key(cluster));
 
     deploy(cluster, stack("shop", &[]));
+    assert!(refusal(cluster, HOST).contains("ctl stack release"));
+    let released = cluster.commit(|store, at, changes| {
+        release_reservations(store.stacks().next().unwrap(), &[HOST.to_owned()], at, changes)
+    });
+    released.unwrap();
     publish(cluster, HOST);
     assert!(dashboard::key_pair(&cluster.store).is_none());
     assert!(order(cluster, false) == [HOST] && dashboard::key_pair(&cluster.store).is_none());

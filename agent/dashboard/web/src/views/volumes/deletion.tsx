@@ -80,7 +80,7 @@ function Consequences({ copy, size }: { copy: Volume; size?: number }) {
   const backedUpAt = record?.backup?.succeededAt;
   return (
     <>
-      {Object.keys(options).length > 0 ? (
+      {Object.values(options).some(Boolean) ? (
         <p>This removes the volume from the node. The files on its external storage remain.</p>
       ) : (
         <p>
