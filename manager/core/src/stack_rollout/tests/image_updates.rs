@@ -23,8 +23,9 @@ fn following(mut spec: StackSpec, digest: &str, policy: &ImageUpdatePolicy) -> S
         container(service).image = format!("app:1@{digest}");
         service.image_update = Some(policy.clone());
     }
+    // Each step has a new leader, which restarts the monitor period.
     declared(&mut spec, "web").update.get_or_insert_default().monitor =
-        Some(proto_duration(Duration::from_secs(2)));
+        Some(proto_duration(Duration::ZERO));
     spec
 }
 
