@@ -15,6 +15,8 @@ use reqwest::header::ACCEPT;
 use reqwest::redirect::Policy;
 use reqwest::{Certificate, Client, ClientBuilder, RequestBuilder, Url};
 use serde_json::Value;
+use shoal_core::ingress::dashboard::public_url;
+use shoal_core::store::Store;
 use shoal_proto::v1::OidcProvider;
 use tonic::Status;
 
@@ -87,6 +89,18 @@ pub(crate) fn client(ca_pem: &str) -> Result<Client, ProviderError> {
     let builder = builder.user_agent(concat!("shoal/", env!("CARGO_PKG_VERSION")));
     let roots = roots.ok_or(ProviderError::Ca)?.into_iter();
     roots.fold(builder, ClientBuilder::add_root_certificate).build().map_err(|_| ProviderError::Ca)
+}
+
+/// Returns the only origin to which the provider may return users. A request's `Host` header could
+/// name any site that the provider accepts, such as a former domain of the dashboard.
+pub(crate) fn dashboard_origin(store: &Store) -> Result<String, Status> {
+    let url = public_url(store).and_then(|url| Url::parse(&url).ok());
+    url.map(|url| url.origin().ascii_serialization()).ok_or_else(|| {
+        Status::failed_precondition(
+            "single sign-on needs the dashboard's URL; run \"ctl dashboard publish HOST\", or for \
+             the API port \"ctl cluster update --dashboard-url https://HOST:PORT\"",
+        )
+    })
 }
 
 /// Returns the name on the login button.

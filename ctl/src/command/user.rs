@@ -157,6 +157,10 @@ fn print_removed(user: &v1::UserAccount) -> anyhow::Result<()> {
             "warning: {name} can log in again while a rule matches; see \"ctl oidc show\""
         ));
     }
+    if !user.invited_users.is_empty() {
+        let invited = user.invited_users.join(", ");
+        output::note(format!("{name} invited {invited}. Their sessions continue."));
+    }
     if !user.created_tokens.is_empty() {
         output::note(format!(
             "warning: the tokens that {name} created still work; run \"ctl token revoke {}\"",

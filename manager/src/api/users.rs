@@ -19,7 +19,7 @@ use tonic::{Request, Response, Status};
 use super::Api;
 use super::error::not_found;
 use super::tokens::{ca_digest, invalid};
-use crate::oidc::Provider;
+use crate::oidc::{Provider, dashboard_origin};
 
 /// Minimum average time between the writes that one user makes to their own record.
 const SELF_SERVICE_INTERVAL: Duration = Duration::from_millis(250);
@@ -245,7 +245,7 @@ impl Users for Api {
             provider: oidc::provider(&store).cloned(),
             has_client_secret: oidc::stored(&store)
                 .is_some_and(|one| !one.client_secret.is_empty()),
-            redirect_uri: base_url(&store) + CALLBACK_PATH,
+            redirect_uri: dashboard_origin(&store).unwrap_or_default() + CALLBACK_PATH,
         }))
     }
 
@@ -261,6 +261,7 @@ impl Users for Api {
         if let Some(new) = &request.provider
             && old != Some((&new.issuer, &new.ca_pem))
         {
+            dashboard_origin(&store)?;
             Provider::discover(crate::oidc::client(&new.ca_pem)?, new).await?;
         }
         let changed = self.change_token(|store, context, changes| {

@@ -23,7 +23,7 @@ use tonic::Status;
 use super::token::REPLICATION_TIMEOUT;
 use super::{Gate, TokenClient};
 use crate::api::tokens::ca_digest;
-use crate::oidc::{Flow, Provider, ProviderError, display_name};
+use crate::oidc::{Flow, Provider, ProviderError, dashboard_origin, display_name};
 use crate::random;
 
 /// Minimum average time between the steps of one host that contact the provider.
@@ -75,6 +75,14 @@ impl ProviderCalls {
 fn connected_provider(store: &Store) -> Result<(&StoredOidcProvider, &OidcProvider), Status> {
     let found = oidc::stored(store).zip(oidc::provider(store));
     found.ok_or_else(|| Status::failed_precondition("single sign-on is not set up"))
+}
+
+/// Returns the redirect URI, provided that the browser at `origin` will find its secret there.
+fn redirect_uri(store: &Store, origin: &str) -> Result<String, Status> {
+    match dashboard_origin(store)? {
+        own if own == origin => Ok(own + CALLBACK_PATH),
+        own => Err(Status::failed_precondition(format!("to use single sign-on, open {own}"))),
+    }
 }
 
 /// Returns the name for a new user. Only a verified address may look like one.
@@ -166,9 +174,8 @@ impl Gate {
     ) -> Result<LoginResponse, Status> {
         let store = self.raft.store();
         let (stored, settings) = connected_provider(&store)?;
+        let redirect_uri = &redirect_uri(&store, origin)?;
         let (provider, _permit) = self.provider_calls.discover(settings, client.address).await?;
-        // The provider accepts only the redirect URIs that an admin has registered.
-        let redirect_uri = &format!("{origin}{CALLBACK_PATH}");
         let secret = Flow::new_secret(SystemTime::now());
         let flow = Flow { key: &stored.flow_key, secret: &secret, redirect_uri };
         let url = provider.authorization_url(&flow)?.into();
@@ -183,7 +190,7 @@ impl Gate {
     ) -> Result<LoginResponse, Status> {
         let store = self.raft.store();
         let (stored, settings) = connected_provider(&store)?;
-        let redirect_uri = &format!("{}{CALLBACK_PATH}", callback.origin);
+        let redirect_uri = &redirect_uri(&store, &callback.origin)?;
         let flow = Flow { key: &stored.flow_key, secret: &callback.secret, redirect_uri };
         flow.check(&callback.state, SystemTime::now())?;
         if callback.issuer.as_ref().is_some_and(|issuer| *issuer != settings.issuer) {

@@ -35049,6 +35049,9 @@ pub struct UserAccount {
     /// Names of the API tokens that the user created. They do not depend on the user.
     #[prost(string, repeated, tag = "10")]
     pub created_tokens: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Names of the users whom the user invited.
+    #[prost(string, repeated, tag = "11")]
+    pub invited_users: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for UserAccount {
     const NAME: &'static str = "UserAccount";
@@ -36463,6 +36466,9 @@ pub struct StoredLoginLink {
     /// The cluster's epoch, so that restoring a backup does not revive a used link.
     #[prost(uint64, tag = "4")]
     pub epoch: u64,
+    /// If another user or a token created the link, its ID. The link ends with its admin role.
+    #[prost(string, tag = "5")]
+    pub issuer_id: ::prost::alloc::string::String,
 }
 impl ::prost::Name for StoredLoginLink {
     const NAME: &'static str = "StoredLoginLink";

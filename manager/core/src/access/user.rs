@@ -50,7 +50,7 @@ pub enum UserError {
     #[error("a link's lifetime must be longer than 0s and at most 30 days")]
     LinkLifetime,
     #[error(
-        "this link has been used, has expired or was replaced; get a new link from an admin, or \
+        "this link has been used, has expired or was canceled; get a new link from an admin, or \
          from a device on which you are logged in"
     )]
     InvalidLink,
@@ -158,7 +158,12 @@ pub fn check_invited(user: &Token) -> Result<(), UserError> {
 #[must_use]
 pub fn describe(store: &Store, user: &Token, now: SystemTime) -> UserAccount {
     let used = session::live(user, now).filter_map(|session| session.used_at);
-    let created = store.tokens().filter(|one| one.user.is_none() && one.created_by == user.name);
+    let created = |is_user: bool| {
+        let all = store
+            .tokens()
+            .filter(|one| one.created_by == user.name && one.user.is_some() == is_user);
+        all.map(|one| one.short_name().to_owned()).collect::<Vec<_>>()
+    };
     UserAccount {
         name: user.short_name().to_owned(),
         meta: Some((&user.meta).into()),
@@ -169,7 +174,8 @@ pub fn describe(store: &Store, user: &Token, now: SystemTime) -> UserAccount {
         sessions: session::live(user, now).count() as u32,
         used_at: used.max_by_key(|time| time.seconds),
         link_expires_at: link::usable(store, user, now).and_then(|link| link.expires_at),
-        created_tokens: created.map(|token| token.name.clone()).collect(),
+        created_tokens: created(false),
+        invited_users: created(true),
     }
 }
 

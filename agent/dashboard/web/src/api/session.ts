@@ -78,6 +78,8 @@ export async function logInFromUrl() {
   const token = new URLSearchParams(location.hash.slice(1)).get("login");
   if (!token) return;
   history.replaceState(null, "", location.pathname + location.search);
+  // On a manager, the code could be an attacker's API token, whose session would replace the user's.
+  if (location.protocol !== "http:") return;
   await startSession({ token }).catch(reportLoginProblem);
 }
 

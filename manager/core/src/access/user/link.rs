@@ -5,9 +5,9 @@ use std::time::{Duration, SystemTime};
 
 use ring::digest::{SHA256, digest};
 use shoal_proto::api::time::{system_time, timestamp};
-use shoal_proto::v1::{LoginLink, StoredLoginLink, TokenSession};
+use shoal_proto::v1::{LoginLink, StoredLoginLink, TokenSession, UserRole};
 
-use super::{Caller, UserError, check_invited};
+use super::{Caller, UserError, check_invited, sessions};
 use crate::access::session;
 use crate::clock_random::Context;
 use crate::store::{Store, Token};
@@ -46,6 +46,12 @@ pub fn issue(
     if lifetime.is_zero() || lifetime > MAX_LIFETIME {
         return Err(UserError::LinkLifetime);
     }
+    // Admins on the socket have no record.
+    let issuer_id =
+        match !is_own && matches!(caller.name.split_once(':'), Some(("token" | "user", _))) {
+            true => sessions::owner(store, caller.name)?.id.to_string(),
+            false => String::new(),
+        };
     let code = format!("{}-{:032x}", user.id, context.bits());
     let expires_at = Some(timestamp(context.now + lifetime));
     user.user.get_or_insert_default().link = Some(StoredLoginLink {
@@ -53,6 +59,7 @@ pub fn issue(
         expires_at,
         session_hash: if is_own { caller.session_hash.to_vec() } else { Vec::new() },
         epoch: epoch(store),
+        issuer_id,
     });
     // Browsers and link previews do not send the fragment to any server.
     Ok(LoginLink { base_url: String::new(), path: format!("/login/link#{code}"), expires_at })
@@ -65,10 +72,16 @@ pub(super) fn usable<'a>(
     now: SystemTime,
 ) -> Option<&'a StoredLoginLink> {
     let link = user.user.as_ref()?.link.as_ref()?;
-    let has_issuer = link.session_hash.is_empty()
+    let issuer = link.issuer_id.parse().ok().and_then(|id| store.token(id));
+    let has_issuer = link.issuer_id.is_empty()
+        || issuer.is_some_and(|issuer| {
+            issuer.access.role() == UserRole::Admin
+                && issuer.expires_at.is_none_or(|end| now < system_time(&end))
+        });
+    let has_session = link.session_hash.is_empty()
         || session::live(user, now).any(|session| session.hash == link.session_hash);
     let is_current = link.epoch == epoch(store) && now < system_time(link.expires_at.as_ref()?);
-    (has_issuer && is_current).then_some(link)
+    (has_issuer && has_session && is_current).then_some(link)
 }
 
 /// Returns the user whom `code` would log in.

@@ -17,7 +17,7 @@ fn id(session: &TokenSession) -> String {
 }
 
 /// Finds a user by `NAME` or `user:NAME`, or a token by `token:NAME`.
-fn owner<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<Token>, LookupError> {
+pub(super) fn owner<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<Token>, LookupError> {
     name.strip_prefix("token:").map_or_else(|| find(store, name), |name| token::find(store, name))
 }
 

@@ -110,3 +110,17 @@ fn invitation_is_refused_while_a_manager_is_too_old() {
         cluster.with(|store, context| invite(store, context, ADMIN, "a", Access::default()));
     assert!(matches!(result, Err(UserError::Inactive)));
 }
+
+#[test]
+fn link_for_another_user_ends_with_the_admin_role_of_its_issuer() {
+    let mut cluster = team();
+    let (viewer, mut admin) = (record(&cluster, "ann"), record(&cluster, "ann"));
+    admin.access.set_role(UserRole::Admin);
+    cluster.put(admin);
+    let code = issue(&mut cluster, Caller { is_admin: true, ..ANN }, "bob").unwrap();
+    assert!(end(&mut cluster, ANN, "01", "") && redeem(&mut cluster.clone(), &code, 3));
+    let mut removed = cluster.clone();
+    removed.delete(crate::store::Key::Token(viewer.id));
+    cluster.put(viewer);
+    assert!(!redeem(&mut cluster, &code, 3) && !redeem(&mut removed, &code, 3));
+}

@@ -16,11 +16,12 @@ export function SingleSignOn() {
   const query = useQuery((options) => api.users.getOidcProvider({}, options), [], {
     intervalMs: POLL_INTERVAL_MS,
   });
-  const origin = location.protocol === "https:" ? location.origin : "https://DASHBOARD";
   return (
     <Loaded query={query}>
-      {({ provider, redirectUri: uri }) => {
-        const redirectUri = uri.startsWith("/") ? origin + uri : uri;
+      {({ provider, redirectUri }) => {
+if (!provider && redirectUri.startsWith("/")) {
+return <Card><Empty icon={ShieldCheckIcon} title="Single sign-on needs a domain">{'The provider returns users to a fixed address. Run "ctl dashboard publish HOST" first.'}</Empty></Card>;
+}
         const edit = <ProviderDialog provider={provider} redirectUri={redirectUri} />;
         if (!provider) {
           return (

@@ -96,7 +96,7 @@ function LinkDialog({ name, base, link }: { name: string; base: string; link?: L
 }
 
 export function RemoveUserDialog({
-  account: { name, method, createdTokens },
+  account: { name, method, createdTokens, invitedUsers },
 }: {
   account: UserAccount;
 }) {
@@ -116,6 +116,7 @@ export function RemoveUserDialog({
           at the provider.
         </Notice>
       )}
+{invitedUsers.length > 0 && <p>They invited {invitedUsers.join(", ")}. Those users stay logged in, but unused links from {name} stop working.</p>}
       {createdTokens.length > 0 && (
         <Notice tone="warning">
           {`The tokens that they created keep working: ${createdTokens.join(", ")}. See "ctl token ls".`}
