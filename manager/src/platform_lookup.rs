@@ -13,7 +13,8 @@ use shoal_core::store::{Changes, Event, Object, Service, Store};
 use shoal_proto::ServiceId;
 use shoal_proto::v1::images_client::ImagesClient;
 use shoal_proto::v1::{
-    ImagePlatforms, InspectRemoteImageRequest, RegistryAuth, TaskSpec, TaskState,
+    ImagePlatforms, InspectRemoteImageRequest, InspectRemoteImageResponse, RegistryAuth, TaskSpec,
+    TaskState,
 };
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
@@ -39,6 +40,7 @@ pub(crate) fn request(spec: &TaskSpec, login: Option<RegistryAuth>) -> InspectRe
         reference: spec.container().image.clone(),
         registry_auth: login,
         origin: Some(spec.image_origin),
+        with_volumes: false,
     }
 }
 
@@ -53,6 +55,20 @@ pub(crate) async fn run(
     store: &Store,
     requests: Vec<InspectRemoteImageRequest>,
 ) -> Vec<ImagePlatforms> {
+    let all = inspect(credentials, store, requests).await.into_iter();
+    all.map(|(image, found)| ImagePlatforms {
+        image,
+        platforms: found.unwrap_or_default().platforms,
+    })
+    .collect()
+}
+
+/// Inspects images concurrently. Returns each name with its result, or with `None` after a failure.
+pub(crate) async fn inspect(
+    credentials: &Credentials,
+    store: &Store,
+    requests: Vec<InspectRemoteImageRequest>,
+) -> Vec<(String, Option<InspectRemoteImageResponse>)> {
     let deadline = Instant::now() + LOOKUP_TIMEOUT;
     let lookups = stream::iter(requests).map(|request| async move {
         let image = request.reference.clone();
@@ -63,17 +79,16 @@ pub(crate) async fn run(
             let found =
                 ImagesClient::new(channel).inspect_remote_image(request).await?.into_inner();
             match found.encoded_len() <= MAX_RESULT_BYTES {
-                true => Ok(found.platforms),
-                false => Err(Status::out_of_range("the image lists too many platforms")),
+                true => Ok(found),
+                false => Err(Status::out_of_range("the image lists too many platforms or volumes")),
             }
         };
         let found = timeout_at(deadline, call).await;
         let found = found.unwrap_or_else(|_| Err(Status::deadline_exceeded("timed out")));
-        let platforms = found.unwrap_or_else(|status| {
+        let found = found.inspect_err(|status| {
             tracing::info!(image, error = status.message(), "cannot look up the image's platforms");
-            Vec::new()
         });
-        ImagePlatforms { image, platforms }
+        (image, found.ok())
     });
     lookups.buffer_unordered(MAX_CONCURRENT_LOOKUPS).collect().await
 }

@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use shoal_proto::v1::{Access, GitSourceState, GitSync};
 
+pub use consequences::{ImageVolumes, images_to_inspect};
 pub use edit::{DeployKey, needs_deploy_key, set};
 pub use error::SourceError;
 pub use requests::{
@@ -24,7 +25,7 @@ pub use requests::{
 };
 
 use crate::clock_random::Context;
-use crate::store::{GitSource, Store};
+use crate::store::{GitSource, Store, Token};
 
 /// The user who makes a request.
 #[derive(Debug, Clone, Copy)]
@@ -52,6 +53,11 @@ pub fn status_notes(store: &Store) -> Vec<String> {
         format!("stack {stack} does not sync from Git ({reason}) until `ctl stack source resume {stack}`")
     });
     notes.collect()
+}
+
+/// Returns the token or the account of the named user.
+fn token_of<'a>(store: &'a Store, user: &str) -> Option<&'a Arc<Token>> {
+    store.tokens().find(|token| token.author_name() == user)
 }
 
 /// Moves the latest sync to `state`, and returns it for further changes.

@@ -143,7 +143,7 @@ impl GitSources for Api {
     ) -> Reply<v1::SyncGitSourceResponse> {
         let request = request.into_inner();
         let requested = self.change_source(&request.stack, |store, context, changes| {
-            git_source::request_sync(store, &request, context, changes)
+            git_source::request_sync(store, &request, self.caller(), context, changes)
         });
         Ok(Response::new(v1::SyncGitSourceResponse { source: requested.await? }))
     }

@@ -9417,6 +9417,9 @@ pub struct InspectRemoteImageRequest {
     /// peers are tried first, and the registry need not have the image.
     #[prost(enumeration = "ImageOrigin", optional, tag = "85")]
     pub origin: ::core::option::Option<i32>,
+    /// Also read the image's volumes.
+    #[prost(bool, tag = "151")]
+    pub with_volumes: bool,
 }
 impl ::prost::Name for InspectRemoteImageRequest {
     const NAME: &'static str = "InspectRemoteImageRequest";
@@ -9442,6 +9445,9 @@ pub struct InspectRemoteImageResponse {
     /// Platforms that the image supports.
     #[prost(message, repeated, tag = "4")]
     pub platforms: ::prost::alloc::vec::Vec<Platform>,
+    /// The paths that the image declares with VOLUME. Set only on request.
+    #[prost(string, repeated, tag = "151")]
+    pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for InspectRemoteImageResponse {
     const NAME: &'static str = "InspectRemoteImageResponse";
@@ -16172,7 +16178,7 @@ pub struct GitSource {
     /// Incremented by each change or request that calls for a new sync of the same commit.
     #[prost(uint64, tag = "6")]
     pub generation: u64,
-    /// The user who last set the URL.
+    /// The user who last set the URL, or who resumed a deployer's source.
     #[prost(string, tag = "7")]
     pub configured_by: ::prost::alloc::string::String,
     /// Whether a token is stored.
@@ -16214,6 +16220,10 @@ pub struct GitSource {
     /// Summary of the other fields.
     #[prost(enumeration = "GitSourceState", tag = "20")]
     pub state: i32,
+    /// The deployers who have changed a source that another user set up, since an admin last trusted
+    /// such edits.
+    #[prost(string, repeated, tag = "21")]
+    pub edited_by: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for GitSource {
     const NAME: &'static str = "GitSource";
@@ -29700,6 +29710,9 @@ pub struct SetGitSourceRequest {
     /// If set, also resume the source and request a sync with these choices.
     #[prost(message, optional, tag = "13")]
     pub sync: ::core::option::Option<GitSyncChoices>,
+    /// Confirms that added grants also apply to the changes of GitSource.edited_by.
+    #[prost(bool, tag = "14")]
+    pub trust_edits: bool,
 }
 impl ::prost::Name for SetGitSourceRequest {
     const NAME: &'static str = "SetGitSourceRequest";

@@ -147,6 +147,15 @@ fn neither_a_commit_nor_a_deployer_gains_permissions() {
     expect(0, "token revoke ci", "");
     expect(1, "stack sync shop2", "token:ci set the URL");
     expect(0, "stack sync shop", "revision 2");
+
+    let deployer = user(52, "dev", &["--role", "deployer", "--stack", "shop"]);
+    let other = repository.commit("Add a Dockerfile", &[("Dockerfile", "FROM busybox\nENV A=1")]);
+    deployer(0, &format!("build -t shop-own:{other} {}", repository.dir.display()), "");
+    deployer(0, &format!("service update shop_web --image shop-own:{other}"), "");
+    deployer(0, "stack source suspend shop", "");
+    push(&repository, &format!("image: 'shop-own:{other}', privileged: true"), "");
+    deployer(1, "stack source resume shop", "needs the grant host");
+    expect(2, "stack source resume shop", "keeps the image that token:dev deployed");
 }
 
 #[test]
@@ -196,4 +205,25 @@ fn moving_a_local_project_to_git_asks_before_leaving_its_data_behind() {
     expect(0, &format!("stack source approve shop --commit {commit}"), "revision 2");
     expect(0, "stack rollback shop", "suspended");
     expect(0, "exec shop_web ls /data", "orders");
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn image_that_moves_its_volume_waits_for_approval() {
+    let GitFixture { agent, server, .. } = &GitFixture::start();
+    let repository = server.repository("shop");
+    push(&repository, "build: .", "");
+    for (lines, code, text) in [
+        ("VOLUME /db/data", 0, "revision 1"),
+        ("VOLUME /db/data\nENV PATCH=1", 0, "revision 2"),
+        ("VOLUME /db", 2, "deletes the anonymous volume at /db/data"),
+    ] {
+        repository.commit("Build", &[("Dockerfile", &format!("FROM busybox\n{lines}"))]);
+        check(
+            |args| agent.ctl(args),
+            code,
+            &format!("stack deploy shop --git {}", repository.url),
+            text,
+        );
+    }
 }

@@ -163,7 +163,7 @@ pub(super) async fn inspect(
 ) -> Result<Json<Value>> {
     let reference = path.strip_suffix("/json").ok_or_else(page_not_found)?.to_owned();
     let registry_auth = registry_auth(&headers, &reference)?;
-    let request = InspectRemoteImageRequest { reference, registry_auth, origin: None };
+    let request = InspectRemoteImageRequest { reference, registry_auth, ..Default::default() };
     let image = api.client.images.inspect_remote_image(request).await?.into_inner();
     let platforms: Vec<Platform> = image.platforms.iter().map(Platform::from).collect();
     let descriptor =

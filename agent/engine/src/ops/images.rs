@@ -176,10 +176,22 @@ impl ImageOps {
         let reference = Reference::from_str(&request.reference)?;
         let origin = request.origin.map(|_| request.origin());
         let credentials = self.node.registry_auth(request.registry_auth);
-        let Some((origin, digest)) = origin.zip(reference.digest()) else {
-            return Ok(self.images.inspect_remote(&reference, &credentials).await?);
+        let (mut found, credentials) = match origin.zip(reference.digest()) {
+            Some((origin, digest)) => {
+                let credentials = credentials.for_origin(origin);
+                (self.images.inspect_digest(&reference, digest, &credentials).await?, credentials)
+            }
+            None => (self.images.inspect_remote(&reference, &credentials).await?, credentials),
         };
-        Ok(self.images.inspect_digest(&reference, digest, &credentials.for_origin(origin)).await?)
+        if request.with_volumes
+            && let Ok(digest) = found.digest.parse()
+        {
+            let others = found.platforms.iter().map(Platform::from);
+            let platforms: Vec<_> = [platform(None)].into_iter().chain(others).collect();
+            found.volumes =
+                self.images.declared_volumes(&reference, &digest, &platforms, &credentials).await?;
+        }
+        Ok(found)
     }
 
     pub(crate) async fn check_image_tag(

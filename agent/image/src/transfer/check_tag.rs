@@ -112,6 +112,23 @@ impl Reader<'_> {
 }
 
 impl ImageStore {
+    /// Returns the paths that the image `digest` declares with `VOLUME`, for the first of `platforms`
+    /// that it has.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no source provides the image's documents, or if they are invalid.
+    pub async fn declared_volumes(
+        &self,
+        reference: &Reference,
+        digest: &Digest,
+        platforms: &[Platform],
+        credentials: &RegistryCredentials,
+    ) -> Result<Vec<String>, ImageError> {
+        let reader = Reader { store: &self.inner, reference, credentials, platforms };
+        reader.volumes(&reader.top(digest).await?).await
+    }
+
     /// Resolves `reference` with a HEAD request. An image that is not yet vetted is compared with the
     /// request's images by platform, because an index also changes with its attestations.
     ///

@@ -60,6 +60,7 @@ impl ImageStore {
             digest: digest.to_string(),
             media_type: manifest::media_type(&top.bytes).to_owned(),
             size_bytes: top.bytes.len() as u64,
+            volumes: Vec::new(),
             platforms: platforms.into_iter().map(Into::into).collect(),
         })
     }

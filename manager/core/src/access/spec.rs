@@ -41,7 +41,7 @@ impl Policy<'_> {
     }
 
     /// Checks that a process in a task of `service` can reach nothing that is denied to the user.
-    pub(super) fn check_task(&self, service: &Service, task: &TaskSpec) -> Result<(), Denied> {
+    pub(crate) fn check_task(&self, service: &Service, task: &TaskSpec) -> Result<(), Denied> {
         self.check_sandbox(service, task)?;
         self.check_entered(task.colocated_services())
     }

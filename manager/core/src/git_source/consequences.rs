@@ -3,14 +3,16 @@
 //!
 //! An approval is compared with these descriptions, so they must not contain times or counts.
 
+mod images;
 mod settings;
 
 use std::collections::BTreeSet;
 
-use shoal_proto::spec::image_name;
 use shoal_proto::v1::{
     DeployStackRequest, Mount, MountType, SecretChoice, StackSpec, VolumeReplicas,
 };
+
+pub use images::{ImageVolumes, images_to_inspect};
 
 use crate::deploy::{DeployError, DeploySummary, is_from_same_source, keep_rotated_secrets};
 use crate::store::{GitSource, Service, Stack, Store};
@@ -23,6 +25,7 @@ pub(super) fn of_deploy(
     source: &GitSource,
     request: &DeployStackRequest,
     summary: &DeploySummary,
+    images: Option<&ImageVolumes>,
 ) -> Vec<String> {
     let mirrors = summary.removed_mirrors.iter();
     let found = mirrors.map(|name| format!("removes the mirror of volume {name}")).collect();
@@ -37,6 +40,10 @@ pub(super) fn of_deploy(
             if let Some(next) = after.service(service.id).filter(|next| !next.removing) {
                 review.updated_service(service, next);
                 review.run_settings(service, next);
+                review.image_of_deployer(service, next);
+                if let Some(images) = images {
+                    review.image_volumes(service, next, images);
+                }
                 continue;
             }
             review.removed_service(service, summary);
@@ -153,24 +160,10 @@ impl Review<'_> {
                 self.add(format!("deletes the anonymous volume at {target} of service {name}"));
             }
         }
-        // Managers do not know at which paths an image declares its volumes.
-        let mut causes = Vec::new();
-        if count > listed.len() {
-            let added = mounts::of_service(new).filter(|one| {
-                !one.read_only && !is_anonymous(one) && mount_at(old, &one.target).is_none()
-            });
-            causes.extend(added.map(|one| format!("has a new mount at {}", one.target)));
-            if image_name::repository(old.image()) != image_name::repository(new.image()) {
-                causes.push("changes to another image repository".to_owned());
-            }
-        }
         let [was, now] =
             [old, new].map(|one| one.spec.task().placement.clone().unwrap_or_default());
         if now.constraints.iter().any(|one| !was.constraints.contains(one)) {
-            causes.push("has a new placement constraint".to_owned());
-        }
-        for cause in causes {
-            self.add(format!("may delete an anonymous volume of service {name}, which {cause}"));
+            self.add(format!("may move service {name} away from its anonymous volumes"));
         }
     }
 
@@ -181,7 +174,7 @@ impl Review<'_> {
             MountType::Volume => !old.source.is_empty() && !old.disposable,
             _ => !old.read_only && (old.is_node_local() || old.shared_storage),
         };
-        if !is_data || store.volume_by_name(&old.source).is_some_and(|one| one.is_unwritten()) {
+        if !is_data {
             return;
         }
         let has_data = match mount_at(service, &old.target) {

@@ -6,7 +6,7 @@ use shoal_proto::git_url::{GitScheme, GitUrl};
 use shoal_proto::v1::{self, GitSecrets, GitSourceSpec, GitSyncChoices, SetGitSourceRequest};
 use shoal_proto::{Feature, GitSourceId};
 
-use super::requests::{next_generation, require_grants};
+use super::requests::{add_editor, next_generation, require_grants, resume, set_owner_name};
 use super::{Caller, SourceError, validate};
 use crate::access::{Denied, token};
 use crate::clock_random::Context;
@@ -71,6 +71,10 @@ pub fn set(
     set_grants(&mut new, request, caller)?;
     set_secrets(&mut new, request, key)?;
     let spec = GitSourceSpec { poll_interval: old.spec.poll_interval, ..new.spec.clone() };
+    let is_foreign = old.meta.version > 0 && old.status.configured_by != caller.name;
+    if caller.access.is_some() && is_foreign && (&spec, &new.secrets) != (&old.spec, &old.secrets) {
+        add_editor(&mut new, caller.name);
+    }
     if request.sync.is_some()
         || (&spec, &new.secrets, &new.status.grants)
             != (&old.spec, &old.secrets, &old.status.grants)
@@ -78,7 +82,7 @@ pub fn set(
         next_generation(&mut new, request.sync.as_ref(), context)?;
     }
     if request.sync.is_some() {
-        new.status.suspension.clear();
+        resume(store, &mut new, caller)?;
     }
     if request.rotate_webhook_secret || new.secrets.webhook_secret.is_empty() {
         new.secrets.webhook_secret = format!("{:032x}{:032x}", context.bits(), context.bits());
@@ -122,8 +126,8 @@ fn set_spec(
         }
     }
     if old.url != new.url {
+        set_owner_name(source, caller);
         source.owner = caller.access.cloned();
-        caller.name.clone_into(&mut source.status.configured_by);
     }
     Ok(())
 }
@@ -143,6 +147,16 @@ fn set_grants(
     if caller.access.is_some() && grants != source.status.grants {
         let subject = "changing the grants of a Git source".to_owned();
         return Err(Denied::Admin { subject }.into());
+    }
+    if request.trust_edits && caller.access.is_none() {
+        source.status.edited_by.clear();
+    }
+    let editors = &source.status.edited_by;
+    if !editors.is_empty() && grants.iter().any(|one| !source.status.grants.contains(one)) {
+        return Err(SourceError::Edited {
+            stack: request.stack.clone(),
+            users: editors.join(", "),
+        });
     }
     source.status.grants = grants;
     Ok(())

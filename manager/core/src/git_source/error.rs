@@ -24,6 +24,12 @@ pub enum SourceError {
     )]
     TokenRedirected,
     #[error(
+        "cannot add a grant: {users} changed this source, and could use the grant through its URL, \
+         settings, variables or secret files; review them with \"ctl stack source inspect {stack}\", \
+         then repeat the command with --trust-edits"
+    )]
+    Edited { stack: String, users: String },
+    #[error(
         "the Git source of stack {stack} is suspended ({reason}); to deploy its newest commit, run \
          \"ctl stack source resume {stack}\""
     )]

@@ -9,10 +9,10 @@ use shoal_proto::v1::GitSourceState::{
     Building, Canceled, Deploying, Failed, Pending, Retrying, Synced,
 };
 use shoal_proto::v1::{
-    GitCommit, GitSync, GitSyncChoices, RunState, StackRollout, StackRolloutState,
+    GitCommit, GitSync, GitSyncChoices, RunState, StackRollout, StackRolloutState, UserRole,
 };
 
-use super::{enter, queue};
+use super::{enter, queue, token_of};
 use crate::clock_random::Context;
 use crate::orchestrator::{counts, manual_stop};
 use crate::store::{Changes, GitSource, Service, Stack, Store};
@@ -160,6 +160,12 @@ pub fn advance(store: &Store, source: &mut GitSource, job: Job<'_>, context: &Co
     if source.sync_state() != Pending {
         return false;
     }
+    if has_expired_owner(store, source, context.now) {
+        let reason = format!("{} set the URL and has expired", source.status.configured_by);
+        enter(source, Failed, context).error.clone_from(&reason);
+        source.status.suspension = reason;
+        return false;
+    }
     source.status.hold.clear();
     match (obstacle(store, &source.status.stack), job) {
         (Some(Obstacle::Hold(reason)), _) => reason.clone_into(&mut source.status.hold),
@@ -172,6 +178,14 @@ pub fn advance(store: &Store, source: &mut GitSource, job: Job<'_>, context: &Co
         _ => {}
     }
     source.sync_state() == Building
+}
+
+/// Returns whether the deployer who controls the repository may no longer deploy.
+fn has_expired_owner(store: &Store, source: &GitSource, now: SystemTime) -> bool {
+    let token = source.owner.as_ref().and_then(|_| token_of(store, &source.status.configured_by));
+    let expiry =
+        token.filter(|one| one.access.role() != UserRole::Admin).and_then(|one| one.expires_at);
+    expiry.is_some_and(|at| system_time(&at) <= now)
 }
 
 /// Handles a sync that is building.

@@ -12,6 +12,9 @@ use crate::access::{Denied, Policy};
 use crate::clock_random::Context;
 use crate::store::{Change, Changes, GitSource, Key, Object, Store};
 
+/// Maximum number of editors that a source names.
+const MAX_EDITORS: usize = 10;
+
 /// Checks that a deployer gains nothing by deciding what `source` deploys.
 pub(super) fn require_grants(
     store: &Store,
@@ -36,22 +39,55 @@ pub(super) fn next_generation(
     validate::choices(&source.choices)
 }
 
+/// Ends a suspension. The caller then answers for a URL that a deployer has set.
+pub(super) fn resume(
+    store: &Store,
+    source: &mut GitSource,
+    caller: Caller<'_>,
+) -> Result<(), Denied> {
+    if source.is_suspended() {
+        require_grants(store, source, caller, "resuming")?;
+        source.status.suspension.clear();
+        if source.owner.is_some() {
+            set_owner_name(source, caller);
+        }
+    }
+    Ok(())
+}
+
+/// Makes the caller the user who answers for the URL. The settings of an earlier deployer remain.
+pub(super) fn set_owner_name(source: &mut GitSource, caller: Caller<'_>) {
+    let earlier = std::mem::replace(&mut source.status.configured_by, caller.name.to_owned());
+    if source.owner.is_some() && earlier != caller.name {
+        add_editor(source, &earlier);
+    }
+}
+
+pub(super) fn add_editor(source: &mut GitSource, user: &str) {
+    let editors = &mut source.status.edited_by;
+    if editors.len() < MAX_EDITORS && editors.iter().all(|known| known != user) {
+        editors.push(user.to_owned());
+    }
+}
+
 /// Requests a poll and a sync.
 ///
 /// # Errors
-/// Fails if the source is missing or suspended, or the cluster is paused.
+/// Fails if the source is missing or may not be resumed, or the cluster is paused.
 pub fn request_sync(
     store: &Store,
     request: &SyncGitSourceRequest,
+    caller: Caller<'_>,
     context: &Context<'_>,
     changes: &mut Changes,
 ) -> Result<(), SourceError> {
     let mut source = GitSource::clone(find(store, &request.stack)?);
     store.check_not_paused()?;
-    let reason = std::mem::take(&mut source.status.suspension);
+    let reason = source.status.suspension.clone();
     if !reason.is_empty() && !request.resume {
         return Err(SourceError::Suspended { stack: request.stack.clone(), reason });
     }
+    resume(store, &mut source, caller)?;
     next_generation(&mut source, request.choices.as_ref(), context)?;
     changes.update(context, source);
     Ok(())

@@ -11,7 +11,7 @@ use shoal_proto::v1::{
 };
 
 use super::machine::{describe_commit, obstacle};
-use super::{SourceError, consequences, enter};
+use super::{ImageVolumes, SourceError, consequences, enter};
 use crate::access::Policy;
 use crate::clock_random::Context;
 use crate::deploy::{DeploySummary, keep_rotated_secrets};
@@ -90,7 +90,7 @@ fn replace_only_conflicts(store: &Store, spec: &mut StackSpec) -> SecretChoice {
 }
 
 /// Reviews the changes in `deploy`, which a sync has requested. If they need approval, returns the
-/// waiting source to commit in their place.
+/// waiting source to commit in their place. Without `images`, their volumes are not reviewed.
 ///
 /// # Errors
 /// Fails if the sync may no longer deploy, or `deploy` cannot be applied to `store`.
@@ -98,12 +98,13 @@ pub fn await_approval(
     store: &Store,
     request: &DeployStackRequest,
     summary: &DeploySummary,
+    images: Option<&ImageVolumes>,
     context: &mut Context<'_>,
     deploy: &Changes,
 ) -> Result<Option<GitSource>, SourceError> {
     let mut source = syncing(store, request)?;
     let after = stack_history::applied(store, deploy)?;
-    let found = consequences::of_deploy([store, &after], &source, request, summary);
+    let found = consequences::of_deploy([store, &after], &source, request, summary, images);
     let sync = source.status.sync.clone().unwrap_or_default();
     let is_accepted = match sync.reviewed_by.is_empty() {
         true => found.is_empty() && !source.spec.require_approval,
@@ -167,7 +168,7 @@ pub fn record(
         }
         return Ok(());
     }
-    if await_approval(store, request, summary, context, changes)?.is_some() {
+    if await_approval(store, request, summary, None, context, changes)?.is_some() {
         return Err(SourceError::Stale(name.to_owned()));
     }
     let mut source = syncing(store, request)?;

@@ -52,6 +52,7 @@ struct Site {
     alerts: Evaluator,
     /// Number of anonymous volumes that the tasks of `db` report.
     anonymous_volumes: usize,
+    images: ImageVolumes,
 }
 
 impl Site {
@@ -107,7 +108,7 @@ impl Site {
 
     fn request_sync(&mut self, resume: bool) -> Result<(), SourceError> {
         let request = v1::SyncGitSourceRequest { stack: "app".to_owned(), resume, choices: None };
-        self.call(|store, context, changes| request_sync(store, &request, context, changes))
+        self.call(|store, context, changes| request_sync(store, &request, ADMIN, context, changes))
     }
 
     fn review(&mut self, caller: Caller<'_>, sync: u64, approve: bool) -> Result<(), SourceError> {
@@ -148,6 +149,7 @@ impl Site {
     }
 
     fn submit(&mut self, mut request: DeployStackRequest) -> Result<(), SourceError> {
+        let images = self.images.clone();
         self.call(|store, context, changes| {
             submit::prepare(store, "git:app", &mut request)?;
             let mut spec = request.spec.clone().unwrap();
@@ -156,7 +158,7 @@ impl Site {
                 deploy::deploy_stack(store, spec, request.prune, context, changes).unwrap();
             deploy::keep_stopped(store, &mut summary, changes);
             if let Some(source) =
-                submit::await_approval(store, &request, &summary, context, changes)?
+                submit::await_approval(store, &request, &summary, Some(&images), context, changes)?
             {
                 *changes = Changes::default();
                 changes.update(context, source);

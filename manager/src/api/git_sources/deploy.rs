@@ -1,13 +1,14 @@
 //! Connects deploys, plans and rollbacks to the stack's Git source.
 
 use shoal_core::clock_random::Context;
-use shoal_core::git_source::{self, submit};
+use shoal_core::git_source::{self, ImageVolumes, submit};
 use shoal_core::store::{Changes, Store};
 use shoal_proto::v1::DeployStackRequest;
 use tonic::Status;
 
 use crate::api::Api;
 use crate::api::stacks::decide_deploy;
+use crate::platform_lookup;
 
 impl Api {
     /// Completes the request of a sync. If its commit needs approval, records that and fails.
@@ -25,12 +26,14 @@ impl Api {
         submit::prepare(&store, self.caller().name, request)
             .map_err(|error| self.source_status(error))?;
         let request = &*request;
+        let images = self.look_up_volumes(&store, request).await;
         let reviewed = self.change(|store, context, changes| {
             let mut deploy = Changes::default();
             let summary = decide_deploy(store, request, context, &mut deploy)?;
             self.authorize_changes(store, &mut deploy)?;
-            let waiting = submit::await_approval(store, request, &summary, context, &deploy)
-                .map_err(|error| self.source_status(error))?;
+            let waiting =
+                submit::await_approval(store, request, &summary, Some(&images), context, &deploy)
+                    .map_err(|error| self.source_status(error))?;
             let Some(source) = waiting else { return Ok(false) };
             changes.update(context, source);
             Ok(true)
@@ -39,6 +42,21 @@ impl Api {
             true => Err(Status::failed_precondition("the commit waits for approval")),
             false => Ok(()),
         }
+    }
+
+    /// Reads the volumes of the images on which the review of a sync depends.
+    async fn look_up_volumes(&self, store: &Store, request: &DeployStackRequest) -> ImageVolumes {
+        let mut lookups = Vec::new();
+        for (service, task) in git_source::images_to_inspect(store, request) {
+            let mut lookup =
+                platform_lookup::request(task, platform_lookup::stored_login(store, service));
+            lookup.with_volumes = true;
+            if !lookups.contains(&lookup) {
+                lookups.push(lookup);
+            }
+        }
+        let all = platform_lookup::inspect(&self.shared.credentials, store, lookups).await;
+        all.into_iter().filter_map(|(image, found)| Some((image, found?.volumes))).collect()
     }
 
     /// Suspends the source of `stack` after the user's `action`, such as "rolled back". Returns a

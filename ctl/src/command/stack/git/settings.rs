@@ -72,6 +72,9 @@ pub(crate) struct SourceSettings {
     /// "ctl token create --help"); only for admins
     #[arg(long, alias = "grant-add", value_name = "GRANT", help_heading = HEADING)]
     grant: Vec<String>,
+    /// Add grants although a deployer has changed the source, and could use them
+    #[arg(long, requires = "grant", help_heading = HEADING)]
+    trust_edits: bool,
 }
 
 impl SourceSettings {
@@ -106,6 +109,7 @@ impl SourceSettings {
             set_variables: self.variables()?,
             set_secret_files,
             add_grants: self.grant.clone(),
+            trust_edits: self.trust_edits,
             ..SetGitSourceRequest::default()
         })
     }

@@ -162,6 +162,7 @@ pub(super) fn inspect(found: GetGitSourceResponse) -> anyhow::Result<()> {
     let mut page = DetailView::default();
     page.field("Stack", &source.stack);
     page.field("Repository", location(&spec));
+    page.field("Edited by", source.edited_by.join(", "));
     page.field("State", source.state().label());
     page.field("Detail", explain(&source));
     page.field("Deployed", commit(source.deployed.as_ref()));

@@ -109,3 +109,25 @@ fn starting_a_service_that_was_scaled_to_zero_by_hand_needs_approval() {
     });
     assert_waits(&site, &app("1"), "starts service app_db");
 }
+
+#[test]
+fn image_that_moves_its_volume_needs_approval() {
+    let images = [("db:17", "/db/data"), ("db:17.1", "/db/data"), ("db:18", "/db")];
+    let images = images.map(|(image, path)| (image.to_owned(), vec![path.to_owned()]));
+    for (base, anonymous_volumes, consequence) in [
+        (app("1"), 1, "deletes the anonymous volume at /db/data"),
+        (with_volume("app_data", "/db/data"), 0, "a volume at /db instead of /db/data"),
+    ] {
+        let version = |tag: &str| {
+            let mut spec = base.clone();
+            container(&mut spec, "db").image = format!("db:{tag}");
+            spec
+        };
+        let site = Site { anonymous_volumes, images: images.clone().into(), ..Site::new() };
+        let mut site = site.running(&version("17"));
+        assert_eq!(images_to_inspect(&site.cluster.store, &site.request(&version("17"))).len(), 0);
+        assert_waits(&site, &version("18"), consequence);
+        assert_waits(&site, &version("19"), "cannot be read");
+        assert_eq!(site.push("patch", &version("17.1")), Synced);
+    }
+}

@@ -87,3 +87,32 @@ fn paths_stay_in_the_repository() {
         assert_eq!(Site::new().set(ADMIN, &request).is_ok(), is_valid, "{directory} {file}");
     }
 }
+
+#[test]
+fn later_grant_does_not_silently_apply_to_the_edit_of_a_deployer() {
+    let (mut site, own, mut edit) = (Site::new(), access(&[]), with_url(URL));
+    edit.set_secret_files.insert("compose.override.yaml".to_owned(), Vec::new());
+    site.set(deployer(&own), &SetGitSourceRequest { trust_edits: true, ..edit }).unwrap();
+    let grant = SetGitSourceRequest { add_grants: vec!["host".to_owned()], ..with_url(URL) };
+    assert!(matches!(site.set(ADMIN, &grant), Err(SourceError::Edited { .. })));
+    site.set(ADMIN, &SetGitSourceRequest { trust_edits: true, ..grant }).unwrap();
+}
+
+#[test]
+fn source_of_an_expired_deployer_deploys_nothing_until_it_is_resumed() {
+    let (mut site, own) = (Site::new(), access(&[]));
+    site.set(deployer(&own), &with_url("https://example.com/a")).unwrap();
+    let token = Some(v1::ApiToken {
+        id: shoal_proto::TokenId::from_bits(1).to_string(),
+        name: "ci".to_owned(),
+        access: Some(own),
+        expires_at: Some(Default::default()),
+        ..Default::default()
+    });
+    site.cluster
+        .put(store::Token::try_from(v1::StoredToken { token, ..Default::default() }).unwrap());
+    assert_eq!((site.poll("first"), site.settle()), (Suspended, Suspended));
+    assert_eq!(site.announced(), ["sync_failed"]);
+    site.request_sync(true).unwrap();
+    assert_eq!(site.poll("first"), Building);
+}

@@ -1,0 +1,117 @@
+//! Reviews the images of a deploy. A database whose `VOLUME` has moved starts healthy and empty.
+
+use std::collections::BTreeMap;
+
+use shoal_proto::v1::{Access, DeployStackRequest, MountType, TaskSpec};
+
+use super::{Review, is_anonymous, mount_at};
+use crate::access::Policy;
+use crate::git_source::token_of;
+use crate::store::{Service, Store};
+use crate::volume::mounts;
+
+/// Maximum number of images to inspect for a request, which is not yet validated.
+const MAX_IMAGES: usize = 256;
+
+/// The paths that images declare with `VOLUME`, by image. An image that cannot be read is missing.
+pub type ImageVolumes = BTreeMap<String, Vec<String>>;
+
+/// Returns the old and new tasks of the services with data whose image or mounts a sync may change.
+#[must_use]
+pub fn images_to_inspect<'a>(
+    store: &'a Store,
+    request: &'a DeployStackRequest,
+) -> Vec<(&'a Service, &'a TaskSpec)> {
+    let mut found = Vec::new();
+    let Some(spec) = &request.spec else { return found };
+    let Some((stack, source)) = store.stack_by_name(&spec.name).zip(store.git_source(&spec.name))
+    else {
+        return found;
+    };
+    let access = source.access();
+    let declared = || spec.services.iter().flat_map(|one| &one.spec);
+    for old in store.stack_services(stack.id).filter(|old| has_data(store, old)) {
+        let is_kept = declared().any(|new| new.name == old.spec.name);
+        // Any new service may turn out to be the renamed one.
+        let successors = declared().filter(|new| {
+            new.name == old.spec.name || !is_kept && store.service_by_name(&new.name).is_none()
+        });
+        for new in successors.take(MAX_IMAGES) {
+            let [was, now] = [old.spec.task(), new.task()].map(TaskSpec::container);
+            if (&was.image, &was.mounts) != (&now.image, &now.mounts)
+                && Policy::new(store, &access).may_look_up_image(new)
+            {
+                found.extend([(&**old, old.spec.task()), (&**old, new.task())]);
+            }
+        }
+        found.truncate(MAX_IMAGES);
+    }
+    found
+}
+
+fn has_data(store: &Store, service: &Service) -> bool {
+    store.service_tasks(service.id).any(|task| task.has_anonymous_volumes())
+        || mounts::of_service(service)
+            .any(|one| !one.read_only && !one.disposable && one.r#type() != MountType::Tmpfs)
+}
+
+impl Review<'_> {
+    pub(super) fn image_volumes(&mut self, old: &Service, new: &Service, images: &ImageVolumes) {
+        if !has_data(self.before, old) {
+            return;
+        }
+        let (name, was, now) = (&old.spec.name, images.get(old.image()), images.get(new.image()));
+        let is_unmounted = |path: &String| mount_at(new, path).is_none();
+        let Some((was, now)) = was.zip(now) else {
+            let listed = mounts::of_service(old).filter(|one| is_anonymous(one)).count();
+            let has_volumes = self.anonymous_volumes(old) > listed
+                || was.is_some_and(|paths| !paths.is_empty())
+                || now.is_some_and(|paths| paths.iter().any(is_unmounted));
+            let has_new_mount =
+                mounts::of_service(new).any(|one| mount_at(old, &one.target).is_none());
+            if has_volumes && (old.image() != new.image() || has_new_mount) {
+                self.add(format!(
+                    "may delete an anonymous volume of service {name} or start it on empty data, \
+                     because its old or new image cannot be read"
+                ));
+            }
+            return;
+        };
+        let added = now.iter().find(|path| !was.contains(path) && is_unmounted(path));
+        for path in was {
+            let is_kept = mount_at(new, path).map_or(now.contains(path), is_anonymous);
+            if mount_at(old, path).is_none() && !is_kept {
+                self.add(format!("deletes the anonymous volume at {path} of service {name}"));
+            } else if let Some(added) = added.filter(|_| !now.contains(path)) {
+                self.add(format!(
+                    "starts service {name} on empty data, because its new image has a volume at \
+                     {added} instead of {path}"
+                ));
+            }
+        }
+    }
+
+    /// Checks that the sync does not give more access to a digest that a deployer may have chosen. A
+    /// sync keeps the digest of an unchanged name.
+    pub(super) fn image_of_deployer(&mut self, old: &Service, new: &Service) {
+        let limit = old.image_limits.iter().find(|limit| limit.image == new.image());
+        let Some(reader) = limit.and_then(|limit| limit.reader.as_ref()) else { return };
+        let (name, user) = (&old.spec.name, &reader.user);
+        if user.starts_with(shoal_proto::api::git_source::USER_PREFIX)
+            || old.spec.task == new.spec.task
+        {
+            return;
+        }
+        let grants = token_of(self.before, user).map(|token| token.access.grants.clone());
+        let access = Access {
+            role: shoal_proto::v1::UserRole::Deployer.into(),
+            stacks: reader.stacks.clone(),
+            grants: grants.unwrap_or_default(),
+        };
+        if Policy::new(self.after, &access).check_task(new, new.spec.task()).is_err() {
+            self.add(format!(
+                "keeps the image that {user} deployed for service {name}, with access that {user} lacks"
+            ));
+        }
+    }
+}
