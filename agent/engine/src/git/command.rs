@@ -22,7 +22,9 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a transfer may write nothing.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-const MAX_MEMORY_BYTES: u32 = 384 << 20;
+/// The leader runs many polls at once.
+const MAX_QUERY_MEMORY_BYTES: u32 = 128 << 20;
+const MAX_TRANSFER_MEMORY_BYTES: u32 = 384 << 20;
 const MAX_OUTPUT_BYTES: usize = 8 << 20;
 const MAX_STDERR_BYTES: usize = 16 << 10;
 const MAX_REPORTED_LINES: usize = 3;
@@ -76,7 +78,6 @@ pub(super) fn program(name: &'static str, args: &[&str]) -> Result<HelperCommand
     Ok(HelperCommand {
         program: find(name)?,
         args: args.iter().map(|&arg| arg.to_owned()).collect(),
-        max_memory_bytes: Some(MAX_MEMORY_BYTES),
         ..HelperCommand::default()
     })
 }
@@ -94,10 +95,14 @@ pub(super) fn git(args: &[&str]) -> Result<HelperCommand, FetchError> {
 /// Runs `command` until it exits or exceeds a limit.
 pub(super) async fn run(
     node: &Node,
-    command: HelperCommand,
+    mut command: HelperCommand,
     limits: Limits<'_>,
 ) -> Result<Output, FetchError> {
-    let timeout = if matches!(limits, Limits::Query) { QUERY_TIMEOUT } else { TRANSFER_TIMEOUT };
+    let (timeout, max_memory) = match limits {
+        Limits::Query => (QUERY_TIMEOUT, MAX_QUERY_MEMORY_BYTES),
+        Limits::Transfer { .. } => (TRANSFER_TIMEOUT, MAX_TRANSFER_MEMORY_BYTES),
+    };
+    command.max_memory_bytes = Some(max_memory);
     let output = tokio::select! {
         output = collect(node, command) => output?,
         Err(error) = watch_disk(limits) => return Err(error),
@@ -106,10 +111,7 @@ pub(super) async fn run(
     // Git has the same exit code for all fatal errors.
     let lacks_memory = output.stderr.lines().any(|line| line.starts_with("fatal: Out of memory"));
     if output.code == EXIT_KILLED || output.code != 0 && lacks_memory {
-        return Err(FetchError::TooLarge {
-            resource: "memory",
-            max_bytes: MAX_MEMORY_BYTES.into(),
-        });
+        return Err(FetchError::TooLarge { resource: "memory", max_bytes: max_memory.into() });
     }
     Ok(output)
 }

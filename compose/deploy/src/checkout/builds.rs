@@ -4,12 +4,11 @@
 //! its digest, which would restart its services.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::num::NonZeroUsize;
 use std::os::unix::ffi::OsStrExt;
+use std::sync::Arc;
 use std::sync::mpsc::Receiver;
-use std::sync::{Arc, LazyLock};
 
 use parking_lot::Mutex;
 use prost::Message;
@@ -41,10 +40,6 @@ const MAX_PARALLEL: NonZeroUsize = NonZeroUsize::new(4).expect("4 is not zero");
 /// Maximum total size of the file lists of one build.
 const MAX_LIST_BYTES: usize = 32 << 20;
 const MAX_QUEUED_REQUESTS: usize = 8;
-
-/// Makes file versions unpredictable. The stack's other deployers share the node's cached contexts,
-/// and could otherwise plant contents for a version.
-static VERSION_KEY: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
 /// The state that the builds of a commit share.
 struct Builder {
@@ -179,11 +174,10 @@ impl ListedJob {
                 Context::Url(url) => Source::Url(url.clone()),
                 Context::Image(image) => Source::Image(image.clone()),
                 Context::Dir { path, ignore } => {
-                    let mut list = context::list(tree, path, ignore)?;
+                    let list = context::list(tree, path, ignore)?;
                     hasher.update(list.len().to_be_bytes());
-                    for file in &mut list {
+                    for file in &list {
                         hasher.update(file.encode_length_delimited_to_vec());
-                        file.version.extend(VERSION_KEY.hash_one(&file.version).to_be_bytes());
                         list_bytes += size_of::<ListedFile>() + file.encoded_len();
                     }
                     files.insert(name.clone(), list);

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use shoal_proto::api::git_source;
 use shoal_proto::spec::image_name::{self, CLUSTER, STACK_SEPARATORS, local_path};
 use shoal_proto::v1::build_context::Source;
 use shoal_proto::v1::{BuildSpec, ImageOrigin, MountType, ServiceSpec, TaskSpec};
@@ -123,7 +124,11 @@ impl Policy<'_> {
                 }
             }
         }
-        spec.cache_scope = format!("[{}]", self.access.stacks.join(","));
+        // A Git source may have grants that the other deployers of its stack lack.
+        spec.cache_scope = match self.user.starts_with(git_source::USER_PREFIX) {
+            true => format!("[{}]", self.user),
+            false => format!("[{}]", self.access.stacks.join(",")),
+        };
         spec.denied_images = self.denied_repositories().into_iter().collect();
         (spec.reader, spec.owners) = (Some(self.image_reader()), self.image_owners(&spec.tags));
         for context in spec.context.iter_mut().chain(spec.additional_contexts.values_mut()) {

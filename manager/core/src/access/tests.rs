@@ -84,6 +84,17 @@ fn assert_needs(cluster: &mut Cluster, spec: &StackSpec, grant: &str) {
 }
 
 #[test]
+fn git_source_shares_no_build_cache_with_the_deployers_of_its_stack() {
+    let (store, access) = (Store::default(), deployer(&[]));
+    let scopes = ["git:a", "token:ci"].map(|user| {
+        let mut spec = v1::BuildSpec::default();
+        Policy::new(&store, &access).for_user(user).confine_build(&mut spec).unwrap();
+        spec.cache_scope
+    });
+    assert_eq!(scopes, ["[git:a]", "[a]"]);
+}
+
+#[test]
 fn allowlist_names_only_existing_fields() {
     for (name, fields) in allowlist::ALLOWED {
         let message = DESCRIPTORS.all_messages().find(|one| one.name() == *name).unwrap();

@@ -170,7 +170,12 @@ impl Review<'_> {
     /// Checks that `service` still finds data where it had the mount `old`.
     fn named_mount(&mut self, old: &Mount, service: &Service) {
         let store = self.before;
+        let stack = service.stack.and_then(|id| store.stack(id));
+        let is_project_path =
+            stack.is_some_and(|one| old.source.starts_with(&format!("{}_project-", one.spec.name)));
         let is_data = match old.r#type() {
+            // A large read-only path gets a new volume for each version of its files.
+            MountType::Volume if old.read_only && is_project_path => false,
             MountType::Volume => !old.source.is_empty() && !old.disposable,
             _ => !old.read_only && (old.is_node_local() || old.shared_storage),
         };

@@ -43,7 +43,7 @@ fn hostile_commits_are_refused_and_restart_nothing() {
             staged("git clone -q . lib; echo 'include: [lib/compose.yaml]' > compose.yaml"),
             "./lib is a submodule",
         ),
-        (staged(doubling), ""),
+        (staged(doubling), "expand to more than"),
         (nested(5), "more than 100000 files"),
         (nested(10), "the repository is too large"),
         ("printf '040000 tree %s\\t..\\n' $(git write-tree) | git mktree".into(), "invalid path"),
