@@ -67,6 +67,7 @@ export function SourceDialog({ source }: { source?: GitSource }) {
       rotateDeployKey: Boolean(field("rotateDeployKey")),
       setVariables: parseVariables(field("variables")),
       addGrants: wanted.filter((grant) => !grants.includes(grant)),
+      trustEdits: Boolean(field("trustEdits")),
       removeGrants: grants.filter((grant) => !wanted.includes(grant)),
     });
     navigate(`${paths.stack(stack)}/git`);
@@ -143,6 +144,12 @@ export function SourceDialog({ source }: { source?: GitSource }) {
           placeholder="domain=shop.example.com, port=8080"
           hint="The repository has a deployer's limits. Each host name, fixed port or host path needs a grant."
           defaultValue={grants.join(", ")}
+        />
+      )}
+      {isAdmin() && source && source.editedBy.length > 0 && (
+        <Checkbox
+          label={`Let new grants apply to the changes that ${source.editedBy.join(", ")} made to this source`}
+          name="trustEdits"
         />
       )}
       <Checkbox
