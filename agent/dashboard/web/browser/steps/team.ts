@@ -135,8 +135,8 @@ export const steps: Steps = {
   "connect a provider": async (ui) => {
     provider = await startProvider(setting("TEST_URL"), GROUPS);
     await ui.visit("/team/sso");
-await ui.sees("needs a domain");
-await ctl("cluster", "update", "--dashboard-url", setting("TEST_URL"));
+    await ui.sees("needs a domain");
+    await ctl("cluster", "update", "--dashboard-url", setting("TEST_URL"));
     await ui.button("Connect a provider").click();
     await ui.field("Issuer URL").fill(provider.issuer);
     await ui.field("Client ID").fill("shoal");
@@ -161,10 +161,12 @@ await ctl("cluster", "update", "--dashboard-url", setting("TEST_URL"));
 
   "refuse a user without a rule, and a forged callback": (ui) =>
     onDevice(ui, setting("TEST_URL"), async (eve) => {
-await eve.page.goto(`${setting("TEST_OTHER_URL")}/#login=${await createToken("bait", "viewer")}`);
-await eve.button("Log in with Example ID").click();
-await eve.sees(`open ${setting("TEST_URL")}`);
-await eve.page.goto(setting("TEST_URL"));
+      await eve.page.goto(
+        `${setting("TEST_OTHER_URL")}/#login=${await createToken("bait", "viewer")}`,
+      );
+      await eve.button("Log in with Example ID").click();
+      await eve.sees(`open ${setting("TEST_URL")}`);
+      await eve.page.goto(setting("TEST_URL"));
       await eve.button("Log in with Example ID").click();
       await eve.button("Sign-in").waitFor();
       await eve.page.goto(`${setting("TEST_URL")}/login/callback?code=a&state=b`);

@@ -19,9 +19,17 @@ export function SingleSignOn() {
   return (
     <Loaded query={query}>
       {({ provider, redirectUri }) => {
-if (!provider && redirectUri.startsWith("/")) {
-return <Card><Empty icon={ShieldCheckIcon} title="Single sign-on needs a domain">{'The provider returns users to a fixed address. Run "ctl dashboard publish HOST" first.'}</Empty></Card>;
-}
+        if (!provider && redirectUri.startsWith("/")) {
+          return (
+            <Card>
+              <Empty icon={ShieldCheckIcon} title="Single sign-on needs a domain">
+                {
+                  'The provider returns users to a fixed address. Run "ctl dashboard publish HOST" first.'
+                }
+              </Empty>
+            </Card>
+          );
+        }
         const edit = <ProviderDialog provider={provider} redirectUri={redirectUri} />;
         if (!provider) {
           return (

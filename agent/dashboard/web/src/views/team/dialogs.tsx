@@ -116,7 +116,12 @@ export function RemoveUserDialog({
           at the provider.
         </Notice>
       )}
-{invitedUsers.length > 0 && <p>They invited {invitedUsers.join(", ")}. Those users stay logged in, but unused links from {name} stop working.</p>}
+      {invitedUsers.length > 0 && (
+        <p>
+          They invited {invitedUsers.join(", ")}. Those users stay logged in, but unused links from{" "}
+          {name} stop working.
+        </p>
+      )}
       {createdTokens.length > 0 && (
         <Notice tone="warning">
           {`The tokens that they created keep working: ${createdTokens.join(", ")}. See "ctl token ls".`}
