@@ -1,4 +1,4 @@
-// A real OpenID Connect provider, over HTTPS with a private CA. scripts/inputs.sh installs it.
+// A real OpenID Connect provider, over HTTPS with a private CA. scripts/acceptance.sh installs it.
 
 import { execFileSync } from "node:child_process";
 import { once } from "node:events";
