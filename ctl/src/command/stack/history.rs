@@ -9,7 +9,7 @@ use shoal_proto::v1::{
     GetStackRevisionRequest, ListStackRevisionsRequest, RollbackStackRequest, StackRevisionSummary,
 };
 
-use super::plan::{print_diff, print_plan};
+use super::plan::{REVEAL_HINT, print_diff, print_plan};
 use super::rollout::WaitArgs;
 use crate::cli::secret_choice::RollbackSecrets;
 use crate::client::Client;
@@ -77,7 +77,7 @@ impl History {
         };
         let found = client.stacks.get_stack_revision(request).await?.into_inner();
         if !self.source {
-            print_diff(&found.changes)?;
+            print_diff(&found.changes, REVEAL_HINT)?;
             return output::line(match found.compared_to {
                 0 => "Compared with an empty stack.".to_owned(),
                 number => format!("Compared with revision {number}."),
@@ -152,7 +152,7 @@ impl Rollback {
             return self.wait.roll_back(client, request).await;
         }
         let planned = client.stacks.rollback_stack(request).await?.into_inner();
-        print_plan(&planned.plan.unwrap_or_default())?;
+        print_plan(&planned.plan.unwrap_or_default(), REVEAL_HINT)?;
         Ok(ExitCode::SUCCESS)
     }
 }

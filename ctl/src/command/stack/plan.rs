@@ -17,6 +17,7 @@ use crate::ui::output::{self, colored_line};
 const EXIT_CHANGED: u8 = 2;
 /// Maximum number of task names per line.
 const MAX_LISTED_TASKS: usize = 8;
+pub(super) const REVEAL_HINT: &str = "Use --reveal to show environment values.";
 const RED: u8 = 31;
 const GREEN: u8 = 32;
 const YELLOW: u8 = 33;
@@ -66,7 +67,7 @@ impl Plan {
             shoal_deploy::plan(client, &source, &mut stack, &state, options, &output::note).await;
         let plan = plan.map_err(report)?;
         match self.format {
-            Format::Text => print_plan(&plan)?,
+            Format::Text => print_plan(&plan, REVEAL_HINT)?,
             Format::Json => output::document(&output::api(&plan))?,
         }
         let is_changed = self.exit_code && !plan.changes.is_empty();
@@ -74,10 +75,10 @@ impl Plan {
     }
 }
 
-pub(super) fn print_plan(plan: &StackPlan) -> anyhow::Result<()> {
+pub(super) fn print_plan(plan: &StackPlan, hidden_hint: &str) -> anyhow::Result<()> {
     output::warnings(&plan.warnings);
     plan.notes.iter().for_each(output::note);
-    print_diff(&plan.changes)?;
+    print_diff(&plan.changes, hidden_hint)?;
     if !plan.tasks.is_empty() {
         output::line("Tasks:")?;
         plan.tasks.iter().try_for_each(print_tasks)?;
@@ -103,7 +104,8 @@ pub(super) fn print_plan(plan: &StackPlan) -> anyhow::Result<()> {
     )
 }
 
-pub(super) fn print_diff(changes: &[ObjectDiff]) -> anyhow::Result<()> {
+/// Prints `changes`, followed by `hidden_hint` if they hide environment values.
+pub(super) fn print_diff(changes: &[ObjectDiff], hidden_hint: &str) -> anyhow::Result<()> {
     for object in changes {
         let (color, sign, remark) = match object.action() {
             DiffAction::Create => (GREEN, '+', ""),
@@ -133,7 +135,7 @@ pub(super) fn print_diff(changes: &[ObjectDiff]) -> anyhow::Result<()> {
             && field.revealed_after.is_none()
     };
     if fields.any(is_hidden) {
-        output::note("Use --reveal to show environment values.");
+        output::note(hidden_hint);
     }
     if changes.is_empty() { Ok(()) } else { output::line("") }
 }

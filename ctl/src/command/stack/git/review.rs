@@ -87,7 +87,7 @@ impl Approve {
 
 /// Prints the plan of a waiting commit, and the consequences that need approval.
 pub(super) fn print(sync: &GitSync, plan: Option<&StackPlan>) -> anyhow::Result<()> {
-    plan.into_iter().try_for_each(print_plan)?;
+    if let Some(plan) = plan { print_plan(plan, "Environment values are hidden, because they may contain stored variables.")?; }
     if !sync.consequences.is_empty() {
         output::line("This commit needs approval because it:")?;
     }

@@ -20,7 +20,8 @@ const HEADING: &str = "Git Options";
 #[derive(Debug, Default, PartialEq, Args)]
 pub(crate) struct SourceSettings {
     /// Deploy from this repository, and follow its new commits; REF is a branch or tag, and DIR the
-    /// project directory. -f and --env-file then name files in DIR
+    /// project directory. -f and --env-file then name files in DIR, and --timeout (10m) applies
+    /// to the rollout of each commit
     #[arg(long, value_name = "URL[#REF[:DIR]]", help_heading = HEADING)]
     pub(crate) git: Option<String>,
 
