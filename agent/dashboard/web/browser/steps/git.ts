@@ -43,7 +43,7 @@ export const steps: Steps = {
     await ui.dialog.getByLabel("These fingerprints match").check();
     await ui.capture("git-create");
     await ui.confirm("Deploy");
-    await ui.sees("Add the deploy key");
+    await ui.sees("refused the deploy key");
     assert.match(await ui.card("Deploy key").getByRole("textbox").inputValue(), /^ssh-ed25519 /);
     await ui.capture("git-deploy-key");
   },

@@ -87,7 +87,12 @@ impl Approve {
 
 /// Prints the plan of a waiting commit, and the consequences that need approval.
 pub(super) fn print(sync: &GitSync, plan: Option<&StackPlan>) -> anyhow::Result<()> {
-    if let Some(plan) = plan { print_plan(plan, "Environment values are hidden, because they may contain stored variables.")?; }
+    if let Some(plan) = plan {
+        print_plan(
+            plan,
+            "Environment values are hidden, because they may contain stored variables.",
+        )?;
+    }
     if !sync.consequences.is_empty() {
         output::line("This commit needs approval because it:")?;
     }

@@ -129,12 +129,7 @@ function StateNotice({ source }: { source: GitSource }) {
     [GitSourceState.CANCELED]: ["Another change has canceled the sync"],
     [GitSourceState.SUSPENDED]: ["New commits are not deployed", capitalize(source.suspension)],
     [GitSourceState.HELD]: ["The sync is postponed", capitalize(source.hold)],
-    [GitSourceState.UNREACHABLE]: [
-      source.deployKey && !sync
-        ? "Add the deploy key to the repository, then select Sync now"
-        : "Cannot read the repository",
-      source.pollError,
-    ],
+    [GitSourceState.UNREACHABLE]: ["Cannot read the repository", source.pollError],
   };
   const [title, detail] = explanations[state] ?? [];
   return (

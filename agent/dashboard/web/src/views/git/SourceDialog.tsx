@@ -173,14 +173,14 @@ export function SourceDialog({ source }: { source?: GitSource }) {
             defaultValue={spec.envFiles.join(", ")}
           />
           <InputField label="Profiles" name="profiles" defaultValue={spec.profiles.join(", ")} />
-          <SelectField
-            label="Services from other compose files"
-            name="prune"
-            defaultValue={String(spec.prune ?? "")}
-          >
+          <SelectField label="Services from other compose files" name="prune">
             <option value="">Remove after approval</option>
-            <option value="true">Remove</option>
-            <option value="false">Keep</option>
+            <option value="true" selected={spec.prune === true}>
+              Remove
+            </option>
+            <option value="false" selected={spec.prune === false}>
+              Keep
+            </option>
           </SelectField>
           <SecondsField
             label="Seconds between polls"
