@@ -55,9 +55,12 @@ pub(crate) fn missing_sources(source: &impl ProjectSource, stack: &Stack) -> Vec
         // Shared storage need not be mounted on this host.
         (is_missing && !may_create && !mount.shared_storage).then(|| {
             let why = if mount.create_host_path { " and looks like a file" } else { "" };
+            let fix = match source.git_sync() {
+                Some(_) => "commit it, store it with the source (--secret-file PATH=FILE)",
+                None => "create it with \"touch\" for a file or \"mkdir -p\" for a directory",
+            };
             path.diagnostic(format!(
-                "{} does not exist{why}; create it with \"touch\" for a file or \"mkdir -p\" for \
-                 a directory, or remove the mount",
+                "{} does not exist{why}; {fix}, or remove the mount",
                 path.path
             ))
         })

@@ -10,7 +10,7 @@ use shoal_compose::ServiceBuild;
 use shoal_dockerfile::{Ignore, Matches};
 use shoal_proto::v1::{BuildSecret, ListedFile};
 
-use super::source::{MAX_TEXT_BYTES, first_existing};
+use super::source::{MAX_TEXT_BYTES, first_existing, suggest_secret_file};
 use super::tree::{Node, ROOT, Tree};
 use crate::build::{BuildContext, Job, MAX_SECRET_BYTES, is_supported_cache, is_url};
 use crate::default_files::DOCKERFILES;
@@ -65,8 +65,10 @@ pub(super) fn open_job(tree: &Tree, build: &ServiceBuild) -> io::Result<Job<Cont
         spec.ignore = Some(ignore.clone());
     }
     for (id, path) in &build.secret_files {
-        spec.secrets
-            .push(BuildSecret { id: id.clone(), data: read(tree, path, MAX_SECRET_BYTES)? });
+        spec.secrets.push(BuildSecret {
+            id: id.clone(),
+            data: read(tree, path, MAX_SECRET_BYTES).map_err(suggest_secret_file)?,
+        });
     }
     spec.cache_from.retain(|cache| is_supported_cache(cache));
     spec.cache_to.retain(|cache| is_supported_cache(cache));

@@ -65,7 +65,7 @@ impl Checkout {
                 .map_or_else(|| base.clone(), |first| absolute(&absolute(&base, first), ".."))
         };
         let environment = Environment::read(&dir_of(&project.compose_files), &project, &|path| {
-            read_text(&tree, path)
+            read_text(&tree, path).map_err(suggest_secret_file)
         })?;
         if project.compose_files.is_empty() {
             project.compose_files = discover_files(&tree, &base, &environment)?;
@@ -109,6 +109,15 @@ impl Checkout {
 
 fn unusable(kind: &str, path: &str) -> impl FnOnce(io::Error) -> Status {
     move |error| Status::invalid_argument(format!("cannot use {kind}{path}: {error}"))
+}
+
+/// Adds advice to the error for a missing file, which may have been kept out of Git on purpose.
+pub(super) fn suggest_secret_file(error: io::Error) -> io::Error {
+    if error.kind() != ErrorKind::NotFound {
+        return error;
+    }
+    let advice = "store it with the source instead of committing it (--secret-file PATH=FILE)";
+    io::Error::new(ErrorKind::NotFound, format!("{error}; if it is secret, {advice}"))
 }
 
 fn read_text(tree: &Tree, path: &str) -> io::Result<String> {
@@ -170,11 +179,11 @@ impl ProjectSource for Checkout {
     }
 
     fn read_text(&self, path: &str) -> io::Result<String> {
-        read_text(&self.tree, path)
+        read_text(&self.tree, path).map_err(suggest_secret_file)
     }
 
     fn read_file(&self, _: &Stack, path: &str, limit: usize) -> io::Result<Vec<u8>> {
-        self.tree.load(self.tree.find(path)?.1, limit)
+        self.tree.load(self.tree.find(path).map_err(suggest_secret_file)?.1, limit)
     }
 
     fn is_dir(&self, path: &str) -> io::Result<bool> {

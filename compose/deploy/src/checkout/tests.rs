@@ -116,6 +116,15 @@ fn implicit_files_cannot_be_symlinks_to_the_host() {
 }
 
 #[test]
+fn missing_files_point_to_secret_files() {
+    for keys in ["env_file: .env", "secrets: [s]", "volumes: ['./key.pem:/key.pem']"] {
+        let compose = format!("services: {{a: {{image: a, {keys}}}}}\nsecrets: {{s: {{file: s}}}}");
+        let error = refusal(&[("deploy/compose.yaml", &compose)]);
+        assert!(error.contains("--secret-file"), "{keys}: {error}");
+    }
+}
+
+#[test]
 fn malformed_archives_are_refused() {
     assert!(refusal(&[("link", "-> /etc"), ("link/file", "")]).contains("invalid path"));
     assert!(refusal(&[("link", &format!("-> {}", "a".repeat(1 << 20)))]).contains("too long"));
