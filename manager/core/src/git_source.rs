@@ -7,6 +7,7 @@ mod consequences;
 mod edit;
 mod error;
 pub mod machine;
+mod obstacle;
 mod requests;
 pub mod submit;
 #[cfg(test)]

@@ -19,6 +19,8 @@ use crate::raft::Commit;
 
 /// Maximum number of syncs that fetch or build at once.
 const MAX_JOBS: usize = 4;
+/// Time between checks of a sync that waits for the tasks of its stack.
+const PENDING_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_SLEEP: Duration = Duration::from_secs(60);
 
 /// The generation for which a source was polled, and its commit.
@@ -203,7 +205,9 @@ impl Loop for SyncLoop {
         let poll_at = self.start_polls(store, now);
         let retry_at = store.git_sources().filter_map(|source| machine::retry_at(source)).min();
         let retry_at = retry_at.map(|at| now.uptime_at(at, MAX_SLEEP));
-        Step::new(changes, [again, poll_at, retry_at].into_iter().flatten().min())
+        let is_pending = store.git_sources().any(|source| source.state() == Pending);
+        let check_at = is_pending.then_some(now.uptime + PENDING_INTERVAL);
+        Step::new(changes, [again, check_at, poll_at, retry_at].into_iter().flatten().min())
     }
 
     fn observe(&mut self, commit: &Commit) -> bool {

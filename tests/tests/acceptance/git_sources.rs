@@ -149,11 +149,10 @@ fn neither_a_commit_nor_a_deployer_gains_permissions() {
     expect(0, "stack sync shop", "revision 2");
 
     let deployer = user(52, "dev", &["--role", "deployer", "--stack", "shop"]);
-    let other = repository.commit("Add a Dockerfile", &[("Dockerfile", "FROM busybox\nENV A=1")]);
-    deployer(0, &format!("build -t shop-own:{other} {}", repository.dir.display()), "");
-    deployer(0, &format!("service update shop_web --image shop-own:{other}"), "");
+    deployer(0, "tag busybox shop-own", "");
+    deployer(0, "service update shop_web --image shop-own", "");
     deployer(0, "stack source suspend shop", "");
-    push(&repository, &format!("image: 'shop-own:{other}', privileged: true"), "");
+    push(&repository, "image: shop-own, privileged: true", "");
     deployer(1, "stack source resume shop", "needs the grant host");
     expect(2, "stack source resume shop", "keeps the image that token:dev deployed");
 }
@@ -188,7 +187,7 @@ fn losing_the_leader_during_a_build_or_a_rollout_deploys_the_commit_once() {
 
 #[test]
 #[ignore = "make acceptance"]
-fn moving_a_local_project_to_git_asks_before_leaving_its_data_behind() {
+fn moving_a_local_project_to_git_keeps_its_data_and_variables() {
     let GitFixture { agent, server, .. } = &GitFixture::start();
     let expect = |code, line: &str, text: &str| check(|args| agent.ctl(args), code, line, text);
     let repository = server.repository("shop");
@@ -198,12 +197,10 @@ fn moving_a_local_project_to_git_asks_before_leaving_its_data_behind() {
     let variables = agent.file("local.env", "NAME=shop");
     expect(0, &format!("stack deploy shop -f {local} --env-file {variables}"), "");
     expect(0, "exec shop_web touch /data/orders", "");
-    expect(2, &format!("stack deploy shop --git {}", repository.url), "unsets variable NAME");
-    let waiting = expect(2, "stack source update shop --var NAME=shop", "other data at /data");
-    assert!(!waiting.contains("unsets"), "{waiting}");
-    expect(0, "exec shop_web ls /data", "orders");
-    expect(0, &format!("stack source approve shop --commit {commit}"), "revision 2");
-    expect(0, "stack rollback shop", "suspended");
+    let grant = format!("--grant bind={}/db", agent.dir().display());
+    expect(1, &format!("stack deploy shop --git {}", repository.url), &grant);
+    expect(2, &format!("stack source update shop {grant}"), "unsets variable NAME");
+    expect(0, "stack source update shop --var NAME=shop", &commit);
     expect(0, "exec shop_web ls /data", "orders");
 }
 

@@ -9,12 +9,12 @@ use shoal_proto::v1::GitSourceState::{
     Building, Canceled, Deploying, Failed, Pending, Retrying, Synced,
 };
 use shoal_proto::v1::{
-    GitCommit, GitSync, GitSyncChoices, RunState, StackRollout, StackRolloutState, UserRole,
+    GitCommit, GitSync, GitSyncChoices, StackRollout, StackRolloutState, UserRole,
 };
 
+use super::obstacle::{Obstacle, is_starting, obstacle};
 use super::{enter, queue, token_of};
 use crate::clock_random::Context;
-use crate::orchestrator::{counts, manual_stop};
 use crate::store::{Changes, GitSource, Service, Stack, Store};
 use crate::text::{MAX_NAME_LEN, MAX_TEXT_LEN, truncate};
 
@@ -58,14 +58,6 @@ pub enum Job<'a> {
     Running,
     /// The job has ended.
     Ended(&'a JobResult),
-}
-
-/// The reason why a sync must not deploy now.
-pub(super) enum Obstacle {
-    /// The stack is in a state that may last.
-    Hold(&'static str),
-    /// Another operation on the stack is about to end.
-    Busy,
 }
 
 /// Returns the time between polls, or `None` if the source is polled only on request.
@@ -169,7 +161,7 @@ pub fn advance(store: &Store, source: &mut GitSource, job: Job<'_>, context: &Co
     source.status.hold.clear();
     match (obstacle(store, &source.status.stack), job) {
         (Some(Obstacle::Hold(reason)), _) => reason.clone_into(&mut source.status.hold),
-        (None, Job::Available) => {
+        (None, Job::Available) if !is_starting(store, &source.status.stack, context.now) => {
             source.log.clear();
             let sync = enter(source, Building, context);
             sync.attempts += 1;
@@ -216,27 +208,6 @@ pub fn retry_at(source: &GitSource) -> Option<SystemTime> {
     let sync = source.status.sync.as_ref().filter(|_| source.state() == Retrying)?;
     let delay = RETRY_DELAYS.get(sync.attempts.saturating_sub(1) as usize)?;
     Some(system_time(&sync.updated_at?) + Duration::from_secs(*delay))
-}
-
-pub(super) fn obstacle(store: &Store, name: &str) -> Option<Obstacle> {
-    if store.latest_restore(name).is_some_and(|restore| restore.plan.is_some()) {
-        return Some(Obstacle::Hold("the stack is being restored"));
-    }
-    let stack = store.stack_by_name(name)?;
-    let services = || store.stack_services(stack.id).filter(|service| !service.removing);
-    // Replacing such a rollout would cancel its automatic rollback.
-    let is_guarded = stack.rollout.as_ref().is_some_and(StackRollout::is_guarded);
-    if stack.removing || is_guarded || services().any(|one| one.run.state() == RunState::Restarting)
-    {
-        return Some(Obstacle::Busy);
-    }
-    if stack.cutover.is_some() {
-        return Some(Obstacle::Hold("the stack is being migrated"));
-    }
-    let is_stopped = |one: &Service| manual_stop::is_stopped(store, one);
-    let is_stack_stopped = services().any(|one| is_stopped(one))
-        && services().all(|one| is_stopped(one) || counts(store, one).desired == 0);
-    is_stack_stopped.then_some(Obstacle::Hold("the stack is stopped"))
 }
 
 /// Returns whether the source's sync waits for the result of `rollout`.

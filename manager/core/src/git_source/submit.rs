@@ -10,7 +10,8 @@ use shoal_proto::v1::{
     DeployStackRequest, GitSourceState, RolloutOptions, SecretChoice, StackPlan, StackSpec,
 };
 
-use super::machine::{describe_commit, obstacle};
+use super::machine::describe_commit;
+use super::obstacle::obstacle;
 use super::{ImageVolumes, SourceError, consequences, enter};
 use crate::access::Policy;
 use crate::clock_random::Context;

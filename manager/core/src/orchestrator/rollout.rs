@@ -178,6 +178,12 @@ impl<'a> View<'a> {
         self.service.is_current(task) || self.is_left_paused
     }
 
+    /// Returns whether the stack's rollout is an unattended one, which is undone if it fails.
+    fn is_undone(&self) -> bool {
+        let rollout = self.service.stack.and_then(|id| self.store.stack(id)?.rollout.as_ref());
+        rollout.is_some_and(|one| one.is_guarded() && (one.is_git_sync() || !one.images.is_empty()))
+    }
+
     /// Returns whether the task is neither terminated nor lost.
     fn is_active(&self, task: &Task) -> bool {
         !task.state().is_terminal() && !self.store.is_lost(task)
@@ -265,6 +271,15 @@ impl<'a> View<'a> {
                     || new_ports::was_rolled_back(self.store, self.service, self.awaited.since) =>
             {
                 return RolloutOutcome::Failed(vec![describe("was rolled back")]);
+            }
+            // The leader rolls the stack back, so the user has nothing to decide.
+            UpdateState::Paused
+                if !is_superseded
+                    && !self.is_left_paused
+                    && !self.must_complete
+                    && self.is_undone() =>
+            {
+                return RolloutOutcome::Failed(vec![describe("failed to update")]);
             }
             // Resuming or rolling back only a migration does not help its dependents.
             UpdateState::Paused | UpdateState::RollbackPaused

@@ -108,6 +108,7 @@ fn each_broken_commit_is_rolled_back_with_one_alert() {
         declared(&mut broken, "web").update.get_or_insert_default().set_failure_action(action);
         for commit in ["second", "third"] {
             assert_eq!((site.push(commit, &broken), site.sync().rolled_back), (Failed, true));
+            assert!(!site.sync().error.contains("ctl service rollback"), "{}", site.sync().error);
             assert!(!site.step(Ok(commit), Job::Available));
         }
         assert_eq!(site.cluster.store.service_by_name("app_web").unwrap().image(), "web:1");
@@ -150,6 +151,7 @@ fn sync_and_its_rollback_start_nothing_that_is_stopped() {
     assert!(site.submit(site.request(&app("2"))).is_err());
     assert_eq!((site.poll("second"), site.settle()), (Held, Held));
     site.set_run_state(&["app_web"], RunState::Started);
+    assert_eq!([site.poll("second"), site.settle(), site.settle()], [GitSourceState::Pending; 3]);
     assert_eq!(site.push("second", &app("2")), Synced);
     assert_eq!((site.push("third", &app("broken")), site.sync().rolled_back), (Failed, true));
     assert!(site.cluster.store.service_by_name("app_db").unwrap().is_stopped());

@@ -1,0 +1,61 @@
+//! The states of a stack during which a sync waits.
+
+use std::time::{Duration, SystemTime};
+
+use shoal_proto::Timestamp;
+use shoal_proto::api::time::{abs_diff, system_time};
+use shoal_proto::v1::{RunState, StackRollout};
+
+use crate::orchestrator::{counts, manual_stop};
+use crate::store::{Service, Store};
+
+/// Time after a start in which its client sees the services converge.
+const SETTLE_PERIOD: Duration = Duration::from_secs(5);
+/// Longest time for which a start delays a sync, which may bring the fix for a failing start.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The reason why a sync must not deploy now.
+pub(super) enum Obstacle {
+    /// The stack is in a state that may last.
+    Hold(&'static str),
+    /// Another operation on the stack is about to end.
+    Busy,
+}
+
+pub(super) fn obstacle(store: &Store, name: &str) -> Option<Obstacle> {
+    if store.latest_restore(name).is_some_and(|restore| restore.plan.is_some()) {
+        return Some(Obstacle::Hold("the stack is being restored"));
+    }
+    let stack = store.stack_by_name(name)?;
+    let services = || store.stack_services(stack.id).filter(|service| !service.removing);
+    // Replacing such a rollout would cancel its automatic rollback.
+    let is_guarded = stack.rollout.as_ref().is_some_and(StackRollout::is_guarded);
+    if stack.removing || is_guarded || services().any(|one| one.run.state() == RunState::Restarting)
+    {
+        return Some(Obstacle::Busy);
+    }
+    if stack.cutover.is_some() {
+        return Some(Obstacle::Hold("the stack is being migrated"));
+    }
+    let is_stopped = |one: &Service| manual_stop::is_stopped(store, one);
+    let is_stack_stopped = services().any(|one| is_stopped(one))
+        && services().all(|one| is_stopped(one) || counts(store, one).desired == 0);
+    is_stack_stopped.then_some(Obstacle::Hold("the stack is stopped"))
+}
+
+/// Returns whether a user has just started the stack. A sync would make that command fail.
+pub(super) fn is_starting(store: &Store, name: &str, now: SystemTime) -> bool {
+    let is_within = |time: Option<Timestamp>, period: Duration| {
+        time.is_some_and(|time| abs_diff(now, system_time(&time)) < period)
+    };
+    let services =
+        store.stack_by_name(name).into_iter().flat_map(|one| store.stack_services(one.id));
+    services.filter(|one| !one.is_stopped() && is_within(one.run.changed_at, START_TIMEOUT)).any(
+        |service| {
+            let mut tasks = store.service_tasks(service.id).filter(|task| task.is_live());
+            is_within(service.run.changed_at, SETTLE_PERIOD)
+                || tasks
+                    .any(|task| !task.is_healthy() || is_within(task.status.since, SETTLE_PERIOD))
+        },
+    )
+}
