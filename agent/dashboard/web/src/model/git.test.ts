@@ -9,7 +9,7 @@ test("only SSH URLs have an SSH server", () => {
 });
 
 test("variables keep special characters", () => {
-  const text = "# comment\nA=b=$c#d\r\n\nexport B=' e '\nC=";
-  assert.deepEqual(parseVariables(text), { A: "b=$c#d", B: " e ", C: "" });
+  const text = "# comment\nA=b=$c#d # note\r\n\nexport B=' #e '\nC=";
+  assert.deepEqual(parseVariables(text), { A: "b=$c#d", B: " #e ", C: "" });
   assert.throws(() => parseVariables("A=1\npassword"), /Line 2 /);
 });

@@ -23,11 +23,11 @@ export function splitList(text: string): string[] {
     .filter(Boolean);
 }
 
-/** Parses `NAME=VALUE` lines. Apart from enclosing quotes, values are taken literally. */
+/** Parses `NAME=VALUE` lines. Apart from quotes and comments, values are taken literally. */
 export function parseVariables(text: string): Record<string, string> {
   const entries = text.split(/\r?\n/).flatMap((line, index) => {
     if (/^\s*(#|$)/.test(line)) return [];
-    const match = line.trim().match(/^(?:export +)?([\w.-]+) *= *(["']?)(.*)\2$/);
+    const match = line.trim().match(/^(?:export +)?([\w.-]+) *= *(["']?)(.*?)\2(?: +#.*)?$/);
     if (!match) throw new Error(`Line ${index + 1} of the variables is not NAME=VALUE.`);
     return [[match[1], match[3]]];
   });

@@ -169,6 +169,9 @@ pub(crate) async fn deploy(
     };
     let request = prepare(client, &current, settings, edit).await?;
     submit(client, SetGitSourceRequest { sync: Some(choices), ..request }, follow).await?;
+    if !current.suspension.is_empty() {
+        output::note(format!("Resuming the source, which was suspended ({})", current.suspension));
+    }
     follow.wait(client, stack).await
 }
 

@@ -60,14 +60,9 @@ impl FollowArgs {
                 failed_rollout.as_ref().filter(|(number, _)| *number == sync.number);
             // In other states, the log belongs to an earlier sync.
             if !self.quiet && state == sync.state() && rollout_error.is_none() {
-                let is_error = |line: &str| {
-                    !sync.error.is_empty()
-                        && sync.error.lines().any(|one| one == line.trim_start_matches("error: "))
-                };
-                log.lines()
-                    .filter(|line| !is_error(line))
-                    .map(output::plain)
-                    .for_each(output::note);
+                // An attempt's log ends with its error, which is reported with the state.
+                let lines = log.lines().take_while(|line| !line.starts_with("error: "));
+                lines.map(output::plain).for_each(output::note);
             }
             match (state, rollout_error) {
                 (GitSourceState::Deploying, _) if is_new && !self.quiet => {
@@ -170,15 +165,15 @@ pub(super) async fn print_log(client: &Client, stack: String, follow: bool) -> a
 struct Reports {
     request: WatchGitSyncRequest,
     open: Option<Streaming<WatchGitSyncResponse>>,
-    /// The sync number and attempt that `returned` belongs to.
-    attempt: (u64, u32),
+    /// The number of the sync that `returned` belongs to.
+    sync: u64,
     returned: String,
 }
 
 impl Reports {
     fn new(stack: String, follow: bool) -> Self {
         let request = WatchGitSyncRequest { stack, follow };
-        Self { request, open: None, attempt: (0, 0), returned: String::new() }
+        Self { request, open: None, sync: 0, returned: String::new() }
     }
 
     async fn next(&mut self, client: &Client) -> Result<(GitSource, String), Status> {
@@ -206,8 +201,8 @@ impl Reports {
         is_replay: bool,
     ) -> (GitSource, String) {
         let (source, mut log) = (response.source.unwrap_or_default(), response.log);
-        let attempt = source.sync.as_ref().map_or((0, 0), |sync| (sync.number, sync.attempts));
-        if std::mem::replace(&mut self.attempt, attempt) != attempt {
+        let number = source.sync.as_ref().map_or(0, |sync| sync.number);
+        if std::mem::replace(&mut self.sync, number) != number {
             self.returned.clear();
         }
         // A new leader has only the end of a long log.
@@ -225,16 +220,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reconnecting_repeats_the_log_only_for_a_new_attempt() {
+    fn reconnecting_repeats_the_log_only_for_a_new_sync() {
         let mut reports = Reports::new(String::new(), true);
-        for (attempts, log, is_replay, shown) in [
+        for (number, log, is_replay, shown) in [
             (1, "a\n", true, "a\n"),
             (1, "a\nb\n", false, "a\nb\n"),
             (1, "a\na\nb\nc\n", true, "c\n"),
             (1, "b\nc\nd\n", true, "d\n"),
             (2, "a\nd\n", true, "a\nd\n"),
         ] {
-            let sync = Some(GitSync { attempts, ..GitSync::default() });
+            let sync = Some(GitSync { number, ..GitSync::default() });
             let source = Some(GitSource { sync, ..GitSource::default() });
             let response = WatchGitSyncResponse { source, log: log.to_owned() };
             assert_eq!(reports.skip_replay(response, is_replay).1, shown);

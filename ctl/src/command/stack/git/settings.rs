@@ -138,10 +138,11 @@ impl SourceSettings {
     }
 }
 
-/// Points `spec` to `URL[#REF[:DIR]]`, the notation of Docker's Git build contexts.
+/// Points `spec` to `URL[#REF[:DIR]]`, the notation of Docker's Git build contexts. An omitted part
+/// keeps its value, and an empty part selects the default.
 fn relocate(spec: &mut GitSourceSpec, location: &str) -> anyhow::Result<()> {
-    let (url, fragment) = location.split_once('#').unwrap_or((location, ""));
-    let (reference, directory) = fragment.split_once(':').unwrap_or((fragment, ""));
+    let (url, fragment) = location.split_once('#').unwrap_or((location, &spec.reference));
+    let (reference, directory) = fragment.split_once(':').unwrap_or((fragment, &spec.directory));
     let new: GitUrl = url.parse()?;
     if !spec.url.parse::<GitUrl>().is_ok_and(|old| old.has_same_server(&new)) {
         (spec.username, spec.ca_pem, spec.host_keys) = Default::default();
@@ -200,6 +201,15 @@ mod tests {
             relocate(&mut spec, text).unwrap();
             assert_eq!((&*spec.reference, &*spec.directory), (reference, directory));
             assert_eq!(location(&spec), text);
+        }
+    }
+
+    #[test]
+    fn omitted_reference_and_directory_keep_their_values() {
+        let (url, mut spec) = ("https://example.com/shop", GitSourceSpec::default());
+        for (given, stored) in [("#a:b", "#a:b"), ("", "#a:b"), ("#c", "#c:b"), ("#:", "")] {
+            relocate(&mut spec, &format!("{url}{given}")).unwrap();
+            assert_eq!(location(&spec), format!("{url}{stored}"));
         }
     }
 
