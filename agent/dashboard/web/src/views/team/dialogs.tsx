@@ -1,5 +1,6 @@
 import { api } from "@/api/client";
 import { type LoginLink, LoginMethod, type UserAccount } from "@/generated";
+import { cluster } from "@/state/cluster";
 import { user } from "@/state/user";
 import { Button, CopyButton } from "@/ui/Button";
 import { closeDialog, Dialog, FormDialog, type SubmitHandler } from "@/ui/Dialog";
@@ -100,6 +101,9 @@ export function RemoveUserDialog({
 }: {
   account: UserAccount;
 }) {
+  const sources = cluster.gitSources.list.filter(
+    ({ configuredBy }) => configuredBy === `user:${name}`,
+  );
   const remove = async () => {
     await api.users.removeUser({ name });
     return `Removed ${name}`;
@@ -121,6 +125,9 @@ export function RemoveUserDialog({
           They invited {invitedUsers.join(", ")}. Those users stay logged in, but unused links from{" "}
           {name} stop working.
         </p>
+      )}
+      {sources.length > 0 && (
+        <Notice tone="warning">{`They chose the Git repository of ${sources.map(({ stack }) => stack).join(", ")}. Syncing is suspended if they did so as a deployer, and otherwise continues.`}</Notice>
       )}
       {createdTokens.length > 0 && (
         <Notice tone="warning">
