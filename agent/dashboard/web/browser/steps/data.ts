@@ -99,8 +99,8 @@ export const steps: Steps = {
     await ui.row("Stale").waitFor({ state: "detached" });
     await ui.link("notes_data").click();
     await ui.button("Delete").click();
-    await ui.sees("The volume is in use", ui.dialog);
-    await ctl("stack", "stop", "notes");
+    await ui.sees("scale the service to 0", ui.dialog);
+    await ctl("service", "scale", "notes_app=0");
     await ui.sees("It holds the data of notes_app", ui.dialog);
     await ui.field("Type the volume's name to confirm").fill("notes_data");
     await ui.capture("volume-delete");
@@ -109,7 +109,7 @@ export const steps: Steps = {
     await ui.link("notes_data").click();
     await ui.button("Start empty").click();
     await ui.confirm("Start empty");
-    await ctl("stack", "start", "notes");
+    await ctl("service", "scale", "notes_app=1");
     await assert.rejects(content());
   },
 

@@ -165,7 +165,9 @@ function VolumeDetails({ volume }: { volume: ClusterVolume }) {
           <Time value={volume.meta?.createdAt} />
         </Property>
         <Property name="Stale copies on">
-          {volume.staleCopies.map(({ nodeName }) => nodeName).join(", ")}
+          {[...new Set([...volume.staleCopies, ...stale].map(({ nodeName }) => nodeName))].join(
+            ", ",
+          )}
         </Property>
         <Property name="Last backup">
           <Time value={volume.backup?.succeededAt} />

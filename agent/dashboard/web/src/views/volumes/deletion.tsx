@@ -71,8 +71,8 @@ function Consequences({ copy, size }: { copy: Volume; size?: number }) {
   if (usedBy.length > 0) {
     return (
       <Notice tone="bad">
-        The volume is in use by {usedBy.join(", ")}. Stop the services or remove the containers
-        first.
+        The volume is in use by {usedBy.join(", ")}. Stopped containers count too. First remove the
+        container or its service, or scale the service to 0.
       </Notice>
     );
   }
