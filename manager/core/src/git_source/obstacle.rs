@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use shoal_proto::Timestamp;
 use shoal_proto::api::time::{abs_diff, system_time};
-use shoal_proto::v1::{RunState, StackRollout};
+use shoal_proto::v1::{DependencyCondition, RunState, StackRollout};
 
 use crate::orchestrator::{counts, manual_stop};
 use crate::store::{Service, Store};
@@ -40,7 +40,16 @@ pub(super) fn obstacle(store: &Store, name: &str) -> Option<Obstacle> {
     let is_stopped = |one: &Service| manual_stop::is_stopped(store, one);
     let is_stack_stopped = services().any(|one| is_stopped(one))
         && services().all(|one| is_stopped(one) || counts(store, one).desired == 0);
-    is_stack_stopped.then_some(Obstacle::Hold("the stack is stopped"))
+    if is_stack_stopped {
+        return Some(Obstacle::Hold("the stack is stopped"));
+    }
+    // New tasks would wait for the dependency until the rollout times out.
+    let needed = services().filter(|one| !is_stopped(one)).flat_map(|one| &one.spec.depends_on);
+    let needed =
+        needed.filter(|one| one.required && one.condition() != DependencyCondition::Completed);
+    let is_blocked =
+        needed.filter_map(|one| store.service_by_name(&one.service)).any(|one| is_stopped(one));
+    is_blocked.then_some(Obstacle::Hold("a service that others depend on is stopped"))
 }
 
 /// Returns whether a user has just started the stack. A sync would make that command fail.

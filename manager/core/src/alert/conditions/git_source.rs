@@ -40,8 +40,9 @@ impl Scan<'_> {
                     (false, _) => "could not be rolled back",
                 };
                 let text = format!("failed to deploy commit {commit} and {outcome}");
+                let logs = if sync.rollout_number > 0 { "logs" } else { "source logs" };
                 let step =
-                    format!("Find the cause with `ctl stack source logs {name}`, then push a fix.");
+                    format!("Find the cause with `ctl stack {logs} {name}`, then push a fix.");
                 // Viewers read alerts, and an error before the rollout may quote the project.
                 let cause = Cause::withheld(if sync.rollout_number > 0 { &sync.error } else { "" });
                 self.report_failure(SyncFailed, subject(), &text, &cause, &step);

@@ -168,3 +168,15 @@ fn restored_cluster_does_not_deploy_the_newest_commit() {
     });
     assert_eq!(site.poll("second"), Suspended);
 }
+
+#[test]
+fn sync_waits_for_a_stopped_dependency() {
+    let mut spec = app("1");
+    let mut needed =
+        v1::Dependency { service: "app_db".into(), required: true, ..Default::default() };
+    needed.set_condition(v1::DependencyCondition::Started);
+    declared(&mut spec, "web").depends_on.push(needed);
+    let mut site = Site::new().running(&spec);
+    site.set_run_state(&["app_db"], RunState::Stopped);
+    assert_eq!(site.poll("second"), Held);
+}
