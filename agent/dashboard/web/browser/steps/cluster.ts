@@ -47,6 +47,7 @@ async function labelNode(ui: Dashboard) {
   await ui.sees("rack=a=1");
 
   await ui.button("Edit labels").click();
+  await ui.sees("archive_db: node.labels.disk", ui.dialog);
   await ui.field("Labels").fill("disk=ssd");
   await ui.confirm("Save");
   await ui.page.getByText("rack=a=1").waitFor({ state: "detached" });

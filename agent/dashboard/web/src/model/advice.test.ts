@@ -2,8 +2,8 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { parseAdvice } from "./advice";
 
-function markdown(message: string, canOpen = true): string {
-  return parseAdvice(message, () => canOpen)
+function markdown(message: string, withLinks = true): string {
+  return parseAdvice(message, withLinks)
     .map(({ text, code, href }) => (href ? `[${text}](${href})` : (text ?? `\`${code}\``)))
     .join("");
 }
@@ -20,10 +20,10 @@ test("commands become links that fit the sentence", () => {
 });
 
 test("a placeholder leads to the list", () => {
-  assert.equal(markdown("`ctl node promote NODE`"), "[Promote on the Nodes page](/nodes)");
+  assert.equal(markdown("`ctl node promote NODE`"), "[Promote on the node's page](/nodes)");
 });
 
-test("a command stays if no view that the user may open does its work", () => {
+test("a command stays if no view does its work, or if links are off", () => {
   for (const message of ["run `ctl cluster unlock`", "run `ctl stack rollback a --skip-jobs`"])
     assert.equal(markdown(message), message);
   assert.equal(markdown("run `ctl token ls`", false), "run `ctl token ls`");

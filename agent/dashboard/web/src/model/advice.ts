@@ -21,10 +21,16 @@ const page = (title: string, href = `/${title.toLowerCase()}`) => {
 };
 
 /** Returns a part of an object's page, or the list of objects if the command names none. */
-const detail = (list: string, path: (name: string) => string) => {
+const detail = (
+  list: string,
+  path: (name: string) => string,
+  noun = list.slice(0, -1).toLowerCase(),
+) => {
   return (part: string, tab = "") =>
     (name?: string): View =>
-      name ? { label: `the ${part} of ${name}`, href: path(name) + tab } : page(list)();
+      name
+        ? { label: `the ${part} of ${name}`, href: path(name) + tab }
+        : { ...page(list)(), label: `the ${noun}'s ${part}` };
 };
 
 const service = detail("Services", paths.service);
@@ -62,6 +68,7 @@ const COMMANDS: [pattern: string, view: (name?: string) => View, button?: string
   ["stack source resume NAME", stack("Git tab", "/git"), "Resume"],
   ["stack source rm NAME", stack("Git tab", "/git"), "Disconnect"],
   ["stack source update NAME --grant .*", stack("Git tab", "/git"), "Settings"],
+  ["stack source update NAME --(?:var|secret-file).*", stack("Git tab", "/git")],
   ["stack sync NAME(?: --\\S+)?", stack("Git tab", "/git"), "Sync now"],
   ["stack start NAME", stack("page"), "Start"],
   ["stack rollback NAME", stack("page"), "Roll back"],
@@ -85,7 +92,7 @@ const COMMANDS: [pattern: string, view: (name?: string) => View, button?: string
   ["ingress maintenance .*", page("Ingress"), "Maintenance"],
   [
     "ingress check NAME",
-    detail("Ingress", (url) => `/ingress?check=${encodeURIComponent(url)}`)("check"),
+    detail("Ingress", (url) => `/ingress?check=${encodeURIComponent(url)}`, "route")("check"),
   ],
   ["ingress renew.*", page("Ingress"), "Renew"],
   ["volume ls(?: --all-nodes)?", page("Volumes")],
@@ -129,8 +136,8 @@ function leadIn(text: string, isButton: boolean): string {
   return text.replace(/\b([Rr]un|with) $/, (_, word) => `${words[word] ?? word} `);
 }
 
-/** Splits a message into parts. A command stays as it is unless `canOpen` accepts its view. */
-export function parseAdvice(message: string, canOpen: (href: string) => boolean): AdvicePart[] {
+/** Splits a message into parts. Without `withLinks`, all commands stay as they are. */
+export function parseAdvice(message: string, withLinks: boolean): AdvicePart[] {
   const parts: AdvicePart[] = TERMINAL_PHRASES.reduce(
     (text, phrase) => text.replace(phrase, "$1"),
     message,
@@ -139,10 +146,9 @@ export function parseAdvice(message: string, canOpen: (href: string) => boolean)
     .map((text, index) => (index % 2 ? { code: text.slice(1, -1) } : { text }));
   for (const [index, part] of parts.entries()) {
     const { code } = part;
-    const rule = code && RULES.find(({ pattern }) => pattern.test(code));
+    const rule = withLinks && code && RULES.find(({ pattern }) => pattern.test(code));
     if (!rule) continue;
     const { label, href } = rule.view(code.match(rule.pattern)?.[1]);
-    if (!canOpen(href)) continue;
     const before = parts[index - 1]?.text ?? "";
     const text = rule.button ? `${rule.button} on ${label}` : label;
     parts[index - 1] = { text: leadIn(before, Boolean(rule.button)) };

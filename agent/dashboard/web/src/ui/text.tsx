@@ -22,14 +22,11 @@ export function Time({ value, exact }: { value?: Timestamp; exact?: boolean }) {
 
 const ADMIN_PAGES = ["/registries", "/team", "/team/sso", "/tokens"];
 
-function canOpen(href: string): boolean {
-  return Boolean(sessionKey.value) && (isAdmin() || !ADMIN_PAGES.includes(href));
-}
-
 /** A message from the API, with links in place of the commands that a view replaces. */
 export function Message({ text: message }: { text: string }) {
-  return parseAdvice(message, canOpen).map(({ text, code, href }) => {
+  return parseAdvice(message, Boolean(sessionKey.value)).map(({ text, code, href }) => {
     if (!href) return text ?? <code key={code}>{code}</code>;
+    if (ADMIN_PAGES.includes(href) && !isAdmin()) return `${text} (admins only)`;
     return (
       <Link key={code} class="advice" href={href} title={code}>
         {text}

@@ -43,7 +43,8 @@ function details({ attributes }: HistoryEntry): string {
 const COLUMNS: Column<HistoryEntry>[] = [
   {
     title: "Object",
-    cell: ({ name, id }) => <span title={name}>{shortenDigests(name) || shortId(id)}</span>,
+    cell: ({ name, id }) =>
+      name ? <span title={name}>{shortenDigests(name)}</span> : shortId(id) || null,
   },
   {
     title: "Event",

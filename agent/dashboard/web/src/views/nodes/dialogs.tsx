@@ -5,7 +5,8 @@ import { useQuery } from "@/api/hooks";
 import { ErrorReason, type Node, NodeAvailability, NodeRole } from "@/generated";
 import { plural } from "@/model/format";
 import { nameOf } from "@/model/objects";
-import { cluster } from "@/state/cluster";
+import { cluster, tasksOfNode } from "@/state/cluster";
+import { isCurrent } from "@/state/status";
 import { FormDialog, type SubmitHandler } from "@/ui/Dialog";
 import { Checkbox, TextField } from "@/ui/fields";
 import { Notice } from "@/ui/states";
@@ -31,6 +32,18 @@ function parseLabel(line: string): [string, string] {
 export function LabelsDialog({ node }: { node: Node }) {
   const before = node.spec?.labels ?? {};
   const lines = Object.entries(before).map((label) => label.join("="));
+  const present = new Set(
+    tasksOfNode(node.id)
+      .filter(isCurrent)
+      .map(({ serviceId }) => serviceId),
+  );
+  const dependents = cluster.services.list
+    .filter(({ id }) => present.has(id))
+    .flatMap(({ spec }) =>
+      (spec?.task?.placement?.constraints ?? [])
+        .filter((rule) => rule.includes("node.labels."))
+        .map((rule) => `${spec?.name}: ${rule}`),
+    );
   // Sends only the changes, so that another user's concurrent edit survives.
   const save: SubmitHandler = async (field) => {
     const edited = field("labels").match(/\S.*/g) ?? [];
@@ -55,6 +68,11 @@ export function LabelsDialog({ node }: { node: Node }) {
         Constraints such as <code>node.labels.disk==ssd</code> select nodes by label. Tasks whose
         constraints the node no longer meets are stopped here.
       </p>
+      {dependents.length > 0 && (
+        <Notice tone="warning" title="These services on the node depend on its labels">
+          {dependents.join("\n")}
+        </Notice>
+      )}
     </FormDialog>
   );
 }

@@ -130,6 +130,11 @@ export function RemoveDialog(props: { node: Node }) {
         This revokes the node's certificate and reschedules its tasks. Its logs can no longer be
         read. The data stays on the host's disk.
       </p>
+      {node.edge && !otherActiveNodes(node.id).some(({ edge }) => edge) && (
+        <Notice tone="bad">
+          No other edge node is active, so routes and published ports go offline.
+        </Notice>
+      )}
       {isUp && (
         <Notice tone={isManager ? "bad" : "warning"} title="The node is still running">
           {isManager
