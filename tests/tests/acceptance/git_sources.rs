@@ -142,8 +142,10 @@ fn neither_a_commit_nor_a_deployer_gains_permissions() {
     expect(0, "stack history shop", "git:shop");
     deployer(1, "stack source update shop --var A=1", "needs the grant host");
     push(&repository, "image: busybox", "");
-    deployer(0, "stack sync shop", "revision 2");
+    deployer(1, "stack sync shop", "needs the grant host");
     deployer(0, &format!("{deploy} shop2"), "revision 1");
+    expect(0, "stack source update shop2 --grant port=8080", "");
+    deployer(0, "stack sync shop2", "revision 1");
     expect(0, "token revoke ci", "");
     expect(1, "stack sync shop2", "token:ci set the URL");
     expect(0, "stack sync shop", "revision 2");
