@@ -42,7 +42,7 @@ const SETTINGS: [&str; 7] = [
     "pack.threads=1",
 ];
 
-/// What a command may use.
+/// The kind of a command, which determines its limits.
 #[derive(Clone, Copy)]
 pub(super) enum Limits<'a> {
     /// The command is short and writes no files.

@@ -22,7 +22,7 @@ pub enum FetchError {
     /// A command has exceeded a limit.
     #[error("the repository is too large: it needs more than {} of {resource}", ByteSize(*.max_bytes))]
     TooLarge {
-        /// What is limited, such as "memory".
+        /// The limited resource, such as "memory".
         resource: &'static str,
         /// The limit.
         max_bytes: u64,

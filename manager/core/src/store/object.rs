@@ -175,7 +175,7 @@ pub struct Service {
     pub image_limits: Vec<shoal_proto::v1::ImageLimit>,
     /// The platforms of the images in the service's revisions, as far as they were looked up.
     pub image_platforms: Vec<shoal_proto::v1::ImagePlatforms>,
-    /// What is known about other images under the tag that the service follows.
+    /// The results of checks for other images under the tag that the service follows.
     pub image_update: Box<shoal_proto::v1::ImageUpdateStatus>,
 }
 
