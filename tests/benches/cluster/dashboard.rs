@@ -19,12 +19,14 @@ use tonic::transport::{Channel, Endpoint};
 /// Default number of workers. `SHOAL_BENCH_NODES` overrides it, in multiples of ten.
 const NODES: usize = 500;
 const TASKS_PER_NODE: usize = 20;
+/// Default number of log lines. `SHOAL_BENCH_LOG_LINES` overrides it.
 const LOG_LINES: &str = "1000000";
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(crate) fn measure() {
     let Some(lab) = BrowserLab::start(0) else { return };
-    lab.run("benchmark.ts", &["logs", LOG_LINES]);
+    let lines = std::env::var("SHOAL_BENCH_LOG_LINES");
+    lab.run("benchmark.ts", &["logs", lines.as_deref().unwrap_or(LOG_LINES)]);
 
     let nodes = std::env::var("SHOAL_BENCH_NODES").map_or(NODES, |text| text.parse().unwrap());
     let manager = &lab.cluster.managers[0];
