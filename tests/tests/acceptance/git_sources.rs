@@ -151,10 +151,13 @@ fn neither_a_commit_nor_a_deployer_gains_permissions() {
     expect(0, "stack sync shop", "revision 2");
 
     let deployer = user(52, "dev", &["--role", "deployer", "--stack", "shop"]);
+    deployer(1, "service rm shop_web", "needs the grant host");
+    expect(0, "stack source update shop --grant-rm host", "");
     deployer(0, "tag busybox shop-own", "");
     deployer(0, "service update shop_web --image shop-own", "");
     deployer(0, "stack source suspend shop", "");
     push(&repository, "image: shop-own, privileged: true", "");
+    expect(0, "stack source update shop --detach --grant host", "");
     deployer(1, "stack source resume shop", "needs the grant host");
     expect(2, "stack source resume shop", "keeps the image that token:dev deployed");
 }

@@ -26,8 +26,10 @@ impl Policy<'_> {
         for key in changes.as_slice().iter().filter_map(Change::changed) {
             let old = self.store.object(key);
             old.iter().try_for_each(|old| self.check_owner(old))?;
+            old.iter().try_for_each(|old| self.check_source_of(old))?;
             let Some(new) = self.pending.get(&key) else { continue };
             self.check_owner(new)?;
+            self.check_source_of(new)?;
             match new {
                 Object::Stack(stack) => self.check_stack_write(stack)?,
                 Object::Service(service) => self.check_service_write(service)?,

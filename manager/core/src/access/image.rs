@@ -43,10 +43,12 @@ impl Policy<'_> {
             );
             return self.require_grant(GrantKind::Image, &repository, &subject);
         }
-        if path.is_some_and(|path| self.namespace(&path, &STACK_SEPARATORS).is_some())
+        if let Some(stack) =
+            path.as_deref().and_then(|path| self.namespace(path, &STACK_SEPARATORS))
             && !self.store.services().any(is_affected)
         {
-            return Ok(());
+            let granted = self.require_grant(GrantKind::Image, &repository, "");
+            return granted.or_else(|_| self.require_source_access(stack));
         }
         let subject = format!(
             "the image name {repository}, which is not STACK or STACK-* or is used outside your \

@@ -194,6 +194,7 @@ impl Policy<'_> {
             .or_else(|error| lookup::task(self.store, name).map_err(|_| error))?;
         let service = self.require_task(task)?;
         if enters {
+            self.require_source_access_by_id(service.stack)?;
             let checked = self.check_task(service, &task.spec);
             checked.map_err(|denied| denied.within("entering a task of", &service.spec.name))?;
         }

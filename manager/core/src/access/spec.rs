@@ -59,6 +59,7 @@ impl Policy<'_> {
             let subject = format!("sharing with service {name}, which does not exist,");
             let service = self.service_by_name(&name).ok_or(Denied::Admin { subject })?;
             self.require_owner(service.stack, "service", &name)?;
+            self.require_source_access_by_id(service.stack)?;
             let revisions = self.store.revisions(service.id).flat_map(|one| &one.spec.task);
             let tasks = self.store.service_tasks(service.id).filter(|task| task.holds_resources());
             let mut specs: Vec<&TaskSpec> = tasks.map(|task| &*task.spec).collect();

@@ -236,12 +236,14 @@ impl Policy<'_> {
                 if !self.manages(&stack.spec.name) {
                     return Err(foreign);
                 }
+                self.require_source_access(&stack.spec.name)?;
                 self.check_volume_options(volume.options.as_ref())?;
                 is_declared |= volume.name == name;
             }
         }
-        if !is_declared && self.namespace(prefix, &['_']).is_none() {
-            return Err(foreign);
+        if !is_declared {
+            let Some(stack) = self.namespace(prefix, &['_']) else { return Err(foreign) };
+            self.require_source_access(stack)?;
         }
         for node in self.store.nodes() {
             let copies = node.description.volumes.range(prefix.to_owned()..);

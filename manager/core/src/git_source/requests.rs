@@ -87,15 +87,6 @@ pub fn request_sync(
     if !reason.is_empty() && !request.resume {
         return Err(SourceError::Suspended { stack: request.stack.clone(), reason });
     }
-    if let Some(access) = caller.access {
-        // A sync recreates a removed service, with files that the deployer has planted meanwhile.
-        let mut grants = source.status.grants.clone();
-        grants.retain(|grant| {
-            !["port=", "domain=", "quota-"].iter().any(|kind| grant.starts_with(kind))
-        });
-        let subject = "syncing a Git source that has more permissions than you";
-        Policy::new(store, access).require_all(&grants, subject)?;
-    }
     resume(store, &mut source, caller)?;
     next_generation(&mut source, request.choices.as_ref(), context)?;
     changes.update(context, source);

@@ -116,3 +116,32 @@ fn source_of_an_expired_deployer_deploys_nothing_until_it_is_resumed() {
     site.request_sync(true).unwrap();
     assert_eq!(site.poll("first"), Building);
 }
+
+#[test]
+fn deployer_cannot_write_to_a_stack_whose_source_has_more_access() {
+    use prost::Message as _;
+    for (of_source, own, is_allowed) in
+        [("host", "port=80", false), ("host", "host", true), ("domain=*", "port=80", true)]
+    {
+        let (mut site, own) = (Site::new().running(&app("1")), access(&[own]));
+        let add_grants = vec![of_source.to_owned()];
+        site.set(ADMIN, &SetGitSourceRequest { add_grants, ..with_url(URL) }).unwrap();
+        let task = site.cluster.store.tasks().next().unwrap().id.to_string();
+        for (method, name) in [
+            ("CopyFromContainer", task.as_str()),
+            ("RemoveVolume", "app_data"),
+            ("PushImage", "app-base"),
+        ] {
+            // Each of these requests has its target in field 1.
+            let mut message = name.to_owned().encode_to_vec();
+            let policy = crate::access::Policy::new(&site.cluster.store, &own);
+            let checked = policy.authorize_request(method, false, &mut message);
+            assert_eq!(checked.is_ok(), is_allowed, "{method}: {checked:?}");
+        }
+        let removed = site.call(|store, context, changes| {
+            deploy::remove_service(store.service_by_name("app_web").unwrap(), context, changes);
+            Ok(crate::access::Policy::new(store, &own).authorize_changes(changes)?)
+        });
+        assert_eq!(removed.is_ok(), is_allowed, "{removed:?}");
+    }
+}
