@@ -70,8 +70,14 @@ pub fn begin(
     };
     let mut changes = Changes::default();
     disconnect_former_nodes(store, &recovery, &mut changes);
-    for service in store.services().filter(|one| is_cloned(store, one) && recovery.is_isolated()) {
-        changes.update(context, with_state(store, service, RunState::Stopped, context));
+    for service in store.services() {
+        if is_cloned(store, service) && recovery.is_isolated() {
+            changes.update(context, with_state(store, service, RunState::Stopped, context));
+        } else if crate::image_policy::of(service).is_some() {
+            let mut restored = Service::clone(service);
+            crate::image_policy::reject_latest(&mut restored, context);
+            changes.update(context, restored);
+        }
     }
     // The newest commit may be the reason for the restore.
     for source in store.git_sources().filter(|source| !source.is_suspended()) {

@@ -30,6 +30,22 @@ fn restored_service_skips_the_present_image_of_its_tag() {
 }
 
 #[test]
+fn restored_cluster_skips_the_present_image_of_each_tag() {
+    let mut site = Site::following(&auto());
+    site.cluster.store = site.cluster.with(|store, context| {
+        let mut store = store.clone();
+        let resume = |state: &mut shoal_proto::v1::ClusterState| state.recovery = None;
+        crate::recovery::begin(&mut store, Default::default(), resume, context).unwrap();
+        store
+    });
+    site.poll(&resolved("b", &[]));
+    assert_eq!(site.listed().0, ImageUpdateState::Rejected);
+    assert_eq!(site.web().image(), "app:1@a");
+    site.poll(&resolved("c", &[]));
+    assert_ne!(site.listed().0, ImageUpdateState::Rejected);
+}
+
+#[test]
 fn image_that_cannot_be_pulled_gets_one_more_attempt() {
     let mut site = Site { unavailable: "app:1@b", ..Site::following(&auto()) };
     for (minutes, revision) in [(0, 3), (30, 3), (31, 5), (600, 5)] {
