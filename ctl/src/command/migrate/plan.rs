@@ -3,6 +3,7 @@
 mod drift;
 mod external_networks;
 mod neighbors;
+mod panel;
 mod privileges;
 mod services;
 mod storage;
@@ -116,6 +117,7 @@ impl Plan {
         services::adjust(facts, stack, &mut plan);
         external_networks::select(facts, stack, &mut plan);
         neighbors::check(facts, stack, &mut plan);
+        panel::check(facts, stack, &mut plan);
         plan
     }
 

@@ -68,7 +68,7 @@ fn describe(container: &Container) -> String {
 }
 
 /// Returns the host path of a mount, or the name of a volume that has none.
-fn location<'a>(facts: &'a Facts, mount: &DockerMount<'a>) -> &'a str {
+pub(super) fn location<'a>(facts: &'a Facts, mount: &DockerMount<'a>) -> &'a str {
     let Some(volume) = items(&facts.volumes).find(|one| one["Name"] == mount.source) else {
         return mount.source;
     };

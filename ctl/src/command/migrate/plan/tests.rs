@@ -91,6 +91,45 @@ fn proxy_on_an_ingress_port_is_a_risk_for_routes() {
 }
 
 #[test]
+fn route_without_the_access_control_of_the_proxy_is_a_risk() {
+    let router = "traefik.http.routers.shop.middlewares";
+    let routed = |more| {
+        DB.replace("app", &format!("app, x-shoal-ingress: {{host: a.test, port: 80{more}}}"))
+    };
+    for (key, value, is_risk) in [
+        (router, "gzip, staff@docker", true),
+        (router, "sso@file", true),
+        ("caddy_0.1_basic_auth.admin", "hash", true),
+        (router, "gzip,redirect-to-https@file", false),
+        ("caddy_0.encode", "gzip", false),
+    ] {
+        let mut facts = Facts { others: vec![container("proxy", 1, true)], ..database() };
+        facts.others[0].0["Config"]["Labels"] = json!({
+            "traefik.http.middlewares.gzip.compress": "true",
+            "traefik.http.middlewares.staff.ipAllowList.sourceRange": "192.0.2.0/24",
+        });
+        facts.own[0].0["Config"]["Labels"][key] = json!(value);
+        let risks = |text: &str| planned(&facts, text).0.risks.concat();
+        assert_eq!(risks(&routed("")).contains("db would be public"), is_risk, "{key}={value}");
+        assert_eq!(risks(&routed(", allow: [192.0.2.0/24]")) + &risks(DB), "");
+    }
+}
+
+#[test]
+fn data_in_the_directory_of_a_panel_is_a_risk() {
+    let risks = |path: &str| {
+        let mut facts = facts(vec![container("db", 1, true)]);
+        facts.own[0].0["Mounts"] =
+            json!([{ "Type": "bind", "Source": path, "Destination": "/data", "RW": true }]);
+        let text = format!("services: {{db: {{image: app, volumes: ['{path}:/data']}}}}");
+        planned(&facts, &text).0.risks
+    };
+    assert_has(&risks("/data/coolify/services/a1/data"), "which Coolify deletes");
+    assert_has(&risks("/etc/dokploy/compose/shop/files"), "which Dokploy deletes");
+    assert!(risks("/data/coolify-old/data").is_empty());
+}
+
+#[test]
 fn external_overlay_network_is_created_with_its_encryption() {
     let networks = json!([{ "Name": "edge", "Driver": "overlay", "Options": { "encrypted": "" } }]);
     let text = format!("{DB}networks: {{default: {{name: edge, external: true}}}}");
