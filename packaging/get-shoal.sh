@@ -79,15 +79,21 @@ check_format() {
 has_firewall_tool() { has iptables || nft --version 2>/dev/null | grep -Evq ' v(0\.|1\.0\.[01] )'; }
 
 # install_from_distribution PACKAGE [SECONDS]: installs a package with apt, dnf or zypper. Returns 124
-# if the package lists take longer than SECONDS, because apt waits for minutes behind a firewall.
+# if the mirrors do not respond within SECONDS, because apt waits for minutes behind a firewall.
 install_from_distribution() {
     if has apt-get; then
-        # One unreachable repository must not prevent an installation from the others.
-        [ -n "${has_package_lists:-}" ] || timeout --foreground "${2:-0}" apt-get update -q -o Acquire::Retries=0 ||
-            [ $? != 124 ] || return 124
-        has_package_lists=1
-        DEBIAN_FRONTEND=noninteractive apt-get install -y -q -o DPkg::Lock::Timeout=120 -o Acquire::Retries=0 \
-            --no-remove --no-install-recommends "$1"
+        if [ -z "${update_status:-}" ]; then
+            update_status=0
+            timeout --foreground "${2:-0}" apt-get update -q -o Acquire::Retries=0 -o APT::Update::Error-Mode=any ||
+                update_status=$?
+        fi
+        [ $update_status != 124 ] || return 124
+        apt_options='-y -q -o DPkg::Lock::Timeout=120 -o Acquire::Retries=0 --no-remove --no-install-recommends'
+        # One unreachable repository must not prevent an installation from the others. Only the
+        # download has a time limit, because an interrupted dpkg needs a manual repair.
+        [ $update_status = 0 ] ||
+            timeout --foreground "${2:-0}" apt-get install $apt_options --download-only "$1" || return 124
+        DEBIAN_FRONTEND=noninteractive apt-get install $apt_options "$1"
     elif has dnf; then dnf install -y -q "$1"
     else has zypper && zypper --non-interactive --quiet install "$1"
     fi

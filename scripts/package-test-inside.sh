@@ -111,7 +111,12 @@ nft 'add table ip test; add chain ip test out { type filter hook output priority
 add 1 "cannot reach a manager"
 nft delete table ip test
 [ ! -e /etc/shoal ] || fail "a failed check has changed the host"
+# A firewall that drops packets keeps this host from the package mirrors.
+echo "nameserver 192.0.2.2" >/etc/resolv.conf
+nsenter -t "$other" -n nft 'add table ip test; add chain ip test in { type filter hook input priority 0; }; add rule ip test in th dport 53 drop'
 add 1 "the agent did not start" --package new.deb --name first
+grep -q "mirrors do not respond" log && ! grep -q "installing git" log || fail "did not give up on the mirrors: $(cat log)"
+nsenter -t "$other" -n nft delete table ip test
 [ "$(systemctl is-enabled shoal)" = disabled ] || fail "the agent is enabled although it has not joined"
 dpkg -r shoal >log 2>&1 || fail "$(cat log)"
 add 0 "second is ready as a manager" --name second --role manager
