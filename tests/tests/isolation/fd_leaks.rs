@@ -178,17 +178,22 @@ fn container_cannot_overwrite_runtime_binary() {
         "the command should have CHECKPOINT_RESTORE"
     );
 
-    // Removing the binary's execute permission would prevent all future containers from starting.
+    // Removing the binary's execute permission would prevent the next fork server from starting.
+    let binary = format!("/proc/{}/exe", init.trim());
+    let permissions = || fs::metadata(&binary).unwrap().permissions();
+    let original = permissions();
     for (what, command) in [
         ("mode", &["chmod", "0", "/proc/1/exe"][..]),
         ("ACL", &["attacker", "close", "/proc/1/exe"]),
     ] {
         lab.run(&["--init"], command);
-        // Start more containers than there are standby shims.
-        let stopped = (0..3).map(|_| lab.run(&[], &["true"])).find(|output| output.code != 0);
+        let changed = Some(permissions()).filter(|current| *current != original);
+        if changed.is_some() {
+            fs::set_permissions(&binary, original.clone()).unwrap();
+        }
         lab.record(
             &format!("change of the runtime binary's {what} via init"),
-            stopped.map(|output| output.stderr),
+            changed.map(|current| format!("{current:?}")),
         );
     }
     lab.assert_outcomes();
