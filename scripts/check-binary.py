@@ -17,7 +17,7 @@ LC_LOAD_DYLIB, LC_CODE_SIGNATURE, LC_BUILD_VERSION = 0xC, 0x1D, 0x32
 
 
 def elf_problems(path, is_arm, glibc_minor):
-    text = subprocess.run(["readelf", "-hldVW", path], check=True, text=True, stdout=subprocess.PIPE).stdout
+    text = subprocess.run(["readelf", "-hldSVW", path], check=True, text=True, stdout=subprocess.PIPE).stdout
     if ("AArch64" if is_arm else "X86-64") not in text:
         yield "is for another architecture"
     for library in re.findall(r"\(NEEDED\).*\[(.*)\]", text):
@@ -25,6 +25,8 @@ def elf_problems(path, is_arm, glibc_minor):
             yield f"needs {library}"
     if not glibc_minor and " INTERP " in text:
         yield "is not static"
+    if " SYMTAB " in text:
+        yield "is not stripped"
     newest = max(map(int, re.findall(r"GLIBC_2\.(\d+)", text)), default=0)
     if newest > glibc_minor:
         yield f"needs glibc 2.{newest}"
