@@ -13,7 +13,8 @@ services:
       start_interval: 500ms
     deploy:
       update_config: {order: start-first, monitor: 1s}
-    x-shoal-ingress: soak.lan:8000
+    # Held requests would hide a moment without a healthy task.
+    x-shoal-ingress: {host: soak.lan, port: 8000, hold_timeout: 0s}
   db:
     image: postgres
     user: postgres
