@@ -17,6 +17,12 @@ fn random_faults_lose_no_write_and_heal_2() {
     run_seeds(random::run, &RANDOM_SEEDS, 1);
 }
 
+/// With this seed, the cluster is restored after only the standby has grown.
+#[test]
+fn interrupted_growth_is_completed_after_a_restore() {
+    random::run(578);
+}
+
 #[test]
 fn single_fault_pauses_writes_for_at_most_30_seconds() {
     run_seeds(availability::single_faults, &SCENARIO_SEEDS, 0);

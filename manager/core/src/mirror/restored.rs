@@ -53,8 +53,10 @@ pub(super) fn recover(
         (mirror.restored, mirror.forced) = (false, false);
         mirror.primary_attachment_id.clear();
         mirror.next_standby_id.clear();
-        mirror.size_bytes =
-            mirror.size_bytes.max(pair.primary.last.map_or(0, |one| one.size_bytes));
+        // Either copy may have grown first, and DRBD refuses a connection that would shrink a copy.
+        let reports = [pair.primary.last, pair.standby.last.filter(|_| is_mutual)];
+        let sizes = reports.into_iter().flatten().map(|report| report.size_bytes);
+        mirror.size_bytes = sizes.fold(mirror.size_bytes, u64::max);
     });
     let mirror = new.mirror.as_ref()?;
     if new.mirror_bytes > 0 {
