@@ -91,8 +91,11 @@ install_from_distribution() {
         apt_options='-y -q -o DPkg::Lock::Timeout=120 -o Acquire::Retries=0 --no-remove --no-install-recommends'
         # One unreachable repository must not prevent an installation from the others. Only the
         # download has a time limit, because an interrupted dpkg needs a manual repair.
-        [ $update_status = 0 ] ||
+        if [ $update_status != 0 ]; then
+            # A package that the distribution lacks says nothing about the mirrors.
+            apt-get install $apt_options --simulate "$1" >/dev/null || return
             timeout --foreground "${2:-0}" apt-get install $apt_options --download-only "$1" || return 124
+        fi
         DEBIAN_FRONTEND=noninteractive apt-get install $apt_options "$1"
     elif has dnf; then dnf install -y -q "$1"
     else has zypper && zypper --non-interactive --quiet install "$1"

@@ -117,8 +117,9 @@ fn two_commands_create_three_managers_with_the_optional_tools() {
     let Some(lab) = SystemLab::new() else { return };
     let hosts = [1, 2, 3].map(|number| lab.boot(number));
     for host in &hosts {
-        // This distribution offers only restic.
-        let apt = "#!/bin/sh\ncase $* in *restic) mv /srv/restic /usr/bin ;; *) exit 100 ;; esac\n";
+        // This distribution offers only restic, and one of its repositories is broken.
+        let apt = "#!/bin/sh\ncase $* in *--simulate?restic | *--download-only?restic) ;; \
+                   *restic) mv /srv/restic /usr/bin ;; *) exit 100 ;; esac\n";
         host.write("/usr/bin/apt-get", apt);
         host.sh("chmod +x /usr/bin/apt-get; mv /usr/bin/restic /srv; rm -f /usr/bin/git");
         host.sh("systemctl start ssh");
