@@ -1,6 +1,5 @@
 //! Real outages raise their alerts within two minutes, and a backup that stops a service raises none.
 
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use shoal_tests::{Agent, Output, images_missing, serial_guard, skip, until};
@@ -87,17 +86,16 @@ fn backup_that_stops_a_service_raises_no_alert() {
     let repository = agent.dir().join("backups");
     std::fs::create_dir(&repository).unwrap();
     backups::deploy(&agent, repository.to_str().unwrap(), "stop: true");
+    // The service ignores SIGTERM, so the backup interrupts it for the whole grace period.
+    backups::ctl(&agent, 0, "service update --stop-grace-period 45s app_db");
+    let status = || agent.ctl(&["status"]).stdout;
+    until("the service is healthy", status, |status| status.contains("1/1 healthy"));
     std::thread::scope(|scope| {
         scope.spawn(|| backups::ctl(&agent, 0, "volume backup app_data"));
-        until("the service is stopped", || agent.running("app"), Vec::is_empty);
-        let restic = backups::helper_of(&agent, "--host=");
-        let signal =
-            |name| Command::new("kill").arg(name).arg(restic.file_name().unwrap()).status();
-        assert!(signal("-STOP").unwrap().success());
+        until("the service is stopping", status, |status| status.contains("0/1 healthy"));
         // Exceed the grace period of a task that has no node.
         std::thread::sleep(Duration::from_secs(25));
-        let status = agent.ctl(&["status"]).stdout;
-        signal("-CONT").unwrap();
-        assert!(status.contains("0/1 healthy") && !status.contains("app_"), "{status}");
+        let status = status();
+        assert!(status.contains("0/1 healthy") && status.contains("Alerts:    none"), "{status}");
     });
 }
