@@ -77,6 +77,34 @@ fn paused_service_resumes_if_the_agent_hangs_or_dies() {
 
 #[test]
 #[ignore = "make acceptance"]
+fn commands_wait_for_the_pause_of_a_backup() {
+    let _turn = serial_guard();
+    if skip() {
+        return;
+    }
+    let (agent, repository) = start();
+    deploy(&agent, &repository, "max_pause: 5m");
+    in_volume(&agent, "seq 10000 | xargs touch");
+    let id = agent.must(&["ps", "-q"]).trim().to_owned();
+    let during_pause = |command: &str| {
+        scope(|scope| {
+            let backup = scope.spawn(|| agent.must(&BACKUP));
+            while !is_paused(&agent) {
+                assert!(!backup.is_finished(), "the backup did not pause the service");
+                sleep(Duration::from_millis(2));
+            }
+            ctl(&agent, 0, command).stdout
+        })
+    };
+    assert_eq!(during_pause("exec app_db echo done"), "done\n");
+    assert_eq!(during_pause("ps -q --filter status=running").trim(), id);
+    during_pause(&format!("pause {id}"));
+    assert!(is_paused(&agent), "the backup has ended the user's pause");
+    assert!(ctl(&agent, 1, &format!("exec {id} true")).stderr.contains("paused"));
+}
+
+#[test]
+#[ignore = "make acceptance"]
 fn backup_is_live_and_inconsistent_if_the_pause_or_the_copy_does_not_fit() {
     let _turn = serial_guard();
     if skip() {

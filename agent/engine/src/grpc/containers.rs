@@ -191,7 +191,7 @@ impl Containers for ContainersApi {
         &self,
         request: Request<v1::CreateExecRequest>,
     ) -> Reply<v1::CreateExecResponse> {
-        reply(self.ops.create_exec(request.into_inner()))
+        reply(self.ops.create_exec(request.into_inner()).await)
     }
 
     type StartExecStream = ResponseStream<v1::StartExecResponse>;

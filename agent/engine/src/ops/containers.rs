@@ -86,7 +86,10 @@ impl ContainerOps {
     }
 
     async fn set_paused(&self, name: &str, paused: bool) -> Result<ContainerResponse, OpError> {
-        match self.target(name)? {
+        let target = self.target(name)?;
+        // A backup would undo this pause when it ends its own.
+        crate::volume_steps::stays_paused(&self.node().runtime, target.id()).await;
+        match target {
             Target::Standalone(container) => {
                 self.standalone.pause(&container, paused).await?;
                 self.persist_and_reply(&container).await

@@ -33,6 +33,24 @@ const TURN_TIMEOUT: Duration = Duration::from_secs(600);
 /// Held during a pause, so that no capture resumes a container that another needs paused.
 static TURN: Mutex<()> = Mutex::new(());
 
+/// Returns whether a capture on this node may have paused containers at present.
+pub(crate) fn is_pausing() -> bool {
+    TURN.is_locked()
+}
+
+/// Waits until no capture keeps the container paused, and returns whether it is still paused.
+/// Clients cannot foresee a backup, so their commands wait for its pause instead of failing.
+pub(crate) async fn stays_paused(runtime: &shoal_runtime::Runtime, id: &str) -> bool {
+    loop {
+        let was_pausing = is_pausing();
+        let is_paused = runtime.is_paused(id);
+        if !is_paused || !(was_pausing || is_pausing()) {
+            return is_paused;
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
 /// Why volumes cannot be copied as of one instant.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CaptureError {

@@ -12,6 +12,7 @@ use shoal_runtime::{Runtime, mount_points};
 use super::Target;
 use crate::node::Node;
 use crate::ops::OpError;
+use crate::volume_steps::stays_paused;
 use crate::{Caller, container, task};
 
 /// Per-task commit locks. Without them, one commit could unpause the container while another is
@@ -80,7 +81,7 @@ pub(super) async fn commit(
     };
     let id = target.id();
     let is_up = container::may_run(&node.runtime, id).await;
-    let guard = match is_up && !request.no_pause && !node.runtime.is_paused(id) {
+    let guard = match is_up && !request.no_pause && !stays_paused(&node.runtime, id).await {
         true => Some(PauseGuard::new(&node.runtime, id).await?),
         false => None,
     };

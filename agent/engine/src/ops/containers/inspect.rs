@@ -8,7 +8,7 @@ use shoal_image::Image;
 use shoal_proto::v1::{
     ContainerConfig, ContainerMountInfo, ContainerNetworkInfo, ContainerRecord, ContainerSpec,
     ContainerStateInfo, ContainerStatus, ContainerSummary, InspectContainerResponse, InterfaceSpec,
-    MountType, PortSpec, Task, TaskState,
+    ManualState, MountType, PortSpec, Task, TaskState,
 };
 
 use crate::directory_size;
@@ -219,7 +219,13 @@ fn task_summary(node: &Node, task: &Task) -> Option<ContainerSummary> {
     }
     let spec = task.spec().container().clone();
     let runs = status.pid != 0;
-    let paused = runs && node.runtime.is_paused(&task.id);
+    // Clients skip or refuse paused containers, so the brief pause of a backup is not shown.
+    let is_backup = || {
+        crate::volume_steps::is_pausing()
+            && status.manual_state() != ManualState::Paused
+            && !node.runtime.is_fenced(&task.id)
+    };
+    let paused = runs && !is_backup() && node.runtime.is_paused(&task.id);
     let container_status = match (runs, paused) {
         (true, true) => ContainerStatus::Paused,
         (true, false) => ContainerStatus::Running,

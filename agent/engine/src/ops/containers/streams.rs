@@ -23,6 +23,7 @@ use crate::container::dns_clients;
 use crate::node::Node;
 use crate::ops::{OpError, OpStream};
 use crate::standalone::{StandaloneContainer, StandaloneContainers};
+use crate::volume_steps::stays_paused;
 
 /// Polling interval when following a log.
 const LOG_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -251,11 +252,15 @@ async fn attach_awaiting_start(
     })
 }
 
-pub(super) fn check_exec(node: &Node, target: &Target, exec: &ExecHeader) -> Result<(), OpError> {
+pub(super) async fn check_exec(
+    node: &Node,
+    target: &Target,
+    exec: &ExecHeader,
+) -> Result<(), OpError> {
     if exec.command.is_empty() {
         return Err(OpError::Invalid("no command to execute".to_owned()));
     }
-    if node.runtime.is_paused(target.id()) {
+    if stays_paused(&node.runtime, target.id()).await {
         return Err(match node.runtime.is_fenced(target.id()) {
             true => shoal_runtime::RuntimeError::Fenced.into(),
             false => OpError::Paused,
@@ -298,7 +303,7 @@ pub(super) async fn exec(
         return Err(OpError::Invalid("the first exec message must be a header".to_owned()));
     };
     let target = api.target(&header.container)?;
-    check_exec(api.node(), &target, &header)?;
+    check_exec(api.node(), &target, &header).await?;
     let words = header.command.join(" ");
     let started = spawn_exec(api.node(), target.id(), header.clone()).await;
     let (process, reader, writer) = match started {
