@@ -26,14 +26,19 @@ def run(*command, check=True, timeout=300, **options):
     return done.stdout
 
 
-def until(what, observe, holds=bool, timeout=180, interval=0.5):
-    """Polls until an observation satisfies `holds`, and returns it."""
-    deadline = time.monotonic() + timeout
+def until(what, observe, holds=bool, timeout=180, interval=0.5, progress=lambda seen: 0):
+    """Polls until an observation satisfies `holds`, and returns it.
+
+    The timeout starts again whenever `progress` reaches a new maximum.
+    """
+    deadline, furthest = time.monotonic() + timeout, 0
     while True:
         try:
             seen = observe()
             if holds(seen):
                 return seen
+            if progress(seen) > furthest:
+                deadline, furthest = time.monotonic() + timeout, progress(seen)
         except (Failure, OSError) as error:
             seen = error
         if time.monotonic() > deadline:

@@ -72,7 +72,12 @@ class Stack:
             return records and all(protection(one) == wanted and (not on or one["nodeName"] == on.name)
                                    for one in records)
 
-        return until(f"{self.name} is {wanted} on {on or 'any node'}", self.records, holds, timeout, 1)
+        # A resync yields to the writers, so its duration depends on the speed of the emulation.
+        def synced(records):
+            return sum(100 if protection(one) == wanted else one.get("mirrorStatus", {}).get("resyncPercent", 0)
+                       for one in records)
+
+        return until(f"{self.name} is {wanted} on {on or 'any node'}", self.records, holds, timeout, 1, synced)
 
     def roles(self):
         """Returns the primary and the standby of the first volume."""
