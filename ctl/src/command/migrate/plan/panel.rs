@@ -14,8 +14,18 @@ const PANEL_DIRECTORIES: [(&str, &str); 2] =
     [("Dokploy", "/etc/dokploy"), ("Coolify", "/data/coolify")];
 
 /// The types of Traefik middlewares and Caddy directives that can deny access, without underscores.
-const ACCESS_CONTROLS: [&str; 7] =
-    ["basicauth", "digestauth", "forwardauth", "ipallowlist", "ipwhitelist", "chain", "plugin"];
+const ACCESS_CONTROLS: [&str; 10] = [
+    "basicauth",
+    "digestauth",
+    "forwardauth",
+    "ipallowlist",
+    "ipwhitelist",
+    "chain",
+    "plugin",
+    "remoteip",
+    "clientip",
+    "import",
+];
 
 /// The middleware that Dokploy adds to every site.
 const HTTPS_REDIRECT: &str = "redirect-to-https@file";
@@ -37,23 +47,27 @@ pub(super) fn check(facts: &Facts, stack: &StackSpec, plan: &mut Plan) {
         }
     }
     for (name, spec) in specs(stack) {
-        if spec.routes.is_empty() || spec.routes.iter().any(is_restricted) {
+        let public = spec.routes.iter().filter(|route| is_public(route));
+        let public = Vec::from_iter(public.map(|route| format!("{}{}", route.host, route.path)));
+        if public.is_empty() {
             continue;
         }
         let replicas = facts.replicas(name).into_iter();
         let controls: BTreeSet<_> = replicas.flat_map(|one| access_controls(facts, one)).collect();
         if !controls.is_empty() {
             plan.risks.push(format!(
-                "{name} would be public, but its proxy may restrict access with {}; set \
+                "{name} would be public at {}, but its proxy may restrict access with {}; set \
                  basic_auth, forward_auth or allow in x-shoal-ingress",
+                abridge(&public),
                 abridge(&Vec::from_iter(controls))
             ));
         }
     }
 }
 
-fn is_restricted(route: &HttpRoute) -> bool {
-    route.basic_auth.is_some() || route.forward_auth.is_some() || !route.allow.is_empty()
+fn is_public(route: &HttpRoute) -> bool {
+    let has_login = route.basic_auth.is_some() || route.forward_auth.is_some();
+    !has_login && route.allow.is_empty() && route.redirect.is_empty()
 }
 
 /// Returns the labels with lowercase keys, because Traefik ignores their case.
@@ -66,7 +80,10 @@ fn access_controls(facts: &Facts, container: &Container) -> Vec<String> {
     let mut names = Vec::new();
     for (key, value) in labels(container) {
         if key.starts_with("caddy") {
-            names.extend(key.split('.').find(|part| is_access_control(part)).map(str::to_owned));
+            // A matcher can be in the value, as in `caddy.@outside.not: remote_ip 10.0.0.0/8`.
+            let matchers = value.split(' ').filter(|word| word.ends_with("_ip"));
+            let mut words = key.split('.').chain(matchers);
+            names.extend(words.find(|word| is_access_control(word)).map(str::to_owned));
         } else if key.starts_with("traefik.http.routers.") && key.ends_with(".middlewares") {
             let used = value.split(',').map(str::trim).filter(|name| !name.is_empty());
             names.extend(used.filter(|name| may_deny(facts, name)).map(str::to_owned));

@@ -100,6 +100,8 @@ fn route_without_the_access_control_of_the_proxy_is_a_risk() {
         (router, "gzip, staff@docker", true),
         (router, "sso@file", true),
         ("caddy_0.1_basic_auth.admin", "hash", true),
+        ("caddy.@outside.not", "remote_ip 10.0.0.0/8", true),
+        ("caddy.import", "auth", true),
         (router, "gzip,redirect-to-https@file", false),
         ("caddy_0.encode", "gzip", false),
     ] {
@@ -112,6 +114,9 @@ fn route_without_the_access_control_of_the_proxy_is_a_risk() {
         let risks = |text: &str| planned(&facts, text).0.risks.concat();
         assert_eq!(risks(&routed("")).contains("db would be public"), is_risk, "{key}={value}");
         assert_eq!(risks(&routed(", allow: [192.0.2.0/24]")) + &risks(DB), "");
+        let routes = "[{host: a.test, port: 80, allow: [192.0.2.0/24]}, {host: b.test, port: 80}]";
+        let mixed = DB.replace("app", &format!("app, x-shoal-ingress: {routes}"));
+        assert_eq!(risks(&mixed).contains("would be public at b.test"), is_risk);
     }
 }
 
