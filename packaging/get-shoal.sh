@@ -124,7 +124,7 @@ install_optional_tools() {
         reason=$(tail -n 1 "$log")
         rm -f "$log"
         if [ $code = 124 ]; then
-            step "warning: the package mirrors do not respond; backups need restic, and Git deploys need git and ssh"
+            step "warning: the package mirrors do not respond; backups need restic, and Git deploys need git and ssh${reason:+ ($reason)}"
             return
         fi
         [ $code = 0 ] || step "warning: cannot install $tool, which backups or Git deploys need; install it yourself ($reason)"
