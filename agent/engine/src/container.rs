@@ -2,6 +2,7 @@
 //! [`shoal_proto::v1::ContainerSpec`] and an image into a runtime request, and starts and stops the
 //! container. Callers decide when to do so, and supply the addresses and ports.
 
+pub(crate) mod backup_pause;
 mod cdi;
 mod commit;
 mod devices;

@@ -31,7 +31,6 @@ use shoal_rpc::limit::quota::Quota;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::ClientTlsConfig;
 
-pub(crate) use capture::{is_pausing, stays_paused};
 pub(crate) use chunks::Chunks;
 pub(crate) use error::StepError;
 pub(crate) use job::Job;

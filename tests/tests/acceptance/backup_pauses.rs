@@ -1,6 +1,7 @@
 //! A backup interrupts a service only briefly, whatever happens to the repository or the agent.
 
 use std::fs;
+use std::path::PathBuf;
 use std::process::Command;
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
@@ -30,11 +31,18 @@ fn signal(pid: &str, signal: &str) {
     assert!(Command::new("kill").args([signal, pid]).status().unwrap().success());
 }
 
-fn is_paused(agent: &Agent) -> bool {
+/// Returns the freezer files of the agent's containers.
+fn freezers(agent: &Agent) -> impl Iterator<Item = PathBuf> {
     let groups = agent.cgroups().into_iter().flat_map(fs::read_dir).flatten().flatten();
     let files =
         groups.flat_map(|one| ["freezer.state", "cgroup.freeze"].map(|file| one.path().join(file)));
-    files.flat_map(fs::read_to_string).any(|state| ["FROZEN", "1"].contains(&state.trim()))
+    files.filter(|file| file.exists())
+}
+
+fn is_paused(agent: &Agent) -> bool {
+    freezers(agent)
+        .flat_map(fs::read_to_string)
+        .any(|state| ["FROZEN", "1"].contains(&state.trim()))
 }
 
 #[test]
@@ -101,6 +109,28 @@ fn commands_wait_for_the_pause_of_a_backup() {
     during_pause(&format!("pause {id}"));
     assert!(is_paused(&agent), "the backup has ended the user's pause");
     assert!(ctl(&agent, 1, &format!("exec {id} true")).stderr.contains("paused"));
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn pause_does_not_use_up_the_grace_period() {
+    let _turn = serial_guard();
+    if skip() {
+        return;
+    }
+    let (agent, _) = start();
+    let script = "trap 'echo stopping; sleep 5; exit 0' TERM; echo ready; sleep 1000 & wait";
+    agent.must(&["run", "-d", "--name", "db", "busybox", "sh", "-c", script]);
+    let expect_log = |line| until(line, || agent.must(&["logs", "db"]), |log| log.contains(line));
+    expect_log("ready");
+    scope(|scope| {
+        scope.spawn(|| ctl(&agent, 0, "stop -t 20 db"));
+        expect_log("stopping");
+        // This stands for a backup whose last pass outlasts the grace period.
+        let file = freezers(&agent).next().unwrap();
+        fs::write(&file, if file.ends_with("cgroup.freeze") { "1" } else { "FROZEN" }).unwrap();
+    });
+    assert_eq!(agent.must(&["inspect", "-f", "{{.State.ExitCode}}", "db"]), "0\n");
 }
 
 #[test]

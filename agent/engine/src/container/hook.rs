@@ -7,6 +7,7 @@ use anyhow::bail;
 use shoal_proto::v1::Hook;
 use shoal_runtime::{ExecRequest, ExecResult};
 
+use super::backup_pause::stays_paused;
 use super::dns_clients;
 use super::health::failure;
 use super::start::blocking;
@@ -46,6 +47,7 @@ pub(crate) async fn run(
             idempotency_key: Some(format!("{kind}-{number}")),
             ..ExecRequest::default()
         };
+        stays_paused(&node.runtime, id).await;
         let (runtime, own) = (node.runtime.clone(), id.to_owned());
         let result = async {
             if hook.privileged {

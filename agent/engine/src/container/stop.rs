@@ -1,5 +1,6 @@
 //! Stops containers: sends the stop signal, waits for the grace period, then kills all processes.
 
+use std::convert::Infallible;
 use std::future::Future;
 use std::time::Duration;
 
@@ -16,6 +17,8 @@ use crate::node::Node;
 /// Default grace period, as in Docker.
 const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(10);
 const KILL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Longest pause of a container that is stopping.
+const RESUME_INTERVAL: Duration = Duration::from_millis(500);
 /// Minimum time allowed for delivering the stop signal, even if the grace period is shorter.
 const SIGNAL_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -47,26 +50,45 @@ pub(crate) async fn stop<F: Future<Output = ()>>(
     grace: Duration,
     exited: impl Fn() -> F,
 ) {
-    // Hooks get at least the default grace period, even if the command gets none.
-    if let Err(error) =
-        hook::run(node, id, "pre_stop", pre_stop, Some(grace.max(DEFAULT_GRACE_PERIOD))).await
-    {
-        tracing::warn!(container.id = id, %error, "pre_stop hook failed; stopping the container anyway");
-    }
-    if !grace.is_zero() && signal != Signal::SIGKILL as i32 {
+    let graceful = async {
+        // Hooks get at least the default grace period, even if the command gets none.
+        let limit = Some(grace.max(DEFAULT_GRACE_PERIOD));
+        if let Err(error) = hook::run(node, id, "pre_stop", pre_stop, limit).await {
+            tracing::warn!(container.id = id, %error, "pre_stop hook failed; stopping the container anyway");
+        }
+        if grace.is_zero() || signal == Signal::SIGKILL as i32 {
+            return false;
+        }
         let (runtime, id) = (node.runtime.clone(), id.to_owned());
         let signaled = blocking(move || {
             runtime.signal(&id, signal)?;
-            // A paused container cannot handle signals.
-            if runtime.is_paused(&id) { runtime.pause(&id, false) } else { Ok(()) }
+            resume(&runtime, &id)
         });
         // The container can cause its shim to hang.
         let signaled = tokio::time::timeout(grace.max(SIGNAL_TIMEOUT), signaled).await;
-        if matches!(signaled, Ok(Ok(()))) && tokio::time::timeout(grace, exited()).await.is_ok() {
-            return;
-        }
+        matches!(signaled, Ok(Ok(()))) && tokio::time::timeout(grace, exited()).await.is_ok()
+    };
+    let has_exited = tokio::select! {
+        has_exited = graceful => has_exited,
+        never = keep_resuming(&node.runtime, id) => match never {},
+    };
+    if !has_exited {
+        kill(&node.runtime, id, exited).await;
     }
-    kill(&node.runtime, id, exited).await;
+}
+
+/// Resumes the container if it is paused, so that it can run hooks and handle signals.
+fn resume(runtime: &Runtime, id: &str) -> Result<(), shoal_runtime::RuntimeError> {
+    if runtime.is_paused(id) { runtime.pause(id, false) } else { Ok(()) }
+}
+
+/// Keeps pauses from using up the grace period. A backup notices that, and repeats its last pass.
+async fn keep_resuming(runtime: &Runtime, id: &str) -> Infallible {
+    loop {
+        tokio::time::sleep(RESUME_INTERVAL).await;
+        // This fails only if the container has been deleted.
+        let _ = resume(runtime, id);
+    }
 }
 
 /// Repeatedly kills all of the container's processes until `exited` completes.

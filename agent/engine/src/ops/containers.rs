@@ -27,6 +27,7 @@ use tokio_stream::StreamExt;
 
 use super::{OpError, OpStream};
 use crate::Caller;
+use crate::container::backup_pause::stays_paused;
 use crate::node::{Node, TaskCommand};
 use crate::standalone::{StandaloneContainer, StandaloneContainers, Target, port_warning};
 
@@ -88,7 +89,7 @@ impl ContainerOps {
     async fn set_paused(&self, name: &str, paused: bool) -> Result<ContainerResponse, OpError> {
         let target = self.target(name)?;
         // A backup would undo this pause when it ends its own.
-        crate::volume_steps::stays_paused(&self.node().runtime, target.id()).await;
+        stays_paused(&self.node().runtime, target.id()).await;
         match target {
             Target::Standalone(container) => {
                 self.standalone.pause(&container, paused).await?;

@@ -9,7 +9,6 @@ use std::io;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
 use shoal_files::SafeDir;
 use shoal_files::free_space::spare_bytes;
 use shoal_files::mirror::LocalMirror;
@@ -19,6 +18,7 @@ use shoal_runtime::RuntimeError;
 use tokio_util::sync::CancellationToken;
 
 use super::{Job, StepError};
+use crate::container::backup_pause::TURN;
 
 const DEFAULT_MAX_PAUSE: Duration = Duration::from_secs(30);
 /// A difference of up to this size is left to the last pass, which saves flushing the disk.
@@ -29,27 +29,6 @@ const SHORT_PASS: Duration = Duration::from_millis(100);
 const MAX_PAUSES: usize = 3;
 /// How long a capture waits for the pauses of others.
 const TURN_TIMEOUT: Duration = Duration::from_secs(600);
-
-/// Held during a pause, so that no capture resumes a container that another needs paused.
-static TURN: Mutex<()> = Mutex::new(());
-
-/// Returns whether a capture on this node may have paused containers at present.
-pub(crate) fn is_pausing() -> bool {
-    TURN.is_locked()
-}
-
-/// Waits until no capture keeps the container paused, and returns whether it is still paused.
-/// Clients cannot foresee a backup, so their commands wait for its pause instead of failing.
-pub(crate) async fn stays_paused(runtime: &shoal_runtime::Runtime, id: &str) -> bool {
-    loop {
-        let was_pausing = is_pausing();
-        let is_paused = runtime.is_paused(id);
-        if !is_paused || !(was_pausing || is_pausing()) {
-            return is_paused;
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-}
 
 /// Why volumes cannot be copied as of one instant.
 #[derive(Debug, thiserror::Error)]

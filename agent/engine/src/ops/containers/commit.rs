@@ -10,9 +10,9 @@ use shoal_proto::v1::CommitContainerRequest;
 use shoal_runtime::{Runtime, mount_points};
 
 use super::Target;
+use crate::container::backup_pause::stays_paused;
 use crate::node::Node;
 use crate::ops::OpError;
-use crate::volume_steps::stays_paused;
 use crate::{Caller, container, task};
 
 /// Per-task commit locks. Without them, one commit could unpause the container while another is

@@ -18,6 +18,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio_stream::StreamExt;
 
 use super::{ContainerOps, Target};
+use crate::container::backup_pause::stays_paused;
 use crate::node::Node;
 use crate::ops::{OpError, OpStream};
 use crate::{Caller, container, task};
@@ -263,6 +264,8 @@ pub(super) async fn copy_to(
         owner: Some(header.owner).filter(|owner| !owner.is_empty()),
         must_be_dir: header.must_be_dir,
     };
+    // A pause does not stop the process that unpacks the archive.
+    stays_paused(&api.node().runtime, target.id()).await;
     let (mut process, _guard) = start(api.node(), &target, &archive).await?;
     let input = process
         .input()

@@ -221,7 +221,7 @@ fn task_summary(node: &Node, task: &Task) -> Option<ContainerSummary> {
     let runs = status.pid != 0;
     // Clients skip or refuse paused containers, so the brief pause of a backup is not shown.
     let is_backup = || {
-        crate::volume_steps::is_pausing()
+        container::backup_pause::is_pausing()
             && status.manual_state() != ManualState::Paused
             && !node.runtime.is_fenced(&task.id)
     };

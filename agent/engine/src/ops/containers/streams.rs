@@ -19,11 +19,11 @@ use tokio::task::JoinSet;
 use tokio_stream::{Stream, StreamExt};
 
 use super::{ContainerOps, Target};
+use crate::container::backup_pause::stays_paused;
 use crate::container::dns_clients;
 use crate::node::Node;
 use crate::ops::{OpError, OpStream};
 use crate::standalone::{StandaloneContainer, StandaloneContainers};
-use crate::volume_steps::stays_paused;
 
 /// Polling interval when following a log.
 const LOG_POLL_INTERVAL: Duration = Duration::from_millis(50);
