@@ -31,18 +31,17 @@ fn signal(pid: &str, signal: &str) {
     assert!(Command::new("kill").args([signal, pid]).status().unwrap().success());
 }
 
-/// Returns the freezer files of the agent's containers.
-fn freezers(agent: &Agent) -> impl Iterator<Item = PathBuf> {
+/// Returns the path and the content of a paused container's freezer file.
+fn frozen_freezer(agent: &Agent) -> Option<(PathBuf, String)> {
     let groups = agent.cgroups().into_iter().flat_map(fs::read_dir).flatten().flatten();
     let files =
         groups.flat_map(|one| ["freezer.state", "cgroup.freeze"].map(|file| one.path().join(file)));
-    files.filter(|file| file.exists())
+    let mut states = files.flat_map(|file| fs::read_to_string(&file).map(|state| (file, state)));
+    states.find(|(_, state)| ["FROZEN", "1"].contains(&state.trim()))
 }
 
 fn is_paused(agent: &Agent) -> bool {
-    freezers(agent)
-        .flat_map(fs::read_to_string)
-        .any(|state| ["FROZEN", "1"].contains(&state.trim()))
+    frozen_freezer(agent).is_some()
 }
 
 #[test]
@@ -123,12 +122,14 @@ fn pause_does_not_use_up_the_grace_period() {
     agent.must(&["run", "-d", "--name", "db", "busybox", "sh", "-c", script]);
     let expect_log = |line| until(line, || agent.must(&["logs", "db"]), |log| log.contains(line));
     expect_log("ready");
+    ctl(&agent, 0, "pause db");
+    let (freezer, frozen) = frozen_freezer(&agent).unwrap();
+    ctl(&agent, 0, "unpause db");
     scope(|scope| {
         scope.spawn(|| ctl(&agent, 0, "stop -t 20 db"));
         expect_log("stopping");
         // This stands for a backup whose last pass outlasts the grace period.
-        let file = freezers(&agent).next().unwrap();
-        fs::write(&file, if file.ends_with("cgroup.freeze") { "1" } else { "FROZEN" }).unwrap();
+        fs::write(freezer, frozen).unwrap();
     });
     assert_eq!(agent.must(&["inspect", "-f", "{{.State.ExitCode}}", "db"]), "0\n");
 }
