@@ -54,5 +54,5 @@ make docker-answers
 say "running the network tests again with encryption"
 export SHOAL_TEST_ENCRYPTION=on
 scripts/test.sh networking:: port_ranges:: addresses:: ingress::
-SHOAL_TEST_FIREWALL=iptables scripts/test.sh networking::
+scripts/test.sh --runs=iptables networking::
 [ "$(uname -m)" != x86_64 ] || scripts/vm.sh encryption

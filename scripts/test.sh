@@ -85,8 +85,9 @@ if wants vm; then
 fi
 if wants iptables; then
     say "running the network tests with the iptables backend"
-    SHOAL_TEST_FIREWALL=iptables run_tests iptables \
-        host_firewalls:: dual_stack:: routing_mesh:: local_network:: port_ranges:: ingress::isolation:: cloud_metadata::
+    [ $# -gt 0 ] ||
+        set -- host_firewalls:: dual_stack:: routing_mesh:: local_network:: port_ranges:: ingress::isolation:: cloud_metadata::
+    SHOAL_TEST_FIREWALL=iptables run_tests iptables "$@"
 fi
 if wants package; then
     if scripts/package-test.sh; then count package 1 0 0; else count package 0 1 1; fi
