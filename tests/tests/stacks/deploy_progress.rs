@@ -212,8 +212,9 @@ fn run_and_wait_survive_agent_restart() {
         return;
     }
     let mut agent = start();
-    // Numbered lines reveal missing or duplicated output.
-    let command = "for n in $(seq 1 60); do echo $n; usleep 100000; done; exit 3";
+    // Numbered lines reveal missing or duplicated output. They go on however long the restarts take.
+    let command = "count() { echo $((n += 1)); usleep 100000; }; until [ -e /done ]; do count; done; \
+                   for _ in $(seq 30); do count; done; echo total $n; exit 3";
     let run =
         spawn_ctl(&agent, &["run", "--rm", "--name", "counts", "busybox", "sh", "-c", command]);
     let up = || agent.ctl(&["ps", "-q"]).stdout;
@@ -226,8 +227,11 @@ fn run_and_wait_survive_agent_restart() {
         agent.kill(signal);
         agent.restart();
     }
+    agent.must(&["exec", "counts", "touch", "/done"]);
     let (code, shown, notes) = wait_output(run);
-    let expected: String = (1..=60).map(|number| format!("{number}\n")).collect();
+    let total = shown.lines().count().saturating_sub(1);
+    let lines = (1..=total).map(|number| format!("{number}\n"));
+    let expected: String = lines.chain([format!("total {total}\n")]).collect();
     assert_eq!((code, shown), (Some(3), expected), "{notes}{}", agent.log());
     let (code, shown, notes) = wait_output(wait);
     assert_eq!((code, &*shown), (Some(0), "3\n"), "{notes}{}", agent.log());
