@@ -136,6 +136,31 @@ fn pause_does_not_use_up_the_grace_period() {
 
 #[test]
 #[ignore = "make acceptance"]
+fn backup_waits_for_a_container_that_is_stopping() {
+    let _turn = serial_guard();
+    if skip() {
+        return;
+    }
+    let (agent, repository) = start();
+    deploy(&agent, &repository, "max_pause: 5m");
+    let script = "trap 'echo stopping; sleep 15; echo closed >/data/state; exit' TERM
+        echo ready; sleep 1000 & wait";
+    agent.must(&["run", "-d", "--name=db", "-vapp_data:/data", "busybox", "sh", "-c", script]);
+    let expect_log = |line| until(line, || agent.must(&["logs", "db"]), |log| log.contains(line));
+    expect_log("ready");
+    scope(|scope| {
+        scope.spawn(|| ctl(&agent, 0, "stop -t 60 db"));
+        expect_log("stopping");
+        let warnings = agent.expect_exit(0, &BACKUP).stderr;
+        assert!(!warnings.contains("inconsistent"), "{warnings}");
+    });
+    ctl(&agent, 0, "rm db");
+    ctl(&agent, 0, "volume restore --force app_data");
+    assert_eq!(in_volume(&agent, "cat state"), "closed\n");
+}
+
+#[test]
+#[ignore = "make acceptance"]
 fn backup_is_live_and_inconsistent_if_the_pause_or_the_copy_does_not_fit() {
     let _turn = serial_guard();
     if skip() {

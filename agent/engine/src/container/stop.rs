@@ -10,6 +10,7 @@ use shoal_proto::spec::signal;
 use shoal_proto::v1::{ContainerSpec, Hook};
 use shoal_runtime::Runtime;
 
+use super::backup_pause::StopGuard;
 use super::hook;
 use super::start::blocking;
 use crate::node::Node;
@@ -50,6 +51,7 @@ pub(crate) async fn stop<F: Future<Output = ()>>(
     grace: Duration,
     exited: impl Fn() -> F,
 ) {
+    let _stopping = StopGuard::new(id);
     let graceful = async {
         // Hooks get at least the default grace period, even if the command gets none.
         let limit = Some(grace.max(DEFAULT_GRACE_PERIOD));

@@ -18,7 +18,7 @@ use shoal_runtime::RuntimeError;
 use tokio_util::sync::CancellationToken;
 
 use super::{Job, StepError};
-use crate::container::backup_pause::TURN;
+use crate::container::backup_pause::{POLL_INTERVAL, TURN, is_stopping};
 
 const DEFAULT_MAX_PAUSE: Duration = Duration::from_secs(30);
 /// A difference of up to this size is left to the last pass, which saves flushing the disk.
@@ -29,6 +29,8 @@ const SHORT_PASS: Duration = Duration::from_millis(100);
 const MAX_PAUSES: usize = 3;
 /// How long a capture waits for the pauses of others.
 const TURN_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long a capture waits, without a pause, for containers that are stopping.
+const STOP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Why volumes cannot be copied as of one instant.
 #[derive(Debug, thiserror::Error)]
@@ -203,26 +205,43 @@ pub(super) fn complete_paused(
     limits: &Limits,
 ) -> Result<Duration, CaptureError> {
     let runtime = &job.node().runtime;
-    let _turn = TURN.try_lock_for(TURN_TIMEOUT).ok_or(CaptureError::Busy)?;
-    let mut since = None;
+    let (deadline, mut spent) = (Instant::now() + STOP_TIMEOUT, Duration::ZERO);
     for _ in 0..MAX_PAUSES {
+        if wait_for_stops(job, deadline, limits)? {
+            approach(job, pairs, limits)?;
+        }
+        let _turn = TURN.try_lock_for(TURN_TIMEOUT).ok_or(CaptureError::Busy)?;
         limits.check_canceled()?;
         let before = writers(job);
         let running = before.iter().filter(|(_, is_running)| **is_running);
         let running: Vec<String> = running.map(|(id, _)| id.clone()).collect();
-        let paused = (!running.is_empty()).then(|| {
-            let spent = since.get_or_insert_with(Instant::now).elapsed();
-            runtime.pause_for(&running, limits.max_pause.saturating_sub(spent))
-        });
-        let _pause = match paused.transpose() {
-            Err(_) if writers(job) != before => continue,
-            paused => paused?,
+        let since = Instant::now().checked_sub(spent).filter(|_| !running.is_empty());
+        let remaining = limits.max_pause.saturating_sub(spent);
+        let is_consistent = match since.map(|_| runtime.pause_for(&running, remaining)).transpose()
+        {
+            Err(_) if writers(job) != before => false,
+            paused => {
+                let _pause = paused?;
+                complete(pairs, limits, since)?;
+                // Stopping a container resumes it.
+                writers(job) == before && running.iter().all(|id| runtime.is_paused(id))
+            }
         };
-        complete(pairs, limits, since)?;
-        // Stopping a container resumes it.
-        if writers(job) == before && running.iter().all(|id| runtime.is_paused(id)) {
-            return Ok(since.map_or(Duration::ZERO, |since| since.elapsed()));
+        spent = since.map_or(spent, |since| since.elapsed());
+        if is_consistent {
+            return Ok(spent);
         }
     }
     Err(CaptureError::Disturbed)
+}
+
+/// Waits for the writers that are stopping, at most until `deadline`. Returns whether there were any.
+fn wait_for_stops(job: &Job, deadline: Instant, limits: &Limits) -> io::Result<bool> {
+    let (writers, mut has_waited) = (writers(job), false);
+    while Instant::now() < deadline && writers.keys().any(|id| is_stopping(id)) {
+        limits.check_canceled()?;
+        std::thread::sleep(POLL_INTERVAL);
+        has_waited = true;
+    }
+    Ok(has_waited)
 }

@@ -54,7 +54,7 @@ fn copy(job: &Job, pairs: &mut [Pair<'_>], limits: &Limits) -> Result<(), Captur
     // Only the users of the originals that ask for it are paused.
     let (mut pausing, mut paused, mut live) = (job.clone(), Vec::new(), Vec::new());
     for (original, pair) in job.operation.originals.values().zip(pairs) {
-        let pair = Pair::new(pair.source.clone(), pair.mirror);
+        let pair = Pair { source: pair.source.clone(), mirror: pair.mirror, ..*pair };
         if original.policy.as_ref().is_some_and(|policy| policy.pause) {
             paused.push(pair);
         } else {
