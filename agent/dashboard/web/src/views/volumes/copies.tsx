@@ -3,7 +3,7 @@
 import { Link } from "wouter-preact";
 import { api } from "@/api/client";
 import { useQuery } from "@/api/hooks";
-import type { ClusterVolume, Volume } from "@/generated";
+import { type ClusterVolume, type Volume, VolumePhase } from "@/generated";
 import { formatBytes, shortId } from "@/model/format";
 import { paths } from "@/model/paths";
 import { cluster } from "@/state/cluster";
@@ -14,9 +14,14 @@ import { type Column, Table } from "@/ui/Table";
 import { NodeLink, Time } from "@/ui/text";
 import { DeleteDialog } from "./deletion";
 
+/** Changes with a volume's copies. The nodes switch to a new copy only after its commit. */
+function versionOf({ copyId, state, staleCopies, operation }: ClusterVolume) {
+  return [copyId, state, staleCopies.length, operation?.phase === VolumePhase.COMMITTED];
+}
+
 /** Lists the copies on `nodes`, and then again with their sizes, which can take minutes. */
 export function useCopies(nodes: string[]) {
-  const version = cluster.volumes.list.map(({ copyId, state }) => copyId + state).join();
+  const version = cluster.volumes.list.map(versionOf).join();
   const load = (sizes: boolean) => async (options: { signal: AbortSignal }) => {
     const results = await Promise.allSettled(
       nodes.map((node) => api.volumes.listVolumes({ node, sizes }, options)),
