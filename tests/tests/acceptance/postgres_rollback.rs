@@ -76,7 +76,9 @@ fn deploys_and_rollbacks_fail_no_request() {
     assert_serves("1");
     assert_eq!(migrations(manager), "1 2 1 3 1");
 
-    // Neither ctl nor the first leader is needed to undo a failed deploy.
+    // Neither ctl nor the first leader is needed to undo a failed deploy. The leader's node must not
+    // count as down, because the migration would then rightly run again on another node.
+    ctl(manager, 0, "cluster update --node-down-after 60s --fencing-lease 120s");
     ctl(manager, 0, &(deploy("VERSION=4\nSERVER=/missing") + " --rollback-on-failure --detach"));
     until("the migration starts", || migrations(manager), |runs| runs.ends_with('4'));
     let leader = cluster.leader(manager).unwrap();
