@@ -3,6 +3,8 @@
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
+use std::thread::sleep;
+use std::time::Duration;
 
 use shoal_tests::{Agent, TestCluster, binary, serial_guard, skip, until};
 
@@ -130,6 +132,30 @@ fn killing_any_node_at_any_step_leaves_one_current_copy() {
             from = current;
         }
     }
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn move_waits_for_a_restarted_source_to_reach_a_manager() {
+    let _turn = serial_guard();
+    if skip() {
+        return;
+    }
+    let mut cluster = start(1);
+    let moving = Move::stall(&cluster, &cluster.managers[0], 0, Phase::Offline);
+    let set_route = |source: &Agent, action| {
+        let _output = source
+            .host
+            .run("ip", &["route", action, "blackhole", cluster.managers[0].host.address()]);
+    };
+    cluster.workers[0].kill("-9");
+    set_route(&cluster.workers[0], "add");
+    cluster.workers[0].restart_worker();
+    signal("-CONT", cluster.workers[1].pid());
+    // Nothing shows that the source has refused the target.
+    sleep(Duration::from_secs(2));
+    set_route(&cluster.workers[0], "del");
+    assert_eq!(moving.finish(&cluster, 0), 1);
 }
 
 #[test]

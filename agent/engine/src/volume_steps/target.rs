@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
 use shoal_files::truncate_text::excerpt;
 use shoal_files::{SafeDir, mirror};
 use shoal_image::{Platform, Reference};
@@ -15,8 +16,8 @@ use shoal_proto::v1::{VolumeChunk, VolumePhase};
 use shoal_rpc::dial::{Dialer, root_cause};
 use shoal_rpc::identity::node_name;
 use tokio::time::Instant;
-use tonic::Status;
 use tonic::transport::Channel;
+use tonic::{Code, Response, Status, Streaming};
 
 use super::{Job, StepError, chunks, run};
 use crate::container::image_mounts::resolve_local;
@@ -27,6 +28,9 @@ const DIALER: Dialer = Dialer::with_timeout(Duration::from_secs(20));
 const MAX_FRAME_SIZE: u32 = 512 << 10;
 /// An online pass that takes longer is followed by another, to shorten the final pass.
 const SHORT_PASS: Duration = Duration::from_secs(10);
+/// How long a pass waits for a source that is unavailable.
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 type Source = VolumeTransferClient<Channel>;
 
@@ -100,19 +104,13 @@ async fn pass(job: &Job, source: &Source) -> Result<(), StepError> {
 /// Applies the changes since the pass that wrote `index`, and returns the new index.
 async fn copy_volume(
     job: &Job,
-    mut source: Source,
+    source: Source,
     name: String,
     index: Option<File>,
 ) -> Result<File, StepError> {
     let (operation_id, volume) = (job.operation.id.clone(), name.clone());
     let header = VolumeChunk { operation_id, volume, ..VolumeChunk::default() };
-    let index = chunks::produce(|output| {
-        let Some(mut index) = index else { return Ok(()) };
-        index.rewind()?;
-        io::copy(&mut index, output).map(drop)
-    });
-    let mut changes =
-        source.read_volume(request(header, index)).await.map_err(failed)?.into_inner();
+    let mut changes = start_reading(source, header, index).await.map_err(failed)?;
     let first = changes.message().await.map_err(failed)?.unwrap_or_default();
     let progress = Arc::clone(&job.progress);
     let changes = changes.map_err(|status| io::Error::other(failed(status)));
@@ -129,6 +127,31 @@ async fn copy_volume(
         Ok(index)
     })
     .await
+}
+
+/// Requests the changes. An agent that has just started refuses peers until it has reached a manager.
+async fn start_reading(
+    mut source: Source,
+    header: VolumeChunk,
+    index: Option<File>,
+) -> Result<Streaming<VolumeChunk>, Status> {
+    // A refused call may still be reading the index when the next one starts.
+    let index = Arc::new(Mutex::new(index));
+    let deadline = Instant::now() + SOURCE_TIMEOUT;
+    loop {
+        let index = Arc::clone(&index);
+        let index = chunks::produce(move |output| {
+            let Some(index) = &mut *index.lock() else { return Ok(()) };
+            index.rewind()?;
+            io::copy(index, output).map(drop)
+        });
+        match source.read_volume(request(header.clone(), index)).await {
+            Err(status) if status.code() == Code::Unavailable && Instant::now() < deadline => {
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+            result => return result.map(Response::into_inner),
+        }
+    }
 }
 
 /// Builds the request stream. After an error it lacks its last chunk, which fails the call.
