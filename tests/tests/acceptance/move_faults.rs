@@ -144,9 +144,8 @@ fn move_waits_for_a_restarted_source_to_reach_a_manager() {
     let mut cluster = start(1);
     let moving = Move::stall(&cluster, &cluster.managers[0], 0, Phase::Offline);
     let set_route = |source: &Agent, action| {
-        let _output = source
-            .host
-            .run("ip", &["route", action, "blackhole", cluster.managers[0].host.address()]);
+        let args = ["route", action, "blackhole", cluster.managers[0].host.address()];
+        assert!(source.host.command("ip").args(args).status().unwrap().success());
     };
     cluster.workers[0].kill("-9");
     set_route(&cluster.workers[0], "add");
