@@ -35,14 +35,14 @@ pub(crate) async fn run(
         let query = check::query(store, &check::sources(store, source)[0], manager);
         let (node, repository) =
             query.map_err(|error| Status::failed_precondition(error.to_string()))?;
-        let channel =
-            node_client::connect(credentials, node, "/shoal.v1.Volumes/CheckRepository").await?;
-        let request = CheckRepositoryRequest { repository: Some(repository), read_all };
-        let response = VolumesClient::new(channel).check_repository(request).await;
-        response.map_err(|status| node_client::failed(node, &status))
+        let request = &CheckRepositoryRequest { repository: Some(repository), read_all };
+        let send = |channel| async move {
+            VolumesClient::new(channel).check_repository(request.clone()).await
+        };
+        node_client::call(credentials, node, "/shoal.v1.Volumes/CheckRepository", send).await
     };
     match tokio::time::timeout(CHECK_TIMEOUT, call).await {
-        Ok(Ok(response)) => Outcome::Checked(response.into_inner().damage),
+        Ok(Ok(response)) => Outcome::Checked(response.damage),
         Ok(Err(status)) => Outcome::Failed(status.message().to_owned()),
         Err(_) => Outcome::Failed(format!("the check timed out after {CHECK_TIMEOUT:?}")),
     }

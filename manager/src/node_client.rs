@@ -1,14 +1,20 @@
 //! Connects a manager to the API of a node.
 
+use std::time::{Duration, Instant};
+
 use shoal_core::store::Node;
 use shoal_rpc::dial::{node_endpoint, root_cause};
 use shoal_rpc::limit::decode::checked_response;
 use tonic::body::Body;
 use tonic::transport::Error;
-use tonic::{Code, Status};
+use tonic::{Code, Response, Status};
 use tower::util::{BoxService, MapResponse};
 
 use crate::ca::Credentials;
+
+/// How long [`call`] waits for an agent to restart and to reach a manager.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A connection for calls of one method.
 pub(crate) type NodeChannel = BoxService<http::Request<Body>, http::Response<Body>, Error>;
@@ -30,6 +36,31 @@ pub(crate) async fn connect(
     Ok(BoxService::new(MapResponse::new(channel, move |response: http::Response<Body>| {
         response.map(|body| checked_response(path, body))
     })))
+}
+
+/// Makes an idempotent call, and repeats it briefly while the node is unreachable or not ready. Only
+/// then is the error `Unavailable`. All errors name the node.
+pub(crate) async fn call<T, F: Future<Output = Result<Response<T>, Status>>>(
+    credentials: &Credentials,
+    node: &Node,
+    path: &'static str,
+    send: impl Fn(NodeChannel) -> F,
+) -> Result<T, Status> {
+    let started = Instant::now();
+    loop {
+        let error = match connect(credentials, node, path).await {
+            Err(error) => error,
+            Ok(channel) => match send(channel).await {
+                Ok(response) => return Ok(response.into_inner()),
+                Err(status) if status.code() == Code::Unavailable => failed(node, &status),
+                Err(status) => return Err(failed(node, &status)),
+            },
+        };
+        if started.elapsed() >= RESTART_TIMEOUT {
+            return Err(Status::unavailable(error.message()));
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
 }
 
 /// Converts the error of a call to `node` into the error for the user.

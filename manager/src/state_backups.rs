@@ -114,12 +114,19 @@ async fn try_save(
     }
     let pinned: Vec<_> = stream::iter(lookups).buffered(MAX_CONCURRENT_RESOLVES).collect().await;
     let (mut state, key) = (store.clone(), job.repository.as_ref().map(key_of));
-    for (mut image, worker) in pinned.into_iter().flatten() {
-        if let Some(worker) = worker {
-            let pinned = without_tag(&image.source.get_or_insert_default().reference);
-            contents::pin(&mut state, worker, &image.name, &pinned)
-                .map_err(|error| Status::failed_precondition(error.to_string()))?;
-            image.name = pinned;
+    let mut failures = Vec::new();
+    for (mut image, lookup) in pinned {
+        match lookup {
+            Lookup::NotLocal => continue,
+            // An image without a source makes the snapshot incomplete.
+            Lookup::Failed { reason } => failures.push((image.name.clone(), reason)),
+            Lookup::Local { worker: None } => {}
+            Lookup::Local { worker: Some(worker) } => {
+                let pinned = without_tag(&image.source.get_or_insert_default().reference);
+                contents::pin(&mut state, worker, &image.name, &pinned)
+                    .map_err(|error| Status::failed_precondition(error.to_string()))?;
+                image.name = pinned;
+            }
         }
         job.images.push(image);
     }
@@ -131,30 +138,68 @@ async fn try_save(
         Err(status) if status.code() == Code::FailedPrecondition => {
             Err(node_client::failed(own_node(credentials, store)?, &status))
         }
-        saved => Ok(saved?.into_inner()),
+        saved => {
+            let mut saved = saved?.into_inner();
+            failures.retain(|(name, _)| saved.missing_images.contains_key(name));
+            saved.missing_images.extend(failures);
+            Ok(saved)
+        }
     }
 }
 
-/// Returns `image` with a digest, if it was created on `node` or else on this manager. Also returns
-/// the node if it is a worker, whose answer is not trusted.
+/// What the nodes know about an image of unknown origin.
+enum Lookup {
+    /// It was created on a node. `worker` is set if that is a worker, whose answer is not trusted.
+    Local { worker: Option<NodeId> },
+    /// It came from a registry, or no node has it.
+    NotLocal,
+    /// A node that may have the only copy did not answer.
+    Failed { reason: String },
+}
+
+/// Looks for `image` on `node` and then on this manager, and sets its source if one of them has it.
 async fn pin_local(
     credentials: &Credentials,
     store: &Store,
     mut image: ImageToSave,
     node: Option<NodeId>,
-) -> Option<(ImageToSave, Option<NodeId>)> {
+) -> (ImageToSave, Lookup) {
     let own = own_node(credentials, store).ok();
     let nodes = Vec::from_iter(node.and_then(|id| store.node(id)).into_iter().chain(own));
+    let mut result = Lookup::NotLocal;
     for node in nodes {
+        let has_image = has_image(credentials, node, &image.name).await.unwrap_or_else(|status| {
+            result = Lookup::Failed { reason: status.message().to_owned() };
+            false
+        });
+        // A node that lacks the image would query the registry to resolve it.
+        if !has_image {
+            continue;
+        }
         let lookup = tokio::time::timeout(RESOLVE_TIMEOUT, resolve(credentials, node, &image.name));
         let Ok(Ok((digest, origin))) = lookup.await else { continue };
+        if origin != ImageOrigin::Local {
+            return (image, Lookup::NotLocal);
+        }
         let source = image.source.get_or_insert_default();
         source.reference = format!("{}@{digest}", without_digest(&image.name));
         source.set_origin(origin);
-        let worker = node.raft_id.is_none().then_some(node.id);
-        return (origin == ImageOrigin::Local).then_some((image, worker));
+        return (image, Lookup::Local { worker: node.raft_id.is_none().then_some(node.id) });
     }
-    None
+    (image, result)
+}
+
+/// Returns whether `node` has the image. Fails if the node does not answer.
+async fn has_image(credentials: &Credentials, node: &Node, name: &str) -> Result<bool, Status> {
+    let inspect = |channel| async move {
+        ImagesClient::new(channel).inspect_image(InspectImageRequest { image: name.into() }).await
+    };
+    let call = node_client::call(credentials, node, "/shoal.v1.Images/InspectImage", inspect);
+    match tokio::time::timeout(RESOLVE_TIMEOUT, call).await {
+        Err(_) => Err(Status::unavailable(format!("node {} did not answer", node.spec.name))),
+        Ok(Err(status)) if status.code() == Code::Unavailable => Err(status),
+        Ok(found) => Ok(found.is_ok()),
+    }
 }
 
 /// Returns the digest and the origin of an image that `node` has.
@@ -163,11 +208,6 @@ async fn resolve(
     node: &Node,
     name: &str,
 ) -> Result<(String, ImageOrigin), Status> {
-    // A node that lacks the image would query the registry to resolve it.
-    let channel = node_client::connect(credentials, node, "/shoal.v1.Images/InspectImage").await?;
-    ImagesClient::new(channel)
-        .inspect_image(InspectImageRequest { image: name.to_owned() })
-        .await?;
     let channel = node_client::connect(credentials, node, "/shoal.v1.Images/ResolveImage").await?;
     let request = ResolveImageRequest { reference: name.to_owned(), ..Default::default() };
     let found = ImagesClient::new(channel).resolve_image(request).await?.into_inner();

@@ -77,6 +77,31 @@ fn images_of_a_worker_and_of_the_registry_return_on_an_empty_host() {
 
 #[test]
 #[ignore = "make acceptance"]
+fn backup_is_incomplete_without_the_image_of_an_unreachable_worker() {
+    let _turn = serial_guard();
+    if skip() {
+        return;
+    }
+    let mut cluster = TestCluster::start(1, 1);
+    let (manager, worker) = (&cluster.managers[0], &mut cluster.workers[0]);
+    build(worker, "unpinned");
+    let text = "services: {web: {image: unpinned, pull_policy: never, command: sleep 1000, \
+                stop_grace_period: 0s, deploy: {placement: {constraints: [node.hostname==w1]}}}}";
+    manager.must(&["stack", "deploy", "-f", &manager.file("app.yml", text), "app"]);
+    set_policy(manager, "--keep last=1");
+    ctl(manager, 0, "backup run");
+
+    worker.kill("-9");
+    assert_fails(manager, "backup run", "node w1 cannot be reached");
+    let statuses = || manager.must(&["backup", "ls", "--format", "{{.Status}}"]);
+    assert_eq!(statuses(), "complete\nincomplete (app)\n");
+
+    worker.restart_worker();
+    assert!(ctl(manager, 0, "backup run").stderr.contains("1 image"));
+}
+
+#[test]
+#[ignore = "make acceptance"]
 fn a_deployer_backs_up_its_stack_and_a_failed_backup_expires_nothing() {
     let _turn = serial_guard();
     if skip() {
