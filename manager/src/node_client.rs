@@ -1,5 +1,6 @@
 //! Connects a manager to the API of a node.
 
+use std::error::Error as _;
 use std::time::{Duration, Instant};
 
 use shoal_core::store::Node;
@@ -52,7 +53,10 @@ pub(crate) async fn call<T, F: Future<Output = Result<Response<T>, Status>>>(
             Err(error) => error,
             Ok(channel) => match send(channel).await {
                 Ok(response) => return Ok(response.into_inner()),
-                Err(status) if status.code() == Code::Unavailable => failed(node, &status),
+                // A status has a source if the connection was lost.
+                Err(status) if status.code() == Code::Unavailable || status.source().is_some() => {
+                    failed(node, &status)
+                }
                 Err(status) => return Err(failed(node, &status)),
             },
         };
