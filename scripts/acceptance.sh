@@ -30,21 +30,25 @@ as_root scripts/hosts.sh bootstrap
 
 [ $# -gt 0 ] || set -- ""
 need rpmbuild rpm
-# cross_build_for MODULE TARGET...: builds the targets if a test of the module is selected.
-cross_build_for() {
+selected=("$@")
+# is_selected MODULE: succeeds if a test of the module is selected.
+is_selected() {
     local prefix
     for prefix in "${selected[@]}"; do
-        [[ $1 = "$prefix"* || $prefix = "$1"* ]] || continue
-        PROFILE=release-test scripts/cross.sh "${@:2}"
-        return
+        if [[ $1 = "$prefix"* || $prefix = "$1"* ]]; then return; fi
     done
+    return 1
 }
-selected=("$@")
-cross_build_for static_client "$(uname -m)-unknown-linux-musl"
-cross_build_for other_platforms {x86_64,aarch64}-unknown-linux-gnu
+! is_selected static_client || PROFILE=release-test scripts/cross.sh "$(uname -m)-unknown-linux-musl"
+! is_selected other_platforms || PROFILE=release-test scripts/cross.sh {x86_64,aarch64}-unknown-linux-gnu
 scripts/platform-vm.sh arm64
 scripts/platform-vm.sh debian11
-[ "$(uname -m)" != x86_64 ] || scripts/mirror-vm.sh
+if is_selected mirror && [ "$(uname -m)" = x86_64 ]; then
+    scripts/mirror-vm.sh
+    # These scenarios limit the duration of a failover. Emulating unoptimized code adds seconds to it.
+    need_to_build
+    cargo build --release -p shoal-agent -p shoal-ctl
+fi
 # These scenarios need more CPU time than the tests of `make test`.
 NEXTEST_TEST_THREADS=7 scripts/test.sh --ignored "${@/#/acceptance::}"
 [ -z "$1" ] || exit 0

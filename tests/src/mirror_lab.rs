@@ -2,13 +2,14 @@
 
 use std::process::Command;
 
-use crate::{binary, workspace_root};
+use crate::workspace_root;
 
 /// Returns the command that runs a scenario, a group of scenarios, or `benchmark` in a new cluster.
+/// It needs the release build.
 #[must_use]
 pub fn command(name: &str) -> Command {
     let mut command = Command::new("python3");
     command.arg("-B").arg(workspace_root().join("tests/tests/acceptance/mirror/main.py"));
-    command.arg("--binaries").arg(binary("")).arg(name);
+    command.arg(name);
     command
 }

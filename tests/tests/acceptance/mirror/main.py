@@ -43,7 +43,7 @@ def run_scenarios(lab, stack, scenarios):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--binaries", default=REPOSITORY / "target/debug", help="directory of agent and ctl")
+    parser.add_argument("--binaries", default=REPOSITORY / "target/release", help="directory of agent and ctl")
     parser.add_argument("--keep", metavar="DIR", help="use or create a lab in DIR, and leave it running")
     parser.add_argument("names", nargs="+", choices=[*CHOICES, "benchmark", "destroy"])
     args = parser.parse_args()
