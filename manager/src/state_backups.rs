@@ -147,7 +147,7 @@ async fn try_save(
     }
 }
 
-/// What the nodes know about an image of unknown origin.
+/// The result of asking the nodes about an image of unknown origin.
 enum Lookup {
     /// It was created on a node. `worker` is set if that is a worker, whose answer is not trusted.
     Local { worker: Option<NodeId> },
