@@ -31,8 +31,10 @@ fn loss_mark(path: &Path) -> PathBuf {
 /// been read.
 #[must_use]
 pub fn is_log_read(path: &Path) -> bool {
-    let files = (0..).map_while(|age| File::open(rotated(path, age)).ok());
-    files.into_iter().any(|file| file.try_lock().is_err())
+    let count = (0..).take_while(|age| rotated(path, *age).exists()).count() as u32;
+    // Go in the readers' direction. Otherwise a reader could move to a file that was just checked.
+    let mut files = (0..count).rev().filter_map(|age| File::open(rotated(path, age)).ok());
+    files.any(|file| file.try_lock().is_err())
 }
 
 #[cfg(test)]

@@ -19,10 +19,10 @@ use crate::log_shipper::LogSource;
 use crate::node::Node;
 use crate::span;
 
-/// How long to wait for log readers before deleting a log. Matches how long container output waits
-/// for a stalled reader.
-const READERS_TIMEOUT: Duration = Duration::from_secs(10);
-const READERS_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long to wait for log readers before deleting a log. Only disk space waits for them, and a
+/// full log takes minutes over a slow link.
+const READERS_TIMEOUT: Duration = Duration::from_secs(3600);
+const READERS_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 fn log_failure<E: Display>(task: &str, what: &str, result: Result<(), E>) {
     if let Err(error) = result {
