@@ -8,17 +8,17 @@ use shoal_core::store::{Node, Store};
 use shoal_core::volume_operation::backup::policy;
 use shoal_core::volume_operation::backup::run::{RunError, contents};
 use shoal_proto::NodeId;
-use shoal_proto::spec::image_name::{without_digest, without_tag};
+use shoal_proto::spec::image_name::{repository, without_digest, without_tag};
 use shoal_proto::v1::images_client::ImagesClient;
 use shoal_proto::v1::state_backups_client::StateBackupsClient;
 use shoal_proto::v1::{
-    BackupRun, ClusterRepositoryRequest, ImageOrigin, ImageToSave, InspectImageRequest,
+    BackupRun, ClusterRepositoryRequest, ImageOrigin, ImageToSave, InspectImageRequest, NodeState,
     ResolveImageRequest, SavedState, StateChunk,
 };
 use shoal_rpc::client::MAX_MESSAGE;
 use shoal_rpc::dial::node_endpoint;
 use tonic::transport::Channel;
-use tonic::{Code, Status};
+use tonic::{Code, Response, Status};
 
 use crate::backup::{self, Backup};
 use crate::ca::Credentials;
@@ -157,64 +157,90 @@ enum Lookup {
     Failed { reason: String },
 }
 
-/// Looks for `image` on `node` and then on this manager, and sets its source if one of them has it.
+/// Looks for `image` on `node`, on this manager and then on the other ready nodes. The first node that
+/// has it determines its source.
 async fn pin_local(
     credentials: &Credentials,
     store: &Store,
     mut image: ImageToSave,
     node: Option<NodeId>,
 ) -> (ImageToSave, Lookup) {
-    let own = own_node(credentials, store).ok();
-    let nodes = Vec::from_iter(node.and_then(|id| store.node(id)).into_iter().chain(own));
-    let mut result = Lookup::NotLocal;
+    let own = own_node(credentials, store).ok().map(|own| own.id);
+    let is_candidate = |one: &&Arc<Node>| {
+        [node, own].contains(&Some(one.id)) || one.status.state() == NodeState::Ready
+    };
+    let mut nodes = Vec::from_iter(store.nodes().filter(is_candidate));
+    nodes.sort_by_key(|one| (Some(one.id) != node, Some(one.id) != own, one.raft_id.is_none()));
     for node in nodes {
-        let has_image = has_image(credentials, node, &image.name).await.unwrap_or_else(|status| {
-            result = Lookup::Failed { reason: status.message().to_owned() };
-            false
-        });
-        // A node that lacks the image would query the registry to resolve it.
-        if !has_image {
-            continue;
+        match find(credentials, node, &image.name).await {
+            // Another node's image of this name may be a different one.
+            Err(status) => return (image, Lookup::Failed { reason: status.message().to_owned() }),
+            Ok(Found::Nothing) => {}
+            Ok(Found::Pulled) => break,
+            Ok(Found::Local { digest }) => {
+                let source = image.source.get_or_insert_default();
+                source.reference = format!("{}@{digest}", without_digest(&image.name));
+                source.set_origin(ImageOrigin::Local);
+                let worker = node.raft_id.is_none().then_some(node.id);
+                return (image, Lookup::Local { worker });
+            }
         }
-        let lookup = tokio::time::timeout(RESOLVE_TIMEOUT, resolve(credentials, node, &image.name));
-        let Ok(Ok((digest, origin))) = lookup.await else { continue };
-        if origin != ImageOrigin::Local {
-            return (image, Lookup::NotLocal);
-        }
-        let source = image.source.get_or_insert_default();
-        source.reference = format!("{}@{digest}", without_digest(&image.name));
-        source.set_origin(origin);
-        return (image, Lookup::Local { worker: node.raft_id.is_none().then_some(node.id) });
     }
-    (image, result)
+    (image, Lookup::NotLocal)
 }
 
-/// Returns whether `node` has the image. Fails if the node does not answer.
-async fn has_image(credentials: &Credentials, node: &Node, name: &str) -> Result<bool, Status> {
+/// The image that one node has under a name.
+enum Found {
+    Nothing,
+    /// An image from a registry.
+    Pulled,
+    /// An image that was built, loaded or committed.
+    Local {
+        digest: String,
+    },
+}
+
+/// Asks `node` about the image `name`. Fails if it may have a local image whose digest is unknown.
+async fn find(credentials: &Credentials, node: &Node, name: &str) -> Result<Found, Status> {
+    // A node that lacks the image would query the registry to resolve it, so inspect it first.
     let inspect = |channel| async move {
-        ImagesClient::new(channel).inspect_image(InspectImageRequest { image: name.into() }).await
+        let request = InspectImageRequest { image: name.into() };
+        match ImagesClient::new(channel).inspect_image(request).await {
+            Err(status) if status.code() == Code::NotFound => Ok(Response::new(None)),
+            found => Ok(found?.map(|found| found.image)),
+        }
     };
     let call = node_client::call(credentials, node, "/shoal.v1.Images/InspectImage", inspect);
-    match tokio::time::timeout(RESOLVE_TIMEOUT, call).await {
-        Err(_) => Err(Status::unavailable(format!("node {} did not answer", node.spec.name))),
-        Ok(Err(status)) if status.code() == Code::Unavailable => Err(status),
-        Ok(found) => Ok(found.is_ok()),
-    }
-}
+    let Some(image) = with_timeout(node, call).await? else { return Ok(Found::Nothing) };
+    let was_pulled = image.digests.iter().any(|one| repository(one) == repository(name));
 
-/// Returns the digest and the origin of an image that `node` has.
-async fn resolve(
-    credentials: &Credentials,
-    node: &Node,
-    name: &str,
-) -> Result<(String, ImageOrigin), Status> {
-    let channel = node_client::connect(credentials, node, "/shoal.v1.Images/ResolveImage").await?;
-    let request = ResolveImageRequest { reference: name.to_owned(), ..Default::default() };
-    let found = ImagesClient::new(channel).resolve_image(request).await?.into_inner();
+    let resolve = |channel| async move {
+        let request = ResolveImageRequest { reference: name.into(), ..Default::default() };
+        ImagesClient::new(channel).resolve_image(request).await
+    };
+    let call = node_client::call(credentials, node, "/shoal.v1.Images/ResolveImage", resolve);
+    let found = match with_timeout(node, call).await {
+        // The node has answered, but the registry requires a login or no longer has the tag.
+        Err(status) if was_pulled && status.code() == Code::FailedPrecondition => {
+            return Ok(Found::Pulled);
+        }
+        found => found?,
+    };
+    if found.origin() != ImageOrigin::Local {
+        return Ok(Found::Pulled);
+    }
     // The digest becomes part of a service's spec.
     let hex = found.digest.strip_prefix("sha256:").unwrap_or_default();
     match hex.len() == 64 && hex.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        true => Ok((found.digest.clone(), found.origin())),
-        false => Err(Status::invalid_argument("invalid digest")),
+        true => Ok(Found::Local { digest: found.digest }),
+        false => Err(node_client::failed(node, &Status::invalid_argument("invalid digest"))),
     }
+}
+
+async fn with_timeout<T>(
+    node: &Node,
+    call: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    let late = |_| Status::unavailable(format!("node {} did not answer", node.spec.name));
+    tokio::time::timeout(RESOLVE_TIMEOUT, call).await.map_err(late)?
 }

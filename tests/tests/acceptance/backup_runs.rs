@@ -102,6 +102,36 @@ fn backup_is_incomplete_without_the_image_of_an_unreachable_worker() {
 
 #[test]
 #[ignore = "make acceptance"]
+fn backup_finds_an_image_after_its_task_was_rescheduled_or_removed() {
+    let _turn = serial_guard();
+    if skip() {
+        return;
+    }
+    let mut cluster = TestCluster::start(1, 1);
+    let (manager, worker) = (&cluster.managers[0], &mut cluster.workers[0]);
+    build(worker, "unpinned");
+    ctl(manager, 0, "node update --availability pause m1");
+    let text = "services: {web: {image: unpinned, pull_policy: never, command: sleep 1000, \
+                stop_grace_period: 0s}}";
+    manager.must(&["stack", "deploy", "-f", &manager.file("app.yml", text), "app"]);
+    ctl(manager, 0, "node update --availability active m1");
+    set_policy(manager, "--keep last=1");
+
+    worker.kill("-9");
+    let nodes = || manager.must(&["service", "ps", "--format", "{{.Node}}", "app_web"]);
+    wait_for("the task is rescheduled", || nodes().contains("m1"));
+    assert_fails(manager, "backup run", "node w1 cannot be reached");
+
+    worker.restart_worker();
+    assert!(ctl(manager, 0, "backup run").stderr.contains("1 image"));
+
+    ctl(manager, 0, "service scale app_web=0");
+    wait_for("the tasks are deleted", || nodes().is_empty());
+    assert!(ctl(manager, 0, "backup run").stderr.contains("1 image"));
+}
+
+#[test]
+#[ignore = "make acceptance"]
 fn a_deployer_backs_up_its_stack_and_a_failed_backup_expires_nothing() {
     let _turn = serial_guard();
     if skip() {

@@ -129,7 +129,8 @@ fn images(store: &Store, run: &BackupRun, stacks: &[&Stack]) -> Vec<(ImageToSave
     for (stack, spec) in specs {
         let Some(task) = &spec.task else { continue };
         for (name, origin) in images_of(task) {
-            let node = if origin.is_none() { latest_node(store, &spec.name) } else { None };
+            let node =
+                if origin.is_none() { node_with_image(store, &spec.name, name) } else { None };
             let image = images.entry((name, node)).or_default();
             name.clone_into(&mut image.name);
             image.stacks.extend(stack.cloned());
@@ -152,8 +153,8 @@ fn images(store: &Store, run: &BackupRun, stacks: &[&Stack]) -> Vec<(ImageToSave
 pub fn pin(store: &mut Store, worker: NodeId, name: &str, pinned: &str) -> Result<(), Conflict> {
     let mut changes = Vec::new();
     for old in store.services() {
-        let is_user = old.spec.task.iter().any(|task| images_of(task).contains(&(name, None)));
-        if !is_user || latest_node(store, &old.spec.name) != Some(worker) {
+        let is_user = old.spec.task.iter().any(|task| uses_unresolved(task, name));
+        if !is_user || node_with_image(store, &old.spec.name, name) != Some(worker) {
             continue;
         }
         let mut service = (**old).clone();
@@ -174,9 +175,18 @@ pub fn pin(store: &mut Store, worker: NodeId, name: &str, pinned: &str) -> Resul
     store.apply(store.version() + 1, changes).map(drop)
 }
 
-/// Returns the node of a service's running task, or else of its latest task.
-fn latest_node(store: &Store, service: &str) -> Option<NodeId> {
+fn uses_unresolved(task: &TaskSpec, image: &str) -> bool {
+    images_of(task).contains(&(image, None))
+}
+
+/// Returns the node that most likely has a service's `image`: that of a task that has had a container
+/// with it, or else of any task. Live tasks are preferred, then recent ones.
+fn node_with_image(store: &Store, service: &str, image: &str) -> Option<NodeId> {
     let tasks = store.service_tasks(store.service_by_name(service)?.id);
     let placed = tasks.filter(|task| task.node.is_some());
-    placed.max_by_key(|task| (task.is_live(), task.meta.created_version))?.node
+    let best = placed.max_by_key(|task| {
+        let had_image = task.had_container() && uses_unresolved(&task.spec, image);
+        (had_image, task.is_live(), task.meta.created_version)
+    });
+    best?.node
 }

@@ -2,7 +2,7 @@
 
 use shoal_proto::v1::{
     BackupDump, BackupPolicy, BackupResult, ClusterState, NodeState, ReportVolumeStepRequest,
-    RunState, StackVolume, VolumeSnapshot, VolumeState,
+    RunState, StackVolume, TaskState, VolumeSnapshot, VolumeState,
 };
 use shoal_proto::volume::recovery_key::RecoveryKey;
 use shoal_proto::{PROTOCOL_VERSION, StackId};
@@ -10,7 +10,7 @@ use shoal_proto::{PROTOCOL_VERSION, StackId};
 use super::*;
 use crate::restore_point::RestorePoint;
 use crate::store::{self, Volume};
-use crate::testing::{Cluster, node, service, stack, task_spec_of};
+use crate::testing::{Cluster, node, placed, service, stack, task, task_spec_of};
 use crate::{stack_history, volume_operation};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -218,6 +218,27 @@ fn a_volume_that_is_created_during_a_run_is_saved_or_reported() {
     let backup = contents::of(&cluster.store, running(&cluster.store).unwrap()).unwrap().job.backup;
     assert!(backup.unwrap().lacks_part_of("other"));
     assert_eq!(runs_of(&cluster.store, "").next().unwrap().volumes.len(), 5);
+}
+
+#[test]
+fn an_image_is_looked_up_where_it_has_run_after_its_task_was_rescheduled() {
+    let mut cluster = cluster(None);
+    let mut web = service(9, "web", 1);
+    task_spec_of(&mut web).container.get_or_insert_default().image = "unpinned".into();
+    let mut lost = placed(task(1, &web, 1), 2, TaskState::Orphaned);
+    lost.status.container_id = "one".into();
+    let replacement = placed(task(2, &web, 1), 1, TaskState::Assigned);
+    cluster.put(web);
+    cluster.put(lost);
+    cluster.put(replacement.clone());
+    request(&mut cluster, "");
+    let run = back_up_volumes(&mut cluster);
+    let asked = |cluster: &Cluster| contents::of(&cluster.store, &run).unwrap().unresolved[0].1;
+    assert_eq!(asked(&cluster), Some(node(2).id));
+
+    let status = v1::TaskStatus { container_id: "two".into(), ..replacement.status.clone() };
+    cluster.put(store::Task { status, ..replacement });
+    assert_eq!(asked(&cluster), Some(node(1).id));
 }
 
 #[test]
