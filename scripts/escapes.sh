@@ -50,7 +50,7 @@ attack() {
     SHOAL_REQUIRE_PRIVILEGED= max_named_skips=1000 report 0
 }
 say "running the attacks on the weakened build: all must succeed"
-SHOAL_WEAKENED=$attacks attack weakened
+RUSTC_WORKSPACE_WRAPPER= SHOAL_WEAKENED=$attacks attack weakened
 [ "$attacks" = all ] || exit 0
 
 say "running the attacks on the real build: all must fail"

@@ -31,5 +31,6 @@ build_tree() {
         find target/debug/deps \( -name '*.rlib' -o -name '*.rmeta' -o -name '*.so' \) -exec ln -t "$built/deps" {} +
         rm -rf "$built"/deps/*shoal* "$built"/.fingerprint/shoal* "$built"/build/shoal*
     fi
-    (cd "$tree" && cargo build -q -p shoal-agent -p shoal-ctl)
+    # The patches leave unused code, which the compiler wrapper of .ci/run rejects.
+    (cd "$tree" && RUSTC_WORKSPACE_WRAPPER= cargo build -q -p shoal-agent -p shoal-ctl)
 }

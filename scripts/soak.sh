@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the soak test (tests/tests/soak.rs) against the release binaries. SEED: selects the schedule
 # (random by default). MINUTES: duration (30). STEPS: replaces the schedule. PAUSE=1: keeps the cluster
-# running after a failure.
+# running after a failure. SHOAL_PROFILE: a directory under target with the binaries, which are then not built.
 # REVERT=NAME: applies tests/reverted/NAME.patch, and expects the failure that the patch names.
 cd "$(dirname "$0")/.."
 . scripts/common.sh
@@ -23,7 +23,7 @@ if [ -n "$patch" ]; then
     export SHOAL_PROFILE=${tree#target/}/target/debug
     # With a seed, the random schedule must find the fault.
     [ -n "${SEED:-}" ] || STEPS=${STEPS:-$(sed -n 's/^Steps: //p' "$patch")}
-else
+elif [ -z "${SHOAL_PROFILE:-}" ]; then
     cargo build --release -q -p shoal-agent -p shoal-ctl
     export SHOAL_PROFILE=release
 fi
