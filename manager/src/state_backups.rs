@@ -13,7 +13,7 @@ use shoal_proto::v1::images_client::ImagesClient;
 use shoal_proto::v1::state_backups_client::StateBackupsClient;
 use shoal_proto::v1::{
     BackupRun, ClusterRepositoryRequest, ImageOrigin, ImageToSave, InspectImageRequest, NodeState,
-    ResolveImageRequest, SavedState, StateChunk,
+    PullPolicy, ResolveImageRequest, SavedState, StateChunk,
 };
 use shoal_rpc::client::MAX_MESSAGE;
 use shoal_rpc::dial::node_endpoint;
@@ -118,8 +118,13 @@ async fn try_save(
     for (mut image, lookup) in pinned {
         match lookup {
             Lookup::NotLocal => continue,
-            // An image without a source makes the snapshot incomplete.
-            Lookup::Failed { reason } => failures.push((image.name.clone(), reason)),
+            // An image without a source makes the snapshot incomplete, unless one of that name
+            // precedes it.
+            Lookup::Failed { reason } => {
+                failures.push((image.name.clone(), reason));
+                job.images.insert(0, image);
+                continue;
+            }
             Lookup::Local { worker: None } => {}
             Lookup::Local { worker: Some(worker) } => {
                 let pinned = without_tag(&image.source.get_or_insert_default().reference);
@@ -140,7 +145,6 @@ async fn try_save(
         }
         saved => {
             let mut saved = saved?.into_inner();
-            failures.retain(|(name, _)| saved.missing_images.contains_key(name));
             saved.missing_images.extend(failures);
             Ok(saved)
         }
@@ -151,9 +155,9 @@ async fn try_save(
 enum Lookup {
     /// It was created on a node. `worker` is set if that is a worker, whose answer is not trusted.
     Local { worker: Option<NodeId> },
-    /// It came from a registry, or no node has it.
+    /// It came from a registry, or its tasks will pull it.
     NotLocal,
-    /// A node that may have the only copy did not answer.
+    /// It may be local, but cannot be saved.
     Failed { reason: String },
 }
 
@@ -171,20 +175,36 @@ async fn pin_local(
     };
     let mut nodes = Vec::from_iter(store.nodes().filter(is_candidate));
     nodes.sort_by_key(|one| (Some(one.id) != node, Some(one.id) != own, one.raft_id.is_none()));
-    for node in nodes {
-        match find(credentials, node, &image.name).await {
+    for asked in nodes {
+        let worker = asked.raft_id.is_none().then_some(asked.id);
+        match find(credentials, asked, &image.name).await {
             // Another node's image of this name may be a different one.
             Err(status) => return (image, Lookup::Failed { reason: status.message().to_owned() }),
             Ok(Found::Nothing) => {}
-            Ok(Found::Pulled) => break,
+            Ok(Found::Pulled) => return (image, Lookup::NotLocal),
+            // A worker must not choose the image of a service that it does not run.
+            Ok(Found::Local { .. }) if worker.is_some() && worker != node => {
+                let reason = format!(
+                    "worker {} has it but does not run its service; scale the service up, or load \
+                     the image on a manager",
+                    asked.spec.name
+                );
+                return (image, Lookup::Failed { reason });
+            }
             Ok(Found::Local { digest }) => {
                 let source = image.source.get_or_insert_default();
                 source.reference = format!("{}@{digest}", without_digest(&image.name));
                 source.set_origin(ImageOrigin::Local);
-                let worker = node.raft_id.is_none().then_some(node.id);
                 return (image, Lookup::Local { worker });
             }
         }
+    }
+    let mut tasks =
+        store.services().filter(|one| one.image() == image.name).flat_map(|one| &one.spec.task);
+    if tasks.any(|task| task.pull() == PullPolicy::Never) {
+        let reason =
+            "no ready node has it, and its pull policy is \"never\"; build or load it again";
+        return (image, Lookup::Failed { reason: reason.to_owned() });
     }
     (image, Lookup::NotLocal)
 }

@@ -102,7 +102,7 @@ fn backup_is_incomplete_without_the_image_of_an_unreachable_worker() {
 
 #[test]
 #[ignore = "make acceptance"]
-fn backup_finds_an_image_after_its_task_was_rescheduled_or_removed() {
+fn backup_omits_no_image_silently_after_its_task_was_rescheduled_or_removed() {
     let _turn = serial_guard();
     if skip() {
         return;
@@ -127,6 +127,10 @@ fn backup_finds_an_image_after_its_task_was_rescheduled_or_removed() {
 
     ctl(manager, 0, "service scale app_web=0");
     wait_for("the tasks are deleted", || nodes().is_empty());
+    assert_fails(manager, "backup run", "worker w1 has it but does not run its service");
+    ctl(worker, 0, "rmi -f unpinned");
+    assert_fails(manager, "backup run", "no ready node has it");
+    build(manager, "unpinned");
     assert!(ctl(manager, 0, "backup run").stderr.contains("1 image"));
 }
 
