@@ -90,7 +90,10 @@ async fn cancellation_keeps_completed_layers_and_other_waiters() {
     let only = pull();
     let other_layer = || store.count("layers") == 1;
     crate::wait(other_layer, || "the unblocked layer was not downloaded".to_owned()).await;
+    crate::wait(|| server.request_count(&blob) == 1, || "no first attempt".to_owned()).await;
     only.abort();
+    // Otherwise the next pull could join the download that is about to be canceled.
+    assert!(only.await.unwrap_err().is_cancelled());
     store.wait_for_cleanup(1, 1).await;
 
     let first = pull();
