@@ -237,7 +237,7 @@ fn an_image_is_looked_up_where_it_has_run_after_its_task_was_rescheduled() {
     assert_eq!(asked(&cluster), Some(node(2).id));
 
     let status = v1::TaskStatus { container_id: "two".into(), ..replacement.status.clone() };
-    cluster.put(store::Task { status, ..replacement });
+    cluster.apply(vec![store::Change::Report { task: replacement.id, status }]);
     assert_eq!(asked(&cluster), Some(node(1).id));
 }
 
