@@ -13,7 +13,7 @@ use shoal_proto::v1::images_client::ImagesClient;
 use shoal_proto::v1::state_backups_client::StateBackupsClient;
 use shoal_proto::v1::{
     BackupRun, ClusterRepositoryRequest, ImageOrigin, ImageToSave, InspectImageRequest, NodeState,
-    PullPolicy, ResolveImageRequest, SavedState, StateChunk,
+    PullPolicy, ResolveImageRequest, ResolveImageResponse, SavedState, StateChunk,
 };
 use shoal_rpc::client::MAX_MESSAGE;
 use shoal_rpc::dial::node_endpoint;
@@ -161,59 +161,114 @@ enum Lookup {
     Failed { reason: String },
 }
 
-/// Looks for `image` on `node`, on this manager and then on the other ready nodes. The first node that
-/// has it determines its source.
+/// Looks for `image` on `node`, on this manager and then on the other ready nodes, and sets its source
+/// if it is local.
 async fn pin_local(
     credentials: &Credentials,
     store: &Store,
     mut image: ImageToSave,
     node: Option<NodeId>,
 ) -> (ImageToSave, Lookup) {
-    let own = own_node(credentials, store).ok().map(|own| own.id);
-    let is_candidate = |one: &&Arc<Node>| {
-        [node, own].contains(&Some(one.id)) || one.status.state() == NodeState::Ready
+    let lookup = match find_local(credentials, store, &image.name, node).await {
+        Err(reason) => Lookup::Failed { reason },
+        Ok(None) => Lookup::NotLocal,
+        Ok(Some((holder, digest))) => {
+            let source = image.source.get_or_insert_default();
+            source.reference = format!("{}@{digest}", without_digest(&image.name));
+            source.set_origin(ImageOrigin::Local);
+            Lookup::Local { worker: holder.raft_id.is_none().then_some(holder.id) }
+        }
     };
-    let mut nodes = Vec::from_iter(store.nodes().filter(is_candidate));
+    (image, lookup)
+}
+
+/// Returns the node that has the local image `name` and its digest, or `None` if the image comes from
+/// a registry. `node` runs its service. Fails with the reason if neither is certain.
+async fn find_local<'a>(
+    credentials: &Credentials,
+    store: &'a Store,
+    name: &str,
+    node: Option<NodeId>,
+) -> Result<Option<(&'a Node, String)>, String> {
+    let own = own_node(credentials, store).ok().map(|own| own.id);
+    let (mut nodes, absent): (Vec<_>, Vec<_>) = store.nodes().partition(|one| {
+        [node, own].contains(&Some(one.id)) || one.status.state() == NodeState::Ready
+    });
     nodes.sort_by_key(|one| (Some(one.id) != node, Some(one.id) != own, one.raft_id.is_none()));
-    for asked in nodes {
-        let worker = asked.raft_id.is_none().then_some(asked.id);
-        match find(credentials, asked, &image.name).await {
+    let mut first = Vec::new();
+    for &asked in &nodes {
+        first.push(async move { (asked, find(credentials, asked, name).await) });
+    }
+    // The first answer is usually the only one that is needed.
+    let rest = stream::iter(first.split_off(first.len().min(1))).buffered(MAX_CONCURRENT_RESOLVES);
+    let mut answers = stream::iter(first).buffered(1).chain(rest);
+
+    // The first node that has an image from elsewhere, with its digest.
+    let mut copy: Option<(&Node, String)> = None;
+    let mut is_in_registry = false;
+    let mut silent = absent.first().map(|down| &down.spec.name);
+    while let Some((asked, found)) = answers.next().await {
+        let runs_it = Some(asked.id) == node;
+        match found {
             // Another node's image of this name may be a different one.
-            Err(status) => return (image, Lookup::Failed { reason: status.message().to_owned() }),
+            Err(status) if copy.is_none() => return Err(status.message().to_owned()),
+            Err(_) => silent = Some(&asked.spec.name),
             Ok(Found::Nothing) => {}
-            Ok(Found::Pulled) => return (image, Lookup::NotLocal),
-            // A worker must not choose the image of a service that it does not run.
-            Ok(Found::Local { .. }) if worker.is_some() && worker != node => {
-                let reason = format!(
-                    "worker {} has it but does not run its service; scale the service up, or load \
-                     the image on a manager",
-                    asked.spec.name
-                );
-                return (image, Lookup::Failed { reason });
+            Ok(Found::Pulled { is_confirmed: true, .. }) if runs_it => return Ok(None),
+            Ok(Found::Pulled { digest, is_confirmed }) => {
+                is_in_registry |= is_confirmed;
+                copy.get_or_insert((asked, digest));
             }
             Ok(Found::Local { digest }) => {
-                let source = image.source.get_or_insert_default();
-                source.reference = format!("{}@{digest}", without_digest(&image.name));
-                source.set_origin(ImageOrigin::Local);
-                return (image, Lookup::Local { worker });
+                let (first, first_digest) = copy.unwrap_or((asked, digest.clone()));
+                let holder = &first.spec.name;
+                if first_digest != digest {
+                    return Err(format!(
+                        "nodes {holder} and {} have different images with this name; remove one of them",
+                        asked.spec.name
+                    ));
+                }
+                // A worker must not choose the image of a service that it does not run.
+                if !is_in_registry && first.raft_id.is_none() && Some(first.id) != node {
+                    return Err(format!(
+                        "worker {holder} has it but does not run its service; scale the service up, or \
+                         load the image on a manager"
+                    ));
+                }
+                return Ok((!is_in_registry).then_some((first, digest)));
             }
         }
     }
     let mut tasks =
-        store.services().filter(|one| one.image() == image.name).flat_map(|one| &one.spec.task);
-    if tasks.any(|task| task.pull() == PullPolicy::Never) {
+        store.services().filter(|one| one.image() == name).flat_map(|one| &one.spec.task);
+    if copy.is_none() && tasks.any(|task| task.pull() == PullPolicy::Never) {
         let reason =
             "no ready node has it, and its pull policy is \"never\"; build or load it again";
-        return (image, Lookup::Failed { reason: reason.to_owned() });
+        return Err(reason.to_owned());
     }
-    (image, Lookup::NotLocal)
+    let (Some(silent), Some(own), false) =
+        (silent, own.and_then(|own| store.node(own)), is_in_registry)
+    else {
+        return Ok(None);
+    };
+    match resolve(credentials, own, name).await {
+        Ok(found) if !found.cached => Ok(None),
+        _ => Err(format!(
+            "node {silent} is down and may have created it, and no registry provides it without a \
+             login; start or remove that node"
+        )),
+    }
 }
 
 /// The image that one node has under a name.
 enum Found {
     Nothing,
-    /// An image from a registry.
-    Pulled,
+    /// An image that the node did not create. Unless its registry has confirmed that, it may be a
+    /// copy of a local image. The digest is empty if it is unknown.
+    Pulled {
+        digest: String,
+        is_confirmed: bool,
+    },
     /// An image that was built, loaded or committed.
     Local {
         digest: String,
@@ -234,20 +289,15 @@ async fn find(credentials: &Credentials, node: &Node, name: &str) -> Result<Foun
     let Some(image) = with_timeout(node, call).await? else { return Ok(Found::Nothing) };
     let was_pulled = image.digests.iter().any(|one| repository(one) == repository(name));
 
-    let resolve = |channel| async move {
-        let request = ResolveImageRequest { reference: name.into(), ..Default::default() };
-        ImagesClient::new(channel).resolve_image(request).await
-    };
-    let call = node_client::call(credentials, node, "/shoal.v1.Images/ResolveImage", resolve);
-    let found = match with_timeout(node, call).await {
+    let found = match resolve(credentials, node, name).await {
         // The node has answered, but the registry requires a login or no longer has the tag.
         Err(status) if was_pulled && status.code() == Code::FailedPrecondition => {
-            return Ok(Found::Pulled);
+            return Ok(Found::Pulled { digest: String::new(), is_confirmed: true });
         }
         found => found?,
     };
     if found.origin() != ImageOrigin::Local {
-        return Ok(Found::Pulled);
+        return Ok(Found::Pulled { digest: found.digest, is_confirmed: !found.cached });
     }
     // The digest becomes part of a service's spec.
     let hex = found.digest.strip_prefix("sha256:").unwrap_or_default();
@@ -255,6 +305,19 @@ async fn find(credentials: &Credentials, node: &Node, name: &str) -> Result<Foun
         true => Ok(Found::Local { digest: found.digest }),
         false => Err(node_client::failed(node, &Status::invalid_argument("invalid digest"))),
     }
+}
+
+async fn resolve(
+    credentials: &Credentials,
+    node: &Node,
+    name: &str,
+) -> Result<ResolveImageResponse, Status> {
+    let resolve = |channel| async move {
+        let request = ResolveImageRequest { reference: name.into(), ..Default::default() };
+        ImagesClient::new(channel).resolve_image(request).await
+    };
+    let call = node_client::call(credentials, node, "/shoal.v1.Images/ResolveImage", resolve);
+    with_timeout(node, call).await
 }
 
 async fn with_timeout<T>(

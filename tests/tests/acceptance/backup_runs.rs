@@ -136,6 +136,28 @@ fn backup_omits_no_image_silently_after_its_task_was_rescheduled_or_removed() {
 
 #[test]
 #[ignore = "make acceptance"]
+fn backup_is_incomplete_if_a_down_node_may_have_the_image_of_a_service_without_tasks() {
+    let _turn = serial_guard();
+    if skip() {
+        return;
+    }
+    let mut cluster = TestCluster::start(1, 1);
+    let (manager, worker) = (&cluster.managers[0], &mut cluster.workers[0]);
+    build(worker, "unpinned");
+    let file = manager.file("app.yml", "services: {web: {image: unpinned, deploy: {replicas: 0}}}");
+    manager.must(&["stack", "deploy", "--resolve-image", "never", "-f", &file, "app"]);
+    set_policy(manager, "--keep last=1");
+
+    worker.kill("-9");
+    let states = || manager.must(&["node", "ls", "--format", "{{.Status}}"]);
+    wait_for("the worker is down", || states().contains("Down"));
+    assert_fails(manager, "backup run", "node w1 is down");
+    ctl(manager, 0, "node rm w1");
+    ctl(manager, 0, "backup run");
+}
+
+#[test]
+#[ignore = "make acceptance"]
 fn a_deployer_backs_up_its_stack_and_a_failed_backup_expires_nothing() {
     let _turn = serial_guard();
     if skip() {
