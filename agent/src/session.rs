@@ -320,7 +320,9 @@ async fn run_session(
                         inbox.queue.push(inbox.received.record(assignments)?, &applied_tx);
                     }
                     Some(Message::LogSubscription(subscription)) => logs.handle(subscription),
-                    Some(Message::DiscardLogs(removed)) => node.task_logs.discard(&removed.service_ids),
+                    Some(Message::DiscardLogs(removed)) => {
+                        node.task_logs.discard(&removed.service_ids, SystemTime::now());
+                    }
                     Some(Message::Redirect(redirect)) => {
                         managers.redirect(Some(redirect.address));
                         return Ok(SessionEnd::Redirected);

@@ -4,8 +4,8 @@
 mod cursor;
 mod merge;
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -30,8 +30,13 @@ const MERGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Overwrites an entry's origin fields with the cluster's own data, so that nodes cannot spoof
 /// them. Returns `None` if the task belongs to another node. Entries of deleted tasks are accepted
-/// if the node is known to have run that service.
-fn verify_origin(store: &Store, node: NodeId, mut entry: LogEntry) -> Option<LogEntry> {
+/// if the node is known to have run that service, now or `earlier`.
+fn verify_origin(
+    store: &Store,
+    node: NodeId,
+    earlier: &BTreeSet<String>,
+    mut entry: LogEntry,
+) -> Option<LogEntry> {
     entry.node_id = node.to_string();
     // An entry has one cursor per stream. More would take memory that the backlog does not count.
     entry.after.truncate(2);
@@ -44,12 +49,18 @@ fn verify_origin(store: &Store, node: NodeId, mut entry: LogEntry) -> Option<Log
         }
         Some(_) => None,
         None => {
-            let logged = &store.node(node)?.status.logged_services;
-            let has_run = logged.iter().any(|service| service.name == entry.service_name)
-                || store.node_tasks(node).any(|task| *task.service_name == *entry.service_name);
+            let has_run = earlier.contains(&entry.service_name)
+                || services_of(store, node).any(|name| name == entry.service_name);
             has_run.then_some(entry)
         }
     }
+}
+
+/// Returns the names of the services that have tasks or logs on `node`.
+fn services_of(store: &Store, node: NodeId) -> impl Iterator<Item = &str> {
+    let logged = store.node(node).into_iter().flat_map(|node| &node.status.logged_services);
+    let logged = logged.map(|service| &*service.name);
+    logged.chain(store.node_tasks(node).map(|task| &*task.service_name))
 }
 
 /// Routes log requests to node sessions and log lines to their subscribers.
@@ -84,6 +95,8 @@ pub(crate) struct LogSink {
     budget: Arc<Semaphore>,
     /// Whether the request is for removed tasks. The node may include a task that has just started.
     only_removed: bool,
+    /// The node's services when it first answered. A slow reader may outlast their removal.
+    services: Arc<OnceLock<BTreeSet<String>>>,
 }
 
 impl LogSink {
@@ -96,11 +109,13 @@ impl LogSink {
     ) -> Option<()> {
         // Agents of Shoal 0.1 end a request that does not follow with an empty message.
         let is_caught_up = part.caught_up || part.entries.is_empty();
+        let services =
+            self.services.get_or_init(|| services_of(store, node).map(String::from).collect());
         for entry in part.entries {
             if self.only_removed && entry.task_id.parse().is_ok_and(|id| store.task(id).is_some()) {
                 continue;
             }
-            if let Some(entry) = verify_origin(store, node, entry) {
+            if let Some(entry) = verify_origin(store, node, services, entry) {
                 self.send(part.subscription_id.clone(), entry).await?;
             }
         }
@@ -281,7 +296,7 @@ impl Subscription<'_> {
         let (lines, lost) = self.senders.clone()?;
         session.try_send(ManagerMessage { message: Some(message) }).ok()?;
         let budget = Arc::new(Semaphore::new(BACKLOG_BYTES as usize));
-        let lines = LogSink { lines, budget, only_removed };
+        let lines = LogSink { lines, budget, only_removed, services: Arc::default() };
         let reader = Reader { node, session, follows: options.follow, lines, lost };
         state.readers.insert(id.clone(), reader);
         self.open.insert(id.clone(), node);

@@ -46,6 +46,6 @@ pub use node::{DockerSockets, FloatingAddresses, LeaderClient, Node, NodeConfig,
 pub use ops::usage;
 pub use standalone::{PayloadLookup, StandaloneContainers, StandaloneError};
 pub use task::{Tasks, collect_garbage};
-pub use task_logs::{TaskLog, TaskLogs};
+pub use task_logs::{LogHold, TaskLog, TaskLogs};
 pub use volume::unmount_volumes;
 pub use volume_steps::{ClientTls, VolumeSteps};

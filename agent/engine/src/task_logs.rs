@@ -24,6 +24,9 @@ use tokio::sync::{Notify, watch};
 
 /// A task that has run for this long does not count as a repetition of the previous failure.
 const STABLE_RUN_TIME: Duration = Duration::from_secs(60);
+/// How long to wait for log readers before deleting a log. Only disk space waits for them, and a
+/// full log takes minutes over a slow link.
+pub(crate) const READERS_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The record of one task's log.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -45,6 +48,28 @@ pub struct TaskLog {
     /// Size of a removed task's log files.
     #[serde(skip)]
     bytes: u64,
+    /// When the node learned that the service no longer exists.
+    #[serde(skip)]
+    discarded_at: Option<SystemTime>,
+}
+
+/// Delays the expiry of logs by up to an hour while they are read. The size limits still apply.
+pub struct LogHold {
+    logs: TaskLogs,
+    tasks: Vec<String>,
+}
+
+impl Drop for LogHold {
+    fn drop(&mut self) {
+        let mut state = self.logs.state.lock();
+        for task in self.tasks.drain(..) {
+            if let Some(count @ 2..) = state.holds.remove(&task) {
+                state.holds.insert(task, count - 1);
+            } else if state.logs.get(&task).is_some_and(|log| log.removed_at.is_some()) {
+                self.logs.changed.notify_one();
+            }
+        }
+    }
 }
 
 /// How a slot's most recently removed task ended.
@@ -59,6 +84,8 @@ struct State {
     logs: BTreeMap<String, TaskLog>,
     /// The last exits by service ID and slot.
     exits: BTreeMap<(String, u64), Exit>,
+    /// The number of each task's [`LogHold`]s.
+    holds: BTreeMap<String, usize>,
 }
 
 /// The logs of this node's current and removed tasks. Clones share their state.
@@ -113,11 +140,18 @@ impl TaskLogs {
         self.state.lock().logs.get(task).is_some_and(|log| log.removed_at.is_some())
     }
 
+    /// Keeps the logs of `tasks` for a reader until the result is dropped.
+    pub fn hold(&self, tasks: Vec<String>) -> LogHold {
+        let mut state = self.state.lock();
+        tasks.iter().for_each(|task| *state.holds.entry(task.clone()).or_default() += 1);
+        LogHold { logs: self.clone(), tasks }
+    }
+
     /// Expires the logs of services that no longer exist.
-    pub fn discard(&self, service_ids: &[String]) {
+    pub fn discard(&self, service_ids: &[String], now: SystemTime) {
         let mut state = self.state.lock();
         let logs = state.logs.values_mut().filter(|log| service_ids.contains(&log.service_id));
-        logs.for_each(|log| log.retention_time = Duration::ZERO);
+        logs.for_each(|log| _ = log.discarded_at.get_or_insert(now));
         self.changed.notify_one();
     }
 
@@ -141,6 +175,7 @@ impl TaskLogs {
             retention_time: retention.time,
             retention_size: retention.size,
             bytes: 0,
+            discarded_at: None,
         };
         files::save(&self.root.join(&task.id), &log);
         let mut state = self.state.lock();

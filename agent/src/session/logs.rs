@@ -91,6 +91,7 @@ async fn read(
         PublishLogsRequest { subscription_id: subscription.id.clone(), ..Default::default() };
     let task_logs = node.task_logs.clone();
     let sources = shoal_spawn::blocking(move || sources(&node, &subscription)).await.ok()?;
+    let hold = task_logs.hold(sources.iter().map(|source| source.task.clone()).collect());
     let (mut logs, mut is_caught_up) = (MergedLogs::new(sources), false);
     while !(is_caught_up && logs.is_finished()) {
         if is_caught_up && logs.backlog().is_none() {
@@ -109,6 +110,7 @@ async fn read(
             sender.send(PublishLogsRequest { caught_up: true, ..part.clone() }).await.ok()?;
         }
     }
+    drop(hold);
     if follows {
         // Keep the stream open, or the manager would assume that the node was lost.
         sender.closed().await;

@@ -251,6 +251,39 @@ fn follower_receives_full_log_of_removed_container() {
 }
 
 #[test]
+fn slow_reader_receives_full_log_of_removed_stack() {
+    let _turn = serial_guard();
+    if skip() {
+        return;
+    }
+    const LINES: usize = 3000;
+    let agent = start();
+    let text = format!(
+        "services: {{web: {{image: busybox, stop_grace_period: 0s, \
+         command: [sh, -c, 'yes {} | head -n {LINES}; touch /done; sleep 1000'], \
+         healthcheck: {{test: test -e /done, interval: 1s, retries: 100}}, \
+         logging: {{options: {{max-size: 1m, max-file: '30'}}}}}}}}",
+        "x".repeat(4000)
+    );
+    agent.must(&["stack", "deploy", "-f", &agent.file("app.yml", &text), "app"]);
+    let mut reader = Command::new(binary("ctl"))
+        .args(["--host", &format!("unix://{}", agent.socket().display())])
+        .args(["stack", "logs", "app"])
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut output = BufReader::new(reader.stdout.take().unwrap()).lines();
+    output.next().unwrap().unwrap();
+    agent.must(&["stack", "rm", "app"]);
+    // Logs are evicted every second.
+    std::thread::sleep(Duration::from_secs(3));
+    assert_eq!(1 + output.map(Result::unwrap).count(), LINES);
+    assert!(reader.wait().unwrap().success());
+    let logs = || fs::read_dir(agent.dir().join("data/logs")).unwrap().count();
+    until("the log is deleted", logs, |count| *count == 0);
+}
+
+#[test]
 fn following_unreadable_log_fails() {
     let _turn = serial_guard();
     if skip() {

@@ -18,10 +18,8 @@ use crate::container::{image_mounts, remove_layer};
 use crate::log_shipper::LogSource;
 use crate::node::Node;
 use crate::span;
+use crate::task_logs::READERS_TIMEOUT;
 
-/// How long to wait for log readers before deleting a log. Only disk space waits for them, and a
-/// full log takes minutes over a slow link.
-const READERS_TIMEOUT: Duration = Duration::from_secs(3600);
 const READERS_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 fn log_failure<E: Display>(task: &str, what: &str, result: Result<(), E>) {

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use nix::sys::statvfs::statvfs;
 
-use super::{TaskLog, TaskLogs, budget, files};
+use super::{READERS_TIMEOUT, State, TaskLog, TaskLogs, budget, files};
 
 /// Retained logs may use the size of the disk divided by this number.
 const DISK_SHARE_DIVISOR: u64 = 10;
@@ -47,7 +47,7 @@ impl TaskLogs {
     /// Deletes what exceeds a service's limits or its share of `total` bytes. Returns the time until
     /// the next log expires.
     pub(super) fn evict(&self, total: u64, now: SystemTime) -> Option<Duration> {
-        let plan = plan(&self.state.lock().logs, total, now);
+        let plan = plan(&self.state.lock(), total, now);
         for (task, bytes) in plan.trims {
             let dir = self.root.join(&task);
             if let Err(error) = files::trim(&dir, bytes) {
@@ -72,9 +72,9 @@ impl TaskLogs {
     }
 }
 
-fn plan(logs: &BTreeMap<String, TaskLog>, total: u64, now: SystemTime) -> Plan {
+fn plan(state: &State, total: u64, now: SystemTime) -> Plan {
     let mut by_service: BTreeMap<&str, Vec<(&String, &TaskLog)>> = BTreeMap::new();
-    for (task, log) in logs {
+    for (task, log) in &state.logs {
         by_service.entry(&log.service_id).or_default().push((task, log));
     }
     let (mut plan, mut services) = (Plan::default(), Vec::new());
@@ -85,7 +85,14 @@ fn plan(logs: &BTreeMap<String, TaskLog>, total: u64, now: SystemTime) -> Plan {
         logs.retain(|(task, log)| {
             let Some(removed_at) = log.removed_at else { return false };
             let age = now.duration_since(removed_at).unwrap_or_default();
-            let left = newest.retention_time.saturating_sub(age);
+            let discarded_after =
+                |at: SystemTime| at.duration_since(removed_at).unwrap_or_default();
+            let kept_for = newest.discarded_at.map_or(newest.retention_time, discarded_after);
+            let left = match state.holds.contains_key(*task) {
+                true => kept_for.saturating_add(READERS_TIMEOUT).saturating_sub(age),
+                false if newest.discarded_at.is_some() => Duration::ZERO,
+                false => kept_for.saturating_sub(age),
+            };
             match left.is_zero() {
                 true => plan.trims.push(((*task).clone(), 0)),
                 false => plan.next_expiry = Some(plan.next_expiry.unwrap_or(left).min(left)),

@@ -102,6 +102,26 @@ fn logs_of_removed_tasks_expire_after_seven_days() {
 }
 
 #[test]
+fn logs_of_a_removed_service_wait_an_hour_for_their_readers() {
+    let mut node = Fixture::new("1g");
+    let services = ["unread", "done", "stalled"].map(String::from);
+    let tasks = services.each_ref().map(|service| node.run(service, 100, TaskState::Shutdown));
+    let finishing = node.logs.hold(tasks[1..].to_vec());
+    let _stalled = node.logs.hold(tasks[2..].to_vec());
+    let now = node.now + DAY;
+    node.logs.discard(&services, now);
+    let kept = || tasks.each_ref().map(|task| node.has(task));
+    assert_eq!(node.logs.evict(u64::MAX, now), Some(READERS_TIMEOUT));
+    assert_eq!(kept(), [false, true, true]);
+
+    drop(finishing);
+    node.logs.evict(u64::MAX, now);
+    assert_eq!(kept(), [false, false, true]);
+    assert_eq!(node.logs.evict(u64::MAX, now + READERS_TIMEOUT), None);
+    assert_eq!(node.used(), 0);
+}
+
+#[test]
 fn limits_of_the_newest_task_apply_to_older_logs() {
     let mut node = Fixture::new("1g");
     let old = node.run("web", 100, TaskState::Shutdown);

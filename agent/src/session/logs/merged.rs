@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use shoal_proto::api::time::timestamp;
@@ -80,12 +80,15 @@ pub(super) struct MergedLogs {
     heads: BTreeMap<(SystemTime, usize), Option<LogEntry>>,
     /// Followed logs that have no unread lines.
     idle: Vec<usize>,
+    /// Whether a round has been read. A log that is missing before that is not part of the result.
+    has_begun: bool,
 }
 
 impl MergedLogs {
     pub(super) fn new(sources: Vec<Source>) -> Self {
         let heads = sources.iter().enumerate().map(|(index, one)| ((one.start, index), None));
-        Self { heads: heads.collect(), sources, readers: BTreeMap::new(), idle: Vec::new() }
+        let heads = heads.collect();
+        Self { heads, sources, readers: BTreeMap::new(), idle: Vec::new(), has_begun: false }
     }
 
     /// Returns the time from which lines were left unread by the last round, if any were.
@@ -105,26 +108,40 @@ impl MergedLogs {
             let source = &mut self.sources[index];
             // Close the log once it is drained, so that deleting it frees its disk space.
             source.query.until_now = is_deleted || is_removed(&source.task);
-            self.advance(index);
+            self.advance(index, false);
         }
         let (mut entries, mut bytes) = (Vec::new(), 0);
         while bytes < ROUND_BYTES
             && let Some(((_, index), entry)) = self.heads.pop_first()
         {
             if entry.as_ref().is_none_or(|entry| entry.error.is_empty()) {
-                self.advance(index);
+                self.advance(index, entry.is_some());
             }
             bytes += size_of::<LogEntry>() + entry.as_ref().map_or(0, |entry| entry.line.len());
             entries.extend(entry);
         }
+        self.has_begun = true;
         entries
     }
 
-    /// Queues the next entry of a log. An error becomes its last entry.
-    fn advance(&mut self, index: usize) {
+    /// Queues the next entry of a log. An error becomes its last entry. `is_behind` is set unless
+    /// the previous read found no line.
+    fn advance(&mut self, index: usize, is_behind: bool) {
         let source = &self.sources[index];
-        let reader = self.readers.remove(&index).map_or_else(|| source.open(), Ok);
-        match reader.and_then(|mut reader| Ok((reader.next_ready()?, reader))) {
+        let deleted =
+            || io::Error::other("it was deleted during the read, so lines may be missing");
+        let reader = match self.readers.remove(&index) {
+            Some(reader) => Ok(reader),
+            None if self.has_begun && !source.path.parent().is_some_and(Path::exists) => {
+                Err(deleted())
+            }
+            None => source.open(),
+        };
+        let next = |mut reader: LogReader| match reader.next_ready()? {
+            None if is_behind && reader.was_removed_early() => Err(deleted()),
+            line => Ok((line, reader)),
+        };
+        match reader.and_then(next) {
             Ok((Some(line), reader)) => {
                 let stream = if line.stderr { LogStream::Stderr } else { LogStream::Stdout };
                 let entry = LogEntry {
@@ -153,7 +170,6 @@ impl MergedLogs {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
     use std::time::Duration;
 
     use super::*;
@@ -186,6 +202,33 @@ mod tests {
         let mut last = sources();
         share_tail(&mut last, 3);
         assert_eq!(read(last), [4, 5, 6]);
+    }
+
+    #[test]
+    fn reports_deleted_log_only_to_a_reader_that_is_behind() {
+        for is_behind in [false, true] {
+            let dir = tempfile::tempdir().unwrap();
+            let source = Source { query: LogQuery::default(), ..source(dir.path(), &[1, 2]) };
+            let mut logs = MergedLogs::new(vec![source]);
+            match is_behind {
+                true => logs.advance(0, false),
+                false => assert_eq!(logs.read_round(|_| false).len(), 2),
+            }
+            logs.heads.retain(|_, entry| entry.is_some());
+            drop(dir);
+            let entries = logs.read_round(|_| false);
+            assert_eq!(entries.iter().any(|one| one.error.contains("deleted")), is_behind);
+            assert!(logs.is_finished());
+        }
+    }
+
+    #[test]
+    fn reports_log_that_is_deleted_before_its_turn() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut logs = MergedLogs::new(vec![source(dir.path(), &[1])]);
+        logs.has_begun = true;
+        drop(dir);
+        assert!(logs.read_round(|_| false)[0].error.contains("deleted"));
     }
 
     #[test]
