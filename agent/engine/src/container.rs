@@ -19,7 +19,7 @@ pub(crate) mod isolation;
 mod limits;
 mod log;
 mod mirror_fence;
-mod mirrored_volumes;
+pub(crate) mod mirrored_volumes;
 mod mount_sources;
 mod mounts;
 mod namespaces;

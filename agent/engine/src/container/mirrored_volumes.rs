@@ -17,7 +17,7 @@ const MOUNT_TIMEOUT: Duration = Duration::from_secs(30);
 /// # Errors
 ///
 /// Returns an error if a new device fails, or after a timeout unless `waits_for_repair` is set.
-pub(super) async fn wait(
+pub(crate) async fn wait(
     node: &Node,
     spec: &ContainerSpec,
     waits_for_repair: bool,

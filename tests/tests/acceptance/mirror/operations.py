@@ -1,9 +1,11 @@
 """Scenarios in which an operator's commands must keep the data and its protection."""
 
+import re
 import time
 
 from clients import Sqlite
 from guarantee import PARTITION, fail_over
+from lab import each
 from nodes import until
 from stack import VOLUMES, Stack, scratch_stack
 
@@ -48,6 +50,31 @@ def rolling_reboot(lab, stack):
         guest.boot()
         lab.wait_for_nodes()
     stack.wait_for("PROTECTED", on=first)
+
+
+def pause_during_start(lab, stack):
+    """The standby leaves while a task without restarts is starting, as it can in a reboot."""
+    primary, standby = stack.roles()
+    name, absent = f"{stack.name}_sqlite", [*lab.hosts[1:], standby]
+    (record,) = [one for one in stack.records() if one["name"] == name]
+    labels = f"{VOLUMES}/.mirrors/{record['mirror']['id']}/mnt/labels.json"
+    log = primary.dir / "agent.log"
+    offset = log.stat().st_size
+
+    def wait_for_log(pattern):
+        until(f"{primary} logs {pattern}", lambda: re.search(pattern.encode(), log.read_bytes()[offset:]))
+
+    # A start reads the volume's labels, so a FIFO holds it until its writer is killed.
+    primary.sh(f"mv {labels} {labels}.saved && mkfifo {labels}")
+    lab.ctl(f"service update --force --detach {name}")
+    writer = primary.sh(f"""exec 9>{labels} && mv {labels}.saved {labels} && cat {labels} >&9
+        sleep 300 </dev/null >/dev/null 2>&1 & echo $!""", timeout=60)
+    # Without a quorum, the pause lasts.
+    each(absent, lambda node: node.isolate())
+    wait_for_log(f'volume="{name}".* suspended=true')
+    primary.sh(f"kill {writer}")
+    wait_for_log(f"volume {name} is paused")
+    each(absent, lambda node: node.reconnect())
 
 
 def agent_restarts(lab, stack):
@@ -135,5 +162,5 @@ def late_protection(lab, _):
         lab.ctl("node promote m3", check=False)
 
 
-SCENARIOS = [move_and_drain, drained_standby, rolling_reboot, agent_restarts, refusals, conversion_and_growth,
-             backup_and_restore, clone, late_protection]
+SCENARIOS = [move_and_drain, drained_standby, rolling_reboot, pause_during_start, agent_restarts, refusals,
+             conversion_and_growth, backup_and_restore, clone, late_protection]

@@ -3,14 +3,14 @@
 //! The agent can stop at any point, so every step before the start of the command must be safe to
 //! repeat.
 
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use shoal_proto::spec::image_name;
 use shoal_proto::v1::{TaskActivity, TaskState};
 use shoal_runtime::ContainerState;
 
 use super::{StopReason, TaskError, Worker};
-use crate::container::{hook, host_mounts};
+use crate::container::{hook, host_mounts, mirrored_volumes};
 use crate::task::stop::stop;
 use crate::task::{cleanup, container, orphaned, start_marker, storage_reuse, volume_files};
 
@@ -21,6 +21,36 @@ const JOB_RETRY_DELAY: Duration = Duration::from_secs(30);
 impl Worker {
     /// Prepares, starts and supervises the container of a task whose command has never run.
     pub(super) async fn launch(&mut self) -> Result<StopReason, TaskError> {
+        let mut were_volumes_used = true;
+        let end = loop {
+            let began = Instant::now();
+            match self.try_launch(&mut were_volumes_used).await {
+                Err(TaskError::Rejected(error))
+                    if self.was_mirror_unavailable(began) && !self.may_have_run().await =>
+                {
+                    tracing::info!(task.id = self.task.id, error, "repeating the start");
+                }
+                end => break end,
+            }
+        };
+        // Unused volumes must not pin the slot to a node that cannot start it.
+        if end.is_err() && !were_volumes_used {
+            self.status.anonymous_volumes.clear();
+        }
+        end
+    }
+
+    /// Returns whether one of the task's mirrors has refused access since `began`. A mirror pauses
+    /// whenever its standby leaves, which must not fail a task that is starting.
+    pub(super) fn was_mirror_unavailable(&self, began: Instant) -> bool {
+        let (node, own) = (&self.node, self.node.id.to_string());
+        container::effective_spec(node, &self.task).is_ok_and(|spec| {
+            spec.mounts.iter().any(|mount| node.volumes.was_refused(&own, &mount.source, began))
+        })
+    }
+
+    /// Makes one attempt. Clears `were_volumes_used` while no command has used the anonymous volumes.
+    async fn try_launch(&mut self, were_volumes_used: &mut bool) -> Result<StopReason, TaskError> {
         if *self.desired.borrow() > TaskState::Running || self.is_host_stopping() {
             return Err(TaskError::Shutdown);
         }
@@ -76,14 +106,13 @@ impl Worker {
         self.status.ports = container::pick_ports(&self.node, &self.task).await?;
         self.report(TaskState::Starting, "starting");
         self.until_on_disk().await?;
-        let mut were_volumes_used = true;
         if self.status.container_id.is_empty() {
             let inherited = storage_reuse::take_over(&self.node, &self.task, &prepared).await?;
             // From here on this task owns the storage, even if it fails.
             self.status.lineage = inherited.lineage;
             self.status.anonymous_volumes = inherited.anonymous_volumes;
             self.status.container_id.clone_from(&self.task.id);
-            were_volumes_used = inherited.were_volumes_used;
+            *were_volumes_used = inherited.were_volumes_used;
         }
         if self.inherits_stop() {
             return Box::pin(self.create_stopped(&prepared)).await;
@@ -91,19 +120,15 @@ impl Worker {
         start_marker::create(&self.node, &self.task.id);
         self.save();
         // Boxing frees the large state of a step when it ends, rather than when the task exits.
-        let pid = Box::pin(container::start(
+        self.status.pid = Box::pin(container::start(
             &self.node,
             &self.task,
             &self.networks,
             prepared,
             &self.desired,
         ))
-        .await;
-        // Unused volumes must not pin the slot to a node that cannot start it.
-        if pid.is_err() && !were_volumes_used {
-            self.status.anonymous_volumes.clear();
-        }
-        self.status.pid = pid?;
+        .await?;
+        *were_volumes_used = true;
         let started_at = SystemTime::now();
         match self.post_start().await? {
             Some(end) => Ok(end),
@@ -111,7 +136,7 @@ impl Worker {
         }
     }
 
-    /// Removes what a previous agent has set up for the task, except for the storage that the task
+    /// Removes what an earlier attempt has set up for the task, except for the storage that the task
     /// may have taken over from its predecessor.
     async fn discard_attempt(&self) {
         let (node, id) = (&self.node, &self.task.id);
@@ -130,11 +155,16 @@ impl Worker {
         let spec = container::effective_spec(&node, &self.task).unwrap_or_else(|_| self.spec());
         // A rejected task can move to another node that has the shared storage.
         let waits_for_repair = !spec.mounts.iter().any(|mount| mount.shared_storage);
-        let report = |path: &str| {
+        let mut report = |path: &str| {
             self.report(TaskState::Preparing, format!("waiting for {path} to be mounted"));
         };
+        let wait = async {
+            // No other node can use a mirror, even if the task also has shared storage.
+            mirrored_volumes::wait(&node, &spec, true, &mut report).await?;
+            host_mounts::wait(&node, &spec, waits_for_repair, report).await
+        };
         tokio::select! {
-            mounted = host_mounts::wait(&node, &spec, waits_for_repair, report) => Ok(mounted?),
+            mounted = wait => Ok(mounted?),
             () = Self::until_shutdown(&mut desired) => Err(TaskError::Shutdown),
         }
     }

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 use std::pin::pin;
-use std::time::SystemTime;
+use std::time::{Instant, SystemTime};
 
 use anyhow::anyhow;
 use futures_util::StreamExt as _;
@@ -16,10 +16,12 @@ use shoal_proto::v1::{Health, HostShutdownStep, ManualState, ManualStop, Task, T
 use tokio::sync::mpsc;
 
 use super::{StopReason, TaskError, Worker};
-use crate::container::{UNKNOWN_EXIT_CODE, blocking, host_mounts, kill, may_run, send_signal};
+use crate::container::{
+    UNKNOWN_EXIT_CODE, blocking, host_mounts, kill, may_run, mirrored_volumes, send_signal,
+};
 use crate::node::{Node, TaskCommand, TaskRequest};
 use crate::task::stop::{is_controlled_in_place, stop, stop_manually, stop_signal};
-use crate::task::{cleanup, container, emit_event};
+use crate::task::{cleanup, container, emit_event, start_marker};
 
 const SIGKILL: i32 = Signal::SIGKILL as i32;
 
@@ -271,10 +273,22 @@ impl Worker {
         self.status.set_manual_state(ManualState::Restarting);
         self.status.error.clear();
         self.report(TaskState::Running, "starting");
-        let error = match self.start_again().await {
-            Ok(None) => return self.supervise(SystemTime::now()).await,
-            Ok(Some(end)) => return Ok(end),
-            Err(error) => error,
+        let error = loop {
+            let began = Instant::now();
+            start_marker::create(&self.node, &self.task.id);
+            match self.start_again(was_stopped).await {
+                Ok(None) => return self.supervise(SystemTime::now()).await,
+                Ok(Some(end)) => return Ok(end),
+                Err(TaskError::Rejected(error))
+                    if self.was_mirror_unavailable(began)
+                        && start_marker::exists(&self.node, &self.task.id)
+                        && !self.is_host_stopping() =>
+                {
+                    tracing::info!(task.id = self.task.id, error, "repeating the start");
+                    self.release_run().await;
+                }
+                Err(error) => break error,
+            }
         };
         let (TaskError::Rejected(message) | TaskError::Failed(message, _)) = &error else {
             return Err(error);
@@ -292,11 +306,15 @@ impl Worker {
         end
     }
 
-    async fn start_again(&mut self) -> Result<Option<StopReason>, TaskError> {
+    async fn start_again(&mut self, was_stopped: bool) -> Result<Option<StopReason>, TaskError> {
         let (node, task) = (&self.node, &self.task);
         let spec = container::effective_spec(node, task)?;
         let prepare = async {
             let report = |path: &str| tracing::info!(path, "waiting for a mount");
+            // A timeout would turn a restart during a long pause into a failed task.
+            mirrored_volumes::wait(node, &spec, !was_stopped, report)
+                .await
+                .map_err(container::rejected)?;
             host_mounts::wait(node, &spec, false, report).await?;
             container::prepare(node, task).await
         };

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use shoal_proto::v1::{MirrorReport, VolumeState};
@@ -38,6 +38,8 @@ pub(crate) struct Devices {
     /// Signals that the goals may have changed for another reason than new assignments.
     pub(crate) changed: Notify,
     readers: Mutex<BTreeMap<String, Weak<()>>>,
+    /// When a user last found each device suspended or unmounted.
+    refusals: Mutex<BTreeMap<String, Instant>>,
 }
 
 /// Keeps the device of a stale volume mounted.
@@ -78,6 +80,12 @@ impl Devices {
         reference
     }
 
+    fn record_refusal(&self, id: &str) {
+        let (states, mut refusals) = (self.states.borrow(), self.refusals.lock());
+        refusals.retain(|id, _| states.contains_key(id));
+        refusals.insert(id.to_owned(), Instant::now());
+    }
+
     pub(crate) fn state(&self, id: &str) -> DeviceState {
         self.states.borrow().get(id).cloned().unwrap_or_default()
     }
@@ -109,11 +117,23 @@ impl Volumes {
         }
     }
 
-    /// Returns the reason to wait if the node `own` is a volume's primary, but cannot use it yet.
-    pub(crate) fn pending_device(&self, own: &str, name: &str) -> Option<VolumeError> {
+    /// Returns the ID of a volume's device if the node `own` is its primary.
+    fn primary_device(&self, own: &str, name: &str) -> Option<String> {
         let records = self.records.borrow();
         let record = records.values().find(|one| one.name == name && one.node_id == own)?;
-        let state = self.devices.state(&live_mirror(record)?.id);
+        Some(live_mirror(record)?.id.clone())
+    }
+
+    /// Returns whether the node `own` is a volume's primary, and its device has refused a user at or
+    /// after `since`. The device may already be usable again.
+    pub(crate) fn was_refused(&self, own: &str, name: &str, since: Instant) -> bool {
+        let Some(id) = self.primary_device(own, name) else { return false };
+        self.devices.refusals.lock().get(&id).is_some_and(|at| *at >= since)
+    }
+
+    /// Returns the reason to wait if the node `own` is a volume's primary, but cannot use it yet.
+    pub(crate) fn pending_device(&self, own: &str, name: &str) -> Option<VolumeError> {
+        let state = self.devices.state(&self.primary_device(own, name)?);
         (!state.is_mounted || !state.has_role || state.is_suspended).then(|| unusable(name, &state))
     }
 
@@ -131,7 +151,10 @@ impl Volumes {
         match self.devices.state(id) {
             DeviceState { has_role: false, .. } => Err(VolumeError::Retired(name.to_owned())),
             // A thread that blocks on the device would keep the agent from exiting.
-            state if !state.is_mounted || state.is_suspended => Err(unusable(name, &state)),
+            state if !state.is_mounted || state.is_suspended => {
+                self.devices.record_refusal(id);
+                Err(unusable(name, &state))
+            }
             _ => Ok(()),
         }
     }

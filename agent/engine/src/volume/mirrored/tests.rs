@@ -1,6 +1,7 @@
 //! Tests how volumes follow the roles of their devices, with directories in place of filesystems.
 
 use std::collections::BTreeMap;
+use std::time::Instant;
 
 use shoal_proto::v1::{MirrorStandby, Mount, VolumeCopy};
 use shoal_proto::{NodeId, VolumeId};
@@ -95,6 +96,25 @@ fn promotion_brings_the_metadata_and_keeps_other_data_of_the_same_name() {
     assert_eq!(volumes.find("data").unwrap().labels["team"], "a");
     assert_eq!(volumes.delivered_files("data"), b"{}");
     assert!(volumes.path("data.stale-1").join("local").exists());
+}
+
+#[test]
+fn refusal_is_remembered_after_the_device_resumes() {
+    let (_dir, volumes) = open();
+    promote(&volumes);
+    mount(&volumes);
+    let began = Instant::now();
+    acquire(&volumes).unwrap();
+    assert!(!volumes.was_refused("own", "data", began));
+
+    volumes.devices.states.send_modify(|all| all.get_mut(DEVICE).unwrap().is_suspended = true);
+    assert!(matches!(acquire(&volumes), Err(VolumeError::Suspended(_))));
+    mount(&volumes);
+    assert!(volumes.was_refused("own", "data", began));
+    assert!(!volumes.was_refused("own", "data", Instant::now()));
+
+    assign(&volumes, Some(record(3, "peer", "own")));
+    assert!(!volumes.was_refused("own", "data", began), "a former primary has nothing to wait for");
 }
 
 #[test]
