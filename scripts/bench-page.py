@@ -54,6 +54,7 @@ PEERS = {
     "Traefik": "traefik version",
     "dnsmasq": "dnsmasq --version",
     "rsync": "rsync --version",
+    "restic": "restic version",
     "wireguard-go": "wireguard-go --version",
 }
 
@@ -121,8 +122,8 @@ def updated(published, results):
     if kept and published["environment"]["Machine"] != results["environment"]["Machine"]:
         sys.exit("the published results are from another machine; run make bench without ONLY")
     figures = sorted(kept + results["figures"], key=lambda one: listed_parts().index(one["part"]))
-    peers = published["environment"]["Peers"].split(", ") if kept else []
-    peers = ", ".join(dict.fromkeys(peers + results["environment"]["Peers"].split(", ")))
+    sources = [published, results] if kept else [results]
+    peers = ", ".join(dict.fromkeys(peer for one in sources for peer in re.split("[,;] ", one["environment"]["Peers"])))
     complete = {one["part"] for one in figures} - set(results["incomplete"])
     incomplete = [part for part in listed_parts() if part not in complete]
     return {"environment": results["environment"] | {"Peers": peers}, "incomplete": incomplete, "figures": figures}
@@ -186,7 +187,8 @@ def bars(figure):
 
 def targets(before, after):
     """Yields the paragraphs that compare both results with the targets."""
-    rows = []
+    rows, setup = [], before["environment"]
+    is_comparable = setup["Machine"] == after["environment"]["Machine"]
     for target in bench_targets.TARGETS:
         old, new = (bench_targets.measure(target, results) for results in (before, after))
         if not new:
@@ -199,11 +201,13 @@ def targets(before, after):
         sign = "≤" if figure["better"] == "lower" else "≥"
         unit = "" if against else " of before" if target.is_relative else f" {figure['unit']}"
         limit = f"{sign} {number(target.limit)}{unit}" if target.limit else "keep"
-        met = {True: "yes", False: "**no**", None: ""}[bench_targets.is_met(target, old, new, NOISE)]
+        is_met = bench_targets.is_met(target, old if is_comparable else None, new, NOISE)
+        met = {True: "yes", False: "**no**", None: "unknown"}[is_met]
         rows.append([cell(figure), against, *values, limit, met])
     if rows:
-        setup = before["environment"]
         yield f"Before: revision `{before['revision']}`, measured on {setup['Date']} with {setup['Machine']}."
+        if not is_comparable:
+            yield "That is another machine, so the targets that depend on the earlier value cannot be judged."
         yield table(["Measurement", "Ratio to", "Before (ratio)", "After (ratio)", "Target", "Met"], rows)
 
 
