@@ -4,17 +4,20 @@
 use std::alloc::System;
 use std::path::PathBuf;
 use std::process::Command;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, Once, PoisonError};
 use std::time::{Duration, Instant};
 
 use cap::Cap;
+use rustix::time::{ClockId, clock_gettime};
 
 /// Counting allocator. An allocation above the limit fails and aborts the process.
 #[global_allocator]
 static ALLOCATOR: Cap<System> = Cap::new(System, usize::MAX);
 
-/// Time limit for one unit of work, generous enough for a busy machine.
-const TIMEOUT: Duration = Duration::from_secs(30);
+/// CPU time limit for one unit of work. Other tests on the machine do not count against it.
+const CPU_LIMIT: Duration = Duration::from_secs(30);
+/// Wall-clock limit for one unit of work, which ends work that is blocked.
+const TIMEOUT: Duration = Duration::from_secs(300);
 const SUBPROCESS_ENV: &str = "SHOAL_FUZZ_ALONE";
 
 /// Identifies a test so that it can be re-executed. See [`test!`].
@@ -65,30 +68,34 @@ pub fn run_isolated(test: Test, work: impl FnOnce()) -> bool {
 /// Runs `work` with a budget of `memory` additional bytes and a time limit. Exceeding either aborts
 /// the process, so call this inside [`run_isolated`].
 pub fn with_limits<T>(memory: usize, work: impl FnOnce() -> T) -> T {
-    /// Start of the current work in milliseconds after `START`, or 0 when idle.
-    static BEGAN: AtomicU64 = AtomicU64::new(0);
-    static START: std::sync::OnceLock<Instant> = std::sync::OnceLock::new();
-    let start = *START.get_or_init(|| {
-        let start = Instant::now();
+    /// Wall-clock and CPU time at the start of the current work.
+    static BEGAN: Mutex<Option<(Instant, Duration)>> = Mutex::new(None);
+    static WATCHDOG: Once = Once::new();
+    let began = || BEGAN.lock().unwrap_or_else(PoisonError::into_inner);
+    WATCHDOG.call_once(|| {
         std::thread::spawn(move || {
             loop {
                 std::thread::sleep(Duration::from_millis(100));
-                let began = Duration::from_millis(BEGAN.load(Ordering::Relaxed));
-                if !began.is_zero() && start.elapsed() > began + TIMEOUT {
-                    eprintln!("timed out after {} s", TIMEOUT.as_secs());
+                let Some((wall, cpu)) = *began() else { continue };
+                let (wall, cpu) = (wall.elapsed(), cpu_time().saturating_sub(cpu));
+                if cpu > CPU_LIMIT || wall > TIMEOUT {
+                    eprintln!("timed out after {wall:.0?}, with {cpu:.0?} of CPU time");
                     std::process::abort();
                 }
             }
         });
-        start
     });
-    BEGAN.store(start.elapsed().as_millis() as u64 + 1, Ordering::Relaxed);
+    *began() = Some((Instant::now(), cpu_time()));
     // Neither call can fail, because both limits exceed current usage.
     let _ = ALLOCATOR.set_limit(ALLOCATOR.allocated() + memory);
     let result = work();
     let _ = ALLOCATOR.set_limit(usize::MAX);
-    BEGAN.store(0, Ordering::Relaxed);
+    *began() = None;
     result
+}
+
+fn cpu_time() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default()
 }
 
 /// Returns the `fuzz` directory under Cargo's target directory.
