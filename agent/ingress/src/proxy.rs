@@ -32,6 +32,7 @@ mod proxy_protocol;
 mod rate_limit;
 mod rejection;
 mod route_table;
+mod start_queue;
 mod stats;
 #[cfg(test)]
 mod tests;

@@ -1,10 +1,12 @@
 //! Accepts client connections and runs HTTP on them.
 
-use std::net::IpAddr;
+use std::iter;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use futures_util::FutureExt;
 use http::{HeaderValue, Request, Version};
 use hyper::body::Incoming;
 use hyper::rt::Executor;
@@ -15,6 +17,7 @@ use parking_lot::Mutex;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::task::unconstrained;
 use tokio_util::sync::CancellationToken;
 
 use super::activity::Activity;
@@ -24,6 +27,7 @@ use super::headers::Origin;
 use super::pacing::Pacing;
 use super::passthrough::{self, Handshake};
 use super::proxy_protocol::ProxyHeader;
+use super::start_queue::StartQueue;
 use super::wakeup::poll_when_woken;
 use super::{Scheme, Shared, handler};
 
@@ -36,6 +40,8 @@ const MAX_STREAMS: u32 = 128;
 const MAX_UNSENT_BYTES: u32 = 128 << 10;
 /// Delay after a failed `accept`, which usually means that no file descriptor is free.
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// A thread is overloaded if one round of its runtime takes this long.
+pub(super) const OVERLOADED_ROUND: Duration = Duration::from_millis(20);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// How long a client may keep its connection after the proxy starts to shut down. Responses in
 /// this time ask it to reconnect, which is safer than closing a connection that it is about to use.
@@ -107,36 +113,56 @@ pub(super) fn until_evicted(
 }
 
 pub(super) async fn accept(shared: &Arc<Shared>, listener: TcpListener, scheme: Scheme) {
+    let queue = StartQueue::new();
     loop {
         let Ok((stream, peer)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await;
             continue;
         };
-        let peer = peer.ip().to_canonical();
-        let unsent = SockRef::from(&stream).set_tcp_notsent_lowat(MAX_UNSENT_BYTES);
-        if unsent.and_then(|()| configure_socket(&stream)).is_err() {
-            continue;
-        }
-        let may_send_header = {
-            let state = shared.state.read();
-            state.settings.proxy_protocol && state.is_trusted_proxy(peer)
-        };
-        match may_send_header {
-            true => spawn_after_header(shared, stream, scheme, peer),
-            false => spawn(shared, stream, scheme, peer, None),
-        }
+        admit(shared, Accepted { stream, scheme, queue: None }, peer);
         // Give the other threads a chance to take the next connection.
+        let round = Instant::now();
         tokio::task::yield_now().await;
+        if round.elapsed() >= OVERLOADED_ROUND {
+            let pending = iter::from_fn(|| unconstrained(listener.accept()).now_or_never()?.ok());
+            for (stream, peer) in pending.take(queue.make_room()) {
+                admit(shared, Accepted { stream, scheme, queue: Some(queue.clone()) }, peer);
+            }
+        }
+    }
+}
+
+/// A connection that has not been read from.
+struct Accepted {
+    stream: TcpStream,
+    scheme: Scheme,
+    /// The queue in which it must wait before it starts.
+    queue: Option<Arc<StartQueue>>,
+}
+
+fn admit(shared: &Arc<Shared>, accepted: Accepted, peer: SocketAddr) {
+    let peer = peer.ip().to_canonical();
+    let unsent = SockRef::from(&accepted.stream).set_tcp_notsent_lowat(MAX_UNSENT_BYTES);
+    if unsent.and_then(|()| configure_socket(&accepted.stream)).is_err() {
+        return;
+    }
+    let may_send_header = {
+        let state = shared.state.read();
+        state.settings.proxy_protocol && state.is_trusted_proxy(peer)
+    };
+    match may_send_header {
+        true => spawn_after_header(shared, accepted, peer),
+        false => spawn(shared, accepted, peer, None),
     }
 }
 
 /// Serves a trusted proxy's connection, which is charged to the proxy until it names its client.
-fn spawn_after_header(shared: &Arc<Shared>, mut stream: TcpStream, scheme: Scheme, peer: IpAddr) {
+fn spawn_after_header(shared: &Arc<Shared>, mut accepted: Accepted, peer: IpAddr) {
     let (eviction, owned) = (CancellationToken::new(), shared.clone());
     let charge = shared.budget.open(peer, true, eviction.clone()).charge(0);
     shared.connections.spawn(until_evicted(eviction, async move {
-        if let Ok(header) = ProxyHeader::read(&mut stream, charge).await {
-            spawn(&owned, stream, scheme, peer, header);
+        if let Ok(header) = ProxyHeader::read(&mut accepted.stream, charge).await {
+            spawn(&owned, accepted, peer, header);
         }
     }));
 }
@@ -144,8 +170,7 @@ fn spawn_after_header(shared: &Arc<Shared>, mut stream: TcpStream, scheme: Schem
 /// Serves a connection in a new task.
 fn spawn(
     shared: &Arc<Shared>,
-    stream: TcpStream,
-    scheme: Scheme,
+    Accepted { stream, scheme, queue }: Accepted,
     peer: IpAddr,
     proxy_header: Option<ProxyHeader>,
 ) {
@@ -168,7 +193,7 @@ fn spawn(
         pacing: Pacing::default(),
         stream_eviction: Mutex::default(),
     };
-    shared.connections.spawn(until_evicted(eviction, serve(Arc::new(connection), stream)));
+    shared.connections.spawn(until_evicted(eviction, serve(Arc::new(connection), stream, queue)));
 }
 
 /// Disables Nagle's algorithm and enables keepalive probes.
@@ -179,8 +204,11 @@ pub(super) fn configure_socket(stream: &TcpStream) -> std::io::Result<()> {
     SockRef::from(stream).set_tcp_keepalive(&keepalive)
 }
 
-async fn serve(connection: Arc<Connection>, stream: MeteredStream) {
+async fn serve(connection: Arc<Connection>, stream: MeteredStream, queue: Option<Arc<StartQueue>>) {
     let budget = &connection.shared.budget;
+    if let Some(queue) = queue {
+        queue.wait(connection.peer, budget).await;
+    }
     if let Some(start) = budget.delayed_start(connection.peer).filter(|_| !connection.is_proxy) {
         let delay = tokio::time::sleep_until(start);
         if connection.shared.shutdown.run_until_cancelled(delay).await.is_none() {

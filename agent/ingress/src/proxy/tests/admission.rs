@@ -1,4 +1,6 @@
-//! Rate limits and maintenance pages.
+//! Rate limits, overload and maintenance pages.
+
+use std::io::Write;
 
 use shoal_proto::v1::{HttpRoute, MaintenancePage, RouteRateLimit};
 
@@ -39,6 +41,42 @@ async fn rate_limit_follows_the_real_client_and_outlives_other_changes() {
     let routes = vec![Route { rate_limit, compress: true, ..route("/") }];
     proxy.proxy.apply(Change::Routes { host: "a.test".to_owned(), routes }).unwrap();
     has(&get_as(&proxy, "192.0.2.3, 192.0.2.2").await, "429 Too Many Requests");
+}
+
+#[tokio::test]
+async fn overloaded_proxy_starts_another_client_before_a_flood() {
+    const FLOOD: usize = MAX_FILES / 2;
+    let proxy = Fixture::start([route("/")]).await;
+    // All loopback addresses are one client, so a PROXY header names the clients.
+    let trusted_proxies = vec!["127.0.0.1/32".parse().unwrap()];
+    let settings = Settings { trusted_proxies, proxy_protocol: true, ..Settings::default() };
+    proxy.proxy.apply(Change::Settings(settings)).unwrap();
+    // Blocks the runtime, so that all connections wait in the kernel's queue.
+    let send_from = |host: u8| {
+        let mut socket = std::net::TcpStream::connect(proxy.address).unwrap();
+        let header = format!("PROXY TCP4 192.0.2.{host} 192.0.2.1 1000 80\r\n");
+        let request = header + "GET / HTTP/1.0\r\nHost: a.test\r\n\r\n";
+        socket.write_all(request.as_bytes()).unwrap();
+        socket.set_nonblocking(true).unwrap();
+        let mut stream = TcpStream::from_std(socket).unwrap();
+        async move {
+            let mut response = String::new();
+            stream.read_to_string(&mut response).await.unwrap();
+            has(&response, "200 OK");
+        }
+    };
+    let flood: Vec<_> = (0..FLOOD).map(|_| send_from(8)).collect();
+    let other = send_from(9);
+    for _ in 0..4 {
+        std::thread::sleep(listener::OVERLOADED_ROUND);
+        tokio::task::yield_now().await;
+    }
+    other.await;
+    let served = proxy.seen.load(Ordering::SeqCst);
+    assert!(served < FLOOD / 2, "{served} requests were served first");
+    for response in flood {
+        response.await;
+    }
 }
 
 #[tokio::test]
