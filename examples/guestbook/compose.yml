@@ -28,6 +28,7 @@ services:
     healthcheck:
       test: wget -qO- http://127.0.0.1:8000/health
       interval: 2s
+      start_period: 30s
 
   migrate:
     image: postgres

@@ -15,6 +15,7 @@ services:
     healthcheck:
       test: redis-cli ping
       interval: 2s
+      start_period: 30s
 
   worker:
     image: python

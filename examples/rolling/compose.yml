@@ -25,6 +25,7 @@ services:
     healthcheck:
       test: wget -qO- http://127.0.0.1:8000/
       interval: 1s
+      start_period: 30s
     deploy:
       replicas: 4
       update_config:

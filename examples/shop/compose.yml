@@ -22,6 +22,7 @@ services:
     healthcheck:
       test: ["CMD", "wget", "-qO-", "http://127.0.0.1:8081/health"]
       interval: 2s
+      start_period: 30s
     deploy:
       update_config: {order: start-first, monitor: 2s}
 
@@ -42,6 +43,7 @@ services:
     healthcheck:
       test: ["CMD", "wget", "-qO-", "http://127.0.0.1/health"]
       interval: 2s
+      start_period: 30s
     deploy:
       replicas: 3
       update_config: {order: start-first, monitor: 2s, failure_action: rollback}
@@ -53,6 +55,7 @@ services:
     healthcheck:
       test: ["CMD", "redis-cli", "ping"]
       interval: 2s
+      start_period: 30s
 
   db:
     image: postgres

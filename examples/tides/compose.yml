@@ -20,6 +20,7 @@ services:
     healthcheck:
       test: wget -qO- http://127.0.0.1:8000/now
       interval: 2s
+      start_period: 30s
 
   watch:
     build:
