@@ -4,7 +4,8 @@ use shoal_tests::connectivity::{get, request};
 use shoal_tests::{Agent, TestCluster, serial_guard, skip, until};
 
 const METADATA: [&str; 3] = ["169.254.169.254", "100.100.100.200", "fd00:ec2::254"];
-/// Serves HTTP on all addresses, and DNS on the metadata address as Google Cloud does.
+/// Serves HTTP on all addresses, and DNS on the metadata address as Google Cloud does. Each
+/// connection has a thread, because one that is blocked after its handshake never ends.
 const PROVIDER: &str = r"
 import socket, threading
 def dns(server):
@@ -17,10 +18,12 @@ udp = socket.socket(type=socket.SOCK_DGRAM)
 udp.bind(('169.254.169.254', 53))
 threading.Thread(target=dns, args=[udp]).start()
 http = socket.create_server(('::', 80), family=socket.AF_INET6, dualstack_ipv6=True)
-while True:
-    with http.accept()[0] as client:
+def respond(client):
+    with client:
         client.recv(4096)
         client.sendall(b'HTTP/1.0 200 OK\r\n\r\nCREDENTIALS')
+while True:
+    threading.Thread(target=respond, args=http.accept()[:1]).start()
 ";
 
 fn run(agent: &Agent, command: &str) -> String {
