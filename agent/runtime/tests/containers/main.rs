@@ -169,6 +169,7 @@ const TESTS: &[(&str, Test)] = named![
     execs::rejects_pid_namespace_join_that_exposes_host,
     setup_failures::create_fails_when_user_namespaces_are_exhausted,
     setup_failures::every_failing_step_leaves_nothing,
+    setup_failures::every_failing_step_leaves_nothing_when_remapped,
 ];
 
 fn container_is_isolated(fixture: &Fixture) {

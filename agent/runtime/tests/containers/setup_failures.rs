@@ -106,19 +106,25 @@ pub(super) fn create_fails_when_user_namespaces_are_exhausted(fixture: &Fixture)
 }
 
 pub(super) fn every_failing_step_leaves_nothing(fixture: &Fixture) {
+    fail_every_step(fixture, "plain");
+}
+
+pub(super) fn every_failing_step_leaves_nothing_when_remapped(fixture: &Fixture) {
+    fail_every_step(fixture, "remapped");
+}
+
+fn fail_every_step(fixture: &Fixture, kind: &str) {
     if shoal_prereq::lacks_program("strace") {
         return;
     }
     assert!(Path::new(BUSYBOX).exists());
     let mut steps = 0;
-    for kind in ["plain", "remapped"] {
-        for call in CALLS {
-            for nth in 1.. {
-                if !inject_failure(fixture, kind, call, nth) {
-                    break;
-                }
-                steps += 1;
+    for call in CALLS {
+        for nth in 1.. {
+            if !inject_failure(fixture, kind, call, nth) {
+                break;
             }
+            steps += 1;
         }
     }
     // Remove the parent cgroup that the traced processes left behind.
