@@ -114,6 +114,11 @@ impl Budget {
         self.used_bytes.load(Relaxed) <= BUDGET_BYTES / 2
     }
 
+    /// Returns how many more idle connections fit without an eviction.
+    pub(super) fn free_sockets(&self) -> usize {
+        BUDGET_BYTES.saturating_sub(self.used_bytes.load(Relaxed)) / self.base_bytes
+    }
+
     fn evict(self: &Arc<Self>) {
         let Accounts { clients, proxies, backoff, .. } = &mut *self.accounts.lock();
         if self.used_bytes.load(Relaxed) <= BUDGET_BYTES {

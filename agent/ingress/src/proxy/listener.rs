@@ -125,7 +125,9 @@ pub(super) async fn accept(shared: &Arc<Shared>, listener: TcpListener, scheme: 
         tokio::task::yield_now().await;
         if round.elapsed() >= OVERLOADED_ROUND {
             let pending = iter::from_fn(|| unconstrained(listener.accept()).now_or_never()?.ok());
-            for (stream, peer) in pending.take(queue.make_room()) {
+            // A batch must not cause an eviction or use up the file descriptors.
+            let batch = queue.free_slots().min(shared.budget.free_sockets());
+            for (stream, peer) in pending.take(batch) {
                 admit(shared, Accepted { stream, scheme, queue: Some(queue.clone()) }, peer);
             }
         }
@@ -206,7 +208,7 @@ pub(super) fn configure_socket(stream: &TcpStream) -> std::io::Result<()> {
 
 async fn serve(connection: Arc<Connection>, stream: MeteredStream, queue: Option<Arc<StartQueue>>) {
     let budget = &connection.shared.budget;
-    if let Some(queue) = queue {
+    if let Some(queue) = queue.filter(|_| !connection.is_proxy) {
         queue.wait(connection.peer, budget).await;
     }
     if let Some(start) = budget.delayed_start(connection.peer).filter(|_| !connection.is_proxy) {

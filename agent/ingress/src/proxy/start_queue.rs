@@ -8,14 +8,16 @@ use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-use shoal_rpc::limit::preauth::host_key;
+use shoal_rpc::limit::preauth::site_key;
 use tokio::sync::Semaphore;
 
 use super::budget::Budget;
 
-/// Maximum number of waiting connections. Further ones stay in the kernel's queue, where they
-/// cannot cause the eviction of established connections.
+/// Maximum number of waiting connections. Further ones stay in the kernel's queue.
 const MAX_WAITING: usize = 1024;
+/// Maximum number of connections that are added per round. It leaves the rest to the other threads,
+/// and bounds how many first connections start at once.
+const MAX_BATCH: usize = 64;
 /// Number of connections that start together. That takes two rounds of the runtime.
 const MAX_STARTING: usize = 2;
 
@@ -31,10 +33,10 @@ impl StartQueue {
         Arc::new(Self { permits: Semaphore::new(MAX_STARTING), clients: Mutex::default() })
     }
 
-    /// Forgets the clients that no longer wait, and returns how many more connections may wait.
-    pub(super) fn make_room(self: &Arc<Self>) -> usize {
+    /// Removes the clients that no longer wait, and returns how many connections may be added now.
+    pub(super) fn free_slots(self: &Arc<Self>) -> usize {
         self.clients.lock().retain(|_, permits| permits.strong_count() > 0);
-        MAX_WAITING.saturating_sub(Arc::strong_count(self) - 1)
+        MAX_WAITING.saturating_sub(Arc::strong_count(self) - 1).min(MAX_BATCH)
     }
 
     /// Waits until a connection of `client` may start. A client that has no other waiting
@@ -54,7 +56,7 @@ impl StartQueue {
 
     fn permits_of(&self, client: IpAddr) -> Arc<Semaphore> {
         let mut clients = self.clients.lock();
-        let entry = clients.entry(host_key(client)).or_default();
+        let entry = clients.entry(site_key(client)).or_default();
         let permits = entry.upgrade().unwrap_or_else(|| Arc::new(Semaphore::new(MAX_STARTING)));
         *entry = Arc::downgrade(&permits);
         permits
