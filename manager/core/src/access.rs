@@ -8,7 +8,8 @@
 //!   allowlisted fields.
 //! - [`Policy::redact`]: responses lose their sensitive fields.
 //!
-//! Methods, object kinds and spec fields that this module does not know are denied.
+//! Methods, object kinds and spec fields that this module does not know are denied. A Git source
+//! must also pass the first two checks as the deployer who created it.
 
 mod allowlist;
 mod backup_secret;
@@ -33,6 +34,7 @@ mod volume;
 use std::collections::BTreeMap;
 
 use shoal_proto::StackId;
+use shoal_proto::api::git_source;
 use shoal_proto::api::grant::{LEGACY_GRANTS, missing_grant_message};
 use shoal_proto::v1::{Access, UserRole};
 
@@ -103,6 +105,9 @@ pub struct Policy<'a> {
     access: &'a Access,
     /// The user's name, for denials that a node reports later.
     user: &'a str,
+    /// If the user is a Git source whose URL a deployer set, that deployer's permissions, with the
+    /// grants that an admin has given the source.
+    creator_access: Option<Access>,
     /// The objects that the change set under review writes.
     pending: BTreeMap<Key, Object>,
 }
@@ -111,13 +116,31 @@ impl<'a> Policy<'a> {
     /// Creates the policy of a user who is not an admin.
     #[must_use]
     pub fn new(store: &'a Store, access: &'a Access) -> Self {
-        Self { store, access, user: "", pending: BTreeMap::new() }
+        Self { store, access, user: "", creator_access: None, pending: BTreeMap::new() }
     }
 
     /// Names the user, such as `token:ci`, so that a node can print the command that adds a grant.
+    /// If the name is a Git source's, the limits of the source's creator apply as well.
     #[must_use]
     pub fn for_user(self, user: &'a str) -> Self {
-        Self { user, ..self }
+        let stack = user.strip_prefix(git_source::USER_PREFIX);
+        let source = stack.and_then(|stack| self.store.git_source(stack));
+
+        let mut creator_access = source.and_then(|source| source.owner.clone());
+        if let Some(access) = &mut creator_access {
+            access.grants.extend_from_slice(&self.access.grants);
+        }
+        Self { user, creator_access, ..self }
+    }
+
+    /// Returns the policy of the deployer who created the user, if the user is such a Git source.
+    ///
+    /// A source's own policy is not a subset of its creator's: it names its stack exactly, where the
+    /// creator may have only a pattern, and it has a quota of its own.
+    fn creator(&self) -> Option<Policy<'_>> {
+        let access = self.creator_access.as_ref()?;
+        let pending = self.pending.clone();
+        Some(Policy { user: self.user, pending, ..Policy::new(self.store, access) })
     }
 
     /// Returns an object as it will be after the pending changes.

@@ -23,6 +23,12 @@ impl Policy<'_> {
             self.annotate(object);
             self.pending.insert(object.key(), object.clone());
         }
+
+        self.check_changes(changes)?;
+        self.creator().map_or(Ok(()), |creator| creator.check_changes(changes))
+    }
+
+    fn check_changes(&self, changes: &Changes) -> Result<(), Denied> {
         for key in changes.as_slice().iter().filter_map(Change::changed) {
             let old = self.store.object(key);
             old.iter().try_for_each(|old| self.check_owner(old))?;

@@ -62,6 +62,11 @@ impl Policy<'_> {
     /// For the pattern `bank-*`, `bank-db` could only be named after a whole stack, so it is left
     /// to the stack `bank`. `bank-pr7-web` also has a service's name, and is the user's.
     pub(super) fn rival_stack(&self, repository: &str) -> Option<String> {
+        // A source's exact stack name was chosen by its creator, so it is no better claim.
+        if let Some(creator) = self.creator() {
+            return creator.rival_stack(repository);
+        }
+
         let (own, path) = (self.stack_named_in(repository)?, local_path(repository)?);
         if path.strip_suffix('/') != Some(own.as_str()) || self.access.stacks.contains(&own) {
             return None;

@@ -18,30 +18,49 @@ use crate::store::{Service, Store, Task};
 use crate::upgrade::cluster_protocol;
 
 impl Policy<'_> {
-    /// Returns the part of the user's reader that does not depend on the cluster state.
+    /// Returns the part of the user's reader that a service stores. It outlasts a Git source, so it
+    /// includes the repositories that only the source's creator excludes.
     fn stored_reader(&self) -> ImageReader {
         let grants = self.access.grants.iter().filter_map(|text| text.parse::<Grant>().ok());
         let grants = grants.filter(|grant| grant.kind == GrantKind::Image);
         ImageReader {
             stacks: self.access.stacks.clone(),
             grants: grants.map(|grant| grant.pattern).collect(),
+            other_repositories: self.contested_repositories(&self.access.stacks),
             user: self.user.to_owned(),
             ..ImageReader::default()
         }
     }
 
     pub(super) fn image_reader(&self) -> ImageReader {
-        let stacks = self.store.stacks().map(|stack| &stack.spec.name);
-        let (own, other_stacks): (Vec<_>, _) = stacks.cloned().partition(|name| self.manages(name));
-        let denied = self.denied_repositories().into_iter();
-        let denied = denied.filter(|one| self.stack_named_in(one).is_some());
-        // Creating the stack `bank-db` must not take over that image of the stack `bank`.
-        let namesakes = own.iter().flat_map(|name| [name.clone(), format!("{CLUSTER}/{name}")]);
-        let namesakes = namesakes.filter(|one| self.rival_stack(one).is_some());
-        let other_repositories = denied.chain(namesakes).collect();
-        let mut reader = ImageReader { other_stacks, other_repositories, ..self.stored_reader() };
+        let mut reader = self.stored_reader();
+
+        let stacks = self.store.stacks().map(|stack| stack.spec.name.clone());
+        let (own, other_stacks): (Vec<_>, _) = stacks.partition(|name| self.manages(name));
+        reader.other_stacks = other_stacks;
+        // Until a source's stack exists, its creator's pattern does not reach `STACK-*` either.
+        for name in &self.access.stacks {
+            if self.store.stack_by_name(name).is_none() && self.rival_stack(name).is_some() {
+                reader.other_stacks.push(name.clone());
+            }
+        }
+
+        let mut denied = Vec::from_iter(self.denied_repositories());
+        denied.retain(|repository| self.stack_named_in(repository).is_some());
+        add_missing(&mut reader.other_repositories, &denied);
+        add_missing(&mut reader.other_repositories, &self.contested_repositories(&own));
         add_missing(&mut reader.stacks, &own);
         reader
+    }
+
+    /// Returns the repositories that have the name of one of `stacks`, but belong to another stack.
+    /// Creating the stack `bank-db` must not take over that image of the stack `bank`.
+    fn contested_repositories(&self, stacks: &[String]) -> Vec<String> {
+        stacks
+            .iter()
+            .flat_map(|name| [name.clone(), format!("{CLUSTER}/{name}")])
+            .filter(|repository| self.rival_stack(repository).is_some())
+            .collect()
     }
 
     /// Returns the user's stack that `repository` is named after.
@@ -121,6 +140,8 @@ impl Policy<'_> {
                 let reader = limit.reader.get_or_insert_default();
                 add_missing(&mut reader.stacks, &own.stacks);
                 add_missing(&mut reader.grants, &own.grants);
+                add_missing(&mut reader.other_repositories, &own.other_repositories);
+                reader.other_repositories.retain(|name| self.rival_stack(name).is_some());
                 reader.user.clone_from(&own.user);
             } else if !known.contains(image) {
                 limits.push(ImageLimit { image: image.to_owned(), reader: Some(own.clone()) });
@@ -170,7 +191,8 @@ fn complete_readers(store: &Store, limits: &mut [ImageLimit]) {
         let (role, stacks) = (UserRole::Deployer.into(), reader.stacks.clone());
         let access = Access { role, stacks, ..Access::default() };
         let grants = std::mem::take(&mut reader.grants);
-        let current = Policy::new(store, &access).for_user(&reader.user).image_reader();
+        let mut current = Policy::new(store, &access).for_user(&reader.user).image_reader();
+        add_missing(&mut current.other_repositories, &reader.other_repositories);
         *reader = ImageReader { grants, ..current };
     }
 }

@@ -107,11 +107,7 @@ impl Policy<'_> {
         if is_legacy_cluster(self.store) || self.pending.is_empty() {
             return Ok(());
         }
-        self.authorize_usage(changes)
-    }
 
-    /// Checks only the quota, for changes that are made on the user's behalf.
-    pub(crate) fn authorize_usage(&self, changes: &Changes) -> Result<(), Denied> {
         let store = stack_history::applied(self.store, changes)?;
         self.check_mirror_quota(&store)?;
         let (after, mut before) = (Policy::new(&store, self.access).usage(), None);

@@ -47,6 +47,10 @@ impl Policy<'_> {
         is_open_to_viewers: bool,
         message: &mut Vec<u8>,
     ) -> Result<Visibility, RequestError> {
+        if let Some(creator) = self.creator() {
+            creator.authorize_request(method, is_open_to_viewers, &mut message.clone())?;
+        }
+
         self.check_registry_quota(method, message)?;
         if self.authorize_stack_call(method, message)?
             || self.authorize_container_call(method, message)?

@@ -2,6 +2,7 @@
 
 mod backups;
 mod forward_auth;
+mod git_source;
 mod ownership;
 mod quota;
 

@@ -13,7 +13,6 @@ use shoal_proto::v1::{
 use super::machine::describe_commit;
 use super::obstacle::obstacle;
 use super::{ImageVolumes, SourceError, consequences, enter};
-use crate::access::Policy;
 use crate::clock_random::Context;
 use crate::deploy::{DeploySummary, keep_rotated_secrets};
 use crate::stack_history::{self, PlanOptions};
@@ -173,11 +172,6 @@ pub fn record(
         return Err(SourceError::Stale(name.to_owned()));
     }
     let mut source = syncing(store, request)?;
-    if let Some(mut owner) = source.owner.clone() {
-        // Each source has a quota, so a deployer could multiply its own by creating sources.
-        owner.grants.extend_from_slice(&source.status.grants);
-        Policy::new(store, &owner).authorize_usage(changes)?;
-    }
     let sync = enter(&mut source, GitSourceState::Deploying, context);
     if let Some(stack) = changes.stack_mut() {
         (sync.stack_id, sync.revision) = (stack.id.to_string(), stack.revision);

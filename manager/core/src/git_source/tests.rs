@@ -19,6 +19,7 @@ use shoal_proto::v1::{
 
 use super::machine::{GitError, Job, JobResult};
 use super::*;
+use crate::access::Policy;
 use crate::alert::Evaluator;
 use crate::control_loops::Control;
 use crate::deploy;
@@ -174,7 +175,14 @@ impl Site {
                 ..StackRollout::default()
             };
             stack_rollout::begin(store, &summary, rollout, context, changes)?;
-            submit::record(store, &request, &summary, context, changes)
+            submit::record(store, &request, &summary, context, changes)?;
+
+            let source = store.git_source("app").unwrap();
+            if source.owner.is_some() {
+                let (access, user) = (source.access(), source.user());
+                Policy::new(store, &access).for_user(&user).authorize_changes(changes)?;
+            }
+            Ok(())
         })
     }
 
