@@ -8,3 +8,4 @@ pub(crate) mod examples;
 pub(crate) mod git_commands;
 mod mirror;
 pub(crate) mod project_files;
+mod untrusted_projects;

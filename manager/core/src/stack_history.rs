@@ -108,10 +108,15 @@ pub fn record(
         Some(last) if cause.source.is_some() && cause.source != last.source.as_ref() => {
             let mut source = cause.source.cloned();
             // A revision keeps the commit that introduced it.
+            let mut author = last.author.clone();
             if let Some((new, old)) = source.as_mut().zip(last.source.as_ref()) {
                 new.commit = old.commit.clone().or(new.commit.take());
+                // An export attributes the stored files to the author.
+                if new.mounted_files != old.mounted_files {
+                    author = cause.author.cloned();
+                }
             }
-            changes.update(context, StackRevision { source, ..(**last).clone() });
+            changes.update(context, StackRevision { source, author, ..(**last).clone() });
         }
         Some(_) => {}
         None => {

@@ -1,5 +1,8 @@
 //! Implements `ctl stack export`.
 
+mod authors;
+mod repository_layout;
+
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
@@ -7,7 +10,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use shoal_proto::v1::{
@@ -55,13 +58,15 @@ impl Export {
         })?;
         let omitted = omitted(&project, &source);
         let manifest = manifest(stack, &project, &source, omitted.keys().copied());
-        // A deployer chooses the paths, and Git runs the commands that its own files name.
-        let is_reserved =
-            |path: &str| path.split('/').any(|part| part.eq_ignore_ascii_case(".git"));
-        ensure!(
-            !project.files.iter().any(|file| is_reserved(&file.path)),
-            "cannot export stack {stack}: its project has a file in .git"
-        );
+
+        let places = Vec::from_iter(project.files.iter().map(|file| manifest.place(&file.path)));
+        if let Some(path) = repository_layout::find(&places) {
+            bail!(
+                "cannot export stack {stack}: {path:?} would make Git or another version control \
+                 system run commands from the project; deploy the stack without that path first"
+            );
+        }
+        let deployers = authors::other_than_admins(client, stack).await?;
 
         DirBuilder::new()
             .recursive(true)
@@ -88,6 +93,13 @@ impl Export {
         }
 
         output::line(format!("Exported revision {} of {stack} to {shown}", state.revision))?;
+        if !deployers.is_empty() {
+            output::note(format!(
+                "warning: these files may have been written by {}; review them before you run \
+                 them, or deploy them with more permissions",
+                deployers.join(", ")
+            ));
+        }
         for service in &state.services {
             let image = service.task.as_ref().map_or("", |task| &task.container().image);
             if image

@@ -2,6 +2,9 @@
 //!
 //! Its paths are resolved as if it were still in its original directory, so that it yields the same
 //! spec, and are then looked up in the export. What it omits is taken from the deployed stack.
+//!
+//! Its author may have fewer permissions than its user. It therefore receives neither the user's
+//! environment variables nor the user's SSH agent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -22,6 +25,18 @@ pub(super) const MANIFEST: &str = "shoal-export.json";
 const OUTSIDE_DIR: &str = "_outside";
 /// Variables that every shell sets, so they do not show an intent to override a saved value.
 const AMBIENT_VARIABLES: [&str; 7] = ["HOME", "HOSTNAME", "LANG", "LOGNAME", "PATH", "PWD", "USER"];
+/// The only variables that an export takes from the process environment. They are options of `ctl`.
+const OPTION_VARIABLES: [&str; 7] = [
+    "BUILDKIT_PROGRESS",
+    "COMPOSE_IGNORE_ORPHANS",
+    "COMPOSE_PARALLEL_LIMIT",
+    "COMPOSE_PROFILES",
+    "COMPOSE_PROGRESS",
+    "COMPOSE_PROJECT_NAME",
+    "COMPOSE_REMOVE_ORPHANS",
+];
+/// Variables that select files on this machine, so that a saved value must not be used.
+const FILE_VARIABLES: [&str; 2] = ["COMPOSE_ENV_FILES", "COMPOSE_FILE"];
 
 /// The settings of an exported project that are in none of its files.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -69,8 +84,21 @@ pub(crate) struct Exported {
 }
 
 impl Exported {
-    /// Reads the manifest in `dir`, if there is one.
+    /// Returns the export that wrote the files in `dir`, if there is one.
     pub(super) fn find(dir: &Path) -> anyhow::Result<Option<Self>> {
+        if let Some(exported) = Self::read(dir)? {
+            return Ok(Some(exported));
+        }
+
+        let mut parents = dir.ancestors().skip(1).filter_map(|parent| Self::read(parent).ok()?);
+        Ok(parents.find(|exported| {
+            let mut files = exported.manifest.files.iter();
+            files.any(|file| Path::new(&exported.locate(file)).starts_with(dir))
+        }))
+    }
+
+    /// Reads the manifest in `dir`, if there is one.
+    fn read(dir: &Path) -> anyhow::Result<Option<Self>> {
         let path = dir.join(MANIFEST);
         if !path.exists() {
             return Ok(None);
@@ -78,10 +106,16 @@ impl Exported {
         let read = || {
             let manifest: Manifest = serde_json::from_str(&text(open_discovered(&path)?)?)?;
             ensure!(manifest.directory.starts_with('/'), "\"directory\" must be an absolute path");
+            ensure!(!manifest.compose_files.is_empty(), "\"compose_files\" must not be empty");
             Ok(manifest)
         };
         let manifest = read().with_context(|| format!("cannot read {}", path.display()))?;
         Ok(Some(Self { manifest, dir: dir.display().to_string(), deployed: None }))
+    }
+
+    /// Returns the directory of the export on this machine.
+    pub(super) fn dir(&self) -> &Path {
+        Path::new(&self.dir)
     }
 
     pub(super) fn original_dir(&self) -> &str {
@@ -108,7 +142,16 @@ impl Exported {
     }
 
     /// Applies [`Self::locate`] to the inputs of a build.
-    pub(super) fn locate_build(&self, build: &ServiceBuild) -> ServiceBuild {
+    ///
+    /// # Errors
+    /// Fails if instructions from the export would receive an SSH agent.
+    pub(super) fn locate_build(&self, build: &ServiceBuild) -> anyhow::Result<ServiceBuild> {
+        ensure!(
+            build.ssh.is_empty() || self.has_added_dockerfile(build),
+            "an export cannot use your SSH agent; add the build context with a Dockerfile that you \
+             trust, or remove \"ssh\" from the build"
+        );
+
         let mut build = build.clone();
         let secrets = build.secret_files.iter_mut().map(|(_, path)| path);
         let paths = secrets
@@ -116,31 +159,53 @@ impl Exported {
             .chain(&mut build.dockerfile)
             .chain([&mut build.context]);
         paths.filter(|path| path.starts_with('/')).for_each(|path| *path = self.locate(path));
-        build
+        Ok(build)
     }
 
-    /// Adds the stack's name and the saved variables to the process environment.
-    pub(super) fn add_variables(&self, environment: &mut Variables) {
+    /// Returns the variables of the export: the saved ones, and the options in `process_env`.
+    pub(super) fn environment(&self, process_env: &Variables) -> Variables {
+        let mut environment = self.manifest.variables.clone();
+        environment.retain(|name, _| !FILE_VARIABLES.contains(&name.as_str()));
+        environment.insert("COMPOSE_PROJECT_NAME".to_owned(), self.manifest.stack.clone());
+        environment.entry("PWD".to_owned()).or_insert_with(|| self.original_dir().to_owned());
+
+        for name in OPTION_VARIABLES {
+            if let Some(value) = process_env.get(name) {
+                environment.insert(name.to_owned(), value.clone());
+            }
+        }
         environment
-            .entry("COMPOSE_PROJECT_NAME".to_owned())
-            .or_insert_with(|| self.manifest.stack.clone());
-        environment.insert("PWD".to_owned(), self.original_dir().to_owned());
-        for (name, value) in &self.manifest.variables {
-            if AMBIENT_VARIABLES.contains(&name.as_str()) || !environment.contains_key(name) {
-                environment.insert(name.clone(), value.clone());
+    }
+
+    /// Warns of the variables that the project sets to another value than `process_env` does. In any
+    /// other project, the process environment would win.
+    pub(super) fn warn_of_ignored_variables(process_env: &Variables, environment: &Variables) {
+        for (name, value) in environment {
+            let is_overridden = process_env.get(name).is_some_and(|own| own != value);
+            if is_overridden && !AMBIENT_VARIABLES.contains(&name.as_str()) {
+                crate::ui::output::note(format!(
+                    "warning: an export ignores {name} from your environment; to change it, edit \
+                     the env file or {MANIFEST}"
+                ));
             }
         }
     }
 
     /// Returns the exported digest of an image, unless the user has added its Dockerfile.
     pub(super) fn pinned_image(&self, build: &ServiceBuild, fingerprint: &str) -> Option<&str> {
-        let dockerfile =
-            build.dockerfile.as_ref().map(|name| self.locate(&absolute(&build.context, name)));
-        let is_exported =
-            |path: &str| self.manifest.files.iter().any(|file| self.locate(file) == path);
-        let has_dockerfile =
-            dockerfile.is_some_and(|path| Path::new(&path).exists() && !is_exported(&path));
-        self.manifest.images.get(fingerprint).filter(|_| !has_dockerfile).map(String::as_str)
+        let digest = self.manifest.images.get(fingerprint)?;
+        (!self.has_added_dockerfile(build)).then_some(digest.as_str())
+    }
+
+    /// Returns whether `build` has a local Dockerfile that the export did not write.
+    fn has_added_dockerfile(&self, build: &ServiceBuild) -> bool {
+        let is_local = build.context.starts_with('/');
+        let Some(name) = build.dockerfile.as_ref().filter(|_| is_local) else { return false };
+        let path = self.locate(&absolute(&build.context, name));
+
+        // The file systems of macOS ignore case.
+        let is_same_file = |file: &String| self.locate(file).to_uppercase() == path.to_uppercase();
+        Path::new(&path).is_file() && !self.manifest.files.iter().any(is_same_file)
     }
 
     /// Returns the deployed source if the export omitted `path` and the user has not added it.
@@ -195,5 +260,42 @@ mod tests {
         ] {
             assert_eq!(manifest.place(path), place);
         }
+    }
+
+    fn variables(text: &str) -> Variables {
+        let pairs = text.split(' ').filter_map(|pair| pair.split_once('='));
+        pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+    }
+
+    fn manifest() -> Manifest {
+        Manifest {
+            stack: "shop".to_owned(),
+            directory: "/srv/shop".to_owned(),
+            compose_files: vec!["deploy/compose.yml".to_owned()],
+            files: vec!["deploy/compose.yml".to_owned()],
+            variables: variables("TAG=1 COMPOSE_PROJECT_NAME=bank COMPOSE_ENV_FILES=/root/.env"),
+            ..Manifest::default()
+        }
+    }
+
+    #[test]
+    fn export_takes_only_options_from_the_process_environment() {
+        let exported = Exported { manifest: manifest(), dir: "/tmp".to_owned(), deployed: None };
+        let process_env = variables("TAG=2 SECRET=s PWD=/tmp COMPOSE_FILE=a COMPOSE_PROFILES=dev");
+        assert_eq!(
+            exported.environment(&process_env),
+            variables("TAG=1 PWD=/srv/shop COMPOSE_PROJECT_NAME=shop COMPOSE_PROFILES=dev")
+        );
+    }
+
+    #[test]
+    fn exported_subdirectory_is_not_a_project_of_its_own() {
+        let root = tempfile::tempdir().unwrap();
+        let json = serde_json::to_string(&manifest()).unwrap();
+        std::fs::write(root.path().join(MANIFEST), json).unwrap();
+
+        let found = |name: &str| Exported::find(&root.path().join(name)).unwrap();
+        assert_eq!(found("deploy").unwrap().dir(), root.path());
+        assert!(found("added-by-the-user").is_none());
     }
 }

@@ -188,7 +188,7 @@ impl Files {
 
     pub(crate) fn open(&self) -> anyhow::Result<ProjectInput> {
         let cwd = WorkingDir::find()?;
-        let mut environment = variables::process_env(&cwd.dir);
+        let process_env = variables::process_env(&cwd.dir);
         let found = match self.is_default() && self.project_directory.is_none() {
             true => cwd
                 .dir
@@ -200,8 +200,9 @@ impl Files {
             false => self.dir_of(&cwd, &self.file).ok(),
         };
         let Some(exported) = found.as_deref().map(Exported::find).transpose()?.flatten() else {
-            return self.open_with(environment);
+            return self.open_with(process_env);
         };
+
         // The manifest supplies the options with which the project was deployed.
         let or = |given: &[PathBuf], saved: &[String]| match given {
             [] => saved.iter().map(|path| exported.locate(path).into()).collect(),
@@ -216,10 +217,11 @@ impl Files {
             } else {
                 self.profile.clone()
             },
-            project_directory: found,
+            project_directory: Some(exported.dir().to_path_buf()),
         };
-        exported.add_variables(&mut environment);
-        let opened = files.open_with(environment)?;
+
+        let opened = files.open_with(exported.environment(&process_env))?;
+        Exported::warn_of_ignored_variables(&process_env, &opened.environment);
         Ok(ProjectInput { exported: Some(exported), ..opened })
     }
 

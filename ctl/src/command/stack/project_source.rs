@@ -149,12 +149,14 @@ impl ProjectSource for ProjectInput {
         stack: &Stack,
         builds: &[&ServiceBuild],
     ) -> Vec<Result<Job, SourceError>> {
-        let locate = |build: &&ServiceBuild| {
-            self.exported.as_ref().map_or_else(|| (*build).clone(), |one| one.locate_build(build))
+        let locate = |build: &&ServiceBuild| match &self.exported {
+            Some(exported) => exported.locate_build(build),
+            None => Ok((*build).clone()),
         };
-        let builds: Vec<ServiceBuild> = builds.iter().map(locate).collect();
-        let untrusted = build_job::untrusted_dirs(stack, &Vec::from_iter(&builds));
-        builds.iter().map(|build| Ok(build_job::job(build, &untrusted)?)).collect()
+        let builds: Vec<anyhow::Result<ServiceBuild>> = builds.iter().map(locate).collect();
+
+        let untrusted = build_job::untrusted_dirs(stack, &Vec::from_iter(builds.iter().flatten()));
+        builds.into_iter().map(|build| Ok(build_job::job(&build?, &untrusted)?)).collect()
     }
 }
 
