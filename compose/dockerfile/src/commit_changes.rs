@@ -43,7 +43,7 @@ pub fn apply_changes(config: &mut RunConfig, changes: &[String]) -> Result<(), C
 }
 
 fn apply_change(state: &mut StageState, change: &str) -> Result<(), Errors> {
-    let instruction = Instruction::parse_single("", change)?;
+    let instruction = Instruction::parse_single("", change, state.scope().memory())?;
     match instruction.kind {
         Kind::Add(_)
         | Kind::Arg(_)

@@ -91,6 +91,9 @@ pub(crate) struct Checks {
     pub(crate) error: bool,
 }
 
+/// Maximum number of names that a list of rules keeps. Far fewer rules exist.
+const MAX_RULE_NAMES: usize = 256;
+
 #[derive(Debug, Clone, Default)]
 struct Rules {
     all: bool,
@@ -101,7 +104,10 @@ impl Rules {
     fn add(&mut self, list: &str) {
         match list.trim() {
             "all" => self.all = true,
-            list => self.names.extend(list.split(',').map(|name| name.trim().to_owned())),
+            list => {
+                let names = list.split(',').take(MAX_RULE_NAMES - self.names.len());
+                self.names.extend(names.map(|name| name.trim().to_owned()));
+            }
         }
     }
 

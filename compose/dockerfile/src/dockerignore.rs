@@ -4,27 +4,31 @@ use std::fmt;
 
 use crate::diagnostic::{Errors, Source, truncated};
 use crate::glob::{self, Token};
+use crate::memory_budget::{ENTRY_OVERHEAD, MemoryBudget, PATTERN_BYTE_COST, source_bytes};
 use crate::path::clean;
 
-/// An error for a malformed pattern: an unclosed `[`, a trailing `\` or a lone `!`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PatternError {
-    /// The offending pattern, truncated if it is long.
-    pub pattern: String,
-}
+/// Maximum memory for the compiled rules of one [`Ignore`].
+const MAX_RULES_BYTES: usize = 16 << 20;
 
-impl fmt::Display for PatternError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "invalid pattern {:?}: every [ must be closed, and \\ and ! must be followed by a \
-             character",
-            self.pattern
-        )
-    }
+/// A pattern that cannot be used.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum PatternError {
+    /// The pattern has an unclosed `[`, a trailing `\` or a lone `!`.
+    #[error(
+        "invalid pattern {pattern:?}: every [ must be closed, and \\ and ! must be followed by a \
+         character"
+    )]
+    Malformed {
+        /// The offending pattern, truncated if it is long.
+        pattern: String,
+    },
+    /// The pattern is far longer than any path.
+    #[error("a pattern must not be longer than {} KiB", glob::MAX_PATTERN_BYTES >> 10)]
+    TooLong,
+    /// The rules need too much memory.
+    #[error("too many patterns; exclude whole directories, or use wildcards")]
+    TooMany,
 }
-
-impl std::error::Error for PatternError {}
 
 /// A glob pattern. Paths to match must have no leading or trailing slash.
 #[derive(Clone)]
@@ -56,8 +60,12 @@ impl Pattern {
     }
 
     fn new(text: &str, deep: bool) -> Result<Self, PatternError> {
+        if text.len() > glob::MAX_PATTERN_BYTES {
+            return Err(PatternError::TooLong);
+        }
         let tokens = glob::compile_path(text, deep);
-        let mut tokens = tokens.ok_or_else(|| PatternError { pattern: truncated(text) })?;
+        let mut tokens =
+            tokens.ok_or_else(|| PatternError::Malformed { pattern: truncated(text) })?;
         // Without other wildcards, `**name` matches any path that ends in `name`.
         let is_end = |end: &str| !end.starts_with('/') && !end.contains(['*', '?', '\\', '[', ']']);
         if deep && text.strip_prefix("**").is_some_and(is_end) && tokens[0] == Token::Dirs {
@@ -102,6 +110,8 @@ impl fmt::Debug for Pattern {
 #[derive(Debug, Clone, Default)]
 pub struct Ignore {
     rules: Vec<Rule>,
+    /// The estimated memory of `rules`.
+    bytes: usize,
 }
 
 #[derive(Debug, Clone)]
@@ -135,6 +145,11 @@ impl Ignore {
     ///
     /// Returns a diagnostic for each malformed pattern.
     pub fn parse(name: &str, text: &str) -> Result<Self, Errors> {
+        if MemoryBudget::default().reserve(source_bytes(text)).is_err() {
+            let start = crate::SourceLocation::new(&Source::new(name, ""), 0);
+            return Err(start.error(PatternError::TooMany.to_string()).into());
+        }
+
         let source = Source::new(name, text);
         let mut errors = Errors::default();
         let mut all = Self::default();
@@ -154,6 +169,9 @@ impl Ignore {
             };
             if let Err(error) = all.add(negated, pattern) {
                 errors.push(crate::SourceLocation::new(&source, start).error(error.to_string()));
+                if error == PatternError::TooMany {
+                    break;
+                }
             }
         }
         errors.into_result(all)
@@ -176,8 +194,14 @@ impl Ignore {
     fn add(&mut self, negated: bool, pattern: &str) -> Result<(), PatternError> {
         match (negated, pattern) {
             (false, "") => {}
-            (true, "") => return Err(PatternError { pattern: "!".to_owned() }),
-            _ => self.rules.push(Rule { negated, pattern: Pattern::recursive(pattern)? }),
+            (true, "") => return Err(PatternError::Malformed { pattern: "!".to_owned() }),
+            _ => {
+                self.bytes += ENTRY_OVERHEAD + pattern.len() * PATTERN_BYTE_COST;
+                if self.bytes > MAX_RULES_BYTES {
+                    return Err(PatternError::TooMany);
+                }
+                self.rules.push(Rule { negated, pattern: Pattern::recursive(pattern)? });
+            }
         }
         Ok(())
     }

@@ -12,7 +12,10 @@ const MAX_EXPANSION_WORK: usize = 1 << 26;
 pub(crate) enum LimitError {
     #[error("expansion limit exceeded: the variables and settings of all stages are too complex")]
     Work,
-    #[error("the variables and settings of all stages are larger than {max_mib} MiB in total")]
+    #[error(
+        "the instructions, variables and settings of all stages need more than {max_mib} MiB of \
+         memory; move large values to files in the build context"
+    )]
     Size { max_mib: usize },
 }
 

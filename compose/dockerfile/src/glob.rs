@@ -3,6 +3,9 @@
 
 use std::ops::Range;
 
+/// Maximum length of a pattern. Compiling and matching it takes up to 100 times as much memory.
+pub(crate) const MAX_PATTERN_BYTES: usize = 16 << 10;
+
 /// A backslash in a shell pattern precedes a character that cannot be escaped.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid escape in pattern: \\ must be followed by one of * ? \\ / }}")]

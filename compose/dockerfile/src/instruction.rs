@@ -12,6 +12,7 @@ use crate::expandable_string::Expandable;
 use crate::flags::Flags;
 use crate::heredoc::{Heredoc, Marker};
 use crate::logical_line::{Line, Lines};
+use crate::memory_budget::{PATTERN_BYTE_COST, instruction_bytes};
 use crate::mount::MountOptions;
 use crate::{
     Add, Argument, Command, Copy, CopyArgs, HealthCheck, Kind, Network, Pair, Run, tokenize,
@@ -69,6 +70,10 @@ impl<'a> Statement<'a> {
         let arguments = from + arguments;
         let escape = lines.escape;
         let (options, rest) = tokenize::options(&line.text[arguments..], escape);
+        // Any flag may be an `--exclude` pattern.
+        let reserved = lines.memory.reserve(rest * PATTERN_BYTE_COST);
+        reserved.map_err(|reason| line.location(from).error(reason.to_string()))?;
+
         let options = options.into_iter().map(|(at, word)| (line.location(arguments + at), word));
         let at = arguments + rest;
         let mut statement = Self {
@@ -156,6 +161,12 @@ fn is_list(text: &str) -> bool {
     text.starts_with('[') && serde_json::from_str::<IgnoredAny>(text).is_ok()
 }
 
+/// Charges the memory for parsing `line`.
+pub(crate) fn reserve(line: &Line, lines: &Lines) -> Result<(), Diagnostic> {
+    let reserved = lines.memory.reserve(instruction_bytes(&line.text));
+    reserved.map_err(|reason| line.location(0).error(reason.to_string()))
+}
+
 /// Parses any instruction other than FROM, including its heredocs.
 pub(crate) fn read(line: &Line, from: usize, lines: &mut Lines) -> Result<Kind, Diagnostic> {
     let mut statement = Statement::read(line, from, lines)?;
@@ -205,6 +216,8 @@ fn parse_trigger(statement: &Statement<'_>, lines: &mut Lines) -> Result<String,
         return Err(statement.error(format!("{inner} is not allowed as an ONBUILD trigger")));
     }
     let begin = lines.location();
+    // Planning parses the trigger again.
+    reserve(line, lines)?;
     read(line, at, lines)?;
     // Any further lines that the parser consumed are the trigger's heredocs.
     let heredocs = begin.text_until(&lines.location());

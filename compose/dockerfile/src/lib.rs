@@ -20,10 +20,9 @@
 //! for &number in &plan.order {
 //!     let stage = &file.stages[number];
 //!     let mut state = match &plan.stages[number].base {
-//!         Origin::Stage(base) => built[*base].as_ref().expect("base is built first").inherit(),
+//!         Origin::Stage(base) => built[*base].as_ref().expect("base is built first").inherit(stage)?,
 //!         _ => StageState::new(&plan.globals, RunConfig::new()), // the base image config
 //!     };
-//!     state.count(0, &stage.location)?; // account for the inherited config
 //!     let triggers = state.take_triggers(stage)?; // ONBUILD triggers of the base
 //!     for instruction in triggers.iter().chain(&stage.instructions) {
 //!         match &instruction.kind {
@@ -54,6 +53,7 @@ mod heredoc;
 mod instruction;
 mod lint;
 mod logical_line;
+mod memory_budget;
 mod mount;
 mod parse;
 mod path;
@@ -72,6 +72,7 @@ pub use expandable_string::Expandable;
 pub use expose::exposed_ports;
 pub use heredoc::Heredoc;
 pub use lint::Warning;
+pub use memory_budget::{json_bytes, json_object_bytes};
 pub use mount::{Mount, MountOptions, Owner, Sharing};
 pub use path::join as join_path;
 pub use plan::{Origin, Plan, PlanOptions, PlannedStage};
@@ -90,6 +91,8 @@ pub struct Dockerfile {
     pub(crate) checks: directive::Checks,
     /// Locations of empty continuation lines.
     pub(crate) empty_continuations: Vec<SourceLocation>,
+    /// The memory that parsing has left for all plans and stages of this file.
+    pub(crate) memory: memory_budget::MemoryBudget,
 }
 
 /// A build stage: a FROM and the instructions up to the next FROM.

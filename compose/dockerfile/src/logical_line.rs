@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use crate::diagnostic::{Source, SourceLocation};
+use crate::memory_budget::MemoryBudget;
 
 /// A logical line: the text of one instruction, with a mapping back to source offsets.
 #[derive(Debug)]
@@ -40,12 +41,14 @@ pub(crate) struct Lines {
     at: usize,
     /// The escape character, which also marks a line continuation.
     pub(crate) escape: char,
+    /// The budget that the parsed instructions are charged to.
+    pub(crate) memory: MemoryBudget,
 }
 
 impl Lines {
     /// Creates a reader that starts at byte offset `at`.
-    pub(crate) fn new(source: &Arc<Source>, at: usize, escape: char) -> Self {
-        Self { source: Arc::clone(source), at, escape }
+    pub(crate) fn new(source: &Arc<Source>, at: usize, escape: char, memory: MemoryBudget) -> Self {
+        Self { source: Arc::clone(source), at, escape, memory }
     }
 
     /// Returns the location of the next line.

@@ -206,6 +206,9 @@ impl MountOptions {
     /// Expands variables and resolves the target against the working directory `dir`.
     pub(crate) fn resolve(&self, scope: &Scope, dir: &str) -> Result<Mount, Diagnostic> {
         let values = self.values(scope)?;
+        // The target repeats `dir`, which a base image can make arbitrarily long.
+        scope.reserve(dir.len()).map_err(|reason| self.location.error(reason.to_string()))?;
+
         let Values { source, target, writable, .. } = &values;
         let (from, id) = (self.from.clone(), values.id.clone());
         let required = values.required.unwrap_or(false);

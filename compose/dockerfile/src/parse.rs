@@ -1,9 +1,12 @@
 //! Groups the instructions of a Dockerfile into stages.
 
+use std::sync::Arc;
+
 use crate::diagnostic::{Diagnostic, Errors, Source, SourceLocation, truncated};
 use crate::directive::Directives;
 use crate::instruction::{self, Statement};
 use crate::logical_line::{Line, Lines};
+use crate::memory_budget::{MemoryBudget, source_bytes};
 use crate::{Dockerfile, Instruction, Kind, Stage, tokenize};
 
 impl Dockerfile {
@@ -11,18 +14,23 @@ impl Dockerfile {
     ///
     /// # Errors
     ///
-    /// Returns the syntax errors with their locations.
+    /// Returns the syntax errors with their locations. Also fails if the file needs too much memory.
     pub fn parse(name: &str, text: &str) -> Result<Self, Errors> {
-        let source = Source::new(name, text);
+        let memory = MemoryBudget::default();
+        let source = open_source(name, text, &memory)?;
+        let mut errors = Errors::default();
         let Directives { syntax, escape, checks, end } = Directives::parse(&source)?;
         let (globals, stages, empty_continuations) = (Vec::new(), Vec::new(), Vec::new());
-        let mut file = Self { syntax, globals, stages, checks, empty_continuations };
-        let mut errors = Errors::default();
-        let mut lines = Lines::new(&source, end, escape);
+        let mut lines = Lines::new(&source, end, escape, memory.clone());
+        let mut file = Self { syntax, globals, stages, checks, empty_continuations, memory };
         let mut is_empty = true;
         while let Some(mut line) = lines.next().filter(|_| !errors.is_full()) {
             is_empty = false;
             file.empty_continuations.extend(line.empty_continuation.take());
+            if let Err(error) = instruction::reserve(&line, &lines) {
+                errors.push(error);
+                break;
+            }
             if let Err(error) = file.add(&line, &mut lines) {
                 errors.push(error);
             }
@@ -66,15 +74,30 @@ impl Instruction {
     }
 
     /// Parses a single instruction outside of a Dockerfile. `name` is used in diagnostics.
-    pub(crate) fn parse_single(name: &str, text: &str) -> Result<Self, Errors> {
-        let source = Source::new(name, text);
-        let mut lines = Lines::new(&source, 0, '\\');
+    pub(crate) fn parse_single(
+        name: &str,
+        text: &str,
+        memory: &MemoryBudget,
+    ) -> Result<Self, Errors> {
+        let source = open_source(name, text, memory)?;
+        let mut lines = Lines::new(&source, 0, '\\', memory.clone());
         let start = lines.location();
         let line = lines.next().ok_or_else(|| start.error("no instruction found"))?;
+        instruction::reserve(&line, &lines)?;
         let instruction = Self::read(&line, &mut lines)?;
         match lines.next() {
             None => Ok(instruction),
             Some(second) => Err(second.location(0).error("only one instruction is allowed").into()),
+        }
+    }
+}
+
+/// Charges the memory for `text`, and indexes its lines.
+fn open_source(name: &str, text: &str, memory: &MemoryBudget) -> Result<Arc<Source>, Diagnostic> {
+    match memory.reserve(source_bytes(text)) {
+        Ok(()) => Ok(Source::new(name, text)),
+        Err(reason) => {
+            Err(SourceLocation::new(&Source::new(name, ""), 0).error(reason.to_string()))
         }
     }
 }

@@ -5,11 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_proto::text::suggest::{did_you_mean, join_with_or, nearest};
 
 use crate::diagnostic::{Diagnostic, Errors, SourceLocation, truncated};
+use crate::memory_budget::MemoryBudget;
 use crate::variable_scope::Scope;
 use crate::{Dockerfile, Instruction, Kind, Stage};
 
 /// Maximum number of stage names to list in an error message.
 const MAX_LISTED_STAGES: usize = 20;
+/// Memory for the builder's task of a stage that the target requires, in bytes.
+const STAGE_OVERHEAD: usize = 4 << 10;
 
 /// Build options that affect how a Dockerfile is interpreted.
 #[derive(Debug, Clone, Default)]
@@ -85,7 +88,7 @@ impl Dockerfile {
             }
         }
         let target = self.target(options, &names)?;
-        let globals = self.globals(options, target)?;
+        let globals = self.globals(options, target, self.memory.clone())?;
         let contexts = options.contexts.clone();
         let mut plan =
             Plan { target, order: Vec::new(), stages: Vec::new(), globals, contexts, names };
@@ -107,6 +110,9 @@ impl Dockerfile {
             }
             let dependencies = plan.dependencies(self, number);
             if needed.contains(&number) {
+                let reserved = self.memory.reserve(STAGE_OVERHEAD);
+                reserved
+                    .map_err(|reason| self.stages[number].location.error(reason.to_string()))?;
                 plan.order.push(number);
                 match &dependencies {
                     Ok(dependencies) => needed.extend(dependencies),
@@ -150,6 +156,7 @@ impl Dockerfile {
         &self,
         options: &PlanOptions,
         target: usize,
+        memory: MemoryBudget,
     ) -> Result<Scope, Diagnostic> {
         let mut all = BTreeMap::new();
         for (prefix, platform) in
@@ -166,14 +173,14 @@ impl Dockerfile {
         let name = self.stages[target].name.clone();
         let target_name = options.target.clone().or(name).unwrap_or_else(|| "default".to_owned());
         all.insert("TARGETSTAGE".to_owned(), target_name);
-        let mut scope = Scope::initial(&options.arguments, all);
+        let mut scope = Scope::initial(&options.arguments, all, memory);
         for instruction in &self.globals {
             if let Kind::Arg(arguments) = &instruction.kind {
                 let location = &instruction.location;
                 arguments.iter().try_for_each(|argument| scope.declare(argument, location))?;
             }
         }
-        Ok(scope.into_global())
+        scope.into_global().map_err(|reason| self.stages[0].location.error(reason.to_string()))
     }
 }
 
@@ -312,8 +319,10 @@ impl Stage {
 
     /// Parses the stage's ONBUILD triggers. They were already validated when the file was parsed.
     fn triggers(&self) -> Vec<Instruction> {
+        // Their memory was charged at that time too.
+        let memory = MemoryBudget::default();
         let triggers = self.instructions.iter().filter_map(|instruction| match &instruction.kind {
-            Kind::OnBuild(trigger) => Instruction::parse_single("ONBUILD", trigger).ok(),
+            Kind::OnBuild(trigger) => Instruction::parse_single("ONBUILD", trigger, &memory).ok(),
             _ => None,
         });
         triggers.collect()

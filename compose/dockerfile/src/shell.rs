@@ -9,6 +9,10 @@ use crate::glob;
 
 /// Maximum size of an expanded word in bytes.
 const MAX_WORD_BYTES: usize = 1 << 20;
+/// Maximum total size of the substitutions in one string, including nested ones, in bytes.
+const MAX_SUBSTITUTED_BYTES: usize = 4 * MAX_WORD_BYTES;
+/// Maximum number of words that one string is split into.
+const MAX_WORDS: usize = 1 << 16;
 /// Maximum nesting depth of expansions such as `${A:-${B:-…}}`.
 const MAX_DEPTH: usize = 100;
 /// Maximum cost of one pattern match: value length times pattern length.
@@ -39,6 +43,8 @@ pub(crate) enum ExpansionError {
     TooDeep,
     #[error("expanded value is larger than {} MiB", MAX_WORD_BYTES >> 20)]
     TooLarge,
+    #[error("value expands to more than {MAX_WORDS} words")]
+    TooManyWords,
     #[error("pattern and value are too long to match")]
     MatchTooLong,
     #[error(transparent)]
@@ -92,7 +98,7 @@ pub(crate) fn words(
     lookup: &mut Lookup<'_>,
 ) -> Result<Vec<String>, ExpansionError> {
     let mut output = Lexer::new(text, style, budget, lookup).read(None, true)?;
-    output.push_unquoted(' ');
+    output.push_unquoted(' ')?;
     Ok(output.words)
 }
 
@@ -105,12 +111,16 @@ struct Output {
 
 impl Output {
     /// Appends an unquoted character. Whitespace ends the word if splitting is enabled.
-    fn push_unquoted(&mut self, character: char) {
+    fn push_unquoted(&mut self, character: char) -> Result<(), ExpansionError> {
         if !self.split || !character.is_whitespace() {
             self.word.push(character);
         } else if !self.word.is_empty() {
+            if self.words.len() == MAX_WORDS {
+                return Err(ExpansionError::TooManyWords);
+            }
             self.words.push(std::mem::take(&mut self.word));
         }
+        Ok(())
     }
 }
 
@@ -120,6 +130,7 @@ struct Lexer<'a, 'l> {
     budget: &'a ExpansionBudget,
     lookup: &'a mut Lookup<'l>,
     depth: usize,
+    substituted_bytes: usize,
 }
 
 impl<'a, 'l> Lexer<'a, 'l> {
@@ -129,7 +140,7 @@ impl<'a, 'l> Lexer<'a, 'l> {
         budget: &'a ExpansionBudget,
         lookup: &'a mut Lookup<'l>,
     ) -> Self {
-        Self { rest: text.chars(), style, budget, lookup, depth: 0 }
+        Self { rest: text.chars(), style, budget, lookup, depth: 0, substituted_bytes: 0 }
     }
 
     fn value(&mut self, name: &str) -> Result<Option<String>, ExpansionError> {
@@ -138,12 +149,14 @@ impl<'a, 'l> Lexer<'a, 'l> {
         Ok(value)
     }
 
-    /// Charges the cost of matching `pattern` against `value`.
-    fn charge_match(&self, pattern: &[glob::Token], value: &str) -> Result<(), ExpansionError> {
-        match pattern.len().saturating_mul(value.len()) {
-            steps @ ..=MAX_MATCH_STEPS => Ok(self.budget.spend(steps)?),
-            _ => Err(ExpansionError::MatchTooLong),
+    /// Compiles `pattern`, and charges the cost of matching it against `value`.
+    fn compile(&self, pattern: &str, value: &str) -> Result<Vec<glob::Token>, ExpansionError> {
+        let steps = pattern.len().saturating_mul(value.len());
+        if pattern.len() > glob::MAX_PATTERN_BYTES || steps > MAX_MATCH_STEPS {
+            return Err(ExpansionError::MatchTooLong);
         }
+        self.budget.spend(steps)?;
+        Ok(glob::compile_shell(pattern)?)
     }
 
     fn peek(&self) -> Option<char> {
@@ -163,14 +176,18 @@ impl<'a, 'l> Lexer<'a, 'l> {
                 return Ok(output);
             }
             match next {
-                '$' => self.dollar()?.chars().for_each(|character| output.push_unquoted(character)),
+                '$' => {
+                    for character in self.dollar()?.chars() {
+                        output.push_unquoted(character)?;
+                    }
+                }
                 '<' => output.word.push_str(&self.angle()),
                 '\'' if !self.style.ignore_quotes => output.word.push_str(&self.single_quoted()?),
                 '"' if !self.style.ignore_quotes => output.word.push_str(&self.double_quoted()?),
                 _ => {
                     self.next();
                     if next != self.style.escape {
-                        output.push_unquoted(next);
+                        output.push_unquoted(next)?;
                         continue;
                     }
                     if self.style.keep_escapes {
@@ -243,8 +260,18 @@ impl<'a, 'l> Lexer<'a, 'l> {
         }
     }
 
-    /// Expands `$NAME` or `${NAME…}`.
+    /// Expands `$NAME` or `${NAME…}`. The total is limited, because each level of nesting and each
+    /// split word holds a part of it.
     fn dollar(&mut self) -> Result<String, ExpansionError> {
+        let value = self.substitute()?;
+        self.substituted_bytes += value.len();
+        if self.substituted_bytes > MAX_SUBSTITUTED_BYTES {
+            return Err(ExpansionError::TooLarge);
+        }
+        Ok(value)
+    }
+
+    fn substitute(&mut self) -> Result<String, ExpansionError> {
         self.next();
         if self.peek() == Some('{') {
             self.next();
@@ -323,8 +350,7 @@ impl<'a, 'l> Lexer<'a, 'l> {
         }
         let value = value.unwrap_or_default();
         let longest = written.strip_prefix(operator);
-        let mut pattern = glob::compile_shell(longest.unwrap_or(&written))?;
-        self.charge_match(&pattern, &value)?;
+        let mut pattern = self.compile(longest.unwrap_or(&written), &value)?;
         if operator == '#' {
             let end = glob::prefix(&pattern, &value, longest.is_some()).unwrap_or(0);
             return Ok(value[end..].to_owned());
@@ -350,8 +376,7 @@ impl<'a, 'l> Lexer<'a, 'l> {
             return Ok(format!("${{{name}{slash}{written}/{with}}}"));
         }
         let value = value.unwrap_or_default();
-        let pattern = glob::compile_shell(&written)?;
-        self.charge_match(&pattern, &value)?;
+        let pattern = self.compile(&written, &value)?;
         glob::replace(&pattern, &value, &with, all, MAX_WORD_BYTES).ok_or(ExpansionError::TooLarge)
     }
 

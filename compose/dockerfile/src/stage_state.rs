@@ -7,6 +7,7 @@ use crate::diagnostic::{Diagnostic, Errors, SourceLocation, truncated};
 use crate::expansion_limit::LimitError;
 use crate::expose::exposed_ports;
 use crate::heredoc::Marker;
+use crate::memory_budget::{ENTRY_OVERHEAD, json_bytes, json_object_bytes, text_bytes};
 use crate::mount::Mount;
 use crate::path::join;
 use crate::variable_scope::Scope;
@@ -24,6 +25,8 @@ const SCRIPT_DIR: &str = "/dev/pipes";
 /// Expansion budget charged per exposed port. Allows the full port range to be exposed about 30
 /// times.
 const PORT_COST: usize = 32;
+/// Maximum length of the working directory: `PATH_MAX` without the final NUL.
+const MAX_PATH_BYTES: usize = 4095;
 
 /// The variables and image config of a stage at a given instruction.
 #[derive(Debug, Clone)]
@@ -77,21 +80,35 @@ impl StageState {
     }
 
     /// Creates the initial state of a stage based on this stage. Build arguments are inherited too.
-    #[must_use]
-    pub fn inherit(&self) -> Self {
-        Self { has_command: false, ..self.clone() }
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the copy would exceed the memory budget shared by all stages.
+    pub fn inherit(&self, stage: &Stage) -> Result<Self, Diagnostic> {
+        self.count(0, &stage.location)?;
+        Ok(Self { has_command: false, ..self.clone() })
     }
 
-    /// Charges the stage's inherited state against the build's memory budget. `extra_bytes` is the
-    /// number of additional bytes that the caller stores with it.
+    /// Charges one copy of this state against the build's memory budget. Call this after
+    /// [`StageState::new`] and before cloning. `extra_bytes` is the number of additional bytes that
+    /// the caller stores with the copy.
     ///
     /// # Errors
     ///
     /// Returns an error if the budget shared by all stages is exceeded.
     pub fn count(&self, extra_bytes: usize, location: &SourceLocation) -> Result<(), Diagnostic> {
-        let config = serde_json::to_string(&self.config).map_or(0, |text| text.len());
-        let taken = self.scope.reserve(self.scope.size() + config + extra_bytes);
-        taken.map_err(|reason| location.error(reason.to_string()))
+        let author = self.author().map_or(0, str::len);
+        let bytes = self.scope.size() + json_object_bytes(&self.config) + author;
+        self.reserve(bytes + extra_bytes, location)
+    }
+
+    /// Charges `bytes` that the caller is about to allocate against the build's memory budget.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the budget shared by all stages is exceeded.
+    pub fn reserve(&self, bytes: usize, location: &SourceLocation) -> Result<(), Diagnostic> {
+        self.scope.reserve(bytes).map_err(|reason| location.error(reason.to_string()))
     }
 
     /// Removes the base's ONBUILD triggers from the config and parses them. They must run before
@@ -104,7 +121,8 @@ impl StageState {
         let triggers = string_list(&self.config, "OnBuild");
         self.config.remove("OnBuild");
         let name = format!("ONBUILD of {}", truncated(stage.base.raw()));
-        triggers.iter().map(|trigger| Instruction::parse_single(&name, trigger)).collect()
+        let memory = self.scope.memory();
+        triggers.iter().map(|trigger| Instruction::parse_single(&name, trigger, memory)).collect()
     }
 
     /// Returns the current variables.
@@ -184,12 +202,12 @@ impl StageState {
                 }
             }
             Kind::Cmd(command) => {
-                let command = self.command(command);
+                let command = self.command(command, &instruction.location)?;
                 self.set_list("Cmd", command);
                 self.has_command = true;
             }
             Kind::Entrypoint(command) => {
-                let command = self.command(command);
+                let command = self.command(command, &instruction.location)?;
                 self.set_list("Entrypoint", command);
                 // An inherited CMD was meant for the inherited entrypoint, so reset it.
                 if !self.has_command {
@@ -212,10 +230,8 @@ impl StageState {
                                 truncated(&ports)
                             ))
                         })?;
-                        let spent = scope.spend(ports.len() * PORT_COST);
-                        spent.map_err(|reason| text.location().error(reason.to_string()))?;
-                        let all = object(config, "ExposedPorts");
-                        all.extend(ports.into_iter().map(|port| (port, json!({}))));
+                        let exposed = expose(ports, config, scope);
+                        exposed.map_err(|reason| text.location().error(reason.to_string()))?;
                     }
                 }
             }
@@ -252,6 +268,10 @@ impl StageState {
             }
             Kind::Workdir(text) => {
                 let path = join(self.working_dir(), &text.expand(&self.scope)?);
+                if path.len() > MAX_PATH_BYTES {
+                    let message = format!("path is longer than {MAX_PATH_BYTES} bytes");
+                    return Err(text.location().error(message));
+                }
                 set(&mut self.config, "WorkingDir", path);
             }
         }
@@ -259,6 +279,9 @@ impl StageState {
     }
 
     fn set_variable(&mut self, name: String, value: String) -> Result<(), LimitError> {
+        // Expanding the pair has charged the scope's copy, but not the config's.
+        self.scope.reserve(text_bytes(&name) + text_bytes(&value))?;
+
         let all = list(&mut self.config, "Env");
         if self.scope.get(&name).is_some() {
             self.scope.spend(all.len())?;
@@ -287,10 +310,17 @@ impl StageState {
         }
     }
 
-    fn command(&self, command: &Command) -> Vec<String> {
+    fn command(
+        &self,
+        command: &Command,
+        location: &SourceLocation,
+    ) -> Result<Vec<String>, Diagnostic> {
         match command {
-            Command::Exec(list) => list.clone(),
-            Command::Shell(line) => self.in_shell(line),
+            Command::Exec(list) => Ok(list.clone()),
+            Command::Shell(line) => {
+                self.reserve(self.config.get("Shell").map_or(0, json_bytes), location)?;
+                Ok(self.in_shell(line))
+            }
         }
     }
 
@@ -302,6 +332,19 @@ impl StageState {
         args.push(line.to_owned());
         args
     }
+}
+
+/// Adds `ports` to the exposed ports of `config`.
+fn expose(ports: Vec<String>, config: &mut RunConfig, scope: &Scope) -> Result<(), LimitError> {
+    scope.spend(ports.len() * PORT_COST)?;
+    let exposed = object(config, "ExposedPorts");
+    for port in ports {
+        if !exposed.contains_key(&port) {
+            scope.reserve(ENTRY_OVERHEAD + port.len())?;
+            exposed.insert(port, json!({}));
+        }
+    }
+    Ok(())
 }
 
 /// Expands keys and values using the variables as they were before the instruction.
@@ -338,7 +381,7 @@ fn set(config: &mut RunConfig, name: &str, value: impl Into<Value>) {
 }
 
 /// Returns the string array stored under `name`, or an empty list if it is absent.
-pub(crate) fn string_list(config: &RunConfig, name: &str) -> Vec<String> {
+fn string_list(config: &RunConfig, name: &str) -> Vec<String> {
     let list = config.get(name).and_then(Value::as_array);
     list.into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
 }

@@ -2,18 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::diagnostic::{Diagnostic, SourceLocation};
 use crate::expansion_limit::{ExpansionBudget, LimitError};
+use crate::memory_budget::{ENTRY_OVERHEAD, MemoryBudget, STRING_OVERHEAD, text_bytes};
 use crate::shell::{self, ExpansionError, LexOptions};
 use crate::{Argument, Instruction, Kind};
-
-/// Maximum total bytes of variables and expanded values across all stages. The limit is needed
-/// because one word can expand to 1 MiB and each stage copies the state of its base.
-const MAX_TOTAL_BYTES: usize = 32 << 20;
-/// Estimated overhead per variable in bytes, excluding its name and value.
-const ENTRY_OVERHEAD: usize = 64;
 
 /// Predefined proxy arguments, matched case-insensitively. RUN receives them without an ARG, and
 /// they are not recorded in the image or the cache.
@@ -27,6 +21,7 @@ pub struct Scope {
     /// Names declared by ARG, with or without a value.
     declared: BTreeSet<String>,
     shared: Arc<SharedState>,
+    memory: MemoryBudget,
 }
 
 /// Argument values and limits shared by all scopes of a build.
@@ -36,18 +31,7 @@ struct SharedState {
     build_args: BTreeMap<String, String>,
     /// The predefined platform arguments and the ARGs before the first FROM.
     globals: BTreeMap<String, String>,
-    memory: MemoryBudget,
     budget: ExpansionBudget,
-}
-
-/// The unused part of [`MAX_TOTAL_BYTES`]. Clones share the counter.
-#[derive(Debug, Clone)]
-struct MemoryBudget(Arc<AtomicUsize>);
-
-impl Default for MemoryBudget {
-    fn default() -> Self {
-        Self(Arc::new(AtomicUsize::new(MAX_TOTAL_BYTES)))
-    }
 }
 
 impl Scope {
@@ -55,6 +39,7 @@ impl Scope {
     pub(crate) fn initial(
         supplied: &BTreeMap<String, String>,
         predefined: BTreeMap<String, String>,
+        memory: MemoryBudget,
     ) -> Self {
         let own = |(name, value): (String, String)| {
             let value = supplied.get(&name).cloned().unwrap_or(value);
@@ -62,14 +47,21 @@ impl Scope {
         };
         let shared = SharedState { build_args: supplied.clone(), ..SharedState::default() };
         let variables = predefined.into_iter().map(own).collect();
-        Self { variables, declared: BTreeSet::new(), shared: Arc::new(shared) }
+        Self { variables, declared: BTreeSet::new(), shared: Arc::new(shared), memory }
     }
 
     /// Makes the current variables the global arguments that stages can import with ARG.
-    pub(crate) fn into_global(mut self) -> Self {
+    pub(crate) fn into_global(mut self) -> Result<Self, LimitError> {
+        self.reserve(self.size())?;
         let globals = self.variables.clone();
         self.shared = Arc::new(SharedState { globals, ..SharedState::clone(&self.shared) });
-        self
+        Ok(self)
+    }
+
+    /// Returns global arguments whose stages leave this scope's memory budget unchanged. Those
+    /// stages must be dropped before the build starts.
+    pub(crate) fn for_dry_run(&self) -> Self {
+        Self { memory: self.memory.fork(), ..self.for_stage(&[]) }
     }
 
     /// Creates a stage scope from the base image's `NAME=VALUE` environment entries.
@@ -79,6 +71,7 @@ impl Scope {
             variables: pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
             declared: BTreeSet::new(),
             shared: Arc::clone(&self.shared),
+            memory: self.memory.clone(),
         }
     }
 
@@ -143,14 +136,18 @@ impl Scope {
         location: &SourceLocation,
     ) -> Result<(), Diagnostic> {
         let name = &argument.name;
+        let reserve =
+            |bytes| self.reserve(bytes).map_err(|reason| location.error(reason.to_string()));
+        let copy = |value: &String| reserve(text_bytes(value)).map(|()| value.clone());
+        reserve(2 * (ENTRY_OVERHEAD + name.len()))?;
+
         let value = match (self.shared.build_args.get(name), &argument.default) {
-            (Some(supplied), _) => Some(supplied.clone()),
+            (Some(supplied), _) => Some(copy(supplied)?),
             (None, Some(default)) => Some(default.expand(self)?),
-            (None, None) => self.shared.globals.get(name).cloned(),
+            (None, None) => self.shared.globals.get(name).map(copy).transpose()?,
         };
         self.declared.insert(name.clone());
         if let Some(value) = value {
-            self.reserve(value.len()).map_err(|reason| location.error(reason.to_string()))?;
             self.set(name.clone(), value);
         }
         Ok(())
@@ -165,7 +162,7 @@ impl Scope {
         let mut word = shell::word(text, style, &self.shared.budget, &mut self.lookup())?;
         // The string may be stored, so release its spare capacity.
         word.shrink_to_fit();
-        self.reserve(word.len())?;
+        self.reserve(STRING_OVERHEAD + text_bytes(&word))?;
         Ok(word)
     }
 
@@ -176,7 +173,7 @@ impl Scope {
         style: LexOptions,
     ) -> Result<Vec<String>, ExpansionError> {
         let words = shell::words(text, style, &self.shared.budget, &mut self.lookup())?;
-        self.reserve(words.iter().map(String::len).sum())?;
+        self.reserve(words.iter().map(|word| STRING_OVERHEAD + word.len()).sum())?;
         Ok(words)
     }
 
@@ -187,14 +184,17 @@ impl Scope {
 
     /// Charges `bytes` against the memory budget shared by all stages.
     pub(crate) fn reserve(&self, bytes: usize) -> Result<(), LimitError> {
-        let left = &self.shared.memory.0;
-        let take = |left: usize| left.checked_sub(bytes);
-        let taken = left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take);
-        taken.map(drop).map_err(|_| LimitError::Size { max_mib: MAX_TOTAL_BYTES >> 20 })
+        self.memory.reserve(bytes)
+    }
+
+    pub(crate) fn memory(&self) -> &MemoryBudget {
+        &self.memory
     }
 
     /// Returns the approximate memory used by the variables, in bytes.
     pub(crate) fn size(&self) -> usize {
-        self.variables.iter().map(|(name, value)| name.len() + value.len() + ENTRY_OVERHEAD).sum()
+        let variables = self.variables.iter().map(|(name, value)| name.len() + text_bytes(value));
+        let declared = self.declared.iter().map(String::len);
+        variables.chain(declared).map(|bytes| bytes + ENTRY_OVERHEAD).sum()
     }
 }

@@ -95,7 +95,12 @@ impl ImportOptions {
         let text = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
         let port =
             |text: &String| exposed_ports(text).ok_or_else(|| ImageError::Port(text.clone()));
-        let ports = self.expose.iter().map(port).collect::<Result<Vec<_>, _>>()?.concat();
+        // Repeated ranges must not multiply the memory use.
+        let mut ports = std::collections::BTreeSet::new();
+        for text in &self.expose {
+            ports.extend(port(text)?);
+        }
+        let ports = Vec::from_iter(ports);
         let mut config = Config::default();
         config.set_cmd(some(&self.cmd));
         config.set_entrypoint(some(&self.entrypoint));

@@ -23,7 +23,7 @@ pub(super) fn check(
     let mut names = BTreeSet::new();
     // Evaluate the global arguments with their default values only.
     let without_args = PlanOptions { arguments: BTreeMap::new(), ..options.clone() };
-    let defaults = file.globals(&without_args, plan.target).ok();
+    let defaults = file.globals(&without_args, plan.target, file.memory.fork()).ok();
     for stage in &file.stages {
         if let Some(name) = &stage.name {
             check_stage_name(stage, name, log);

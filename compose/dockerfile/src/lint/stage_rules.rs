@@ -7,7 +7,6 @@ use shoal_proto::text::suggest::did_you_mean;
 use super::WarningLog;
 use crate::diagnostic::{SourceLocation, truncated};
 use crate::path::clean;
-use crate::stage_state::string_list;
 use crate::{
     Command, CopyArgs, Dockerfile, Ignore, Instruction, Kind, Origin, Pair, Plan, RunConfig,
     StageState,
@@ -30,7 +29,6 @@ const SECRET_WORDS: [&str; 10] = [
 const NON_SECRET_WORDS: [&str; 3] = ["public", "file", "version"];
 
 /// Lint state accumulated while walking a stage.
-#[derive(Clone)]
 struct StageLinter<'a> {
     state: StageState,
     /// Whether all variables are known, including those of the base image.
@@ -48,6 +46,7 @@ pub(super) fn check(
     ignore: Option<&Ignore>,
     log: &mut WarningLog<'_>,
 ) {
+    let globals = plan.globals.for_dry_run();
     let mut done: BTreeMap<usize, StageLinter<'_>> = BTreeMap::new();
     for &number in plan.order.iter().filter(|number| !plan.stages[**number].is_replaced) {
         let stage = &file.stages[number];
@@ -56,23 +55,19 @@ pub(super) fn check(
             _ => None,
         };
         let config = bases.get(&number);
-        let mut linter = match parent {
-            Some(parent) => StageLinter {
-                state: parent.state.inherit(),
-                last: BTreeMap::new(),
-                ..parent.clone()
-            },
-            None => StageLinter {
-                state: StageState::new(&plan.globals, config.cloned().unwrap_or_default()),
-                all_vars_known: config.is_some() || plan.stages[number].base == Origin::Scratch,
-                has_workdir: false,
-                last: BTreeMap::new(),
-            },
+        let (state, all_vars_known) = match parent {
+            Some(parent) => (parent.state.inherit(stage), parent.all_vars_known),
+            None => {
+                let state = StageState::new(&globals, config.cloned().unwrap_or_default());
+                let is_known = config.is_some() || plan.stages[number].base == Origin::Scratch;
+                (state.count(0, &stage.location).map(|()| state), is_known)
+            }
         };
         // The builder reports this error.
-        if linter.state.count(0, &stage.location).is_err() {
-            continue;
-        }
+        let Ok(state) = state else { return };
+        let has_workdir = parent.is_some_and(|parent| parent.has_workdir);
+        let mut linter = StageLinter { state, all_vars_known, has_workdir, last: BTreeMap::new() };
+
         let triggers = linter.state.take_triggers(stage).unwrap_or_default();
         let mut is_valid = triggers.iter().all(|trigger| linter.state.apply(trigger).is_ok());
         for instruction in &stage.instructions {
@@ -172,7 +167,8 @@ impl<'a> StageLinter<'a> {
         log: &mut WarningLog<'_>,
     ) {
         self.check_unique(name, instruction, log);
-        let has_shell = !string_list(self.state.config(), "Shell").is_empty();
+        let shell = self.state.config().get("Shell").and_then(|shell| shell.as_array());
+        let has_shell = shell.is_some_and(|words| !words.is_empty());
         if matches!(command, Command::Shell(_)) && !has_shell {
             log.warn("JSONArgsRecommended", &instruction.location, &instruction.comments, || {
                 format!(

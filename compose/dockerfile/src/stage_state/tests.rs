@@ -16,7 +16,7 @@ fn evaluate(text: &str, arguments: &[(&str, &str)]) -> (StageState, Vec<(StageSt
     let mut runs = Vec::new();
     for (stage, planned) in file.stages.iter().zip(&plan.stages) {
         let mut state = match planned.base {
-            crate::Origin::Stage(base) => states[base].inherit(),
+            crate::Origin::Stage(base) => states[base].inherit(stage).unwrap(),
             _ => StageState::new(&plan.globals, RunConfig::new()),
         };
         let triggers = state.take_triggers(stage).unwrap();

@@ -79,7 +79,7 @@ fn render(text: &str) -> Result<String, Errors> {
         writeln!(output, "{number}: {:?} {:?} {:?}", stage.name, planned.base, planned.platform)
             .unwrap();
         let mut state = match planned.base {
-            Origin::Stage(base) => states[&base].inherit(),
+            Origin::Stage(base) => states[&base].inherit(stage)?,
             _ => StageState::new(&plan.globals, bases.get(&number).cloned().unwrap_or_default()),
         };
         let triggers = state.take_triggers(stage)?;

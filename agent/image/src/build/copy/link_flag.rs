@@ -31,6 +31,10 @@ impl<'a> StageBuilder<'a> {
         let Some(last) = all.iter().rposition(|one| linked(one).is_some()) else {
             return (pending, work);
         };
+        if self.state.count(0, &all[last].location).is_err() {
+            return (pending, work);
+        }
+
         let (mut state, mut names) = (self.state.clone(), self.names.clone());
         for (number, &instruction) in all[..=last].iter().enumerate() {
             // Errors are reported when the instruction is reached in order.

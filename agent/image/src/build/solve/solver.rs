@@ -116,7 +116,7 @@ impl HistoryEntry {
     /// Returns the approximate memory used by the entry, in bytes.
     pub(in crate::build) fn size(&self) -> usize {
         let text = match self {
-            Self::Base(entry) => entry.to_string().len(),
+            Self::Base(entry) => shoal_dockerfile::json_bytes(entry),
             Self::Built { created_by, .. } => created_by.len(),
         };
         size_of::<Self>() + text

@@ -73,6 +73,12 @@ pub(in crate::build) fn is_step(instruction: &Instruction) -> bool {
     matches!(instruction.kind, Kind::Run(_) | Kind::Copy(_) | Kind::Add(_) | Kind::Workdir(_))
 }
 
+/// Estimates the memory of the parts of an image config that [`StageState`] does not hold.
+fn image_bytes(document: &Map<String, Value>, history: &[HistoryEntry]) -> usize {
+    let history_bytes: usize = history.iter().map(HistoryEntry::size).sum();
+    shoal_dockerfile::json_object_bytes(document) + history_bytes
+}
+
 impl<'a> StageBuilder<'a> {
     /// Resolves the stage's base and creates its initial state.
     pub(in crate::build) async fn begin(
@@ -108,8 +114,9 @@ impl<'a> StageBuilder<'a> {
             }
             Origin::Stage(base) => {
                 let base = solver.wait_for_stage(*base).await?;
-                let history = base.history.clone();
-                (base.state.inherit(), base.files.clone(), base.document.clone(), history)
+                base.state.reserve(image_bytes(&base.document, &base.history), location)?;
+                let state = base.state.inherit(stage)?;
+                (state, base.files.clone(), base.document.clone(), base.history.clone())
             }
             Origin::Image(name) => {
                 let mut step = solver.report.step(names.next(&stage.original));
@@ -142,8 +149,10 @@ impl<'a> StageBuilder<'a> {
                 }
             }
         };
-        let rest = serde_json::to_vec(&document).map_or(0, |text| text.len());
-        state.count(rest + history.iter().map(HistoryEntry::size).sum::<usize>(), location)?;
+        // The copy of a stage was charged before it was created.
+        if !matches!(planned.base, Origin::Stage(_)) {
+            state.count(image_bytes(&document, &history), location)?;
+        }
         let triggers = if planned.is_replaced {
             Vec::new()
         } else {
