@@ -15,6 +15,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use clap::Parser;
 use serde::Deserialize;
+use shoal_engine::host::memory_limits::MemoryLimits;
 use shoal_manager::keys::UnlockKey;
 use shoal_network::FirewallKind;
 use shoal_proto::units::bytesize::ByteSize;
@@ -153,9 +154,15 @@ pub(crate) struct Arguments {
     #[arg(long = "label", value_name = "NAME=VALUE")]
     labels: Vec<String>,
 
-    /// Memory limit for each RUN step of a build, such as 2g [default: unlimited]
+    /// Memory limit for each RUN step of a build, such as 2g. The steps of all Git sources share half
+    /// of the host's memory, or this size if it is larger [default: unlimited]
     #[arg(long, value_name = "SIZE")]
     build_memory: Option<String>,
+
+    /// Memory limit for each restic process, such as 4g. Git and the parser of uploaded projects get
+    /// a fraction of it [default: a quarter of the host's memory, at least 768m]
+    #[arg(long, value_name = "SIZE")]
+    helper_memory: Option<String>,
 
     /// Serve Prometheus metrics and service discovery at this address, such as 0.0.0.0:9323, over
     /// HTTP without authentication [default: off]
@@ -248,6 +255,7 @@ struct ConfigFile {
     #[serde(default)]
     labels: Vec<String>,
     build_memory: Option<String>,
+    helper_memory: Option<String>,
     metrics_listen: Option<SocketAddr>,
     registry: Option<SocketAddr>,
     registry_cert: Option<PathBuf>,
@@ -313,8 +321,7 @@ pub(crate) struct Config {
     pub(crate) allow_forwarding: bool,
     pub(crate) generic_resources: Vec<GenericResource>,
     pub(crate) labels: BTreeMap<String, String>,
-    /// Memory limit of each build step in bytes, or 0 for none.
-    pub(crate) build_memory: i64,
+    pub(crate) memory_limits: MemoryLimits,
     /// Address at which the cluster registry is exposed to external clients.
     pub(crate) registry: Option<SocketAddr>,
     /// Address of the Prometheus endpoint.
@@ -383,7 +390,10 @@ impl Arguments {
             allow_forwarding: self.allow_forwarding || file.allow_forwarding,
             generic_resources: generic_resources::parse(&generic_resources)?,
             labels: labels.iter().map(|label| parse_label(label)).collect::<anyhow::Result<_>>()?,
-            build_memory: build_memory(self.build_memory.or(file.build_memory))?,
+            memory_limits: MemoryLimits::new(
+                memory_limit("helper-memory", self.helper_memory.or(file.helper_memory))?,
+                memory_limit("build-memory", self.build_memory.or(file.build_memory))?,
+            ),
             metrics_listen: self.metrics_listen.or(file.metrics_listen),
             registry: self.registry.or(file.registry),
             registry_cert: registry_cert(
@@ -435,13 +445,14 @@ fn log_driver(
     Ok(shoal_engine::effective_log_driver(&built_in, Some(&own))?)
 }
 
-fn build_memory(text: Option<String>) -> anyhow::Result<i64> {
-    let Some(text) = text else { return Ok(0) };
-    let ByteSize(bytes) = text.parse::<ByteSize>().context("build-memory")?;
+/// Parses the memory limit `setting` in bytes. 0 selects the default.
+fn memory_limit(setting: &'static str, text: Option<String>) -> anyhow::Result<Option<u64>> {
+    let Some(text) = text else { return Ok(None) };
+    let ByteSize(bytes) = text.parse::<ByteSize>().context(setting)?;
     if bytes != 0 && bytes < 6 << 20 {
-        bail!("build-memory {text} is too low; the minimum is 6m");
+        bail!("{setting} {text} is too low; the minimum is 6m");
     }
-    Ok(i64::try_from(bytes).unwrap_or(i64::MAX))
+    Ok(Some(bytes).filter(|bytes| *bytes != 0))
 }
 
 fn parse_label(text: &str) -> anyhow::Result<(String, String)> {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use shoal_deploy::upload::ProjectService;
 use shoal_engine::usage::UsageMonitor;
 use shoal_engine::{
     BuildsApi, ClientTls, CommandRunner, ContainersApi, DockerSockets, ImagesApi, Mirrors, Node,
@@ -32,7 +33,7 @@ use crate::cluster::role::{ManagerSetup, RoleHandle};
 use crate::config::Config;
 use crate::distribution::image_p2p;
 use crate::distribution::registry::Registry;
-use crate::git_runner::LocalGitRunner;
+use crate::git_runner::{LocalGitRunner, parser_limit};
 use crate::host::identity::Identity;
 use crate::host::{data_version, dir_lock, private_dirs, systemd};
 use crate::metrics::{self, Exporter};
@@ -104,7 +105,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
     let (attempts, mut attempted) = mpsc::channel(1);
     let (credentials_tx, credentials) = watch::channel(None);
     let containers = ContainersApi::new(standalone.clone());
-    let commands = CommandRunner::new(standalone.clone(), config.build_memory);
+    let commands = CommandRunner::new(standalone.clone());
     let builds = BuildsApi::new(node.clone(), commands.clone(), stop.clone());
     let volume_steps = VolumeSteps::new(standalone.clone(), client_tls(credentials.clone()));
     let (images, volumes) = (
@@ -124,7 +125,9 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
     );
     let usage = UsageMonitor::open(standalone.clone());
     let stats = StatsApi { usage: usage.clone(), standalone: standalone.clone() };
-    let apis = server::Apis { builds, images, containers, volumes, blobs, lock, restore, stats };
+    let projects = ProjectService::new(parser_limit(&node));
+    let apis =
+        server::Apis { builds, images, containers, volumes, blobs, lock, restore, stats, projects };
     let handlers = apis.into_handlers().await;
     let router = Router::new(
         handlers.clone(),
@@ -533,6 +536,7 @@ async fn open_node(
         userns_remap: config.userns_remap.clone(),
         strict_mounts: config.strict_mounts,
         default_ulimits: config.default_ulimits.clone(),
+        memory_limits: config.memory_limits,
         log_driver: config.log_driver.clone(),
     });
     node.await

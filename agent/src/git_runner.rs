@@ -8,6 +8,8 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use shoal_deploy::checkout::{self, CommitDeploy};
+use shoal_deploy::upload::trial::ParserLimit;
+use shoal_engine::host::memory_limits::Helper;
 use shoal_engine::{FetchError, GitClient, Node, RemoteRepository};
 use shoal_manager::git::{DeployKey, GitError, GitRefs, GitRemote, GitRunner, SyncJob};
 use shoal_proto::git_url::GitUrl;
@@ -25,12 +27,14 @@ const DEFAULT_USER: &str = "x-access-token";
 /// The [`GitRunner`] of this node.
 pub(crate) struct LocalGitRunner {
     git: GitClient,
+    parser_limit: ParserLimit,
     api: OnceLock<UserApi>,
 }
 
 impl LocalGitRunner {
     pub(crate) fn new(node: Node) -> Arc<Self> {
-        Arc::new(Self { git: GitClient::new(node), api: OnceLock::new() })
+        let parser_limit = parser_limit(&node);
+        Arc::new(Self { git: GitClient::new(node), parser_limit, api: OnceLock::new() })
     }
 
     /// Sets the API that syncs call, which is created after the manager's settings.
@@ -68,6 +72,7 @@ impl GitRunner for LocalGitRunner {
                 variables: job.variables,
             },
             choices: job.files,
+            parser_limit: self.parser_limit.clone(),
             log: Arc::new(move |line: &str| log.line(line)),
         };
         let client = Client::new(api.transport(Principal::User(job.user)));
@@ -90,6 +95,12 @@ impl GitRunner for LocalGitRunner {
         deploy_key::generate(comment)
             .map_err(|_| GitError::Transient("cannot generate random bytes".into()))
     }
+}
+
+/// Returns the node's memory limit for parsing commits and uploaded projects.
+pub(crate) fn parser_limit(node: &Node) -> ParserLimit {
+    let limit = node.memory_limits.helper(Helper::ComposeParser);
+    ParserLimit { bytes: limit.bytes, description: limit.to_string() }
 }
 
 fn repository(remote: &GitRemote) -> Result<RemoteRepository, GitError> {

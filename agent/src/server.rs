@@ -128,6 +128,7 @@ pub(crate) struct Apis {
     pub(crate) lock: LockApi,
     pub(crate) restore: RestoreApi,
     pub(crate) stats: StatsApi,
+    pub(crate) projects: ProjectService,
 }
 
 impl Apis {
@@ -150,7 +151,7 @@ impl Apis {
             .add_service(LockServer::new(self.lock))
             .add_service(ClusterRestoreServer::new(self.restore))
             .add_service(StatsServer::new(self.stats))
-            .add_service(ProjectsServer::new(ProjectService::default()))
+            .add_service(ProjectsServer::new(self.projects))
             .add_service(self.blobs)
             .add_service(health_service);
         reflection::add_routes(routes.into_axum_router()).into()

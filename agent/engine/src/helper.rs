@@ -25,6 +25,7 @@ use shoal_runtime::{
 use super::container::blocking;
 use super::node::Node;
 use super::task::release_run;
+use crate::host::memory_limits::MemoryLimit;
 use crate::host::random_bits;
 pub(crate) use host_files::find_program;
 
@@ -62,7 +63,10 @@ pub(crate) struct HelperCommand {
     pub(crate) subprograms: Vec<PathBuf>,
     /// Read-only files as `(path in the container, contents)`. They are not written to disk.
     pub(crate) files: Vec<(&'static str, String)>,
-    pub(crate) max_memory_bytes: Option<u32>,
+    pub(crate) max_memory: Option<MemoryLimit>,
+    /// How far the program's writable mappings may exceed `max_memory`, because it does not use
+    /// all of them.
+    pub(crate) unused_mapping_bytes: u64,
     /// The whole environment. It is not written to disk.
     pub(crate) env: Vec<(String, String)>,
     /// Bind mounts as `(host directory, path in the container, access)`.
@@ -173,7 +177,9 @@ pub(crate) fn request(
         trusted.extend(host_files::needed_by(subprogram, false)?);
     }
     // The resource limit also works on a host without the memory controller.
-    let ulimit = command.max_memory_bytes.map(u64::from).map(|max| ("data".to_owned(), max, max));
+    let max_data =
+        command.max_memory.map(|limit| limit.bytes.saturating_add(command.unused_mapping_bytes));
+    let ulimit = max_data.map(|max| ("data".to_owned(), max, max));
     let trusted = trusted.iter().map(|path| spec::mount("bind", path, path, &["bind", "ro"]));
     let untrusted = mounts.iter().map(|(source, target, access)| {
         let access = if *access == MountAccess::Write { "rw" } else { "ro" };
@@ -192,7 +198,7 @@ pub(crate) fn request(
         no_new_privileges: true,
         no_shared_memory: true,
         pids_limit: MAX_PIDS,
-        memory_limit: command.max_memory_bytes.map_or(0, i64::from),
+        memory_limit: command.max_memory.map_or(0, MemoryLimit::signed_bytes),
         ulimits: ulimit.into_iter().collect(),
         oom_score_adj: Some(OOM_SCORE_ADJ),
         ..ContainerOptions::default()

@@ -1,5 +1,6 @@
 //! Information about the host, read from the kernel and /etc.
 
+pub mod memory_limits;
 pub mod mount_units;
 pub mod path_trace;
 pub mod user;

@@ -47,6 +47,7 @@ use shoal_spawn::OpaqueArc;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::host::memory_limits::MemoryLimits;
 use crate::log_shipper::LogShipper;
 use crate::task_logs::TaskLogs;
 use crate::volume::Volumes;
@@ -127,6 +128,8 @@ pub struct Shared {
     pub(crate) strict_mounts: bool,
     /// Limits for containers that do not set a limit of the same name.
     pub(crate) default_ulimits: Vec<Ulimit>,
+    /// The memory limits of helpers and builds.
+    pub memory_limits: MemoryLimits,
     /// Log driver for containers that do not name one.
     pub(crate) log_driver: LogDriver,
     /// Sends container logs to collectors.

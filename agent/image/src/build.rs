@@ -38,6 +38,7 @@ use shoal_proto::v1::build_output::Kind;
 use shoal_proto::v1::{BuildDone, BuildProgress, BuildSpec, BuildWarning};
 use tokio::sync::{Semaphore, mpsc, watch};
 
+pub use copy::memory_pool::CopyMemoryPool;
 pub use error::BuildError;
 pub use run::{
     Command, CommandError, CommandMount, MountSource, NetworkMode, Output, Runner, Running,

@@ -73,6 +73,8 @@ const CONTROLLERS: [&str; 11] = [
     "cpu", "cpuacct", "cpuset", "memory", "devices", "freezer", "blkio", "pids", "net_cls",
     "net_prio", "hugetlb",
 ];
+/// Ends the name of a cgroup that holds several containers, to distinguish it from a container's.
+const SHARED_SUFFIX: &str = ".shared";
 /// How long to retry removing a cgroup whose processes are still being reaped.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -157,6 +159,24 @@ impl Cgroups {
         Ok(())
     }
 
+    /// Creates or updates a cgroup whose limits apply to the sum of its containers, and returns its
+    /// path for use as their parent.
+    pub(crate) fn create_shared(
+        &self,
+        name: &str,
+        limits: &LinuxResources,
+    ) -> Result<String, RuntimeError> {
+        let name = format!("{name}{SHARED_SUFFIX}");
+        for (hierarchy, path) in &self.group(&name, "").paths {
+            if hierarchy.v2 {
+                enable_controllers(&hierarchy.mount, path)?;
+            }
+            fs::create_dir_all(path).map_err(RuntimeError::io("create cgroup", path))?;
+            limits::set(hierarchy, path, Some(limits))?;
+        }
+        Ok(format!("{}/{name}", self.parent))
+    }
+
     /// Returns a handle to a container's cgroup, which may not exist. An empty `parent` selects the
     /// agent's parent cgroup.
     pub(crate) fn group(&self, id: &str, parent: &str) -> Group {
@@ -170,6 +190,11 @@ impl Cgroups {
 
     /// Returns the IDs of the containers that have a cgroup in any hierarchy.
     pub(crate) fn names(&self) -> Vec<String> {
+        self.children().into_iter().filter(|name| !name.ends_with(SHARED_SUFFIX)).collect()
+    }
+
+    /// Returns the names of the cgroups directly below the parent, in any hierarchy.
+    fn children(&self) -> Vec<String> {
         let mut names = Vec::new();
         for hierarchy in &self.hierarchies {
             let read = fs::read_dir(hierarchy.mount.join(&self.parent)).into_iter().flatten();
@@ -187,10 +212,14 @@ impl Cgroups {
         unified.try_for_each(|one| reservation::cover_children(&one.mount.join(&self.parent), 0))
     }
 
-    /// Removes the parent cgroup and the cgroup of detached shims, if they are empty.
+    /// Removes the shared cgroups, the parent and the cgroup of detached shims, if they are empty.
     pub(crate) fn remove_parent(&self) {
+        let children = self.children();
         for hierarchy in &self.hierarchies {
-            // The cgroup may be missing or still in use.
+            // Each cgroup may be missing or still in use.
+            for name in children.iter().filter(|name| name.ends_with(SHARED_SUFFIX)) {
+                let _ = fs::remove_dir(hierarchy.mount.join(&self.parent).join(name));
+            }
             let _ = fs::remove_dir(hierarchy.mount.join(&self.parent));
             let _ = fs::remove_dir(hierarchy.mount.join(service::DETACHED));
         }

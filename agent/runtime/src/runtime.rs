@@ -34,6 +34,7 @@ use crate::security::seccomp::Program;
 use crate::security::{apparmor, capability};
 use crate::shim_protocol::{self, Request};
 use crate::shim_spawner::{SETUP_TIMEOUT, Spawner};
+use crate::spec::{self, ContainerOptions};
 use crate::sys;
 use shim_client::blocking;
 
@@ -589,6 +590,28 @@ impl Runtime {
         names.sort_unstable();
         names.dedup();
         Ok(names)
+    }
+
+    /// Creates or updates the cgroup `name`, whose containers together may use `memory_bytes` and
+    /// `pids` processes. Returns the `cgroup_parent` for those containers.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the cgroup cannot be created or limited.
+    pub fn shared_cgroup(
+        &self,
+        name: &str,
+        memory_bytes: i64,
+        pids: i64,
+    ) -> Result<String, RuntimeError> {
+        let options = ContainerOptions {
+            memory_limit: memory_bytes,
+            pids_limit: pids,
+            ..ContainerOptions::default()
+        };
+        let limits = spec::resources(&options);
+        let limits = limits.map_err(|error| RuntimeError::Invalid(error.to_string()))?;
+        self.shared.cgroups.create_shared(name, &limits)
     }
 
     /// Removes the parent cgroup if no containers remain.

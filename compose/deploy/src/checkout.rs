@@ -44,6 +44,8 @@ pub struct CommitDeploy {
     pub project: ComposeProject,
     /// Decisions about mounted files that a task has changed.
     pub choices: FileChoices,
+    /// The memory limit for parsing the commit.
+    pub parser_limit: trial::ParserLimit,
     /// The sync's log.
     pub log: LogSink,
 }
@@ -101,14 +103,23 @@ async fn submit(
     request: CommitDeploy,
     caller: watch::Receiver<()>,
 ) -> Result<(), DeployError> {
-    let CommitDeploy { stack: name, sync, commit, archive, directory, project, choices, log } =
-        request;
+    let CommitDeploy {
+        stack: name,
+        sync,
+        commit,
+        archive,
+        directory,
+        project,
+        choices,
+        parser_limit,
+        log,
+    } = request;
     let note = |text: String| shorten_paths(ROOT, &text).lines().for_each(&*log);
     let directory = absolute(ROOT, directory.trim_start_matches('/'));
     let settings = StackSource { directory, project: Some(project), ..StackSource::default() };
     let permit = PARSER.acquire().await;
     let copy = archive.try_clone().map_err(|error| Status::unavailable(error.to_string()))?;
-    trial::check(&name, &settings, Some(copy))?;
+    trial::check(&name, &settings, Some(copy), &parser_limit)?;
     let (mut checkout, mut stack) = Checkout::parse(&name, settings, archive, Some(caller))?;
     drop(permit);
     checkout.sync = (sync, commit);

@@ -32,9 +32,17 @@ pub(crate) use load::{PARSER, PARSER_STACK_BYTES};
 type Reply<T> = Result<Response<T>, Status>;
 
 /// Serves uploaded projects.
-#[derive(Default)]
 pub struct ProjectService {
     admission: Admission,
+    parser_limit: trial::ParserLimit,
+}
+
+impl ProjectService {
+    /// Creates the service, which parses each project within `parser_limit`.
+    #[must_use]
+    pub fn new(parser_limit: trial::ParserLimit) -> Self {
+        Self { admission: Admission::default(), parser_limit }
+    }
 }
 
 #[tonic::async_trait]
@@ -45,7 +53,7 @@ impl Projects for ProjectService {
     ) -> Reply<ValidateProjectResponse> {
         let client = Client::of_caller(&request)?;
         let ValidateProjectRequest { stack, project } = request.into_inner();
-        let mut loader = Loader::new(&self.admission, project).await?;
+        let mut loader = Loader::new(self, project).await?;
         Ok(Response::new(match loader.load(&client, stack).await {
             Ok(Loaded { stack, .. }) => ValidateProjectResponse {
                 valid: true,
@@ -65,7 +73,7 @@ impl Projects for ProjectService {
     ) -> Reply<PlanProjectResponse> {
         let mut client = Client::of_caller(&request)?;
         let PlanProjectRequest { stack, project, options, reveal } = request.into_inner();
-        let (mut loader, notes) = (Loader::new(&self.admission, project).await?, Notes::default());
+        let (mut loader, notes) = (Loader::new(self, project).await?, Notes::default());
         let planned = async {
             let Loaded { upload, mut stack, state } = loader.load(&client, stack).await?;
             let (options, events) = (deploy_options(options, &state), |event| notes.add(event));
@@ -93,7 +101,7 @@ impl Projects for ProjectService {
     ) -> Reply<DeployProjectResponse> {
         let mut client = Client::of_caller(&request)?;
         let DeployProjectRequest { stack, project, options } = request.into_inner();
-        let (mut loader, notes) = (Loader::new(&self.admission, project).await?, Notes::default());
+        let (mut loader, notes) = (Loader::new(self, project).await?, Notes::default());
         let loaded = loader.load(&client, stack).await;
         let Loaded { upload, mut stack, state } =
             loaded.map_err(|error| to_status(&loader, error))?;

@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use ring::digest::{SHA256, digest};
+use shoal_proto::text::hex;
 use shoal_tests::{Agent, Output, serial_guard, skip, until};
 
 pub(crate) const PASSWORD: &str = "correct-horse";
@@ -100,4 +102,49 @@ fn files_and_dumps_are_restored_and_failures_are_reported() {
 
     let records = ctl(&agent, 0, "volume ls --all-nodes --format api").stdout;
     assert!(![records, events, agent.log()].concat().contains(PASSWORD));
+}
+
+/// Replaces the repository's key file by a copy with the scrypt cost `cost`, and moves the original
+/// to `real-key`. Returns the original's former path.
+fn forge_key(repository: &Path, cost: u64) -> PathBuf {
+    let real = fs::read_dir(repository.join("keys")).unwrap().next().unwrap().unwrap().path();
+    let mut key: serde_json::Value = serde_json::from_slice(&fs::read(&real).unwrap()).unwrap();
+    key["N"] = cost.into();
+    key["p"] = 1.into();
+
+    // A directory is listed in any order, so the real key must not be found first.
+    fs::rename(&real, repository.join("real-key")).unwrap();
+    let text = key.to_string();
+    fs::write(real.with_file_name(hex(digest(&SHA256, text.as_bytes()).as_ref())), text).unwrap();
+    real
+}
+
+#[test]
+fn forged_key_file_fails_the_operation_within_the_memory_limit() {
+    let _turn = serial_guard();
+    if skip() {
+        return;
+    }
+    let mut agent = Agent::prepare();
+    agent.write_config("helper-memory = \"256m\"\n");
+    agent.restart();
+    agent.import_busybox();
+    let repository = agent.dir().join("backups");
+    fs::create_dir(&repository).unwrap();
+    deploy(&agent, &repository.display().to_string(), "stop: false");
+    in_volume(&agent, "echo saved >a");
+    let snapshot = ctl(&agent, 0, "volume backup app_data").stdout;
+
+    // The cgroup stops a restic that uses 512 MiB. The allocation of 64 GiB fails at once.
+    let repository = repository.join("app_data");
+    for (cost, command) in [(1 << 19, "snapshots"), (1 << 26, "backup")] {
+        let real = forge_key(&repository, cost);
+        let expected = "needs more than 256MiB of memory; to double the limit, set helper-memory";
+        assert_fails(&agent, &format!("volume {command} app_data"), expected);
+
+        fs::remove_dir_all(repository.join("keys")).unwrap();
+        fs::create_dir(repository.join("keys")).unwrap();
+        fs::rename(repository.join("real-key"), real).unwrap();
+    }
+    assert_eq!(ctl(&agent, 0, "volume snapshots -q app_data").stdout, snapshot);
 }

@@ -9,6 +9,7 @@ use shoal_proto::volume::snapshot::SelectError;
 use super::secrets::ALLOWED_VARIABLES;
 use crate::helper::HelperError;
 use crate::helper::scratch::ScratchError;
+use crate::host::memory_limits::MemoryLimit;
 
 /// Why a backup, a restore or a listing of snapshots failed.
 #[derive(Debug, thiserror::Error)]
@@ -23,6 +24,11 @@ pub(crate) enum BackupError {
     Process(#[from] HelperError),
     #[error("restic {command} failed: {message}")]
     Restic { command: String, message: String },
+    #[error(
+        "the repository {location} is too large or has a forged file: restic {command} on node \
+         {node} needs more than {limit}"
+    )]
+    OutOfMemory { location: String, command: String, node: String, limit: MemoryLimit },
     #[error("wrong password or recovery key for the repository {location}")]
     WrongPassword { location: String },
     #[error(

@@ -16,6 +16,7 @@ use super::watchdog::Watchdog;
 use super::{BackupError, secrets};
 use crate::helper::scratch::Scratch;
 use crate::helper::{self, HelperCommand, HelperProcess, MountAccess};
+use crate::host::memory_limits::{Helper, MemoryLimit};
 use crate::node::Node;
 
 /// The capabilities to read and create any file. `DAC_READ_SEARCH` is absent because
@@ -32,6 +33,12 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(90);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// restic's exit code for errors that have no code of their own.
 pub(super) const EXIT_FAILURE: i32 = 1;
+/// The exit code of a Go program whose runtime has failed.
+const EXIT_GO_FATAL: i32 = 2;
+/// The commands that do not load the repository's index.
+const QUERIES: [&str; 6] = ["cat", "init", "key", "list", "snapshots", "unlock"];
+/// Allowance for thread stacks and for heap that Go has released but keeps mapped.
+const UNUSED_MAPPING_BYTES: u64 = 1 << 30;
 const MAX_STDOUT_BYTES: usize = 32 << 20;
 const MAX_STDERR_BYTES: usize = 16 << 10;
 /// Number of characters to report from each end of restic's standard error.
@@ -171,7 +178,8 @@ impl<'a> Restic<'a> {
         let (start, meter, mut watchdog) = (Instant::now(), process.meter(), Watchdog::default());
         let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
         let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
-        let code = loop {
+        let mut allocation_failed = false;
+        let status = loop {
             let stalled = async {
                 loop {
                     ticks.tick().await;
@@ -199,17 +207,39 @@ impl<'a> Restic<'a> {
                             message,
                         });
                     }
+                    // Go's stack traces would push this message out of the tail.
+                    allocation_failed |= reports_failed_allocation(&String::from_utf8_lossy(&data));
                     keep_tail(&mut stderr, data, MAX_STDERR_BYTES);
                 }
-                ConsoleEvent::Exited(status) => break status.code,
+                ConsoleEvent::Exited(status) => break status,
             }
         };
+
+        let code = status.code;
+        let was_killed = status.oom_killed && code != 0;
+        let has_given_up = allocation_failed && code == EXIT_GO_FATAL;
+        if was_killed || has_given_up {
+            return Err(BackupError::OutOfMemory {
+                location: self.location.clone(),
+                command: name.to_owned(),
+                node: self.node.name.clone(),
+                limit: self.memory_limit(name),
+            });
+        }
         Ok(Output {
             command: name.to_owned(),
             code,
             stdout: String::from_utf8_lossy(&stdout).into_owned(),
             message: self.summary(&stderr).unwrap_or_else(|| format!("exit code {code}")),
         })
+    }
+
+    /// Returns the memory limit of the command `name`. Anyone who can write to the repository
+    /// controls how much restic allocates, for example with the scrypt parameters of a key file.
+    fn memory_limit(&self, name: &str) -> MemoryLimit {
+        let is_query = QUERIES.contains(&name);
+        let helper = if is_query { Helper::ResticQuery } else { Helper::ResticTransfer };
+        self.node.memory_limits.helper(helper)
     }
 
     fn summary(&self, stderr: &[u8]) -> Option<String> {
@@ -228,6 +258,10 @@ impl<'a> Restic<'a> {
         mounts.push((self.metadata_dir()?, super::METADATA_DIR.into(), MountAccess::Write));
         mounts.extend(self.dir().map(|dir| (dir.into(), REPOSITORY_DIR.into(), self.access)));
         let repository = if self.dir().is_some() { REPOSITORY_DIR } else { &self.location };
+
+        let max_memory = self.memory_limit(args.first().copied().unwrap_or_default());
+        // Without a soft limit, Go lets the heap grow to twice the live data before it collects.
+        let soft_limit = (max_memory.bytes / 4 * 3).to_string();
         let settings = [
             ("RESTIC_REPOSITORY", repository),
             ("RESTIC_CACHE_DIR", "/tmp/cache"),
@@ -235,6 +269,7 @@ impl<'a> Restic<'a> {
             ("HOME", "/"),
             // The container has none of glibc's resolver modules.
             ("GODEBUG", "netdns=go"),
+            ("GOMEMLIMIT", soft_limit.as_str()),
             ("USER", "root"),
         ];
         let mut env = self.secrets.clone();
@@ -246,6 +281,8 @@ impl<'a> Restic<'a> {
             args: args.iter().map(|&arg| arg.to_owned()).collect(),
             env,
             mounts,
+            max_memory: Some(max_memory),
+            unused_mapping_bytes: UNUSED_MAPPING_BYTES,
             capabilities: CAPABILITIES,
             has_network: self.dir().is_none(),
             ..HelperCommand::default()
@@ -272,6 +309,11 @@ fn open_error(done: &Output, location: &str) -> Option<BackupError> {
     } else {
         has_no_config.then_some(BackupError::Unreachable { location, message })
     }
+}
+
+/// Returns whether Go's runtime reports that the kernel has refused it memory.
+fn reports_failed_allocation(stderr: &str) -> bool {
+    stderr.contains("out of memory") || stderr.contains("runtime: cannot allocate memory")
 }
 
 async fn is_uninitialized(repository: &Path) -> bool {

@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::anyhow;
@@ -12,17 +13,20 @@ use oci_spec::image::ImageConfiguration;
 use oci_spec::runtime::Mount;
 use shoal_image::Platform;
 use shoal_image::build::{
-    Command, CommandError, CommandMount, MountSource, NetworkMode, Output, Runner, Running,
+    Command, CommandError, CommandMount, CopyMemoryPool, MountSource, NetworkMode, Output, Runner,
+    Running,
 };
 use shoal_proto::TaskId;
-use shoal_proto::v1::{ContainerLimits, ContainerSpec, LogDriver};
-use shoal_runtime::{ConsoleEvent, ConsoleReader, ConsoleWriter, spec};
+use shoal_proto::api::git_source;
+use shoal_proto::v1::{BuildSpec, ContainerLimits, ContainerSpec, LogDriver};
+use shoal_runtime::{ConsoleEvent, ConsoleReader, ConsoleWriter, RuntimeError, spec};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::ssh::Relays;
 use crate::container::{self, CreateParams, Sandbox, StartError};
+use crate::host::memory_limits::MemoryLimit;
 use crate::host::random_bits;
 use crate::node::Node;
 use crate::standalone::StandaloneContainers;
@@ -33,6 +37,12 @@ const HOSTNAME: &str = "build";
 const CPU_SHARES: u64 = 128;
 /// Makes build steps the first choice of the OOM killer (proc_pid_oom_score_adj(5)).
 const OOM_SCORE_ADJ: i32 = 1000;
+/// Name of the cgroup that holds the steps of all Git sources.
+const SOURCE_CGROUP: &str = "git-builds";
+/// Maximum number of processes and threads in [`SOURCE_CGROUP`]: half the kernel's default `pid_max`.
+const MAX_SOURCE_PIDS: i64 = 16_384;
+/// Maximum number of processes and threads in one step of a Git source.
+const MAX_SOURCE_STEP_PIDS: i64 = 4096;
 
 fn hostname(command: &Command) -> &str {
     if command.hostname.is_empty() { HOSTNAME } else { &command.hostname }
@@ -44,14 +54,60 @@ pub struct CommandRunner {
     standalone: StandaloneContainers,
     /// Running commands and their cleanup, which continues after a build is canceled.
     in_flight: TaskTracker,
-    /// Memory limit of each command in bytes, or 0 for none.
-    memory_limit: i64,
+    /// Whether the commands belong to the build of a Git source.
+    is_for_git_source: bool,
+    /// The memory for the COPY and ADD steps of all Git sources, which run in the agent.
+    source_copies: Arc<CopyMemoryPool>,
 }
 
 impl CommandRunner {
-    /// Creates a runner whose commands get `memory_limit` bytes each, or no limit if it is 0.
-    pub fn new(standalone: StandaloneContainers, memory_limit: i64) -> Self {
-        Self { standalone, in_flight: TaskTracker::new(), memory_limit }
+    /// Creates a runner that applies the node's memory limits.
+    pub fn new(standalone: StandaloneContainers) -> Self {
+        let limit = standalone.node().memory_limits.source_copies();
+        let description = format!("the file lists of all Git sources on the leader share {limit}");
+        let bytes = usize::try_from(limit.bytes).unwrap_or(usize::MAX);
+        let source_copies = CopyMemoryPool::new(bytes, description);
+        Self { standalone, in_flight: TaskTracker::new(), is_for_git_source: false, source_copies }
+    }
+
+    /// Returns the runner for the commands of one build.
+    pub(crate) fn for_build(&self, spec: &BuildSpec) -> Self {
+        // The access policy sets a source's cache scope to its user name in brackets.
+        let scope = spec.cache_scope.trim_start_matches('[');
+        Self { is_for_git_source: scope.starts_with(git_source::USER_PREFIX), ..self.clone() }
+    }
+
+    /// Returns the node's memory limit for each command.
+    fn memory_limit(&self) -> Option<MemoryLimit> {
+        let limits = &self.node().memory_limits;
+        limits.build_step().or(self.is_for_git_source.then(|| limits.source_builds()))
+    }
+
+    /// Moves a command into the cgroup that all Git sources share, so that no number of parallel
+    /// steps, services and sources can exhaust the leader.
+    async fn share_source_limits(&self, spec: &mut ContainerSpec) -> Result<(), RuntimeError> {
+        let runtime = self.node().runtime.clone();
+        let memory_bytes = self.node().memory_limits.source_builds().signed_bytes();
+        let create = move || runtime.shared_cgroup(SOURCE_CGROUP, memory_bytes, MAX_SOURCE_PIDS);
+        spec.cgroup_parent = container::blocking(create).await?;
+        spec.limits.get_or_insert_default().pids = MAX_SOURCE_STEP_PIDS;
+        Ok(())
+    }
+
+    fn out_of_memory(&self) -> CommandError {
+        let message = "the command ran out of memory and was killed";
+        let limits = &self.node().memory_limits;
+        let shared = self.is_for_git_source.then(|| limits.source_builds());
+        CommandError(match (limits.build_step(), shared) {
+            (Some(step), Some(shared)) if step.bytes < shared.bytes => {
+                format!("{message}: each step on the leader may use {step}")
+            }
+            (_, Some(shared)) => {
+                format!("{message}: the builds of all Git sources on the leader share {shared}")
+            }
+            (Some(step), None) => format!("{message}: each step on this node may use {step}"),
+            (None, None) => message.to_owned(),
+        })
     }
 
     /// Waits until all commands have been cleaned up. No new commands may be started.
@@ -131,7 +187,11 @@ impl CommandRunner {
             let standalone = self.standalone.clone();
             shoal_spawn::task(async move { standalone.require_network().await })
         });
-        let mut spec = container_spec(command, self.memory_limit);
+        let memory_bytes = self.memory_limit().map_or(0, MemoryLimit::signed_bytes);
+        let mut spec = container_spec(command, memory_bytes);
+        if self.is_for_git_source {
+            self.share_source_limits(&mut spec).await.map_err(|error| failed(&error))?;
+        }
         self.standalone.pin_namespaces(&mut spec);
         let networks = attachments.iter().map(|one| (&one.network, one.address));
         let mut sandbox = Sandbox::new(hostname(command).to_owned(), networks);
@@ -194,13 +254,7 @@ impl CommandRunner {
             }
         };
         match exit {
-            Some(exit) if exit.oom_killed => {
-                let hint = match self.memory_limit {
-                    0 => "",
-                    _ => "; the agent's build-memory setting limits each step",
-                };
-                Err(CommandError(format!("the command ran out of memory and was killed{hint}")))
-            }
+            Some(exit) if exit.oom_killed => Err(self.out_of_memory()),
             Some(exit) => Ok(exit.code),
             None => Err(CommandError("the command's exit status is unknown".to_owned())),
         }
@@ -233,6 +287,10 @@ impl Runner for CommandRunner {
 
     fn mount_points(&self) -> &'static [&'static str] {
         &shoal_runtime::MOUNT_POINTS
+    }
+
+    fn copy_memory_pool(&self) -> Option<Arc<CopyMemoryPool>> {
+        self.is_for_git_source.then(|| Arc::clone(&self.source_copies))
     }
 
     fn run(&self, command: Command, output: mpsc::Sender<Output>) -> Running {

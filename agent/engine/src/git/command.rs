@@ -11,6 +11,7 @@ use shoal_runtime::ConsoleEvent;
 
 use super::FetchError;
 use crate::helper::{HelperCommand, HelperProcess, find_program};
+use crate::host::memory_limits::Helper;
 use crate::node::Node;
 
 /// The container path of the bare repository.
@@ -22,9 +23,6 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a transfer may write nothing.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// The leader runs many polls at once.
-const MAX_QUERY_MEMORY_BYTES: u32 = 128 << 20;
-const MAX_TRANSFER_MEMORY_BYTES: u32 = 384 << 20;
 const MAX_OUTPUT_BYTES: usize = 8 << 20;
 const MAX_STDERR_BYTES: usize = 16 << 10;
 const MAX_REPORTED_LINES: usize = 3;
@@ -98,11 +96,13 @@ pub(super) async fn run(
     mut command: HelperCommand,
     limits: Limits<'_>,
 ) -> Result<Output, FetchError> {
-    let (timeout, max_memory) = match limits {
-        Limits::Query => (QUERY_TIMEOUT, MAX_QUERY_MEMORY_BYTES),
-        Limits::Transfer { .. } => (TRANSFER_TIMEOUT, MAX_TRANSFER_MEMORY_BYTES),
+    let (timeout, helper) = match limits {
+        Limits::Query => (QUERY_TIMEOUT, Helper::GitQuery),
+        Limits::Transfer { .. } => (TRANSFER_TIMEOUT, Helper::GitTransfer),
     };
-    command.max_memory_bytes = Some(max_memory);
+    let max_memory = node.memory_limits.helper(helper);
+    command.max_memory = Some(max_memory);
+
     let output = tokio::select! {
         output = collect(node, command) => output?,
         Err(error) = watch_disk(limits) => return Err(error),
@@ -111,7 +111,7 @@ pub(super) async fn run(
     // Git has the same exit code for all fatal errors.
     let lacks_memory = output.stderr.lines().any(|line| line.starts_with("fatal: Out of memory"));
     if output.code == EXIT_KILLED || output.code != 0 && lacks_memory {
-        return Err(FetchError::TooLarge { resource: "memory", max_bytes: max_memory.into() });
+        return Err(FetchError::OutOfMemory(max_memory));
     }
     Ok(output)
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use shoal_proto::ByteSize;
 
 use crate::helper::HelperError;
+use crate::host::memory_limits::MemoryLimit;
 
 /// Why a repository cannot be read. No message contains credentials.
 #[derive(Debug, thiserror::Error)]
@@ -22,11 +23,14 @@ pub enum FetchError {
     /// A command has exceeded a limit.
     #[error("the repository is too large: it needs more than {} of {resource}", ByteSize(*.max_bytes))]
     TooLarge {
-        /// The limited resource, such as "memory".
+        /// The limited resource, such as "disk space".
         resource: &'static str,
         /// The limit.
         max_bytes: u64,
     },
+    /// A command has exceeded its memory limit.
+    #[error("the repository is too large: git on the leader needs more than {0}")]
+    OutOfMemory(MemoryLimit),
     /// The commit is malformed.
     #[error("cannot read the commit: {0}")]
     InvalidCommit(String),
@@ -39,7 +43,7 @@ impl FetchError {
     /// Returns whether another attempt with the same commit would fail too.
     #[must_use]
     pub fn is_permanent(&self) -> bool {
-        matches!(self, Self::TooLarge { .. } | Self::InvalidCommit(_))
+        matches!(self, Self::TooLarge { .. } | Self::OutOfMemory(_) | Self::InvalidCommit(_))
     }
 }
 

@@ -22,6 +22,7 @@ use super::{
     DockerSockets, HealthResults, IngressDrain, Lease, Node, NodeNetwork, Payloads, PeerAddresses,
     Ports, Reports, Restarts, Shared, StateFiles, StatusStore, UsernsPolicy, WritableDirStore,
 };
+use crate::host::memory_limits::MemoryLimits;
 use crate::log_shipper::LogShipper;
 use crate::task_logs::TaskLogs;
 use crate::volume::Volumes;
@@ -69,6 +70,8 @@ pub struct NodeConfig {
     pub strict_mounts: bool,
     /// Limits for containers that do not set a limit of the same name.
     pub default_ulimits: Vec<Ulimit>,
+    /// The memory limits of helpers and builds.
+    pub memory_limits: MemoryLimits,
     /// Log driver for containers that do not name one.
     pub log_driver: LogDriver,
 }
@@ -157,6 +160,7 @@ async fn open(config: NodeConfig) -> anyhow::Result<Node> {
         writable_dirs: written.context("cannot open the list of container-writable directories")?,
         strict_mounts: config.strict_mounts,
         default_ulimits: config.default_ulimits,
+        memory_limits: config.memory_limits,
         log_driver: config.log_driver,
         log_shipper,
         task_logs: TaskLogs::open(config.data_dir.join("logs")),

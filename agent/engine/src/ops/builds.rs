@@ -121,7 +121,7 @@ impl BuildOps {
         let (ssh_sender, mut ssh_requests) = mpsc::channel(1);
         let (mut request, uploads) = self::request(&self.node, spec, process, &ssh_sender)?;
         let (builder, stop) = (self.node.builder.clone(), self.stop.clone());
-        let runner = Arc::new(self.commands.clone());
+        let runner = Arc::new(self.commands.for_build(&request.spec));
         let (sender, stream) = mpsc::channel(BACKLOG);
         shoal_spawn::task(async move {
             let (progress, mut updates) = mpsc::channel(BACKLOG);

@@ -8,6 +8,7 @@ pub(super) mod hash_cache;
 pub(super) mod instruction;
 pub(super) mod layer;
 pub(super) mod link_flag;
+pub(super) mod memory_pool;
 pub(super) mod plan;
 pub(super) mod source_match;
 pub(super) mod write;
@@ -22,6 +23,7 @@ use super::error::CopyError;
 use super::merged_layers::{Dir, ResolvedPath, Tree, TreeEntry, check_path_length};
 use crate::concurrency::cancel::CancelToken;
 use filter::{Filter, Verdict};
+use memory_pool::PoolShare;
 use plan::{Content, CopyOptions, CopyPlan, Item, Origin, modified};
 
 /// The traversal state of a directory that is being copied.
@@ -238,10 +240,16 @@ impl CopyPlan {
 }
 
 /// Copies the subpath `part` of `tree` into the new directory `to`.
-pub(super) fn fill(tree: Tree, part: &str, to: &Path, stop: CancelToken) -> Result<(), CopyError> {
+pub(super) fn fill(
+    tree: Tree,
+    part: &str,
+    to: &Path,
+    stop: CancelToken,
+    share: PoolShare,
+) -> Result<(), CopyError> {
     let at = |error| CopyError::at(Path::new(part))(error);
     let source = tree.root().map_err(at)?.resolve(Path::new(part), &tree, true).map_err(at)?;
-    let mut plan = CopyPlan::new(None, stop, 0)?;
+    let mut plan = CopyPlan::new(None, stop, share, 0)?;
     let origin = Origin { tree, keeps_owners: true, replaces: false };
     let (options, filter) = (CopyOptions::default(), Filter::default());
     plan.copy(&origin, source, OsStr::new("file"), Path::new("/"), &options, filter)?;

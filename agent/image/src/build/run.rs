@@ -18,6 +18,7 @@ use shoal_proto::spec::platform::Platform;
 use shoal_proto::v1::{ContainerLimits, SshAgentData, Ulimit};
 use tokio::sync::{mpsc, oneshot};
 
+use super::CopyMemoryPool;
 use crate::error::ImageError;
 use crate::oci::digest::Digest;
 use crate::store::{CacheGuard, Inner, Parents, Snapshot, Staging};
@@ -41,6 +42,11 @@ pub trait Runner: Send + Sync + 'static {
     /// Returns the mount points that the runtime creates in every container, relative to its root.
     /// They do not count as changes made by the command.
     fn mount_points(&self) -> &'static [&'static str];
+
+    /// Returns the memory that this build's COPY and ADD steps share with other builds, if any.
+    fn copy_memory_pool(&self) -> Option<Arc<CopyMemoryPool>> {
+        None
+    }
 
     /// Runs a command to completion, streams its output and removes the container, keeping only its
     /// snapshot. Dropping the future stops the container, and `command` is dropped once the

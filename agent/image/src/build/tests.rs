@@ -24,6 +24,7 @@ struct FakeRunner {
     next: AtomicUsize,
     /// Cloned by each running command, so that tests can count them.
     alive: Arc<()>,
+    memory_pool: Mutex<Option<Arc<CopyMemoryPool>>>,
 }
 
 impl FakeRunner {
@@ -85,6 +86,10 @@ impl Runner for FakeRunner {
 
     fn mount_points(&self) -> &'static [&'static str] {
         &["dev"]
+    }
+
+    fn copy_memory_pool(&self) -> Option<Arc<CopyMemoryPool>> {
+        self.memory_pool.lock().clone()
     }
 
     fn run(&self, command: Command, output: mpsc::Sender<Output>) -> Running {
@@ -471,6 +476,20 @@ async fn rejects_overlong_paths() {
         assert!(message.contains("path is longer than 4095 bytes"), "{message:.300}");
         assert!(message.len() < 10_000, "{} bytes", message.len());
     }
+}
+
+#[tokio::test]
+async fn copy_fails_if_it_exhausts_the_memory_pool_and_returns_its_share() {
+    let Some(fixture) = Fixture::new().await else { return };
+    *fixture.runner.memory_pool.lock() = Some(CopyMemoryPool::new(100_000, "the pool".to_owned()));
+    (0..50).for_each(|number| fixture.write(&number.to_string(), ""));
+
+    let deep = format!("/{}", "d".repeat(250)).repeat(15);
+    let (failed, _) = fixture.build(&format!("FROM scratch\nCOPY . {deep}\n")).await;
+    let message = failed.unwrap_err().to_string();
+    assert!(message.contains("too many files to copy: the pool"), "{message}");
+
+    fixture.build("FROM scratch\nCOPY . /short\n").await.0.unwrap();
 }
 
 #[tokio::test]

@@ -6,9 +6,8 @@ use shoal_rpc::client::Client;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tonic::Status;
 
-use super::limits::{self, Admission};
 use super::source::Upload;
-use super::trial;
+use super::{ProjectService, limits, trial};
 use crate::stored_source::fingerprint;
 use crate::{DeployError, DeployState, ProjectSource};
 
@@ -34,12 +33,13 @@ pub(super) struct Loader {
     project: ComposeProject,
     /// The source of the deployed stack, once its name is known.
     deployed: StackSource,
+    parser_limit: trial::ParserLimit,
     _permits: [OwnedSemaphorePermit; 2],
 }
 
 impl Loader {
     pub(super) async fn new(
-        admission: &Admission,
+        service: &ProjectService,
         project: Option<ComposeProject>,
     ) -> Result<Self, Status> {
         let project = project.filter(|project| !project.files.is_empty());
@@ -49,7 +49,8 @@ impl Loader {
         Ok(Self {
             project,
             deployed: StackSource { directory: DIRECTORY.to_owned(), ..StackSource::default() },
-            _permits: admission.enter().await?,
+            parser_limit: service.parser_limit.clone(),
+            _permits: service.admission.enter().await?,
         })
     }
 
@@ -94,10 +95,11 @@ impl Loader {
     async fn parse(&self, name: String) -> Result<(Upload, Stack), DeployError> {
         let permit = PARSER.acquire().await;
         let source = StackSource { project: Some(self.project.clone()), ..self.deployed.clone() };
+        let limit = self.parser_limit.clone();
         let (sender, result) = oneshot::channel();
         let thread = std::thread::Builder::new().name("compose".to_owned());
         let started = thread.stack_size(PARSER_STACK_BYTES).spawn(move || {
-            let tried = trial::check(&name, &source, None).map_err(DeployError::from);
+            let tried = trial::check(&name, &source, None, &limit).map_err(DeployError::from);
             drop(sender.send(tried.and_then(|()| Upload::parse(&name, source))));
             drop(permit);
         });

@@ -18,9 +18,17 @@ use crate::checkout::Checkout;
 /// The argument with which the current executable must call [`run`].
 pub const SUBCOMMAND: &str = "compose-trial";
 
-const MAX_MEMORY_BYTES: u64 = 192 << 20;
 const MAX_CPU_SECONDS: u64 = 5;
 const STACK_BYTES: usize = 8 << 20;
+
+/// The memory limit of the child process.
+#[derive(Debug, Clone)]
+pub struct ParserLimit {
+    /// The limit.
+    pub bytes: u64,
+    /// The limit and how to raise it, to follow "must load within" in an error.
+    pub description: String,
+}
 
 /// Parses the project on stdin, and discards the result. The archive of a commit takes the place of
 /// stdout, because a child process inherits no other descriptors.
@@ -28,8 +36,10 @@ const STACK_BYTES: usize = 8 << 20;
 /// # Errors
 /// Fails if the limits cannot be set or the input cannot be read.
 pub fn run() -> io::Result<()> {
+    let max_bytes =
+        std::env::args().nth(2).unwrap_or_default().parse().map_err(io::Error::other)?;
     let limits =
-        [(Resource::Data, MAX_MEMORY_BYTES), (Resource::Cpu, MAX_CPU_SECONDS), (Resource::Core, 0)];
+        [(Resource::Data, max_bytes), (Resource::Cpu, MAX_CPU_SECONDS), (Resource::Core, 0)];
     for (resource, limit) in limits {
         setrlimit(resource, Rlimit { current: Some(limit), maximum: Some(limit) })?;
     }
@@ -58,6 +68,7 @@ pub(crate) fn check(
     name: &str,
     source: &StackSource,
     archive: Option<OwnedFd>,
+    limit: &ParserLimit,
 ) -> Result<(), Status> {
     let failed =
         |error: io::Error| Status::resource_exhausted(format!("cannot run the parser: {error}"));
@@ -65,6 +76,7 @@ pub(crate) fn check(
     let mut command = Command::new("/proc/self/exe");
     command
         .arg(SUBCOMMAND)
+        .arg(limit.bytes.to_string())
         .env_clear()
         .stdin(Stdio::piped())
         .stdout(archive.map_or_else(Stdio::null, Stdio::from))
@@ -77,9 +89,8 @@ pub(crate) fn check(
     match child.wait().map_err(failed)?.success() && is_sent {
         true => Ok(()),
         false => Err(Status::invalid_argument(format!(
-            "the project is too complex: it must load within {} MiB of memory and \
-             {MAX_CPU_SECONDS} s of CPU time",
-            MAX_MEMORY_BYTES >> 20
+            "the project is too complex: it must load within {MAX_CPU_SECONDS} s of CPU time and {}",
+            limit.description
         ))),
     }
 }

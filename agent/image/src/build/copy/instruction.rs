@@ -11,6 +11,7 @@ use shoal_dockerfile::Ignore;
 use shoal_files::{MemoryBudget, kind};
 
 use super::filter::{Filter, Verdict};
+use super::memory_pool::PoolShare;
 use super::plan::{CopyOptions, CopyPlan, Origin};
 use super::source_match::{Source, find, is_pattern};
 use crate::build::error::CopyError;
@@ -91,8 +92,9 @@ impl CopyRequest {
         &self,
         store: &Inner,
         stop: &CancelToken,
+        share: PoolShare,
     ) -> Result<PlannedLayer, CopyError> {
-        let mut plan = CopyPlan::new(self.image.clone(), stop.clone(), self.now)?;
+        let mut plan = CopyPlan::new(self.image.clone(), stop.clone(), share, self.now)?;
         let destination = Path::new(&self.destination);
         let mut extracted = Vec::new();
         for input in &self.sources {

@@ -11,6 +11,7 @@ use tokio::sync::Semaphore;
 
 use super::chown;
 use super::instruction::CopyRequest;
+use super::memory_pool::{CopyMemoryPool, PoolShare};
 use super::plan::CopyPlan;
 use super::write::PreviousLayer;
 use crate::build::SharedState;
@@ -62,6 +63,7 @@ pub(in crate::build) struct CopyLayerBuilder {
     pub(in crate::build) inflight: Arc<BuildInflightSteps>,
     pub(in crate::build) shared: Arc<SharedState>,
     pub(in crate::build) hashing: Arc<Semaphore>,
+    pub(in crate::build) memory_pool: Option<Arc<CopyMemoryPool>>,
     /// The digest of the instruction, independent of its inputs.
     pub(in crate::build) operation: Digest,
 }
@@ -94,7 +96,8 @@ impl CopyLayerBuilder {
         if request.image.is_none() {
             self.parent = None;
         }
-        let planned = request.plan(&self.store, &self.stop)?;
+        let share = PoolShare::new(self.memory_pool.clone());
+        let planned = request.plan(&self.store, &self.stop, share)?;
         self.build_layer(planned.plan, planned.extracted)
     }
 
@@ -113,7 +116,8 @@ impl CopyLayerBuilder {
             true => None,
             false => Some(chown::resolve(user, &tree).map_err(CopyError::at(path))?.ids),
         };
-        let mut plan = CopyPlan::new(Some(tree), self.stop.clone(), now)?;
+        let share = PoolShare::new(self.memory_pool.clone());
+        let mut plan = CopyPlan::new(Some(tree), self.stop.clone(), share, now)?;
         plan.create_dir(path, owner)?;
         self.build_layer(plan, Vec::new())
     }

@@ -17,6 +17,7 @@ use shoal_files::{MemoryBudget, kind};
 
 use super::chmod::Chmod;
 use super::hash_cache::{FileHash, FileVersion};
+use super::memory_pool::PoolShare;
 use crate::build::error::CopyError;
 use crate::build::merged_layers::{Dir, ResolvedPath, Tree, TreeEntry};
 use crate::concurrency::cancel::CancelToken;
@@ -85,6 +86,7 @@ pub(in crate::build) struct CopyPlan {
     /// The root directory of the destination image.
     root: Dir,
     memory: MemoryBudget,
+    share: PoolShare,
     stop: CancelToken,
     /// The timestamp for entries that have no source mtime.
     pub(in crate::build) now: i64,
@@ -98,6 +100,7 @@ impl CopyPlan {
     pub(in crate::build) fn new(
         image: Option<Tree>,
         stop: CancelToken,
+        share: PoolShare,
         now: i64,
     ) -> Result<Self, CopyError> {
         let tree = image.unwrap_or_else(Tree::empty);
@@ -108,6 +111,7 @@ impl CopyPlan {
             linked: HashSet::new(),
             root,
             memory: MemoryBudget::new(MAX_PLAN_BYTES),
+            share,
             stop,
             now,
             sums: OnceLock::new(),
@@ -343,6 +347,9 @@ impl CopyPlan {
 
     /// Charges a stored path and its entry to the memory budget.
     fn reserve(&mut self, path: &Path) -> Result<(), CopyError> {
+        let bytes = size_of::<(PathBuf, Item)>() + path.as_os_str().len();
+        self.share.grow(bytes).map_err(|error| CopyError::at(path)(error))?;
+
         let reserved = self.memory.reserve::<(PathBuf, Item)>(path);
         let full = || io::Error::other("too many files to copy in one instruction");
         reserved.map_err(|_| CopyError::at(path)(full()))

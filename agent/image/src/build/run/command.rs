@@ -18,6 +18,7 @@ use crate::build::cache::step_dedup::InflightStep;
 use crate::build::copy;
 use crate::build::copy::instruction::CopyRequest;
 use crate::build::copy::layer::{CopyLayerBuilder, StepOutcome};
+use crate::build::copy::memory_pool::PoolShare;
 use crate::build::error::{BuildError, CopyError, at};
 use crate::build::progress::StepReporter;
 use crate::build::solve::builtin_args;
@@ -518,7 +519,8 @@ impl StageBuilder<'_> {
         }
         let mut held = BTreeMap::new();
         for (name, (sharing, attrs, from)) in wanted {
-            let fill = from.map(|(files, part)| fill(files, part, self.solver.stop.clone()));
+            let share = PoolShare::new(self.solver.runner.copy_memory_pool());
+            let fill = from.map(|(files, part)| fill(files, part, self.solver.stop.clone(), share));
             let cache = store.acquire_cache(&name, sharing, attrs, fill).await?;
             held.insert(name, cache);
         }
@@ -565,9 +567,9 @@ fn scratch(store: &Inner, held: &mut Vec<ResourceGuard>) -> Result<(PathBuf, Pat
 }
 
 /// Returns a callback that seeds a new cache mount.
-fn fill(files: StageRootfs, part: String, stop: CancelToken) -> Fill {
+fn fill(files: StageRootfs, part: String, stop: CancelToken, share: PoolShare) -> Fill {
     Box::new(move |store: &Arc<Inner>, path: &Path| {
-        copy::fill(files.tree(store)?, &part, path, stop).map_err(|error| match error {
+        copy::fill(files.tree(store)?, &part, path, stop, share).map_err(|error| match error {
             CopyError::Image(error) => error,
             error => ImageError::io("fill", path, std::io::Error::other(error.to_string())),
         })

@@ -491,6 +491,7 @@ impl<'a> StageBuilder<'a> {
             inflight: Arc::clone(&self.solver.inflight),
             shared: Arc::clone(&self.solver.shared),
             hashing: Arc::clone(&self.solver.hashing),
+            memory_pool: self.solver.runner.copy_memory_pool(),
             operation: Digest::of(operation.as_bytes()),
         }
     }
@@ -638,6 +639,7 @@ async fn begin_with_context(
         inflight: Arc::clone(&solver.inflight),
         shared: Arc::clone(&solver.shared),
         hashing: Arc::clone(&solver.hashing),
+        memory_pool: solver.runner.copy_memory_pool(),
         operation: Digest::of(name.as_bytes()),
     };
     let _permit = solver.work_permits.acquire().await;
