@@ -15,10 +15,12 @@ mod manifests;
 mod mirror;
 mod mirror_fallback;
 mod pool;
+mod redirect_target;
 mod route_lookup;
 mod session;
 mod ssrf_guard;
 mod tls;
+mod token;
 mod upload;
 pub(crate) mod url_fetch;
 

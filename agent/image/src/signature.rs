@@ -68,9 +68,13 @@ async fn in_registry(
     manifest: &Digest,
     keys: &[PublicKey],
 ) -> Result<Option<Proof>, RegistryError> {
-    match find_by_tag(sources, manifest, keys).await? {
-        None => find_by_referrers(sources, manifest, keys).await,
-        found => Ok(found),
+    match find_by_tag(sources, manifest, keys).await {
+        Ok(None) => find_by_referrers(sources, manifest, keys).await,
+        // Artifactory responds with 403 if the tag is missing (sigstore/cosign#2973).
+        Err(denied @ RegistryError::Denied { .. }) => {
+            find_by_referrers(sources, manifest, keys).await?.map(Some).ok_or(denied)
+        }
+        found => found,
     }
 }
 

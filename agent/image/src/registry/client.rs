@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use reqwest::header::{HeaderName, LOCATION};
+use reqwest::header::{CONTENT_LENGTH, HeaderName, LOCATION};
 use reqwest::{Method, StatusCode, Url};
 
 use super::auth::Authorization;
@@ -42,6 +42,15 @@ pub(super) struct HttpRequest<'a> {
     pub(super) body: Option<Body>,
 }
 
+/// The server that supplied the URL of a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Referrer {
+    Registry,
+    /// A server that the registry redirected to. Its URLs never get the client certificate or an
+    /// exemption from the SSRF policy, even if they point back at the registry.
+    RedirectTarget,
+}
+
 /// A request body that can be replayed for each attempt.
 pub(super) enum Body {
     Bytes(Bytes),
@@ -49,10 +58,22 @@ pub(super) enum Body {
 }
 
 impl HttpRequest<'_> {
-    /// Creates a request without content. POST gets an empty body, which disables redirects.
+    /// Creates a request without content. POST gets an empty body, so that it has a
+    /// `Content-Length`.
     pub(super) fn empty(method: Method) -> Self {
         let body = (method == Method::POST).then(|| Body::Bytes(Bytes::new()));
         Self { method, headers: &[], body }
+    }
+
+    /// Returns whether to follow a redirect with `status`. A body is never sent to another origin.
+    fn may_follow(&self, status: StatusCode, is_same_origin: bool) -> bool {
+        let keeps_method =
+            matches!(status, StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT);
+        match &self.body {
+            None => true,
+            Some(Body::Bytes(_)) => keeps_method && is_same_origin,
+            Some(Body::File(_)) => false,
+        }
     }
 
     /// Returns the number of bytes of a file body sent so far, or 0 for other bodies.
@@ -138,10 +159,21 @@ impl Client {
         })
     }
 
-    /// Sends a request and follows redirects. Error statuses are returned to the caller as
-    /// responses.
+    /// Sends a request to the registry or to a URL that it supplied, and follows redirects. Error
+    /// statuses are returned to the caller as responses.
     pub(super) async fn send(
         &self,
+        url: &Url,
+        authorization: &Authorization,
+        spec: &HttpRequest<'_>,
+    ) -> Result<HttpResponse, RegistryError> {
+        self.send_for(Referrer::Registry, url, authorization, spec).await
+    }
+
+    /// Sends a request like [`Self::send`], to a URL that `referrer` supplied.
+    pub(super) async fn send_for(
+        &self,
+        referrer: Referrer,
         url: &Url,
         authorization: &Authorization,
         spec: &HttpRequest<'_>,
@@ -149,12 +181,16 @@ impl Client {
         let mut at = url.clone();
         let mut redirected_to = None;
         for _ in 0..=MAX_REDIRECTS {
-            let authorization = redirected_to.is_none().then_some(authorization);
-            let response = self.send_once(&at, authorization, spec).await?;
-            // Never resend a request body to a redirect target.
-            let is_followed = is_redirect(&response) && spec.body.is_none();
-            let location = response.headers().get(LOCATION).filter(|_| is_followed);
-            let Some(location) = location else {
+            let (referrer, authorization) = match redirected_to {
+                None => (referrer, Some(authorization)),
+                Some(_) => (Referrer::RedirectTarget, None),
+            };
+            let response = self.send_once(referrer, &at, authorization, spec).await?;
+
+            let next = self.redirect_location(&response)?;
+            let next = next
+                .filter(|next| spec.may_follow(response.status(), next.origin() == url.origin()));
+            let Some(next) = next else {
                 return Ok(HttpResponse {
                     response,
                     redirected_to,
@@ -162,9 +198,7 @@ impl Client {
                     client: self.clone(),
                 });
             };
-            let next = location.to_str().ok().and_then(|text| at.join(text).ok());
-            let next =
-                next.ok_or_else(|| self.redirect_error(&at, "which sent an invalid redirect"))?;
+
             if at.scheme() == "https" && next.scheme() != "https" {
                 return Err(self.redirect_error(&next, "which does not use TLS"));
             }
@@ -176,6 +210,19 @@ impl Client {
         Err(self.redirect_error(&at, "which redirects too many times"))
     }
 
+    /// Returns the URL that a response redirects to, if any.
+    fn redirect_location(
+        &self,
+        response: &reqwest::Response,
+    ) -> Result<Option<Url>, RegistryError> {
+        let location = response.headers().get(LOCATION).filter(|_| is_redirect(response));
+        let Some(location) = location else { return Ok(None) };
+        match location.to_str().ok().and_then(|text| response.url().join(text).ok()) {
+            Some(next) => Ok(Some(next)),
+            None => Err(self.redirect_error(response.url(), "which sent an invalid redirect")),
+        }
+    }
+
     /// Returns whether `url` has the registry's host and port. Another port is a different server,
     /// which might also trust the client certificate.
     fn is_registry(&self, url: &Url) -> bool {
@@ -185,16 +232,20 @@ impl Client {
 
     async fn send_once(
         &self,
+        referrer: Referrer,
         url: &Url,
         authorization: Option<&Authorization>,
         spec: &HttpRequest<'_>,
     ) -> Result<reqwest::Response, RegistryError> {
         let host = url.host_str().unwrap_or_default();
-        let is_own = authorization.is_some() && self.is_registry(url);
-        let is_same_host = host == &*self.host && self.trust_level == RegistryTrust::Trusted;
-        if !is_own && (!is_same_host || authorization.is_none()) {
+        let is_from_registry = referrer == Referrer::Registry;
+        let is_own = is_from_registry && self.is_registry(url);
+        let is_trusted_host =
+            is_from_registry && host == &*self.host && self.trust_level == RegistryTrust::Trusted;
+        if !is_own && !is_trusted_host {
             self.ssrf_guard.check(host).map_err(|blocked| self.blocked_error(blocked.0))?;
         }
+
         let client = if is_own { &self.registry } else { &self.others };
         let mut request = client.request(spec.method.clone(), url.clone());
         if let Some(authorization) = authorization {
@@ -204,10 +255,15 @@ impl Client {
             request = request.header(name, value);
         }
         request = match &spec.body {
-            Some(Body::Bytes(bytes)) => request.body(bytes.clone()),
+            // The HTTP library omits the length of an empty body, which Google's front end rejects
+            // with 411.
+            Some(Body::Bytes(bytes)) => {
+                request.header(CONTENT_LENGTH, bytes.len()).body(bytes.clone())
+            }
             Some(Body::File(part)) => request.body(part.body()),
             None => request,
         };
+
         let sending = request.send();
         tokio::pin!(sending);
         let mut sent = spec.sent();
@@ -360,6 +416,37 @@ mod tests {
                 let url = Url::parse(&format!("https://a.test{port}/token")).unwrap();
                 assert_eq!(client.is_registry(&url), port == own, "{name} {url}");
             }
+        }
+    }
+
+    #[test]
+    fn body_follows_only_redirects_within_the_origin() {
+        let (get, post) = (HttpRequest::default(), HttpRequest::empty(Method::POST));
+        assert!(get.may_follow(StatusCode::FOUND, false));
+        assert!(post.may_follow(StatusCode::PERMANENT_REDIRECT, true));
+        assert!(!post.may_follow(StatusCode::TEMPORARY_REDIRECT, false));
+        assert!(!post.may_follow(StatusCode::FOUND, true));
+    }
+
+    /// A loopback registry in a Dockerfile is reachable, but not for the servers it redirects to.
+    #[tokio::test]
+    async fn redirect_target_cannot_use_the_registrys_exemption() {
+        let (trust, level) = (TlsFiles::default(), RegistryTrust::Untrusted);
+        let client =
+            Client::new("127.0.0.1:1", "127.0.0.1", None, &trust, Arc::new(|_| false), level);
+        let (client, request) = (client.unwrap(), HttpRequest::default());
+        let url = Url::parse("http://127.0.0.1:1/token").unwrap();
+
+        for (referrer, is_blocked) in
+            [(Referrer::Registry, false), (Referrer::RedirectTarget, true)]
+        {
+            let sent = client.send_for(referrer, &url, &Authorization::None, &request).await;
+            let error = sent.err().unwrap();
+            assert_eq!(
+                matches!(error, RegistryError::UnsafeRedirect { .. }),
+                is_blocked,
+                "{error}"
+            );
         }
     }
 

@@ -26,8 +26,11 @@ pub enum RegistryError {
         detail(.reason), access_hint(.host)
     )]
     Denied { host: String, repository: String, reason: String },
-    #[error("registry {host} refused the user name and password; log in again: {}", login_hint(.host))]
-    BadCredentials { host: String },
+    #[error(
+        "registry {host} refused the user name and password{}; log in again: {}",
+        detail(.reason), login_hint(.host)
+    )]
+    BadCredentials { host: String, reason: String },
     #[error(
         "mirror {mirror} denies access (log in with \"ctl login --cluster {mirror}\") and its \
          registry is unavailable: {registry_error}"
@@ -82,7 +85,8 @@ pub enum RegistryError {
     CaFile { path: PathBuf, reason: String },
 }
 
-fn detail(reason: &str) -> String {
+/// Formats a server's explanation, if any, as a suffix for a message.
+pub(super) fn detail(reason: &str) -> String {
     if reason.is_empty() { String::new() } else { format!(" ({reason})") }
 }
 

@@ -1,6 +1,6 @@
 //! Creates registry sessions and caches their HTTP clients.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
@@ -8,7 +8,6 @@ use std::time::{Duration, Instant, SystemTime};
 use parking_lot::Mutex;
 use reqwest::Url;
 
-use super::auth::Authorization;
 use super::client::Client;
 use super::config::{RegistryConfig, TlsFiles, address, is_loopback};
 use super::credentials::{Credentials, RegistryCredentials};
@@ -71,17 +70,13 @@ impl Registries {
         }
     }
 
-    /// Opens a session with push access, and with pull access to `others` for cross-repository
-    /// mounts.
+    /// Opens a session with push access.
     pub(crate) async fn session_to_push(
         &self,
         reference: &Reference,
-        others: &BTreeSet<&String>,
         auth: &RegistryCredentials,
     ) -> Result<Session, RegistryError> {
-        let others = others.iter().map(|other| format!("repository:{other}:pull"));
-        let own = format!("repository:{}:pull,push", reference.repository());
-        let scopes = std::iter::once(own).chain(others).collect();
+        let scopes = vec![format!("repository:{}:pull,push", reference.repository())];
         self.connect(reference.registry(), reference.repository(), scopes, auth, true).await
     }
 
@@ -133,7 +128,8 @@ impl Registries {
             base: base_url,
             credentials: auth.get(host).cloned(),
             scopes,
-            authorization: Mutex::new(Authorization::None),
+            login: Mutex::default(),
+            redirect_tokens: Mutex::default(),
         };
         let mut over_tls = None;
         for scheme in schemes {

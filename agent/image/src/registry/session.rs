@@ -1,16 +1,19 @@
 //! A session with one repository of one registry.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use jiff::Timestamp;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use reqwest::header::RETRY_AFTER;
 use reqwest::{StatusCode, Url};
 
 use super::auth::Authorization;
-use super::client::{Client, HttpRequest, HttpResponse};
+use super::client::{Client, HttpRequest, HttpResponse, Referrer};
 use super::credentials::Credentials;
 use super::error::is_transient_status;
+use super::login::Login;
 use super::{Backoff, RegistryError};
 use shoal_files::truncate_text::excerpt;
 
@@ -25,29 +28,29 @@ pub(crate) struct Session {
     pub(super) base: Url,
     pub(super) client: Client,
     pub(super) credentials: Option<Credentials>,
-    /// The token scopes to request if the challenge specifies none (distribution,
-    /// docs/spec/auth/scope.md).
+    /// The token scopes that the session's work needs (distribution, docs/spec/auth/scope.md).
     pub(super) scopes: Vec<String>,
-    pub(super) authorization: Mutex<Authorization>,
+    pub(super) login: Mutex<Login>,
+    /// Anonymous tokens for the servers that the registry redirects to, by origin.
+    pub(super) redirect_tokens: Mutex<BTreeMap<String, String>>,
 }
 
 impl Session {
     /// Requests the API root and authenticates if challenged (distribution-spec, "Determining
     /// Support").
     pub(super) async fn ping(&self, plain: bool, retry: bool) -> Result<(), RegistryError> {
-        let anonymous = Authorization::None;
+        let (anonymous, request) = (Authorization::None, HttpRequest::default());
         let response = match retry {
             true => {
-                self.send_with_retries(&self.base, || Authorization::None, &HttpRequest::default())
-                    .await?
+                self.send_with_retries(Referrer::Registry, &self.base, &anonymous, &request).await?
             }
-            false => self.client.send(&self.base, &anonymous, &HttpRequest::default()).await?,
+            false => self.client.send(&self.base, &anonymous, &request).await?,
         };
+
         match response.status() {
-            // Ignore challenges from redirect targets. The first real request reports them.
+            // A redirect target repeats its challenge for the first real request.
             StatusCode::UNAUTHORIZED if response.redirected_to.is_none() => {
-                let challenge = self.challenge(&response)?;
-                self.authenticate(challenge).await
+                self.authenticate_at_root(&response).boxed().await
             }
             // A TLS server responds to plain HTTP with 400.
             StatusCode::BAD_REQUEST if plain => {
@@ -60,14 +63,27 @@ impl Session {
 
     /// Verifies the session's credentials by requesting the API root.
     pub(super) async fn check_login(&self) -> Result<(), RegistryError> {
-        let request = HttpRequest::default();
+        let (sent, request) = (self.authorization(), HttpRequest::default());
         let response =
-            self.send_with_retries(&self.base, || self.authorization(), &request).await?;
+            self.send_with_retries(Referrer::Registry, &self.base, &sent, &request).await?;
+
         match response.status() {
+            StatusCode::UNAUTHORIZED if response.redirected_to.is_some() => {
+                Err(self.redirect_target_error(response.url()))
+            }
+            StatusCode::UNAUTHORIZED if matches!(sent, Authorization::None) => {
+                Err(self.challenge_error(&response))
+            }
             StatusCode::UNAUTHORIZED => Err(self.bad_credentials()),
             status if status.is_success() => Ok(()),
             _ => Err(self.status_error(response, "a login").await),
         }
+    }
+
+    /// Returns the URL of `path` within the repository.
+    pub(super) fn url(&self, path: &str) -> Result<Url, RegistryError> {
+        let url = self.base.join(&format!("{}/{path}", self.repository));
+        url.map_err(|error| RegistryError::address(&self.host, error))
     }
 
     /// Sends an authenticated request within the repository, retrying transient failures. Other
@@ -77,9 +93,18 @@ impl Session {
         path: &str,
         request: &HttpRequest<'_>,
     ) -> Result<HttpResponse, RegistryError> {
-        let url = self.base.join(&format!("{}/{path}", self.repository));
-        let url = url.map_err(|error| RegistryError::address(&self.host, error))?;
-        self.authenticated(|| self.send_with_retries(&url, || self.authorization(), request)).await
+        let url = &self.url(path)?;
+        let send = |authorization: Authorization| async move {
+            self.send_with_retries(Referrer::Registry, url, &authorization, request).await
+        };
+        let response = self.authenticated(send).await?;
+
+        match response.status() {
+            StatusCode::UNAUTHORIZED if response.redirected_to.is_some() => {
+                self.retry_at_redirect_target(response, request).boxed().await
+            }
+            _ => Ok(response),
+        }
     }
 
     /// Sends a request to a URL supplied by the registry. It is not retried, because part of the
@@ -89,50 +114,45 @@ impl Session {
         url: &Url,
         request: &HttpRequest<'_>,
     ) -> Result<HttpResponse, RegistryError> {
-        let is_own = url.origin() == self.base.origin();
-        let send = || async move {
-            let auth = if is_own { self.authorization() } else { Authorization::None };
-            let response = self.client.send(url, &auth, request).await?;
+        let send = |authorization: Authorization| async move {
+            let response = self.client.send(url, &authorization, request).await?;
             match is_transient_status(response.status().as_u16()) {
                 true => Err(self.status_error(response, "a request").await),
                 false => Ok(response),
             }
         };
-        if is_own { self.authenticated(send).await } else { send().await }
+        match url.origin() == self.base.origin() {
+            true => self.authenticated(send).await,
+            false => send(Authorization::None).await,
+        }
     }
 
+    /// Calls `send` with the session's authorization, and once more if the registry challenges it.
     async fn authenticated<F: Future<Output = Result<HttpResponse, RegistryError>>>(
         &self,
-        send: impl Fn() -> F,
+        send: impl Fn(Authorization) -> F,
     ) -> Result<HttpResponse, RegistryError> {
-        let mut response = send().await?;
-        if response.status() == StatusCode::UNAUTHORIZED && response.redirected_to.is_none() {
-            // The token has expired or lacks the required scope.
-            let challenge = self.challenge(&response)?;
-            self.authenticate(challenge).await?;
-            response = send().await?;
+        self.renew_expiring_token().boxed().await;
+        let sent = self.authorization();
+        let response = send(sent.clone()).await?;
+        if response.status() != StatusCode::UNAUTHORIZED || response.redirected_to.is_some() {
+            return Ok(response);
         }
-        match &response.redirected_to {
-            Some(to) if response.status() == StatusCode::UNAUTHORIZED => {
-                Err(RegistryError::UnsafeRedirect {
-                    host: self.host.clone(),
-                    to: to.clone(),
-                    reason: "which asks for a login; credentials are sent only to the registry itself",
-                })
-            }
-            _ => Ok(response),
-        }
+
+        self.answer_challenge(&response, &sent).boxed().await?;
+        send(self.authorization()).await
     }
 
     pub(super) async fn send_with_retries(
         &self,
+        referrer: Referrer,
         url: &Url,
-        authorization: impl Fn() -> Authorization,
+        authorization: &Authorization,
         request: &HttpRequest<'_>,
     ) -> Result<HttpResponse, RegistryError> {
         let mut backoff = Backoff::default();
         loop {
-            let error = match self.client.send(url, &authorization(), request).await {
+            let error = match self.client.send_for(referrer, url, authorization, request).await {
                 Err(error) => error,
                 Ok(response) if is_transient_status(response.status().as_u16()) => {
                     self.status_error(response, "a request").await
@@ -175,17 +195,17 @@ impl Session {
         excerpt(text.unwrap_or_default())
     }
 
+    /// Returns the error for denied access. A session without a repository only checks a login.
     pub(super) fn denied(&self, reason: String) -> RegistryError {
-        let (host, repository) = (self.host.clone(), self.repository.clone());
-        RegistryError::Denied { host, repository, reason }
+        let host = self.host.clone();
+        match self.repository.is_empty() {
+            true => RegistryError::BadCredentials { host, reason },
+            false => RegistryError::Denied { host, repository: self.repository.clone(), reason },
+        }
     }
 
-    fn authorization(&self) -> Authorization {
-        self.lock().clone()
-    }
-
-    pub(super) fn lock(&self) -> MutexGuard<'_, Authorization> {
-        self.authorization.lock()
+    pub(super) fn bad_credentials(&self) -> RegistryError {
+        RegistryError::BadCredentials { host: self.host.clone(), reason: String::new() }
     }
 }
 

@@ -1,11 +1,15 @@
 //! Blob and manifest uploads (OCI distribution-spec 1.1, "Push"). Existing blobs are skipped, blobs
 //! in other repositories are mounted, and interrupted uploads are resumed.
+//!
+//! Any 2xx status counts as success, because registries differ from the specification and from each
+//! other in which they send.
 
 use std::io::SeekFrom;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use futures_util::FutureExt as _;
 use reqwest::header::{CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, HeaderName, LOCATION, RANGE};
 use reqwest::{Method, StatusCode, Url};
 use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _};
@@ -131,15 +135,23 @@ impl Session {
             return Ok(Some(LayerState::Exists));
         }
         for other in others {
-            let query = format!("blobs/uploads/?mount={blob}&from={other}");
-            // Ignore errors: a client without read access to the other repository can still upload.
-            if let Ok(response) = self.request(&query, &HttpRequest::empty(Method::POST)).await
-                && response.status() == StatusCode::CREATED
-            {
-                return Ok(Some(LayerState::Mounted));
+            match self.mount(blob, other).await {
+                Ok(true) => return Ok(Some(LayerState::Mounted)),
+                Ok(false) => {}
+                // A client without read access to the other repository can still upload.
+                Err(error) => tracing::debug!(%blob, from = other, %error, "cannot mount blob"),
             }
         }
         Ok(None)
+    }
+
+    /// Requests a cross-repository mount of a blob. Returns whether the registry mounted it.
+    async fn mount(&self, blob: &Digest, from: &str) -> Result<bool, RegistryError> {
+        let url = self.url(&format!("blobs/uploads/?mount={blob}&from={from}"))?;
+        let authorization = self.authorization_to_mount(from).boxed().await?;
+        let request = HttpRequest::empty(Method::POST);
+        let response = self.client.send(&url, &authorization, &request).await?;
+        Ok(response.status() == StatusCode::CREATED)
     }
 
     /// Uploads the remaining bytes in chunks of `size` and commits the blob.
@@ -159,9 +171,8 @@ impl Session {
             let to = upload.from + size;
             let response =
                 self.send_part(Method::PATCH, &upload.url, part(upload.from, to)).await?;
-            match response.status() {
-                StatusCode::ACCEPTED | StatusCode::NO_CONTENT | StatusCode::CREATED => {}
-                _ => return Err(self.status_error(response, "a blob chunk").await),
+            if !response.status().is_success() {
+                return Err(self.status_error(response, "a blob chunk").await);
             }
             (upload.url, upload.from) = (self.upload_url(&response)?, to);
         }
@@ -169,7 +180,7 @@ impl Session {
         url.query_pairs_mut().append_pair("digest", blob.digest.as_str());
         let response = self.send_part(Method::PUT, &url, part(upload.from, blob.size)).await?;
         match response.status() {
-            StatusCode::CREATED | StatusCode::OK | StatusCode::NO_CONTENT => Ok(()),
+            status if status.is_success() => Ok(()),
             _ => Err(self.status_error(response, &format!("the blob {}", blob.digest)).await),
         }
     }
@@ -194,16 +205,12 @@ impl Session {
         .await
     }
 
+    /// Returns whether the repository is known to have a blob. Some registries reject HEAD requests
+    /// or hide missing blobs behind 403, so only the upload can show whether access is denied.
     async fn has(&self, digest: &Digest) -> Result<bool, RegistryError> {
         let response =
             self.request(&format!("blobs/{digest}"), &HttpRequest::empty(Method::HEAD)).await?;
-        match response.status() {
-            StatusCode::OK => Ok(true),
-            StatusCode::NOT_FOUND => Ok(false),
-            _ => Err(self
-                .status_error(response, &format!("the existence check of blob {digest}"))
-                .await),
-        }
+        Ok(response.status() == StatusCode::OK)
     }
 
     /// Starts an upload session.
@@ -212,7 +219,7 @@ impl Session {
         let min_chunk =
             response.header(CHUNK_MIN_LENGTH).and_then(|text| text.parse().ok()).unwrap_or(0);
         match response.status() {
-            StatusCode::ACCEPTED => {
+            status if status.is_success() => {
                 Ok(UploadState { url: self.upload_url(&response)?, from: 0, min_chunk })
             }
             _ => Err(self.status_error(response, "an upload").await),
@@ -259,7 +266,7 @@ impl Session {
             HttpRequest { method: Method::PUT, headers: &headers, body: Some(Body::Bytes(bytes)) };
         let response = self.request(&format!("manifests/{tag}"), &request).await?;
         match response.status() {
-            StatusCode::CREATED | StatusCode::OK | StatusCode::ACCEPTED => Ok(()),
+            status if status.is_success() => Ok(()),
             _ => Err(self.status_error(response, &format!("the manifest {tag}")).await),
         }
     }

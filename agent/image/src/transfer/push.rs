@@ -100,7 +100,7 @@ async fn push(
     let others = layers.iter().map(|layer| index.repositories_with(layer, reference));
     let others: Vec<Vec<String>> = others.collect();
     let readable: BTreeSet<&String> = others.iter().flatten().collect();
-    let session = store.registries.session_to_push(reference, &readable, credentials).await?;
+    let session = store.registries.session_to_push(reference, credentials).await?;
     let transfer = Transfer::new(store, &session, preserved);
     // Upload the small configs first, so that a permission error is reported before any layer is
     // compressed.

@@ -15,6 +15,7 @@ mod mirrors;
 mod mock_registry;
 mod peer_fixture;
 mod peer_pulls;
+mod providers;
 mod pull;
 mod pull_dedup;
 mod pull_failures;

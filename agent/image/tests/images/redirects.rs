@@ -39,11 +39,11 @@ async fn credentials_are_not_forwarded_on_redirect() {
 }
 
 #[tokio::test]
-async fn auth_challenge_from_redirect_target_is_rejected() {
+async fn redirect_target_that_needs_a_login_gets_no_credentials() {
     if skip_without_root() {
         return;
     }
-    for access in [AuthMode::Basic, AuthMode::Token { anonymous: true }] {
+    for access in [AuthMode::Basic, AuthMode::Token { anonymous: false }] {
         let (registry, storage) = (Server::start().await, Server::start().await);
         let (store, user, blob) = app(&registry, &storage).await;
         // The storage server responds with 401 and names itself as the token service.
@@ -54,7 +54,9 @@ async fn auth_challenge_from_redirect_target_is_rejected() {
         };
         assert_eq!(*to, format!("http://{}", storage.address));
         assert!(!error.to_string().contains("SECRET"), "{error}");
-        assert_eq!(storage.authorizations(), [(blob, String::new())]);
+        let received = storage.authorizations();
+        assert_eq!(received[0].0, blob);
+        assert!(received.iter().all(|(_, header)| header.is_empty()), "{received:?}");
         store.wait_for_cleanup(0, 0).await;
     }
 }

@@ -7,8 +7,8 @@ use ring::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair};
 use serde_json::json;
 use shoal_image::{Digest, ImageError, PublicKey, RegistryConfig};
 
-use crate::image_fixtures::{LayerCompression, MANIFEST, TestImage, image, layer};
-use crate::mock_registry::Server;
+use crate::image_fixtures::{INDEX, LayerCompression, MANIFEST, TestImage, image, layer};
+use crate::mock_registry::{Fault, Server};
 use crate::peer_fixture::Network;
 use crate::{Store, reference, skip_without_root};
 
@@ -40,6 +40,55 @@ fn sign(server: &Server, built: &TestImage, key: &EcdsaKeyPair) {
     }]});
     let tag = format!("{}.sig", digest.as_str().replace(':', "-"));
     server.manifest("app", &tag, MANIFEST, manifest.to_string().as_bytes());
+}
+
+/// Uploads a Sigstore bundle for an image, and lists it as a referrer.
+fn sign_with_bundle(server: &Server, built: &TestImage, key: &EcdsaKeyPair) {
+    let (digest, kind) = (built.digest(), "application/vnd.in-toto+json");
+    let statement = json!({
+        "subject": [{"digest": {"sha256": digest.hex()}}],
+        "predicateType": "https://sigstore.dev/cosign/sign/v1",
+    });
+    let statement = statement.to_string();
+    let signed = format!("DSSEv1 {} {kind} {} {statement}", kind.len(), statement.len());
+    let signature = key.sign(&SystemRandom::new(), signed.as_bytes()).unwrap();
+
+    let bundle = json!({"dsseEnvelope": {
+        "payload": BASE64.encode(statement),
+        "payloadType": kind,
+        "signatures": [{"sig": BASE64.encode(signature.as_ref())}],
+    }});
+    let bundle = bundle.to_string().into_bytes();
+    server.put(&format!("app/blobs/{}", Digest::of(&bundle)), "application/json", &bundle);
+
+    let manifest = json!({"layers": [{
+        "mediaType": "application/vnd.dev.sigstore.bundle.v0.3+json",
+        "digest": Digest::of(&bundle).as_str(),
+        "size": bundle.len(),
+    }]});
+    let manifest = manifest.to_string().into_bytes();
+    server.manifest("app", "bundle", MANIFEST, &manifest);
+    let referrers = json!({"manifests": [{"digest": Digest::of(&manifest).as_str()}]});
+    server.put(&format!("app/referrers/{digest}"), INDEX, referrers.to_string().as_bytes());
+}
+
+#[tokio::test]
+async fn finds_bundle_if_the_signature_tag_is_forbidden() {
+    if skip_without_root() {
+        return;
+    }
+    let (server, (signing_key, public)) = (Server::start().await, key());
+    let built = image(&[layer(&[("a", "1")], LayerCompression::Gzip)]);
+    server.push("app", "1", &built);
+    sign_with_bundle(&server, &built, &signing_key);
+
+    let tag = format!("app/manifests/sha256-{}.sig", built.digest().hex());
+    server.put(&tag, MANIFEST, b"{}");
+    server.fault(&tag, Fault::Status(403));
+
+    let mut config = RegistryConfig::default();
+    config.signers.push((server.name("app").parse().unwrap(), vec![public]));
+    Store::with(config).await.pull(&server.name("app:1")).await.unwrap();
 }
 
 #[tokio::test]
