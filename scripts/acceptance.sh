@@ -22,6 +22,8 @@ if ! command -v grpcurl >/dev/null; then
 fi
 [ -e target/test-images/oauth2-proxy/bin/oauth2-proxy ] ||
     micromamba create -q -y -p "$PWD/target/test-images/oauth2-proxy" --override-channels -c conda-forge oauth2-proxy=7
+[ -e target/test-images/gitea/bin/gitea ] ||
+    micromamba create -q -y -p "$PWD/target/test-images/gitea" --override-channels -c conda-forge gitea=1.25
 install -Dm644 -t target/test-images/oidc-provider tests/tests/acceptance/single_sign_on/{.npmrc,package*.json}
 npm_install target/test-images/oidc-provider
 examples/images/pack.sh target/test-images etcd router

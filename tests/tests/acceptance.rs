@@ -21,6 +21,7 @@ mod gateways;
 mod git;
 mod git_fetch;
 mod git_sources;
+mod gitea;
 mod grpcurl;
 mod host_path_backups;
 mod hosts;
