@@ -18,9 +18,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use shoal_proto::AlertId;
 use shoal_proto::api::time::{abs_diff, timestamp};
 use shoal_proto::v1::{AlertCondition, Notification};
+use shoal_proto::{AlertId, NodeId};
 
 use crate::clock_random::Context;
 use crate::store::{Alert, Changes, Object, Store};
@@ -51,6 +51,18 @@ fn is_per_version(condition: AlertCondition) -> bool {
     )
 }
 
+/// Returns whether `node` has a `host_error` alert, and no working notifier has yet to receive it.
+#[must_use]
+pub fn has_announced_error(store: &Store, node: NodeId) -> bool {
+    let wanted = (AlertCondition::HostError, node.to_string());
+    let Some(alert) = store.alerts().find(|alert| key(alert) == wanted) else { return false };
+
+    let id = alert.id.to_string();
+    let working = store.notifiers().filter(|notifier| notifier.outbox.error.is_empty());
+    let pending = working.flat_map(|notifier| &notifier.outbox.pending);
+    !pending.filter_map(|notification| notification.alert.as_ref()).any(|queued| queued.id == id)
+}
+
 /// The leader's timers. Losing them only delays a new alert or hastens a recovery message.
 #[derive(Debug, Clone, Default)]
 pub struct Evaluator {
@@ -60,9 +72,17 @@ pub struct Evaluator {
     interruptions: planned::Interruptions,
     /// How often each recent problem has ended, and when it last did.
     recoveries: BTreeMap<ProblemKey, (usize, SystemTime)>,
+    /// Whether the alerts about other objects than nodes stay as they are.
+    reads_only_nodes: bool,
 }
 
 impl Evaluator {
+    /// Creates an evaluator that reads only nodes, so that no service or stack can stall or crash it.
+    #[must_use]
+    pub fn for_nodes() -> Self {
+        Self { reads_only_nodes: true, ..Self::default() }
+    }
+
     /// Returns whether a later pass can have a different result although its inputs are unchanged.
     #[must_use]
     pub fn depends_on_time(&self) -> bool {
@@ -84,12 +104,18 @@ impl Evaluator {
             first_seen: BTreeMap::new(),
             recoveries: self.recoveries.clone(),
             last_pass: Some(now),
-            interruptions: self.interruptions.updated(store, now),
+            interruptions: planned::Interruptions::default(),
+            reads_only_nodes: self.reads_only_nodes,
         };
         let elapsed = self.last_pass.and_then(|at| now.duration_since(at).ok()).unwrap_or_default();
         next.recoveries.retain(|_, (_, at)| abs_diff(now, *at) < FLAP_RESET_PERIOD);
         let mut active: BTreeMap<_, _> = store.alerts().map(|alert| (key(alert), alert)).collect();
-        let problems = conditions::scan(store, &active, unreachable, &next.interruptions, now);
+        let problems = if self.reads_only_nodes {
+            conditions::scan_nodes(store, &active, unreachable, now)
+        } else {
+            next.interruptions = self.interruptions.updated(store, now);
+            conditions::scan(store, &active, unreachable, &next.interruptions, now)
+        };
         let mut notifications = Vec::new();
         for (key, conditions::Problem { mut alert, grace_period, is_expected }) in problems {
             let excused = if is_expected { elapsed } else { Duration::ZERO };

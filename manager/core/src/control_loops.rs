@@ -3,6 +3,7 @@
 
 mod conflict;
 mod dependents;
+mod removals;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
@@ -20,6 +21,7 @@ use crate::store::{Change, Changes, Conflict, Event, Key, Object, Store, Volume}
 use crate::volume_operation::backup::{BackupScheduler, policy};
 use crate::{volume, volume_operation};
 use dependents::DependentIndex;
+pub use removals::Removals;
 
 /// Number of changed objects per pass after which further tasks are deferred. This bounds the Raft
 /// entry size and lets agents start before thousands of tasks are scheduled.

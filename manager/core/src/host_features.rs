@@ -5,7 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_proto::NetworkId;
-use shoal_proto::v1::{Finding, FindingSeverity, HostCheck, HostFeature, NetworkSpec, TaskSpec};
+use shoal_proto::v1::{
+    AlertCondition, Finding, FindingSeverity, HostCheck, HostFeature, NetworkSpec, TaskSpec,
+};
 
 use crate::store::{Node, Store};
 use crate::text::truncate;
@@ -89,6 +91,23 @@ fn in_use(store: &Store) -> BTreeSet<HostFeature> {
     used
 }
 
+/// Returns whether the cluster's status shows a finding as a note. That includes a problem of the
+/// agent until its alert is raised, which never happens if the loop that raises alerts is stalled.
+fn is_note(store: &Store, node: &Node, finding: &Finding) -> bool {
+    let condition = match finding.severity() {
+        FindingSeverity::Note => return true,
+        FindingSeverity::Unspecified => return false,
+        FindingSeverity::Warning => AlertCondition::HostWarning,
+        FindingSeverity::Error => AlertCondition::HostError,
+    };
+    if finding.check() != HostCheck::Agent {
+        return false;
+    }
+
+    let id = node.id.to_string();
+    !store.alerts().any(|alert| alert.condition == condition && alert.subject.id == id)
+}
+
 /// Summarizes the findings that raise no alert, for the cluster's status. Unused features are
 /// omitted, except for cgroup controllers, which also measure usage.
 #[must_use]
@@ -97,9 +116,7 @@ pub fn status_notes(store: &Store) -> Vec<String> {
     let mut groups: BTreeMap<String, Vec<&Node>> = BTreeMap::new();
     for node in store.nodes().filter(|node| node.is_connected()) {
         let (mut missing, mut texts) = (Vec::new(), BTreeSet::new());
-        for note in
-            node.status.findings().iter().filter(|one| one.severity() == FindingSeverity::Note)
-        {
+        for note in node.status.findings().iter().filter(|found| is_note(store, node, found)) {
             match note.feature() {
                 HostFeature::Unspecified => texts.extend([note.problem.clone()]),
                 feature if note.check() == HostCheck::Cgroups || used.contains(&feature) => {

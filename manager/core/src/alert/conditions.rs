@@ -92,9 +92,7 @@ pub(super) fn scan(
     }
     let routes = Reports::new(store);
     let mut scan = Scan { store, active, now, problems: BTreeMap::new() };
-    let nodes = store.nodes().filter(|node| !store.is_isolated_from(node.id));
-    nodes.for_each(|node| scan.node(node, unreachable));
-    scan.network_paths();
+    scan.nodes(unreachable);
     scan.edge_nodes();
     scan.floating_addresses();
     for service in store.services().filter(|service| !service.removing && !service.is_stopped()) {
@@ -105,9 +103,22 @@ pub(super) fn scan(
     store.volumes().for_each(|volume| scan.volume(volume));
     scan.cluster_backups();
     store.certificates().for_each(|certificate| scan.certificate(certificate));
-    let mut problems = std::mem::take(&mut scan.problems);
-    problems.retain(|(condition, _), _| scan.supports(*condition));
-    problems
+    scan.finish()
+}
+
+/// Returns the current problems of the nodes, and assumes that all other active alerts still apply.
+pub(super) fn scan_nodes(
+    store: &Store,
+    active: &BTreeMap<ProblemKey, &Arc<Alert>>,
+    unreachable: &BTreeSet<u64>,
+    now: SystemTime,
+) -> BTreeMap<ProblemKey, Problem> {
+    let mut scan = Scan { store, active, now, problems: BTreeMap::new() };
+    scan.nodes(unreachable);
+    for alert in active.values().filter(|alert| alert.subject.kind != "node") {
+        scan.add(Alert::clone(alert));
+    }
+    scan.finish()
 }
 
 /// Returns the alert of a manager that has no leader. It cannot be stored.
@@ -152,6 +163,12 @@ struct Scan<'a> {
 }
 
 impl Scan<'_> {
+    fn finish(mut self) -> BTreeMap<ProblemKey, Problem> {
+        let mut problems = std::mem::take(&mut self.problems);
+        problems.retain(|(condition, _), _| self.supports(*condition));
+        problems
+    }
+
     fn add(&mut self, alert: Alert) -> &mut Problem {
         let (key, grace_period) = (key(&alert), grace_period(self.store, alert.condition));
         self.problems.remove(&key);
@@ -200,6 +217,14 @@ impl Scan<'_> {
 
     fn is_recent(&self, time: Option<Timestamp>) -> bool {
         time.is_some_and(|time| abs_diff(self.now, system_time(&time)) < PAST_FAILURE_PERIOD)
+    }
+
+    fn nodes(&mut self, unreachable: &BTreeSet<u64>) {
+        let store = self.store;
+        for node in store.nodes().filter(|node| !store.is_isolated_from(node.id)) {
+            self.node(node, unreachable);
+        }
+        self.network_paths();
     }
 
     fn node(&mut self, node: &Node, unreachable: &BTreeSet<u64>) {

@@ -1,4 +1,5 @@
 mod backups;
+mod managers;
 mod mirrors;
 mod outages;
 mod planned_operations;

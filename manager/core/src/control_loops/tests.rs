@@ -4,6 +4,7 @@ mod colocation;
 mod conflicts;
 mod host_shutdown;
 mod properties;
+mod removals;
 mod returning_node;
 mod run_state;
 mod spread;

@@ -1,0 +1,76 @@
+//! Alerts about stalled, crashing and paused managers, which report these states as findings.
+
+use shoal_proto::v1::{Finding, HostCheck};
+
+use super::*;
+use crate::host_features::status_notes;
+
+fn report(fixture: &mut Fixture, finding: Option<Finding>) {
+    let mut node = node(1);
+    node.status.warnings.get_or_insert_default().findings.extend(finding);
+    fixture.cluster.put(node);
+}
+
+#[test]
+fn only_errors_of_the_agent_skip_the_grace_period() {
+    for (finding, at_once, later) in [
+        (HostCheck::Agent.error("crashes", "fix"), &["host_error"][..], "host_error"),
+        (HostCheck::Agent.warning("paused", "fix"), &[], "host_warning"),
+        (HostCheck::Firewall.error("blocks", "fix"), &[], "host_error"),
+    ] {
+        let mut fixture = Fixture::new();
+        report(&mut fixture, Some(finding));
+        assert_eq!(fixture.after(0), at_once);
+        assert_eq!(fixture.after(10), [later]);
+
+        report(&mut fixture, None);
+        assert_eq!(fixture.after(1), NONE);
+        assert_eq!(fixture.deliver(), [false, true]);
+    }
+}
+
+#[test]
+fn host_error_is_announced_once_its_notification_is_delivered() {
+    let mut fixture = Fixture::new();
+    let is_announced = |fixture: &Fixture| has_announced_error(&fixture.cluster.store, node(1).id);
+    report(&mut fixture, Some(HostCheck::Agent.error("crashes", "fix")));
+    assert!(!is_announced(&fixture));
+
+    fixture.after(0);
+    assert!(!is_announced(&fixture));
+
+    fixture.deliver();
+    assert!(is_announced(&fixture));
+}
+
+#[test]
+fn problem_of_the_agent_is_a_note_until_its_alert_is_raised() {
+    let mut fixture = Fixture::new();
+    report(&mut fixture, Some(HostCheck::Agent.warning("paused", "fix")));
+    fixture.after(0);
+    assert!(status_notes(&fixture.cluster.store)[0].contains("paused"));
+
+    fixture.after(10);
+    assert_eq!(status_notes(&fixture.cluster.store), NONE);
+}
+
+#[test]
+fn evaluation_of_nodes_neither_raises_nor_resolves_other_alerts() {
+    let mut fixture = Fixture::new();
+    let mut web = service(1, "web", 1);
+    web.update.set_state(UpdateState::Paused);
+    fixture.cluster.put(web.clone());
+    fixture.evaluator = Evaluator::for_nodes();
+    assert_eq!(fixture.after(1), NONE);
+
+    fixture.evaluator = Evaluator::default();
+    assert_eq!(fixture.after(1), ["deploy_failed"]);
+
+    web.update.set_state(UpdateState::Completed);
+    fixture.cluster.put(web);
+    fixture.evaluator = Evaluator::for_nodes();
+    assert_eq!(fixture.after(1), ["deploy_failed"]);
+
+    fixture.set_node(1, NodeState::Down);
+    assert!(fixture.after(1).contains(&"node_down".to_owned()));
+}
