@@ -3,6 +3,8 @@
 //! May depend on `host` and `config`.
 
 pub(crate) mod address;
+pub(crate) mod crashes;
+mod manager_findings;
 pub(crate) mod managers;
 pub(crate) mod membership;
 pub(crate) mod role;

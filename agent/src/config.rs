@@ -89,6 +89,11 @@ pub(crate) struct Arguments {
     #[arg(long)]
     force_new_cluster: bool,
 
+    /// While this manager is the leader, only complete removals, so that you can remove a stack or
+    /// service that stalls or crashes the managers. Containers keep running. Use on all managers
+    #[arg(long)]
+    pause_control_loops: bool,
+
     /// Use this root CA certificate for a new cluster (first start only)
     #[arg(long, value_name = "FILE", requires = "ca_key", conflicts_with_all = ["join", "restore"])]
     ca_cert: Option<PathBuf>,
@@ -237,6 +242,8 @@ struct ConfigFile {
     join: Vec<String>,
     token: Option<String>,
     election_timeout: Option<String>,
+    #[serde(default)]
+    pause_control_loops: bool,
     group: Option<String>,
     docker_socket: Option<PathBuf>,
     userns_remap: Option<String>,
@@ -307,6 +314,7 @@ pub(crate) struct Config {
     pub(crate) restore: Option<PathBuf>,
     pub(crate) unlock_key: Option<UnlockKey>,
     pub(crate) force_new_cluster: bool,
+    pub(crate) pause_control_loops: bool,
     /// Certificate and key files of an operator-supplied root CA.
     pub(crate) root_ca: Option<(PathBuf, PathBuf)>,
     pub(crate) election_timeout: Option<Duration>,
@@ -369,6 +377,7 @@ impl Arguments {
             restore: self.restore,
             unlock_key: self.unlock_key.map(|key| key.parse()).transpose()?,
             force_new_cluster: self.force_new_cluster,
+            pause_control_loops: self.pause_control_loops || file.pause_control_loops,
             root_ca: self.ca_cert.zip(self.ca_key),
             election_timeout: election_timeout(self.election_timeout, file.election_timeout)?,
             group: self.group.or(file.group),

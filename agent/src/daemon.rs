@@ -27,6 +27,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::api::{LockApi, RestoreApi, Router, UnlockAttempt, UserApi};
 use crate::cluster::address;
+use crate::cluster::crashes::CrashLog;
 use crate::cluster::managers::Managers;
 use crate::cluster::membership::{self, LoadOutcome, Membership, MembershipReconciler, NodeDir};
 use crate::cluster::role::{ManagerSetup, RoleHandle};
@@ -93,6 +94,8 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
         info: node_info(&config, &node, listen),
         address: advertised,
         election_timeout: config.election_timeout,
+        pause_control_loops: config.pause_control_loops,
+        crashes: CrashLog::new(&config.run_dir),
     };
     let role = RoleHandle::new(setup, managers.clone());
 

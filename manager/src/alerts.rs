@@ -48,10 +48,10 @@ struct Evaluation {
 }
 
 impl AlertLoop {
-    pub(crate) fn new(env: &Arc<dyn Environment>) -> Self {
+    pub(crate) fn new(env: &Arc<dyn Environment>, evaluator: Evaluator) -> Self {
         Self {
             env: Arc::clone(env),
-            last: Evaluation::default(),
+            last: Evaluation { evaluator, ..Evaluation::default() },
             proposed: None,
             pause: CHECK_INTERVAL,
             paused_until: env.uptime() + CHECK_INTERVAL,

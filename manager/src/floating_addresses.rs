@@ -81,6 +81,10 @@ impl Loop for AddressLoop {
         Step::new(changes, Some(now.uptime + CHECK_INTERVAL))
     }
 
+    fn is_trivial(&self) -> bool {
+        true
+    }
+
     fn observe(&mut self, commit: &Commit) -> bool {
         commit.events.iter().any(|event| matches!(event.key(), Key::Cluster(_)))
     }

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use parking_lot::Mutex;
+use shoal_core::alert::has_announced_error;
 use shoal_core::alert::outbox::Batch;
 use shoal_core::dispatch::liveness::Liveness;
 use shoal_core::floating_address::WebhookCall;
@@ -14,6 +15,7 @@ use shoal_core::raft_membership;
 use shoal_core::store::{Change, Notifier, Store};
 use shoal_core::volume_operation::backup::check;
 use shoal_core::volume_operation::backup::run::RunError;
+use shoal_proto::NodeId;
 use shoal_proto::v1::{
     BackupRun, BackupSource, CheckImageTagRequest, DnsChallenge, ImagePlatforms,
     InspectRemoteImageRequest, SavedState,
@@ -28,6 +30,7 @@ use crate::dispatcher::Dispatcher;
 use crate::git::GitHandle;
 use crate::loops::{self, Environment, NotifyError};
 use crate::raft::{Commit, MemberChange, Members, ProposeError, PublishedState, Raft};
+use crate::watchdog::Watchdog;
 use crate::{alerts, random};
 
 /// Retry delay after a failed bootstrap.
@@ -39,19 +42,68 @@ const RECOVERY_GRACE_PERIOD: Duration = Duration::from_secs(10);
 const RESTART_DELAY: Duration = Duration::from_millis(200);
 /// How long a stopping leader waits for the leadership transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a leader that has crashed repeatedly delays its loops for the alert about that.
+const CRASH_ALERT_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Selects the loops that a manager runs while it is the leader.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct LoopConfig {
+    /// Whether the leader only completes removals and raises alerts about nodes.
+    pub is_paused: bool,
+    /// The time until which the node reports that this manager has crashed repeatedly.
+    pub crash_alert_until: Option<Instant>,
+}
+
+impl LoopConfig {
+    /// Returns [`Self::crash_alert_until`], unless that time has passed.
+    #[must_use]
+    pub fn pending_crash_alert(&self) -> Option<Instant> {
+        self.crash_alert_until.filter(|until| Instant::now() < *until)
+    }
+}
+
+/// The parts of a manager that its leader tasks use.
+pub(crate) struct Leader {
+    pub(crate) node: NodeId,
+    pub(crate) raft: Raft,
+    pub(crate) dispatcher: Dispatcher,
+    pub(crate) credentials: Credentials,
+    pub(crate) git: Option<GitHandle>,
+    pub(crate) config: LoopConfig,
+    pub(crate) watchdog: Watchdog,
+}
+
+impl Leader {
+    fn environment(&self) -> Arc<dyn Environment> {
+        Arc::new(ManagerEnvironment {
+            raft: self.raft.clone(),
+            published: self.raft.published(),
+            dispatcher: self.dispatcher.clone(),
+            credentials: self.credentials.clone(),
+            git: self.git.clone(),
+            issuer: Issuer::new(self.raft.clone(), self.dispatcher.clone()),
+            watchdog: self.watchdog.clone(),
+        })
+    }
+
+    /// Raises and delivers the alert about this manager's crashes. This must precede the other
+    /// loops, because their first step may crash the manager again.
+    async fn announce_crashes(&self, env: &Arc<dyn Environment>) {
+        let mut tasks = JoinSet::from_iter(loops::node_alerts(env));
+        let announced = self.raft.store_until(|store| has_announced_error(store, self.node));
+        // After a timeout, the regular loops continue the delivery.
+        let _ = tokio::time::timeout(CRASH_ALERT_TIMEOUT, announced).await;
+        tasks.shutdown().await;
+    }
+}
 
 /// Runs the leader tasks each time this manager is elected. Returns when Raft stops.
-pub(crate) async fn run(
-    raft: Raft,
-    dispatcher: Dispatcher,
-    credentials: Credentials,
-    git: Option<GitHandle>,
-    mut bootstrap: Option<(Bootstrap, watch::Sender<bool>)>,
-) {
+pub(crate) async fn run(leader: Leader, mut bootstrap: Option<(Bootstrap, watch::Sender<bool>)>) {
+    let raft = &leader.raft;
     while raft.elected().await {
         tracing::info!(raft.term = raft.status().term, "leading");
         tokio::select! {
-            () = lead(&raft, &dispatcher, &credentials, git.clone(), &mut bootstrap) => {}
+            () = lead(&leader, &mut bootstrap) => {}
             () = raft.deposed() => {
                 tracing::info!("lost leadership");
                 continue;
@@ -64,19 +116,13 @@ pub(crate) async fn run(
 
 /// Runs all leader tasks. If one exits, leadership has probably been lost, so the others are
 /// canceled.
-async fn lead(
-    raft: &Raft,
-    dispatcher: &Dispatcher,
-    credentials: &Credentials,
-    git: Option<GitHandle>,
-    bootstrap: &mut Option<(Bootstrap, watch::Sender<bool>)>,
-) {
+async fn lead(leader: &Leader, bootstrap: &mut Option<(Bootstrap, watch::Sender<bool>)>) {
     let mut extra_grace = Duration::ZERO;
     if let Some((pending, bootstrapped)) = bootstrap {
         if pending.force_new_cluster {
             extra_grace = RECOVERY_GRACE_PERIOD;
         }
-        match pending.commit(raft).await {
+        match pending.commit(&leader.raft).await {
             Ok(()) => {
                 bootstrapped.send_replace(true);
                 *bootstrap = None;
@@ -87,16 +133,19 @@ async fn lead(
             }
         }
     }
-    let env: Arc<dyn Environment> = Arc::new(ManagerEnvironment {
-        raft: raft.clone(),
-        published: raft.published(),
-        dispatcher: dispatcher.clone(),
-        credentials: credentials.clone(),
-        git,
-        issuer: Issuer::new(raft.clone(), dispatcher.clone()),
-    });
+
+    // Creating the loops ends the sessions of earlier terms, so it must not wait for the alert.
+    let env = leader.environment();
+    let loops = match leader.config.is_paused {
+        true => loops::paused(&env, extra_grace),
+        false => loops::all(&env, extra_grace),
+    };
+    if leader.config.pending_crash_alert().is_some() {
+        leader.announce_crashes(&env).await;
+    }
+
     // Each loop has its own task, so that a long step delays no other loop.
-    let mut tasks = JoinSet::from_iter(loops::all(&env, extra_grace));
+    let mut tasks = JoinSet::from_iter(loops);
     tasks.join_next().await;
 }
 
@@ -129,6 +178,7 @@ struct ManagerEnvironment {
     credentials: Credentials,
     git: Option<GitHandle>,
     issuer: Issuer,
+    watchdog: Watchdog,
 }
 
 #[tonic::async_trait]
@@ -147,6 +197,10 @@ impl Environment for ManagerEnvironment {
 
     fn random(&self) -> u128 {
         random::bits()
+    }
+
+    async fn run_step(&self, name: &'static str, step: Box<dyn FnOnce() + Send>) {
+        self.watchdog.run(name, step).await;
     }
 
     fn raft(&self) -> &PublishedState {
@@ -222,3 +276,6 @@ impl Environment for ManagerEnvironment {
         self.issuer.obtain(attempt).await
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -36,10 +36,13 @@ mod state_backups;
 mod throttle;
 mod transaction;
 mod transport;
+mod watchdog;
 
 pub use api::NodeInfo;
 pub use api::error::not_found;
 pub use bootstrap::{Bootstrap, BootstrapNode};
 pub use gate::{Gate, TokenClient};
+pub use leader::LoopConfig;
 pub use leader_proxy::LeaderProxy;
 pub use manager::{Manager, ManagerConfig};
+pub use watchdog::STALL_TIMEOUT;

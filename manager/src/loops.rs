@@ -6,10 +6,11 @@
 
 mod backup_runs;
 mod control;
-mod driver;
+pub(crate) mod driver;
 mod jobs;
 mod liveness;
 mod recovery;
+mod removals;
 mod restores;
 mod rollouts;
 mod trace;
@@ -22,6 +23,7 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use shoal_core::alert::Evaluator;
 use shoal_core::alert::outbox::Batch;
 use shoal_core::clock_random::Context;
 use shoal_core::dispatch::liveness::Liveness;
@@ -67,7 +69,7 @@ pub fn all(env: &Arc<dyn Environment>, extra_grace: Duration) -> Vec<BoxFuture<'
         always("recovery", Box::new(recovery::RecoveryLoop)),
         start("rollouts", Box::new(rollouts::RolloutLoop::new(env)), Store::holds_tasks),
         always("membership", Box::new(membership::MembershipLoop::new(env))),
-        always("alerts", Box::new(alerts::AlertLoop::new(env))),
+        always("alerts", Box::new(alerts::AlertLoop::new(env, Evaluator::default()))),
         run("backup_checks", Box::new(backup_checks::CheckLoop::new(env))),
         run("notifications", Box::new(alerts::delivery::DeliveryLoop::new(env))),
         always("archive", Box::<alerts::archive::PruneLoop>::default()),
@@ -77,6 +79,28 @@ pub fn all(env: &Arc<dyn Environment>, extra_grace: Duration) -> Vec<BoxFuture<'
     ];
     loops.extend(env.git().map(|git| run("git", Box::new(SyncLoop::new(env, git)))));
     loops
+}
+
+/// Creates the loops of a leader that was started with its control loops paused. They complete
+/// removals and report the problems of nodes.
+pub(crate) fn paused(
+    env: &Arc<dyn Environment>,
+    extra_grace: Duration,
+) -> Vec<BoxFuture<'static, ()>> {
+    let removals = Box::new(removals::RemovalLoop::new(env, extra_grace));
+    let mut loops = node_alerts(env);
+    loops.push(Box::pin(driver::run("removals", removals, |_| false, Arc::clone(env))));
+    loops
+}
+
+/// Creates the loops that raise and deliver alerts about nodes. They read no service or stack.
+pub(crate) fn node_alerts(env: &Arc<dyn Environment>) -> Vec<BoxFuture<'static, ()>> {
+    let alerts = Box::new(alerts::AlertLoop::new(env, Evaluator::for_nodes()));
+    let delivery = Box::new(alerts::delivery::DeliveryLoop::new(env));
+    vec![
+        Box::pin(driver::run("alerts", alerts, |_| false, Arc::clone(env))),
+        Box::pin(driver::run("notifications", delivery, Store::is_paused, Arc::clone(env))),
+    ]
 }
 
 /// The reason why a notification was not delivered. It must not contain the notifier's URL.
@@ -93,6 +117,10 @@ pub trait Environment: Send + Sync {
     async fn sleep_until(&self, uptime: Duration);
     /// Returns 128 random bits.
     fn random(&self) -> u128;
+    /// Runs a step of the loop with this name, where it cannot block anything else.
+    async fn run_step(&self, _name: &'static str, step: Box<dyn FnOnce() + Send>) {
+        step();
+    }
 
     /// Returns the state of the local Raft member.
     fn raft(&self) -> &PublishedState;
@@ -141,6 +169,12 @@ pub(crate) trait Loop: Send {
     /// Decides what to change. `store` is that of the last observed commit. The driver then calls
     /// [`Self::committed`] or [`Self::rejected`], before it observes a commit or polls the jobs.
     fn step(&mut self, store: &Store, now: &mut Now<'_>) -> Step;
+
+    /// Returns whether a step reads nothing that a deploy can make expensive. Such a loop steps on
+    /// the async runtime, because it steps too often to change threads each time.
+    fn is_trivial(&self) -> bool {
+        false
+    }
 
     /// Returns whether a commit requires a step. It sees every commit, so it must be cheap.
     fn observe(&mut self, _commit: &Commit) -> bool {

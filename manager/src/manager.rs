@@ -27,12 +27,14 @@ use crate::gate::Gate;
 use crate::git::{GitHandle, GitRunner};
 use crate::join::{self, NodeCa};
 use crate::keys::UnlockKey;
+use crate::leader::{Leader, LoopConfig};
 use crate::leader_proxy::LeaderProxy;
 use crate::linearizable_read::not_leader;
 use crate::logs::LogBroker;
 use crate::peers::Peers;
 use crate::raft::{self, BootstrapMode, DataKey, Raft, RaftConfig, RaftError};
 use crate::transport::{self, RaftService, Sender};
+use crate::watchdog::{STALL_TIMEOUT, Watchdog};
 use crate::{alerts, leader};
 
 /// Configuration for a [`Manager`].
@@ -61,6 +63,8 @@ pub struct ManagerConfig {
     pub election_timeout: Option<Duration>,
     /// Fetches and deploys Git sources. Without it, the manager refuses them.
     pub git: Option<Arc<dyn GitRunner>>,
+    /// The loops to run as the leader.
+    pub loops: LoopConfig,
 }
 
 /// A running manager. Dropping it stops its loops; [`Self::shutdown`] also stops raft cleanly.
@@ -74,6 +78,7 @@ pub struct Manager {
     bootstrapped: watch::Receiver<bool>,
     leader: JoinHandle<()>,
     quorum: JoinHandle<()>,
+    watchdog: Watchdog,
 }
 
 impl Manager {
@@ -121,15 +126,19 @@ impl Manager {
         );
         let (sender, bootstrapped) = watch::channel(config.bootstrap.is_none());
         let bootstrap = config.bootstrap.map(|bootstrap| (bootstrap, sender));
-        let leader = shoal_spawn::task(leader::run(
-            raft.clone(),
-            dispatcher.clone(),
-            config.credentials,
+        let watchdog = Watchdog::new(STALL_TIMEOUT);
+        let leader = Leader {
+            node: config.node,
+            raft: raft.clone(),
+            dispatcher: dispatcher.clone(),
+            credentials: config.credentials,
             git,
-            bootstrap,
-        ));
+            config: config.loops,
+            watchdog: watchdog.clone(),
+        };
+        let leader = shoal_spawn::task(leader::run(leader, bootstrap));
         let quorum = shoal_spawn::task(alerts::quorum::watch(raft.clone()));
-        Ok(Self { raft, api, dispatcher, node_ca, peers, bootstrapped, leader, quorum })
+        Ok(Self { raft, api, dispatcher, node_ca, peers, bootstrapped, leader, quorum, watchdog })
     }
 
     /// Returns the control API service for user clients.
@@ -196,6 +205,12 @@ impl Manager {
     #[must_use]
     pub fn has_stuck_log(&self) -> bool {
         self.raft.status().is_stuck
+    }
+
+    /// Follows the names of the loops in which one step has run for [`STALL_TIMEOUT`] or longer.
+    #[must_use]
+    pub fn stalled_loops(&self) -> watch::Receiver<Vec<&'static str>> {
+        self.watchdog.subscribe()
     }
 
     /// Returns whether this manager is the leader of a bootstrapped cluster.

@@ -4,6 +4,7 @@ pub(crate) mod data_directory;
 pub(crate) mod host_shutdown;
 pub(crate) mod interrupted_starts;
 pub(crate) mod manager_faults;
+pub(crate) mod paused_loops;
 pub(crate) mod power_loss;
 pub(crate) mod saved_assignments;
 pub(crate) mod session_resumption;

@@ -3,14 +3,14 @@
 use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use shoal_core::store::Store;
 use shoal_manager::ca::{Credentials, NodeCertificate};
 use shoal_manager::keys::{self, UnlockKey};
 use shoal_manager::raft::{BootstrapMode, DataKey, Raft};
-use shoal_manager::{Gate, LeaderProxy, Manager, ManagerConfig, NodeInfo};
+use shoal_manager::{Gate, LeaderProxy, LoopConfig, Manager, ManagerConfig, NodeInfo};
 use shoal_proto::v1::Payload;
 use shoal_proto::{NodeId, PayloadId};
 use shoal_rpc::auth::PeerAuth;
@@ -19,6 +19,8 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tonic::service::Routes;
 
+use crate::cluster::crashes::CrashLog;
+use crate::cluster::manager_findings;
 use crate::cluster::managers::Managers;
 use crate::cluster::membership::{ManagerState, NodeDir};
 
@@ -35,6 +37,8 @@ pub(crate) struct ManagerSetup {
     /// Time without a leader before an election starts.
     pub(crate) election_timeout: Option<Duration>,
     pub(crate) git: Arc<dyn shoal_manager::git::GitRunner>,
+    pub(crate) pause_control_loops: bool,
+    pub(crate) crashes: CrashLog,
 }
 
 /// The node's current role.
@@ -59,6 +63,7 @@ pub(crate) struct RunningManager {
     pub(crate) gate: Gate,
     pub(crate) routes: PeerAuth<Routes>,
     upkeep: JoinHandle<()>,
+    findings: JoinHandle<()>,
 }
 
 impl RunningManager {
@@ -81,6 +86,7 @@ impl RunningManager {
 impl Drop for RunningManager {
     fn drop(&mut self) {
         self.upkeep.abort();
+        self.findings.abort();
     }
 }
 
@@ -249,6 +255,10 @@ impl RoleHandle {
         part: ManagerState,
     ) -> anyhow::Result<()> {
         let forced = part.bootstrap.as_ref().is_some_and(|founding| founding.force_new_cluster);
+        let loops = LoopConfig {
+            is_paused: self.setup.pause_control_loops,
+            crash_alert_until: self.setup.crashes.record_start().map(|left| Instant::now() + left),
+        };
         let manager = Manager::start(ManagerConfig {
             data_dir: self.setup.data_dir.clone(),
             node: self.setup.node,
@@ -262,8 +272,10 @@ impl RoleHandle {
             key: part.key.clone(),
             election_timeout: self.setup.election_timeout,
             git: Some(Arc::clone(&self.setup.git)),
+            loops,
         })
-        .await?;
+        .await
+        .inspect_err(|_| self.setup.crashes.record_stop())?;
         let manager = Arc::new(manager);
         let (key, unlock) = (part.key.clone(), part.unlock);
         let running = RunningManager {
@@ -279,6 +291,7 @@ impl RoleHandle {
                 unlock,
                 forced,
             )),
+            findings: shoal_spawn::task(manager_findings::report(loops, manager.stalled_loops())),
             manager,
         };
         self.current.send_replace(Role::Manager(OpaqueArc::new(running)));
@@ -291,6 +304,7 @@ impl RoleHandle {
         if let Some(running) = self.running() {
             self.managers.set_is_manager(false);
             self.set_worker();
+            self.setup.crashes.record_stop();
             running.manager.shutdown().await;
         }
     }

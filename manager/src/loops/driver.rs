@@ -1,5 +1,6 @@
 //! Runs one loop: wakes it, commits its changes and retries after a failure.
 
+use std::convert::Infallible;
 use std::future::{pending, poll_fn};
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,9 +9,10 @@ use shoal_core::clock_random::Context;
 use shoal_core::store::{Change, Store};
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
-use tracing::Instrument;
+use tokio::sync::oneshot;
+use tracing::{Instrument, Span};
 
-use super::{Environment, Loop, Now, trace};
+use super::{Environment, Loop, Now, Step, trace};
 use crate::raft::{Commit, Leadership, ProposeError};
 
 /// Retry delay after a storage error, and the maximum for other failures.
@@ -24,12 +26,13 @@ const TRANSFER_RETRY_DELAY: Duration = Duration::from_millis(200);
 struct Deposed;
 
 /// Decides whether a loop must not step.
-pub(super) type PauseRule = fn(&Store) -> bool;
+pub(crate) type PauseRule = fn(&Store) -> bool;
 
-struct Driver<'a> {
+struct Driver {
+    name: &'static str,
     is_paused: PauseRule,
     body: Box<dyn Loop>,
-    env: &'a dyn Environment,
+    env: Arc<dyn Environment>,
     /// The store of the last commit that `body` has observed.
     store: Store,
     commits: Receiver<Box<Commit>>,
@@ -38,39 +41,71 @@ struct Driver<'a> {
 }
 
 /// Runs `body` until leadership is lost.
-pub(super) async fn run(
+pub(crate) async fn run(
     name: &'static str,
-    mut body: Box<dyn Loop>,
+    body: Box<dyn Loop>,
     is_paused: PauseRule,
     env: Arc<dyn Environment>,
 ) {
     let (store, commits) = env.raft().subscribe();
-    body.resync(&store);
-    let mut driver = Driver { is_paused, body, env: &*env, store, commits, failures: 0 };
-    while let Ok(wake_at) = driver.step().instrument(tracing::debug_span!("step", %name)).await {
-        if driver.wait(wake_at).await.is_err() {
-            return;
-        }
-    }
+    let driver = Driver { name, is_paused, body, env, store, commits, failures: 0 };
+    let Err(Deposed) = driver.run().await;
 }
 
-impl Driver<'_> {
-    /// Runs a step and commits its changes. Returns the uptime at which to step again.
-    async fn step(&mut self) -> Result<Option<Duration>, Deposed> {
-        if (self.is_paused)(&self.store) {
-            return Ok(None);
+impl Driver {
+    async fn run(self) -> Result<Infallible, Deposed> {
+        let (mut driver, ()) = self.offload(|driver| driver.body.resync(&driver.store)).await?;
+        loop {
+            let span = tracing::debug_span!("step", name = %driver.name);
+            let (stepped, wake_at) = driver.step().instrument(span).await?;
+            driver = stepped;
+            driver.wait(wake_at).await?;
         }
-        let env = self.env;
-        let step = {
-            let context = Context { now: env.now(), random: &mut || env.random() };
-            self.body.step(&self.store, &mut Now { context, uptime: env.uptime() })
+    }
+
+    /// Runs `work` through [`Environment::run_step`], unless the loop is trivial.
+    async fn offload<T: Send + 'static>(
+        mut self,
+        work: fn(&mut Self) -> T,
+    ) -> Result<(Self, T), Deposed> {
+        if self.body.is_trivial() {
+            let result = work(&mut self);
+            return Ok((self, result));
+        }
+
+        let (sender, receiver) = oneshot::channel();
+        let (env, name) = (Arc::clone(&self.env), self.name);
+        let span = Span::current();
+        let step = move || {
+            let result = span.in_scope(|| work(&mut self));
+            // The receiver is gone if leadership was lost in the meantime.
+            let _ = sender.send((self, result));
         };
-        if step.changes.is_empty() {
-            self.failures = 0;
-            self.body.committed(None);
-            return Ok(step.wake_at);
+        env.run_step(name, Box::new(step)).await;
+        receiver.await.map_err(|_| Deposed)
+    }
+
+    fn decide(&mut self) -> Step {
+        let env = &*self.env;
+        let context = Context { now: env.now(), random: &mut || env.random() };
+        self.body.step(&self.store, &mut Now { context, uptime: env.uptime() })
+    }
+
+    /// Runs a step and commits its changes. Returns the uptime at which to step again.
+    async fn step(self) -> Result<(Self, Option<Duration>), Deposed> {
+        if (self.is_paused)(&self.store) {
+            return Ok((self, None));
         }
-        Ok(self.commit(step.changes).await?.or(step.wake_at))
+
+        let (mut driver, step) = self.offload(Self::decide).await?;
+        if step.changes.is_empty() {
+            driver.failures = 0;
+            driver.body.committed(None);
+            return Ok((driver, step.wake_at));
+        }
+
+        let retry_at = driver.commit(step.changes).await?;
+        Ok((driver, retry_at.or(step.wake_at)))
     }
 
     /// Proposes `changes`. Returns the uptime at which to retry if any of them did not commit.
@@ -111,7 +146,7 @@ impl Driver<'_> {
 
     /// Observes commits until the next step is due. That step covers all commits so far.
     async fn wait(&mut self, wake_at: Option<Duration>) -> Result<(), Deposed> {
-        let env = self.env;
+        let env = Arc::clone(&self.env);
         let mut timer = match wake_at {
             Some(uptime) => env.sleep_until(uptime),
             None => Box::pin(pending()),

@@ -46,7 +46,7 @@ impl LivenessLoop {
 }
 
 /// Returns the nodes from which heartbeats are expected.
-fn awaited_nodes(store: &Store) -> impl Iterator<Item = NodeId> {
+pub(super) fn awaited_nodes(store: &Store) -> impl Iterator<Item = NodeId> {
     store.nodes().filter(|node| node.status.state() != NodeState::Down).map(|node| node.id)
 }
 
@@ -89,6 +89,10 @@ impl Loop for LivenessLoop {
             node::record_changes(old, node::marked_ready(old, context.now), context, &mut changes);
         }
         Step::new(changes, Some(now.uptime + CHECK_INTERVAL))
+    }
+
+    fn is_trivial(&self) -> bool {
+        true
     }
 
     fn rejected(&mut self, _: &Store, _: Vec<Change>, error: &ProposeError) -> Vec<Change> {

@@ -117,6 +117,7 @@ impl Cluster {
             key: key.clone(),
             election_timeout: None,
             git: None,
+            loops: shoal_manager::LoopConfig::default(),
         });
         let manager = manager.await.unwrap();
         assert!(manager.wait_bootstrapped().await);

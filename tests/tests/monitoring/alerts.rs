@@ -53,6 +53,31 @@ fn killed_node_sends_one_alert_and_one_recovery_across_a_leader_change() {
 }
 
 #[test]
+fn repeated_manager_crashes_send_an_alert() {
+    let _turn = serial_guard();
+    if skip() {
+        return;
+    }
+    let mut agent = Agent::start();
+    let hook = HttpReceiver::default();
+    hook.listen(&agent.host, 9000);
+    agent.must(&["notify", "add", "ops", HOOK]);
+
+    for signal in ["-9", "-TERM", "-9"] {
+        agent.kill(signal);
+        agent.restart();
+    }
+    assert!(!agent.log().contains("crashed repeatedly"), "a planned restart is no crash");
+
+    agent.kill("-9");
+    agent.restart();
+    expect_status(&agent, "reports: the manager has crashed repeatedly");
+    let is_delivered = |requests: &Vec<String>| requests.concat().contains("crashed repeatedly");
+    let bodies = || hook.requests("/hook").into_iter().map(|request| request.body).collect();
+    until("the alert is delivered", bodies, is_delivered);
+}
+
+#[test]
 fn failing_services_are_reported_in_each_format() {
     let _turn = serial_guard();
     if skip() {

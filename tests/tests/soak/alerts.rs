@@ -3,7 +3,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use shoal_proto::v1::AlertCondition::{self, CrashLoop, DeployFailed, SyncFailed};
+use shoal_proto::v1::AlertCondition::{self, CrashLoop, DeployFailed, HostError, SyncFailed};
 use shoal_proto::v1::alerts_client::AlertsClient;
 use shoal_proto::v1::{Alert, ListAlertsRequest};
 use shoal_tests::api_client::call;
@@ -75,6 +75,8 @@ pub(super) fn wait_until_resolved(lab: &Lab, model: &Model) {
         SyncFailed => !model.has_failed_commit,
         // Three faults can hit one replica, which must then stay up for twice its previous run.
         CrashLoop => false,
+        // Three faults can also kill one manager, whose alert then lasts for ten minutes.
+        HostError => !alert.summary.ends_with("reports: the manager has crashed repeatedly"),
         _ => true,
     };
     until("the alerts are resolved", || summaries(lab, is_outdated), Vec::is_empty);
