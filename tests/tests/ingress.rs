@@ -16,6 +16,7 @@ mod isolation;
 pub(crate) mod load_balancer;
 mod routing;
 mod site_options;
+mod source_address;
 
 use std::process::Command;
 

@@ -619,8 +619,8 @@ impl Engine {
         let foreign =
             |device: &u32| devices.get(device).is_none_or(|name| !self.shared.names.is_own(name));
         let routes = link::routes(&netlink).await?.into_iter();
-        let routes = routes.filter(|(net, _)| *net != IpNet::V4(NODE_SUBNET));
-        Ok(routes.filter(|(_, device)| foreign(device)).map(|(net, _)| net).collect())
+        let routes = routes.filter(|route| route.destination != IpNet::V4(NODE_SUBNET));
+        Ok(routes.filter(|route| foreign(&route.device)).map(|route| route.destination).collect())
     }
 
     /// Returns whether this node replicates a volume, which needs the overlay even after the engine

@@ -5,8 +5,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::{AsRawFd, OwnedFd};
 
 use ipnet::{IpNet, Ipv6Net};
+use nix::libc::EINVAL;
 use rtnetlink::packet_route::link::{InfoData, InfoKind, InfoVeth};
-use rtnetlink::packet_route::route::{RouteMessage, RouteScope};
+use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteScope};
 use rtnetlink::{Handle, LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBuilder};
 
 use crate::endpoint::antispoof::Antispoof;
@@ -51,6 +52,14 @@ pub(crate) struct Interface {
     pub(crate) is_router: bool,
 }
 
+impl Interface {
+    /// Returns the address from which the host connects to `address`: the gateway, as with Docker.
+    /// The host opens no connections over a DNS veth.
+    fn host_source(&self, address: IpAddr) -> Option<IpAddr> {
+        self.network.gateway_for(address).filter(|_| self.network.id != DNS_NETWORK)
+    }
+}
+
 /// Creates a veth pair with one end in the container, and its anti-spoofing filters.
 pub(crate) async fn add_veth(
     handle: &Handle,
@@ -90,10 +99,12 @@ pub(crate) async fn activate(handle: &Handle, interface: &Interface) -> Result<(
     let ipv6 = interface.ipv6.map(|ipv6| ipv6.addr());
     let up = handle.link().set(LinkUnspec::new_with_index(device).up().build()).execute();
     up.await.map_err(NetworkError::netlink(format!("bring {} up", interface.outer)))?;
-    add_host_route(handle, device, interface.address.into()).await?;
+    let route_to =
+        |address| add_host_route(handle, device, address, interface.host_source(address));
+    route_to(interface.address.into()).await?;
     let Some(ipv6) = ipv6 else { return Ok(()) };
     enable_ipv6(handle, device, &interface.outer).await?;
-    add_host_route(handle, device, ipv6.into()).await
+    route_to(ipv6.into()).await
 }
 
 /// Makes the host end the container's IPv6 router.
@@ -106,14 +117,28 @@ pub(crate) async fn enable_ipv6(
     add_address(handle, device, IpNet::V6(Ipv6Net::new_assert(ROUTER, 64))).await
 }
 
-/// Adds the host route to a container address.
+/// Adds or replaces the host route to a container address.
+///
+/// The host's connections come from `source`. Without it, the kernel selects the address of another
+/// interface, because a veth has none. That is often a public address, which applications do not
+/// trust as a proxy.
 pub(crate) async fn add_host_route(
     handle: &Handle,
     device: u32,
     address: IpAddr,
+    source: Option<IpAddr>,
 ) -> Result<(), NetworkError> {
-    let what = format!("add a route to {address}");
-    add_route(handle, host_route(device, address)).await.map_err(NetworkError::netlink(what))
+    let mut route = host_route(device, address);
+    route.attributes.extend(source.map(|source| RouteAttribute::PrefSource(source.into())));
+
+    let added = match add_route(handle, route).await {
+        // The gateway address was removed externally. The repair restores it, and then the source.
+        Err(error) if source.is_some() && link::errno(&error) == Some(EINVAL) => {
+            add_route(handle, host_route(device, address)).await
+        }
+        added => added,
+    };
+    added.map_err(NetworkError::netlink(format!("add a route to {address}")))
 }
 
 /// Removes the host route to an address if it uses `device`.

@@ -1,7 +1,7 @@
 //! Repairs external changes to the engine's rules and routes. Firewall restarts flush all rules,
 //! and network managers delete routes that they did not create.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::IpAddr;
 use std::sync::atomic::Ordering;
@@ -14,8 +14,9 @@ use tokio::time::Instant;
 use super::{Applied, Engine, Shared};
 use crate::endpoint::{interface_state, veth};
 use crate::error::NetworkError;
-use crate::kernel::link;
+use crate::kernel::link::{self, Route};
 use crate::model::desired::{Desired, Network};
+use crate::model::switch_port::Ports;
 
 /// Ratio of the pause after a route check to the check's duration. Limits the cost on hosts with
 /// many routes.
@@ -104,7 +105,9 @@ impl Engine {
         }
         // Determine the routes before listing the existing ones, so that an attach that finishes in
         // between does not look like a removal.
-        let (routes, is_complete) = self.container_routes(&desired);
+        let switch = self.shared.switch_state.lock().await;
+        let (routes, is_complete) = self.container_routes(&desired, &switch.get().ports);
+        drop(switch);
         let repaired = self.repair_container_routes(&desired, &routes).await;
         applied.are_routes_verified = is_complete && repaired.is_ok();
         if matches!(repaired, Ok(true)) {
@@ -115,7 +118,7 @@ impl Engine {
 
     /// Returns the routes that containers should have, and whether that covers all containers. A
     /// container that is being attached is left out, because its interfaces are not ready.
-    fn container_routes(&self, desired: &Desired) -> (Vec<(IpAddr, u32)>, bool) {
+    fn container_routes(&self, desired: &Desired, ports: &Ports) -> (Vec<Route>, bool) {
         let (mut routes, mut is_complete) = (Vec::new(), true);
         for container in &desired.containers {
             // The lock keeps an attach from recording new interfaces before they are looked up.
@@ -131,7 +134,12 @@ impl Engine {
                 let interface = interfaces.iter().find(|one| one.network == attachment.network);
                 let Some(interface) = interface else { continue };
                 let Ok(device) = link::index(&interface.outer) else { continue };
-                routes.extend(interface.addresses.iter().map(|address| (*address, device)));
+                let port = ports.get(&interface.outer);
+                routes.extend(interface.addresses.iter().map(|address| Route {
+                    destination: IpNet::from(*address),
+                    device,
+                    source: port.and_then(|port| port.host_source(*address)),
+                }));
             }
         }
         (routes, is_complete)
@@ -141,20 +149,21 @@ impl Engine {
     async fn repair_container_routes(
         &self,
         desired: &Desired,
-        routes: &[(IpAddr, u32)],
+        routes: &[Route],
     ) -> Result<bool, NetworkError> {
         let mut repaired = self.ensure_gateways(&desired.networks).await?;
         let Shared { netlink, names, .. } = &*self.shared;
-        let existing: BTreeSet<(IpNet, u32)> = link::routes(netlink).await?.into_iter().collect();
+        let existing = sources(&link::routes(netlink).await?);
         let anchor = link::index(&names.anchor())?;
         let gateways = desired.networks.iter().flat_map(Network::gateways);
-        for gateway in gateways.filter(|one| !existing.contains(&(one.trunc(), anchor))) {
+        for gateway in gateways.filter(|one| !existing.contains_key(&(one.trunc(), anchor))) {
             link::add_subnet(netlink, anchor, gateway).await?;
             repaired = true;
         }
         let missing = missing(routes, &existing);
         let devices = if missing.is_empty() { Vec::new() } else { link::devices(netlink).await? };
-        for (address, device) in missing {
+        for Route { destination, device, source } in missing {
+            let address = destination.addr();
             // Setting `disable_ipv6` deletes the interface's address along with its routes.
             if address.is_ipv6()
                 && let Some((_, name)) = devices.iter().find(|(index, _)| *index == device)
@@ -162,7 +171,7 @@ impl Engine {
             {
                 tracing::debug!(%error, "cannot enable IPv6; the interface may be gone");
             }
-            match veth::add_host_route(netlink, device, address).await {
+            match veth::add_host_route(netlink, device, address, source).await {
                 Ok(()) => repaired = true,
                 // The container is being detached. If the interface comes up again instead, that
                 // event causes another check.
@@ -181,28 +190,59 @@ fn report(check: HostCheck, what: &str, error: Option<NetworkError>) {
     shoal_findings::set(what, finding);
 }
 
-/// Returns the routes whose address is not routed to any of its interfaces. An address can be
-/// reassigned while the old interface is still being deleted, and its route must not be moved back.
+/// The preferred sources of routes, by destination and interface index.
+type Sources = BTreeMap<(IpNet, u32), Option<IpAddr>>;
+
+fn sources(routes: &[Route]) -> Sources {
+    routes.iter().map(|route| ((route.destination, route.device), route.source)).collect()
+}
+
+/// Returns the routes to add or replace.
 ///
-/// Each route is a (destination, interface index) pair.
-fn missing(routes: &[(IpAddr, u32)], existing: &BTreeSet<(IpNet, u32)>) -> Vec<(IpAddr, u32)> {
-    let exists =
-        |(address, device): &&(IpAddr, u32)| existing.contains(&(IpNet::from(*address), *device));
-    let routed: BTreeSet<IpAddr> =
-        routes.iter().filter(exists).map(|(address, _)| *address).collect();
-    routes.iter().filter(|(address, _)| !routed.contains(address)).copied().collect()
+/// An address can be reassigned while the old interface is still being deleted, and its route must
+/// not be moved back. A route is therefore added only if no interface with its address has it.
+///
+/// When a gateway address is removed, the kernel deletes the IPv4 routes that have it as their
+/// source. It keeps the IPv6 routes and clears their source, so those are replaced.
+fn missing(routes: &[Route], existing: &Sources) -> Vec<Route> {
+    let current_source = |route: &Route| existing.get(&(route.destination, route.device)).copied();
+    let routed = routes.iter().filter(|route| current_source(route).is_some());
+    let routed: BTreeSet<IpNet> = routed.map(|route| route.destination).collect();
+
+    let needs_repair = |route: &Route| match current_source(route) {
+        Some(source) => route.source.is_some() && route.source != source,
+        None => !routed.contains(&route.destination),
+    };
+    routes.iter().copied().filter(needs_repair).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn route(host: u8, device: u32, source: Option<u8>) -> Route {
+        let address = |host| IpAddr::from([10, 0, 0, host]);
+        Route { destination: address(host).into(), device, source: source.map(address) }
+    }
+
     #[test]
     fn keeps_route_of_reassigned_address() {
-        let [one, other] = [[10, 0, 0, 2], [10, 0, 0, 3]].map(IpAddr::from);
         let (gone, next, last) = (7, 8, 9);
-        let routes = [(one, gone), (one, next), (other, last)];
-        let existing = BTreeSet::from([(IpNet::from(one), next)]);
-        assert_eq!(missing(&routes, &existing), [(other, last)]);
+        let routes = [route(2, gone, None), route(2, next, None), route(3, last, None)];
+        assert_eq!(missing(&routes, &sources(&[routes[1]])), [routes[2]]);
+    }
+
+    #[test]
+    fn corrects_source_only_of_routes_that_need_one() {
+        for (wanted, current, is_replaced) in [
+            (Some(1), Some(1), false),
+            (Some(1), None, true),
+            (Some(1), Some(9), true),
+            (None, None, false),
+            (None, Some(1), false),
+        ] {
+            let replaced = missing(&[route(2, 7, wanted)], &sources(&[route(2, 7, current)]));
+            assert_eq!(!replaced.is_empty(), is_replaced, "{wanted:?} {current:?}");
+        }
     }
 }

@@ -51,6 +51,7 @@ impl Engine {
             address: interface.address,
             mac: interface.mac,
             is_displaced: false,
+            has_gateway_source: true,
             is_router: interface.is_router,
             claimed: BTreeSet::new(),
             floating: BTreeSet::new(),
@@ -167,7 +168,7 @@ impl Engine {
         // This also restores routes that were removed externally.
         let routed: Vec<IpAddr> = port.floating.iter().filter(is_routed).copied().collect();
         for address in routed {
-            veth::add_host_route(netlink, port.device, address).await?;
+            veth::add_host_route(netlink, port.device, address, port.host_source(address)).await?;
         }
         *installed = port;
         Ok(())

@@ -349,9 +349,18 @@ pub(crate) async fn bridges(handle: &Handle) -> Result<BTreeSet<String>, Network
     Ok(found)
 }
 
-/// Returns the destination and interface index of each route in the main table, excluding default
-/// and IPv6 link-local routes.
-pub(crate) async fn routes(handle: &Handle) -> Result<Vec<(IpNet, u32)>, NetworkError> {
+/// A route in the main table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Route {
+    pub(crate) destination: IpNet,
+    /// Index of the output interface.
+    pub(crate) device: u32,
+    /// Preferred source address of the host's own packets.
+    pub(crate) source: Option<IpAddr>,
+}
+
+/// Returns the routes in the main table, excluding default and IPv6 link-local routes.
+pub(crate) async fn routes(handle: &Handle) -> Result<Vec<Route>, NetworkError> {
     let mut found = Vec::new();
     let v4 = RouteMessageBuilder::<Ipv4Addr>::new().build();
     let v6 = RouteMessageBuilder::<Ipv6Addr>::new().build();
@@ -361,24 +370,21 @@ pub(crate) async fn routes(handle: &Handle) -> Result<Vec<(IpNet, u32)>, Network
             let next = list.try_next().await;
             let Some(message) = next.map_err(NetworkError::netlink("list routes"))? else { break };
             if message.header.table == RouteHeader::RT_TABLE_MAIN {
-                found.extend(destination(&message));
+                found.extend(parse_route(&message));
             }
         }
     }
     Ok(found)
 }
 
-fn destination(route: &RouteMessage) -> Option<(IpNet, u32)> {
+fn parse_route(route: &RouteMessage) -> Option<Route> {
     let mut destination = None;
+    let mut source = None;
     let mut device = 0;
     for attribute in &route.attributes {
         match attribute {
-            RouteAttribute::Destination(RouteAddress::Inet(address)) => {
-                destination = Some(IpAddr::V4(*address));
-            }
-            RouteAttribute::Destination(RouteAddress::Inet6(address)) => {
-                destination = Some(IpAddr::V6(*address));
-            }
+            RouteAttribute::Destination(address) => destination = ip_address(address),
+            RouteAttribute::PrefSource(address) => source = ip_address(address),
             RouteAttribute::Oif(index) => device = *index,
             _ => {}
         }
@@ -386,5 +392,13 @@ fn destination(route: &RouteMessage) -> Option<(IpNet, u32)> {
     let length = route.header.destination_prefix_length;
     let net = IpNet::new(destination?, length).ok().filter(|_| length > 0)?;
     let is_link_local = matches!(net, IpNet::V6(v6) if v6.addr().is_unicast_link_local());
-    (!is_link_local).then_some((net, device))
+    (!is_link_local).then_some(Route { destination: net, device, source })
+}
+
+fn ip_address(address: &RouteAddress) -> Option<IpAddr> {
+    match address {
+        RouteAddress::Inet(address) => Some(IpAddr::V4(*address)),
+        RouteAddress::Inet6(address) => Some(IpAddr::V6(*address)),
+        _ => None,
+    }
 }

@@ -149,6 +149,12 @@ impl Network {
         self.lan.is_none().then_some(both).into_iter().flatten().flatten()
     }
 
+    /// Returns the node's address on this network in the family of `address`.
+    pub(crate) fn gateway_for(&self, address: IpAddr) -> Option<IpAddr> {
+        let mut gateways = self.gateways().map(|gateway| gateway.addr());
+        gateways.find(|gateway| gateway.is_ipv4() == address.is_ipv4())
+    }
+
     /// Returns the IPv4 address paired with an IPv6 address.
     pub(crate) fn ipv4_for(&self, ipv6: Ipv6Addr) -> Option<Ipv4Addr> {
         self.pairs.to_ipv4(self.subnet, self.subnet6?, ipv6)

@@ -26,6 +26,10 @@ pub(crate) struct Port {
     /// Whether the address has been given to a newer port while this container is still running.
     #[serde(default)]
     pub(crate) is_displaced: bool,
+    /// Whether the host connects to this port from the network's gateway. A port that release 0.2
+    /// connected keeps the source that the kernel selects, because its container may trust it.
+    #[serde(default)]
+    pub(crate) has_gateway_source: bool,
     /// See [`InterfaceSettings::is_router`](crate::InterfaceSettings::is_router). The sets below are
     /// empty for other ports.
     pub(crate) is_router: bool,
@@ -41,6 +45,11 @@ impl Port {
     /// Returns whether the port's anti-spoofing filters make a reverse path check redundant.
     pub(crate) fn has_verified_source(&self) -> bool {
         !self.is_router && !self.is_displaced
+    }
+
+    /// Returns the preferred source of the host's route to one of the port's addresses.
+    pub(crate) fn host_source(&self, address: IpAddr) -> Option<IpAddr> {
+        self.network.gateway_for(address).filter(|_| self.has_gateway_source)
     }
 }
 

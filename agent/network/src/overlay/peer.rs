@@ -306,7 +306,7 @@ pub(super) async fn routes(
 ) -> Result<OrdMap<IpAddr, NextHop>, NetworkError> {
     let all = link::routes(netlink).await?;
     let is_host = |net: &IpNet| net.prefix_len() == net.max_prefix_len();
-    let own = all.into_iter().filter(|(net, device)| *device == index && is_host(net));
+    let own = all.into_iter().filter(|route| route.device == index && is_host(&route.destination));
     let unknown = NextHop { node: Ipv4Addr::UNSPECIFIED, mtu: None, source: None };
-    Ok(own.map(|(net, _)| (net.addr(), unknown)).collect())
+    Ok(own.map(|route| (route.destination.addr(), unknown)).collect())
 }

@@ -10,6 +10,7 @@ mod conntrack_exhaustion;
 mod dns_flood;
 mod fixture;
 mod host_protection;
+mod host_source;
 mod icmp6;
 mod lan;
 mod load_balancing;
@@ -50,6 +51,8 @@ const TESTS: &[(&str, fn())] = named![
     traffic_policy::icc_and_masquerading_can_be_disabled,
     other_programs::network_shares_the_subnet_of_an_idle_docker_bridge,
     attach::attach_waits_for_network_rules,
+    host_source::host_connects_from_the_gateway,
+    host_source::container_of_release_0_2_keeps_its_source_until_replaced,
     spoofed_frames::drops_forged_checksum_offload_in_forwarded_ipv6,
     reverse_path::only_routers_are_checked_on_every_packet,
     reverse_path::previous_owner_cannot_use_its_address,
