@@ -24,6 +24,8 @@ fi
     micromamba create -q -y -p "$PWD/target/test-images/oauth2-proxy" --override-channels -c conda-forge oauth2-proxy=7
 [ -e target/test-images/gitea/bin/gitea ] ||
     micromamba create -q -y -p "$PWD/target/test-images/gitea" --override-channels -c conda-forge gitea=1.25
+[ -e target/test-images/ntfy/bin/ntfy ] ||
+    micromamba create -q -y -p "$PWD/target/test-images/ntfy" --override-channels -c conda-forge ntfy=2
 install -Dm644 -t target/test-images/oidc-provider tests/tests/acceptance/single_sign_on/{.npmrc,package*.json}
 npm_install target/test-images/oidc-provider
 examples/images/pack.sh target/test-images etcd router

@@ -33,6 +33,7 @@ mod load_balancer;
 mod migration;
 mod mirror;
 mod move_faults;
+mod ntfy;
 mod other_platforms;
 mod outage_alerts;
 mod path_alert;

@@ -8,6 +8,9 @@ use shoal_proto::v1::{AlertSeverity, DeployNotice, ImageNotice, Notification};
 
 /// Maximum bytes of alert text. Discord, the strictest receiver, accepts 2,000 characters.
 pub(super) const MAX_CHAT_LEN: usize = 1600;
+/// Names that notify a whole channel after an `@` in Mattermost, Rocket.Chat or Discord.
+const GROUP_MENTIONS: [&str; 4] = ["all", "channel", "everyone", "here"];
+const ZERO_WIDTH_SPACE: char = '\u{200b}';
 
 fn firing(batch: &Batch) -> impl Iterator<Item = &Notification> {
     batch.notifications.iter().filter(|one| one.alert.is_some() && one.resolved_at.is_none())
@@ -94,12 +97,23 @@ fn entry(notification: &Notification) -> String {
 
 /// Returns as many notifications as fit into `max_len` bytes of plain text, and the link.
 pub(super) fn text(sender: &Sender, batch: &Batch, max_len: usize) -> String {
+    escaped_text(sender, batch, max_len, str::to_owned)
+}
+
+/// Like [`text`], but `max_len` applies to the output of `escape`.
+fn escaped_text(
+    sender: &Sender,
+    batch: &Batch,
+    max_len: usize,
+    escape: fn(&str) -> String,
+) -> String {
     let (mut text, mut omitted) = (String::new(), batch.omitted);
-    let link = link(sender, batch).map(|link| format!("\n{link}")).unwrap_or_default();
+    let link = link(sender, batch).map(|link| format!("\n{}", escape(&link))).unwrap_or_default();
     // Deploys come last, so that they never displace an alert.
     let (alerts, deploys): (Vec<_>, Vec<_>) =
         batch.notifications.iter().partition(|one| one.alert.is_some());
     for entry in alerts.into_iter().chain(deploys).map(entry) {
+        let entry = escape(&entry);
         match text.len() + entry.len() + link.len() <= max_len {
             true => text.push_str(&entry),
             false => omitted += 1,
@@ -112,14 +126,32 @@ pub(super) fn text(sender: &Sender, batch: &Batch, max_len: usize) -> String {
     }
 }
 
-/// Returns the body for a Slack incoming webhook. Summaries quote untrusted text, so the
-/// characters that start links and mentions are escaped.
+/// Returns the body for an incoming webhook of Slack, or of a service that accepts its format.
 pub(super) fn slack(sender: &Sender, batch: &Batch) -> Value {
-    let text = text(sender, batch, MAX_CHAT_LEN)
-        .replace('&', "&amp;")
-        .replace('<', "&lt;")
-        .replace('>', "&gt;");
+    let text = escaped_text(sender, batch, MAX_CHAT_LEN, escape_for_chat);
     json!({ "text": format!("*{}*\n{text}", title(sender, batch)) })
+}
+
+/// Escapes Slack's links and mentions, and the group mentions of compatible services. Summaries
+/// quote untrusted text.
+fn escape_for_chat(text: &str) -> String {
+    let mut escaped = String::new();
+    for (index, character) in text.char_indices() {
+        match character {
+            '&' => escaped.push_str("&amp;"),
+            '<' => escaped.push_str("&lt;"),
+            '>' => escaped.push_str("&gt;"),
+            '@' if starts_with_group(&text[index + 1..]) => escaped.extend(['@', ZERO_WIDTH_SPACE]),
+            _ => escaped.push(character),
+        }
+    }
+    escaped
+}
+
+fn starts_with_group(text: &str) -> bool {
+    let is_prefix =
+        |name: &str| text.get(..name.len()).is_some_and(|start| start.eq_ignore_ascii_case(name));
+    GROUP_MENTIONS.into_iter().any(is_prefix)
 }
 
 /// Returns the priority of an ntfy message and the tag that selects its icon.
@@ -198,5 +230,25 @@ mod tests {
         let message = slack(&Sender::default(), &Batch { notifications, omitted: 10 }).to_string();
         assert!(message.len() < 2000 && !message.contains('<'), "{message}");
         assert!(message.contains("106 more"), "{message}");
+    }
+
+    /// Discord rejects a longer message, which would block the notifier's queue.
+    #[test]
+    fn escaped_text_fits_into_a_discord_message() {
+        let alert = Some(Alert { summary: "<&>".repeat(30), ..Alert::default() });
+        let notifications = vec![Notification { alert, ..Notification::default() }; 100];
+        let message = slack(&Sender::default(), &Batch { notifications, omitted: 0 });
+        assert!(message["text"].as_str().unwrap().len() <= 2000, "{message}");
+    }
+
+    /// See mattermost/mattermost#1919 and dominik-korsa/discord-integration#3.
+    #[test]
+    fn group_mentions_are_escaped_but_digests_and_addresses_are_not() {
+        for text in ["@channel", "hi @ALL", "x@everyone", "@here!", "<!here>", "<@U024BE7LH>"] {
+            assert!(!escape_for_chat(text).contains(text), "{text}");
+        }
+        for text in ["app@sha256:0a", "ann@example.com", "@ééé", "@"] {
+            assert_eq!(escape_for_chat(text), text);
+        }
     }
 }
