@@ -39,7 +39,10 @@ class Handler(http.server.BaseHTTPRequestHandler):
         name = dict(parse_qsl(url.query)).get("name")
         match [self.command, *url.path.split("/")[2:]]:
             case ["GET", "zones"]:
-                result = [{"id": "z", "name": name}] if name == "example.com" else []
+                # A token for a single zone (certbot/certbot#7583).
+                if name != "example.com":
+                    return 403, {"success": False, "errors": [{"code": 0, "message": "denied"}]}
+                result = [{"id": "z", "name": name, "status": "active"}]
             case ["GET", "zones", "z", "dns_records"]:
                 result = [{"id": id, **one} for id, one in RECORDS.items() if one["name"] == name]
             case ["POST", "zones", "z", "dns_records"]:

@@ -18,10 +18,13 @@ pub(crate) enum ProviderError {
     Timeout,
     #[error(transparent)]
     Http(#[from] WebhookError),
+    #[error("Cloudflare responded with {response}")]
+    Cloudflare { code: u64, response: String },
     #[error(
-        "Cloudflare responded with {0}; the token needs the permissions Zone:Read and DNS:Edit"
+        "Cloudflare responded with {response}; use an API token, not the Global API Key, with the \
+         permissions Zone:Read and DNS:Edit for the zone"
     )]
-    Cloudflare(String),
+    CloudflareAccess { response: String },
     #[error("it has no zone that contains {0}, or the credentials have no access to that zone")]
     NoZone(String),
     #[error("cannot reach the name server: {0}")]
