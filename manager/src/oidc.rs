@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::header::ACCEPT;
 use reqwest::redirect::Policy;
-use reqwest::{Certificate, Client, ClientBuilder, RequestBuilder, Url};
+use reqwest::{Certificate, Client, ClientBuilder, RequestBuilder, StatusCode, Url};
 use serde_json::Value;
 use shoal_core::ingress::dashboard::public_url;
 use shoal_core::store::Store;
@@ -24,6 +24,9 @@ pub(crate) use self::flow::Flow;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 const MAX_RESPONSE_BYTES: usize = 256 << 10;
+const DISCOVERY_PATH: &str = "/.well-known/openid-configuration";
+/// Stands for the tenant in the issuer of Entra ID's `common` and `organizations` endpoints.
+const TENANT_PLACEHOLDER: &str = "{tenantid}";
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 #[derive(Debug, thiserror::Error)]
@@ -38,6 +41,21 @@ pub(crate) enum ProviderError {
     Response { url: String, problem: String },
     #[error("the provider calls itself {0:?}; if that is the right provider, use it as the issuer")]
     Issuer(String),
+    #[error(
+        "this issuer stands for all Entra ID tenants; use \
+         https://login.microsoftonline.com/TENANT_ID/v2.0 with the ID of your directory"
+    )]
+    AnyTenant,
+    #[error(
+        "the provider signs ID tokens with no accepted algorithm; give it a signing key for RS256 \
+         or ES256"
+    )]
+    Algorithm,
+    #[error(
+        "the login provider rejected this cluster's credentials; an admin must check the client \
+         ID, and that the client secret is right and has not expired"
+    )]
+    Client,
     #[error("this login has expired, or was started in another browser; log in again")]
     State,
     #[error("the login provider sent an invalid identity: {0}")]
@@ -47,13 +65,15 @@ pub(crate) enum ProviderError {
 impl From<ProviderError> for Status {
     fn from(error: ProviderError) -> Self {
         match error {
-            ProviderError::Url { .. } | ProviderError::Ca | ProviderError::Issuer(_) => {
-                Self::invalid_argument(error.to_string())
-            }
+            ProviderError::Url { .. }
+            | ProviderError::Ca
+            | ProviderError::Issuer(_)
+            | ProviderError::AnyTenant
+            | ProviderError::Algorithm => Self::invalid_argument(error.to_string()),
             // `Unavailable` would make clients try another manager.
-            ProviderError::Unreachable { .. } | ProviderError::Response { .. } => {
-                Self::failed_precondition(error.to_string())
-            }
+            ProviderError::Unreachable { .. }
+            | ProviderError::Response { .. }
+            | ProviderError::Client => Self::failed_precondition(error.to_string()),
             ProviderError::State | ProviderError::Identity(_) => {
                 Self::unauthenticated(error.to_string())
             }
@@ -113,6 +133,12 @@ pub(crate) fn display_name(settings: &OidcProvider) -> String {
 
 /// Sends a request to `url`, and returns the JSON object in the response.
 async fn fetch(url: &Url, request: RequestBuilder) -> Result<Value, ProviderError> {
+    let (status, body) = send(url, request).await?;
+    parse_response(url, status, &body)
+}
+
+/// Sends a request to `url`, and returns the status and the body of the response.
+async fn send(url: &Url, request: RequestBuilder) -> Result<(StatusCode, Vec<u8>), ProviderError> {
     let unreachable = |error: reqwest::Error| {
         let mut cause: &dyn Error = &error;
         while let Some(source) = cause.source() {
@@ -120,25 +146,30 @@ async fn fetch(url: &Url, request: RequestBuilder) -> Result<Value, ProviderErro
         }
         ProviderError::Unreachable { url: url.to_string(), cause: cause.to_string() }
     };
-    let invalid = |problem: String| ProviderError::Response { url: url.to_string(), problem };
+
     let request = request.header(ACCEPT, "application/json");
     let (mut response, mut body) = (request.send().await.map_err(unreachable)?, Vec::new());
     while let Some(chunk) = response.chunk().await.map_err(unreachable)? {
         body.extend_from_slice(&chunk);
         if body.len() > MAX_RESPONSE_BYTES {
-            return Err(invalid(format!("more than {MAX_RESPONSE_BYTES} bytes")));
+            let problem = format!("more than {MAX_RESPONSE_BYTES} bytes");
+            return Err(ProviderError::Response { url: url.to_string(), problem });
         }
     }
-    let document: Value = serde_json::from_slice(&body).unwrap_or_default();
-    Err(invalid(match document["error"].as_str() {
-        Some(code @ ("invalid_client" | "unauthorized_client")) => {
-            format!("{code}; an admin must check the client ID and the client secret")
-        }
+    Ok((response.status(), body))
+}
+
+/// Returns the JSON object in a successful response.
+fn parse_response(url: &Url, status: StatusCode, body: &[u8]) -> Result<Value, ProviderError> {
+    let document: Value = serde_json::from_slice(body).unwrap_or_default();
+    let problem = match document["error"].as_str() {
+        Some("invalid_client" | "unauthorized_client") => return Err(ProviderError::Client),
         Some(code) => format!("the error {:?}", format!("{code:.64}")),
-        None if !response.status().is_success() => response.status().to_string(),
+        None if !status.is_success() => status.to_string(),
         None if !document.is_object() => "something other than JSON".to_owned(),
         None => return Ok(document),
-    }))
+    };
+    Err(ProviderError::Response { url: url.to_string(), problem })
 }
 
 impl<'a> Provider<'a> {
@@ -148,13 +179,26 @@ impl<'a> Provider<'a> {
         settings: &'a OidcProvider,
     ) -> Result<Self, ProviderError> {
         let mut url = parse_url("issuer", &settings.issuer, true)?;
-        let path = format!("{}/.well-known/openid-configuration", url.path().trim_end_matches('/'));
+        // Providers often show the URL of the metadata. The error below then names the issuer.
+        let base = url.path().trim_end_matches('/').trim_end_matches(DISCOVERY_PATH);
+        let path = format!("{base}{DISCOVERY_PATH}");
         url.set_path(&path);
         let metadata = fetch(&url, client.get(url.clone())).await?;
+
         let issuer = metadata["issuer"].as_str().unwrap_or_default();
+        if issuer.contains(TENANT_PLACEHOLDER) {
+            return Err(ProviderError::AnyTenant);
+        }
         if issuer != settings.issuer {
             return Err(ProviderError::Issuer(format!("{issuer:.200}")));
         }
+
+        // Without a signing key, Authentik offers only HS256.
+        let algorithms = metadata["id_token_signing_alg_values_supported"].as_array();
+        if algorithms.is_some_and(|names| !names.iter().any(id_token::is_accepted_algorithm)) {
+            return Err(ProviderError::Algorithm);
+        }
+
         let provider = Self { settings, client, metadata };
         for name in ["authorization_endpoint", "token_endpoint", "jwks_uri"] {
             provider.endpoint(name)?;
@@ -204,7 +248,7 @@ impl<'a> Provider<'a> {
     }
 
     /// Exchanges an authorization code. Returns the claims of the verified ID token, followed by
-    /// those of the UserInfo endpoint if the provider has one.
+    /// those of the UserInfo endpoint if it is available.
     pub(crate) async fn claims(
         &self,
         flow: &Flow<'_>,
@@ -217,19 +261,52 @@ impl<'a> Provider<'a> {
         let token = tokens["id_token"].as_str().unwrap_or_default();
         let claims =
             id_token::verify(token, &keys, self.settings, &flow.nonce(), SystemTime::now())?;
-        if self.metadata["userinfo_endpoint"].is_null() {
-            return Ok(vec![claims]);
-        }
-        let url = self.endpoint("userinfo_endpoint")?;
+
         let access_token = tokens["access_token"].as_str().unwrap_or_default();
-        let info = fetch(&url, self.client.get(url.clone()).bearer_auth(access_token)).await?;
+        let Some(info) = self.user_info(access_token, &keys).await? else {
+            return Ok(vec![claims]);
+        };
         if info["sub"] != claims["sub"] {
             return Err(ProviderError::Identity("the UserInfo response is about another user"));
         }
         Ok(vec![claims, info])
     }
 
+    /// Calls the UserInfo endpoint (OpenID Connect Core 1.0, section 5.3). Returns `None` if the
+    /// provider has none, or if the access token is not valid there.
+    ///
+    /// Entra ID and AD FS issue each access token for one API, which the scopes select. Fewer claims
+    /// never give more access. An outage is still an error, because a user who matches no rule is
+    /// removed.
+    async fn user_info(
+        &self,
+        access_token: &str,
+        keys: &Value,
+    ) -> Result<Option<Value>, ProviderError> {
+        if self.metadata["userinfo_endpoint"].is_null() {
+            return Ok(None);
+        }
+        let url = self.endpoint("userinfo_endpoint")?;
+        let request = self.client.get(url.clone()).bearer_auth(access_token);
+        let (status, body) = send(&url, request).await?;
+
+        if matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
+            tracing::warn!(%url, %status, "the UserInfo endpoint refused; using only the ID token");
+            return Ok(None);
+        }
+        // A client can be registered for signed responses.
+        let signed = id_token::signed_claims(String::from_utf8_lossy(&body).trim(), keys);
+        match signed {
+            Ok(claims) if status.is_success() => Ok(Some(claims)),
+            _ => parse_response(&url, status, &body).map(Some),
+        }
+    }
+
     /// Calls the token endpoint (RFC 6749, sections 2.3.1 and 4.1.3).
+    ///
+    /// The secret goes into the body if the provider rejects basic authentication. The metadata does
+    /// not say which method this client is registered for, and some providers do not decode the
+    /// percent-encoding that basic authentication requires.
     async fn exchange(
         &self,
         flow: &Flow<'_>,
@@ -237,37 +314,31 @@ impl<'a> Provider<'a> {
         secret: &str,
     ) -> Result<Value, ProviderError> {
         let (url, verifier) = (self.endpoint("token_endpoint")?, flow.code_verifier());
-        let (mut request, id) = (self.client.post(url.clone()), self.settings.client_id.as_str());
+        let id = self.settings.client_id.as_str();
         let mut form = vec![
             ("grant_type", "authorization_code"),
             ("code", code),
             ("redirect_uri", flow.redirect_uri),
             ("code_verifier", verifier.as_str()),
         ];
-        let basic = self.supports("token_endpoint_auth_methods_supported", "client_secret_basic");
-        if secret.is_empty() {
-            form.push(("client_id", id));
-        } else if basic == Some(false) {
-            form.extend([("client_id", id), ("client_secret", secret)]);
-        } else {
-            let [id, secret] = [id, secret].map(|text| utf8_percent_encode(text, RESERVED));
-            request = request.basic_auth(id, Some(secret));
+        let offers = |method| self.supports("token_endpoint_auth_methods_supported", method);
+
+        if !secret.is_empty() && offers("client_secret_basic") != Some(false) {
+            let [user, password] = [id, secret].map(|text| utf8_percent_encode(text, RESERVED));
+            let request = self.client.post(url.clone()).basic_auth(user, Some(password));
+            match fetch(&url, request.form(&form)).await {
+                Err(ProviderError::Client) if offers("client_secret_post") != Some(false) => {}
+                result => return result,
+            }
         }
-        fetch(&url, request.form(&form)).await
+
+        form.push(("client_id", id));
+        if !secret.is_empty() {
+            form.push(("client_secret", secret));
+        }
+        fetch(&url, self.client.post(url.clone()).form(&form)).await
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn plain_http_is_limited_to_loopback_addresses() {
-        let accepts = |url| [true, false].map(|http| parse_url("issuer", url, http).is_ok());
-        assert_eq!(accepts("https://id.example.com/realm"), [true, true]);
-        assert_eq!(accepts("http://[::1]:9000"), [true, false]);
-        for url in ["http://127.0.0.1.example.com", "javascript:alert(1)", "https://a:b@c", ""] {
-            assert_eq!(accepts(url), [false, false], "{url}");
-        }
-    }
-}
+mod tests;

@@ -108,6 +108,11 @@ fn no_matching_rule(name: &str, claims: &[String], documents: &[Value]) -> Statu
     {
         received += ", and an email address that it has not verified";
     }
+    // Entra ID replaces the groups with a reference if there are more than 200.
+    if documents.iter().any(|document| document["_claim_names"]["groups"].is_string()) {
+        received += ". It left out the groups, because the user has too many; configure it to send \
+                     only the groups that are assigned to this application";
+    }
     Status::unauthenticated(format!(
         "no rule gives {:?} access to this cluster; an admin can add one\nThe provider sent \
          {received}.",
@@ -226,5 +231,37 @@ impl Gate {
         let _ = timeout(super::session::COMMIT_TIMEOUT, self.raft.store_until(has_session)).await;
         let name = self.raft.store().token(id).map(|user| user.author_name());
         self.audit.record_session(&client.author(name.unwrap_or_else(|| id.to_string())), "login");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// For Entra ID, see outline/outline#12863. For Authentik, see goauthentik/authentik#23390.
+    #[test]
+    fn only_an_address_that_the_provider_vouches_for_is_used() {
+        for (provider, mut claims, is_verified) in [
+            ("Google", json!({ "email_verified": true }), true),
+            ("Google, as a string", json!({ "email_verified": "true" }), true),
+            ("Authentik", json!({ "email_verified": false }), false),
+            ("Entra ID", json!({}), false),
+            ("Entra ID, verified domain", json!({ "xms_edov": true }), true),
+            ("Entra ID, as a string", json!({ "xms_edov": "1" }), true),
+            ("Entra ID, other domain", json!({ "xms_edov": false }), false),
+            ("contradiction", json!({ "email_verified": false, "xms_edov": true }), false),
+        ] {
+            claims["email"] = json!("ann@example.com");
+            assert_eq!(preferred_name(&[claims]) == "ann@example.com", is_verified, "{provider}");
+        }
+    }
+
+    #[test]
+    fn refusal_explains_that_entra_id_left_out_the_groups() {
+        let refusal =
+            no_matching_rule("ann", &[], &[json!({ "_claim_names": { "groups": "src1" } })]);
+        assert!(refusal.message().contains("too many"), "{refusal}");
     }
 }

@@ -17,6 +17,9 @@ const MAX_CLOCK_SKEW_SECONDS: f64 = 60.0;
 const MAX_SUBJECT_BYTES: usize = 255;
 /// Maximum number of keys to try for a token that does not name its key.
 const MAX_KEYS: usize = 16;
+const GOOGLE_ISSUER: &str = "https://accounts.google.com";
+/// The other value of `iss` that Google's OpenID Connect guide allows.
+const GOOGLE_ALIAS: &str = "accounts.google.com";
 
 #[derive(Clone, Copy)]
 enum Algorithm {
@@ -63,6 +66,11 @@ impl Algorithm {
     }
 }
 
+/// Returns whether tokens can be signed with the algorithm `name`.
+pub(super) fn is_accepted_algorithm(name: &Value) -> bool {
+    name.as_str().and_then(Algorithm::from_name).is_some()
+}
+
 fn decode(text: &str) -> Option<Vec<u8>> {
     BASE64_URL_SAFE_NO_PAD.decode(text).ok()
 }
@@ -72,7 +80,7 @@ fn require(holds: bool, problem: &'static str) -> Result<(), ProviderError> {
 }
 
 /// Returns the payload of a token that one of `keys` has signed.
-fn signed_claims(token: &str, keys: &Value) -> Result<Value, ProviderError> {
+pub(super) fn signed_claims(token: &str, keys: &Value) -> Result<Value, ProviderError> {
     let json = |text: &str| serde_json::from_slice::<Value>(&decode(text)?).ok();
     let parts = token.rsplit_once('.').and_then(|(message, proof)| {
         let (header, claims) = message.split_once('.')?;
@@ -104,7 +112,8 @@ pub(super) fn verify(
     now: SystemTime,
 ) -> Result<Value, ProviderError> {
     let (claims, client) = (signed_claims(token, keys)?, provider.client_id.as_str());
-    require(claims["iss"] == provider.issuer, "the issuer is wrong")?;
+    let is_google_alias = provider.issuer == GOOGLE_ISSUER && claims["iss"] == GOOGLE_ALIAS;
+    require(claims["iss"] == provider.issuer || is_google_alias, "the issuer is wrong")?;
     let (audience, party) = (&claims["aud"], &claims["azp"]);
     let audiences = audience.as_array().map_or(std::slice::from_ref(audience), Vec::as_slice);
     let is_for_client = audiences.iter().any(|one| *one == client)
@@ -178,6 +187,7 @@ mod tests {
             ("key", "use", json!("enc"), "signature"),
             ("key", "alg", json!("ES384"), "signature"),
             ("claims", "iss", json!("https://id/"), "issuer"),
+            ("claims", "iss", json!(GOOGLE_ALIAS), "issuer"),
             ("claims", "aud", json!("wiki"), "audience"),
             ("claims", "aud", json!(["shoal", "wiki"]), "audience"),
             ("claims", "azp", json!("wiki"), "audience"),

@@ -10,7 +10,8 @@ use super::OidcError;
 use crate::access::token::validate_access;
 
 /// Claims that describe the login instead of the user.
-const GENERIC_CLAIMS: [&str; 7] = ["acr", "amr", "aud", "azp", "email_verified", "iss", "typ"];
+const GENERIC_CLAIMS: [&str; 8] =
+    ["acr", "amr", "aud", "azp", "email_verified", "iss", "typ", "xms_edov"];
 /// Maximum total size of the claims in a user's record.
 const MAX_CLAIMS_BYTES: usize = 4096;
 
@@ -91,10 +92,14 @@ pub(super) fn evaluate(rules: &[OidcRule], claims: &[String]) -> Option<Access> 
 }
 
 /// Returns the address in `document`, unless the user may have entered another person's.
+///
+/// Entra ID never sends `email_verified`. Its optional claim `xms_edov` says that the owner of the
+/// address's domain is verified.
 #[must_use]
 pub fn verified_email(document: &Value) -> Option<&str> {
-    let flag = &document["email_verified"];
-    document["email"].as_str().filter(|_| *flag == true || *flag == "true")
+    let flag = document.get("email_verified").or_else(|| document.get("xms_edov"))?;
+    let is_verified = *flag == true || matches!(flag.as_str(), Some("true" | "1"));
+    document["email"].as_str().filter(|_| is_verified)
 }
 
 /// Looks up a claim, whose name may contain dots of its own.
