@@ -110,8 +110,6 @@ impl fmt::Debug for Pattern {
 #[derive(Debug, Clone, Default)]
 pub struct Ignore {
     rules: Vec<Rule>,
-    /// The estimated memory of `rules`.
-    bytes: usize,
 }
 
 #[derive(Debug, Clone)]
@@ -154,6 +152,7 @@ impl Ignore {
         let mut errors = Errors::default();
         let mut all = Self::default();
         let mut at = 0;
+        let mut bytes = 0;
         for line in text.split_inclusive('\n') {
             let start = at;
             at += line.len();
@@ -167,7 +166,7 @@ impl Ignore {
                 Some(rest) if !rest.is_empty() => rest,
                 _ => &pattern,
             };
-            if let Err(error) = all.add(negated, pattern) {
+            if let Err(error) = all.add(negated, pattern, &mut bytes) {
                 errors.push(crate::SourceLocation::new(&source, start).error(error.to_string()));
                 if error == PatternError::TooMany {
                     break;
@@ -184,20 +183,22 @@ impl Ignore {
     /// Returns an error if a pattern is malformed.
     pub fn new<'a>(patterns: impl IntoIterator<Item = &'a str>) -> Result<Self, PatternError> {
         let mut all = Self::default();
+        let mut bytes = 0;
         for pattern in patterns {
             let (negated, pattern) = split_negation(pattern);
-            all.add(negated, &clean_or_empty(pattern))?;
+            all.add(negated, &clean_or_empty(pattern), &mut bytes)?;
         }
         Ok(all)
     }
 
-    fn add(&mut self, negated: bool, pattern: &str) -> Result<(), PatternError> {
+    /// Adds a rule. `bytes` is the running total of the memory that the rules need.
+    fn add(&mut self, negated: bool, pattern: &str, bytes: &mut usize) -> Result<(), PatternError> {
         match (negated, pattern) {
             (false, "") => {}
             (true, "") => return Err(PatternError::Malformed { pattern: "!".to_owned() }),
             _ => {
-                self.bytes += ENTRY_OVERHEAD + pattern.len() * PATTERN_BYTE_COST;
-                if self.bytes > MAX_RULES_BYTES {
+                *bytes += ENTRY_OVERHEAD + pattern.len() * PATTERN_BYTE_COST;
+                if *bytes > MAX_RULES_BYTES {
                     return Err(PatternError::TooMany);
                 }
                 self.rules.push(Rule { negated, pattern: Pattern::recursive(pattern)? });

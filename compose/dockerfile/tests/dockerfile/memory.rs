@@ -68,7 +68,8 @@ fn assert_refused_within_budget(cases: &[(&str, String, &str)]) {
 #[test]
 fn expansions_fail_within_the_budget() {
     assert!(run_isolated(shoal_fuzz::test!(), || {
-        let large = |rest: &str| with_variable("12345678", rest);
+        // JSON takes six bytes for each of these characters.
+        let large = |rest: &str| with_variable(&"\u{1}".repeat(8), rest);
         let nested = format!("USER {}{}", "$A${X:-".repeat(99), "}".repeat(99));
         let labels = numbered(100, |number| format!("LABEL {number}=$A\n"));
         assert_refused_within_budget(&[
