@@ -16,6 +16,14 @@ use crate::store::{Node, Service, Store, Task};
 /// How long a node gets no new tasks after going down twice. Doubles each further time.
 const INITIAL_FLAP_BACKOFF: Duration = Duration::from_secs(10);
 const MAX_FLAP_BACKOFF: Duration = Duration::from_secs(300);
+/// Number of spread preferences that take effect. The API accepts no more, but release 0.2 did.
+pub(crate) const MAX_SPREAD_LEVELS: usize = 16;
+
+/// Returns the topology levels of a task's spread preferences, outermost first.
+pub(crate) fn spread_levels(spec: &TaskSpec) -> Vec<Subject> {
+    let preferences = spec.placement().spread.iter().take(MAX_SPREAD_LEVELS);
+    preferences.filter_map(|text| text.parse().ok()).collect()
+}
 
 /// Returns whether tasks with this spec may change nodes just to even out their service. The caller
 /// must also check a task for anonymous volumes, which its image may declare.

@@ -72,16 +72,13 @@ impl<'a> NodeAssignedPorts<'a> {
 /// because each task's node picks them.
 pub(crate) fn publish(store: &Store, service: &Service) -> Vec<PortSpec> {
     let mut ports: Vec<PortSpec> = Vec::with_capacity(service.spec.ports.len());
-    // Collect all fixed ports up front, including those listed after a dynamic port.
-    let fixed = service.spec.ports.iter().filter(|port| port.published_port != 0);
-    let fixed: Vec<PortSpec> = fixed.cloned().collect();
+    let mut taken = None;
     for (index, wanted) in service.spec.ports.iter().enumerate() {
         let mut port = wanted.clone();
         if port.published_port == 0 && !port.is_node_assigned() {
-            port.published_port = match service.allocated_port(index) {
-                Some(number) => number,
-                None => find_free_port(store, service, &[&ports[..], &fixed].concat(), &port),
-            };
+            port.published_port = service.allocated_port(index).unwrap_or_else(|| {
+                taken.get_or_insert_with(|| TakenPorts::new(store, service)).allocate(wanted)
+            });
         }
         ports.push(port);
     }
@@ -141,19 +138,63 @@ pub(crate) fn find_agent_port<'a>(
     }
 }
 
-/// Returns a free port number, or 0 if the range is exhausted.
-fn find_free_port(store: &Store, service: &Service, own: &[PortSpec], port: &PortSpec) -> u32 {
-    let picks = NodeAssignedPorts::from_store(store);
-    let reserved: Vec<_> = store.reserved_ports(service.stack).collect();
-    let is_free = |number: &u32| {
-        let candidate = PortSpec { published_port: *number, ..port.clone() };
-        !own.iter().any(|other| other.conflicts_with(&candidate))
-            && owner(store, &service.spec.name, &candidate).is_none()
-            && picks.owner(&candidate).is_none()
-            && !reserved.iter().any(|(_, other)| other.conflicts_with(&candidate))
-            && find_agent_port(store, &candidate).is_none()
-    };
-    port.candidates().find(is_free).unwrap_or(0)
+/// Finds free port numbers for one service.
+struct TakenPorts<'a> {
+    store: &'a Store,
+    /// The ports that services publish, nodes assigned or other stacks reserved, sorted by number.
+    sorted: Vec<PortSpec>,
+    /// The last request for which no number was free, without its container port.
+    exhausted: Option<PortSpec>,
+}
+
+impl<'a> TakenPorts<'a> {
+    fn new(store: &'a Store, service: &Service) -> Self {
+        let mut sorted: Vec<PortSpec> = service.published().collect();
+        let others = store.services().filter(|other| other.id != service.id);
+        sorted.extend(others.flat_map(|other| other.published()));
+        let picks = NodeAssignedPorts::from_store(store).0;
+        sorted.extend(picks.into_iter().map(|(_, port)| port.clone()));
+        sorted.extend(store.reserved_ports(service.stack).map(|(_, port)| port.clone()));
+        sorted.sort_by_key(|port| port.published_port);
+        Self { store, sorted, exhausted: None }
+    }
+
+    /// Takes the lowest free number for `wanted`. Returns 0 if its range is exhausted.
+    fn allocate(&mut self, wanted: &PortSpec) -> u32 {
+        let request = PortSpec { target_port: 0, ..wanted.clone() };
+        if self.exhausted.as_ref() == Some(&request) {
+            return 0;
+        }
+        let Some(number) = self.find_free(wanted) else {
+            self.exhausted = Some(request);
+            return 0;
+        };
+
+        let position = self.sorted.partition_point(|port| port.published_port <= number);
+        self.sorted.insert(position, PortSpec { published_port: number, ..wanted.clone() });
+        number
+    }
+
+    /// Searches the candidates and the sorted ports in one sweep.
+    fn find_free(&self, wanted: &PortSpec) -> Option<u32> {
+        let (first, last) = wanted.candidates().into_inner();
+        let mut candidate = PortSpec { published_port: first, ..wanted.clone() };
+        let mut taken = self.sorted.iter().peekable();
+
+        while candidate.published_port <= last {
+            match taken.next_if(|port| port.published_port <= candidate.published_port) {
+                Some(port) if port.conflicts_with(&candidate) => {
+                    candidate.published_port = port.published_ports().end().checked_add(1)?;
+                }
+                Some(_) => {}
+                None if find_agent_port(self.store, &candidate).is_some() => {
+                    candidate.published_port += 1;
+                }
+                None => return Some(candidate.published_port),
+            }
+        }
+        None
+    }
 }
 
 /// Returns a service other than `name` that holds `port`.

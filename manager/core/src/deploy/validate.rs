@@ -70,12 +70,17 @@ pub(super) fn stack(spec: &StackSpec, now: SystemTime) -> Result<(), SpecError> 
             return Err(invalid(&object, format!("subnet6: {error}")));
         }
     }
+    let declared_payloads: BTreeSet<(i32, &str)> = spec
+        .payloads
+        .iter()
+        .filter_map(|declared| Some((declared.spec.as_ref()?.kind, declared.key.as_str())))
+        .collect();
     let mut names = BTreeSet::new();
     for declared in &spec.services {
         let spec_of_service = declared.spec.clone().unwrap_or_default();
         service(&spec_of_service, now)?;
         let service = spec_of_service;
-        payload_keys(spec, &service)?;
+        payload_keys(&declared_payloads, &service)?;
         let object = format!("service {}", service.name);
         let attached = service.task.iter().flat_map(|task| &task.networks);
         for attachment in attached {
@@ -91,16 +96,13 @@ pub(super) fn stack(spec: &StackSpec, now: SystemTime) -> Result<(), SpecError> 
     ports_of_services(spec)
 }
 
-/// Checks that the stack declares all secrets and configs that the service uses.
-fn payload_keys(stack: &StackSpec, service: &ServiceSpec) -> Result<(), SpecError> {
+/// Checks that the stack declares all secrets and configs that the service uses. `declared` has
+/// their kinds and keys.
+fn payload_keys(declared: &BTreeSet<(i32, &str)>, service: &ServiceSpec) -> Result<(), SpecError> {
     let container = service.task.as_ref().and_then(|task| task.container.as_ref());
     let of_routes = service.routes.iter().flat_map(|route| route.secrets());
     for used in container.into_iter().flat_map(|container| &container.payloads).chain(of_routes) {
-        let is_declared = stack.payloads.iter().any(|declared| {
-            let kind = declared.spec.as_ref().map(|spec| spec.kind);
-            declared.key == used.payload_id && kind == Some(used.kind)
-        });
-        if !is_declared {
+        if !declared.contains(&(used.kind, used.payload_id.as_str())) {
             let rule = format!("{} {:?} is not declared", used.kind(), used.payload_id);
             return Err(invalid(&format!("service {}", service.name), rule));
         }
@@ -112,10 +114,9 @@ fn payload_keys(stack: &StackSpec, service: &ServiceSpec) -> Result<(), SpecErro
 fn ports_of_services(spec: &StackSpec) -> Result<(), SpecError> {
     let mut published: Vec<(&str, &PortSpec)> = Vec::new();
     for service in spec.services.iter().filter_map(|declared| declared.spec.as_ref()) {
-        for port in service.ports.iter().filter(|port| port.published_port != 0) {
-            let other = published
-                .iter()
-                .find(|(owner, other)| *owner != service.name && other.conflicts_with(port));
+        let fixed = service.ports.iter().filter(|port| port.published_port != 0);
+        for port in fixed.clone() {
+            let other = published.iter().find(|(_, other)| other.conflicts_with(port));
             if let Some((owner, other)) = other {
                 let (number, protocol) =
                     (port.published_port.max(other.published_port), port.protocol());
@@ -124,8 +125,8 @@ fn ports_of_services(spec: &StackSpec) -> Result<(), SpecError> {
                 );
                 return Err(invalid(&format!("service {}", service.name), rule));
             }
-            published.push((&service.name, port));
         }
+        published.extend(fixed.map(|port| (service.name.as_str(), port)));
     }
     Ok(())
 }

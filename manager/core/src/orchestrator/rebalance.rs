@@ -10,7 +10,7 @@ use shoal_proto::v1::{NodeAvailability, NodeState, TaskState};
 
 use super::leader_state::LeaderState;
 use crate::clock_random::Context;
-use crate::placement::{PlacementRules, Subject, flapping_until, is_movable};
+use crate::placement::{PlacementRules, Subject, flapping_until, is_movable, spread_levels};
 use crate::settings::Settings;
 use crate::store::{Changes, Node, Service, ServiceMode, Store, Task};
 
@@ -133,10 +133,7 @@ impl<'a> Distribution<'a> {
                 *count += 1;
             }
         }
-        let placement = service.spec.task.as_ref().and_then(|task| task.placement.as_ref());
-        let levels = placement.into_iter().flat_map(|placement| &placement.spread);
-        let levels = levels.filter_map(|level| level.parse().ok()).collect();
-        Self { nodes, service, levels }
+        Self { nodes, service, levels: spread_levels(service.spec.task()) }
     }
 
     /// Returns the node's topology value at `level`, or its ID beyond the last level.

@@ -5,18 +5,24 @@
 //! which the others also fit. Co-location is transitive: two services that share with a third must
 //! be on the same node.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
+use std::ops::Deref;
 use std::sync::Arc;
 
 use shoal_proto::v1::{GenericReservation, Mount, MountType, TaskSpec};
-use shoal_proto::{NodeId, ServiceId};
+use shoal_proto::{NodeId, ServiceId, StackId};
 
 use super::filter;
 use super::node_usage::{Amounts, NodeLoad};
 use crate::placement::PlacementRules;
 use crate::store::{Service, ServiceMode, Slot, Store, Task};
-use crate::volume::mounts::{self, FIRST_SLOT};
+use crate::volume::mounts::{self, FIRST_SLOT, SourceSet};
 use crate::volume::placement::{Request, Requirement};
+
+/// Maximum number of co-located services that influence the choice of a node. Each service of a
+/// stack examines them, so the work would otherwise grow with the cube of the stack's size.
+const MAX_COLOCATED: usize = 32;
 
 /// The node requirements of a co-located service.
 pub(super) struct ColocatedService {
@@ -105,17 +111,9 @@ pub(super) fn for_service(store: &Store, service: ServiceId) -> Vec<ColocatedSer
     else {
         return Vec::new();
     };
-    let mut known = vec![first];
-    let mut next = 0;
-    while let Some(one) = known.get(next).copied() {
-        next += 1;
-        for other in store.stack_services(stack).filter(|other| !other.removing) {
-            if known.iter().all(|known| known.id != other.id) && are_colocated(one, other) {
-                known.push(other);
-            }
-        }
-    }
+    let known = colocated_with(store, first, stack);
     let followers = followers(&known);
+    let written = LazyCell::new(|| mounts::written_in_stack(store, first, FIRST_SLOT));
     let sharers = known.into_iter().skip(1).filter_map(|sharer| {
         let task = sharer.spec.task.as_ref()?;
         let slots = match sharer.mode() {
@@ -128,7 +126,7 @@ pub(super) fn for_service(store: &Store, service: ServiceId) -> Vec<ColocatedSer
             slots,
             follows: followers.contains(sharer.spec.name.as_str()),
             rules: PlacementRules::for_service(sharer),
-            volumes: shared_data(store, sharer, task),
+            volumes: shared_data(store, sharer, &written),
             reserved: Amounts::reserved(task),
             generic: task.generic_reservations.clone(),
             node: None,
@@ -141,23 +139,72 @@ pub(super) fn for_service(store: &Store, service: ServiceId) -> Vec<ColocatedSer
 fn followers<'a>(known: &[&'a Arc<Service>]) -> BTreeSet<&'a str> {
     let mut followers: BTreeSet<&str> =
         known.first().map(|first| first.spec.name.as_str()).into_iter().collect();
-    let follows = |service: &Service, followers: &BTreeSet<&str>| {
-        let mut companions = service.spec.task.iter().flat_map(TaskSpec::colocated_services);
-        companions.any(|other| followers.contains(other))
-    };
-    while let Some(next) = known.iter().find(|service| {
-        !followers.contains(service.spec.name.as_str()) && follows(service, &followers)
+    let providers = known.iter().map(|service| service.spec.task().colocated_services());
+    let mut others: Vec<_> = known.iter().zip(providers).collect();
+    while let Some(position) = others.iter().position(|(_, providers)| {
+        followers.iter().any(|name| providers.binary_search(name).is_ok())
     }) {
-        followers.insert(next.spec.name.as_str());
+        followers.insert(others.swap_remove(position).0.spec.name.as_str());
     }
     followers
 }
 
-fn are_colocated(one: &Arc<Service>, other: &Arc<Service>) -> bool {
-    let (Some(task), Some(theirs)) = (&one.spec.task, &other.spec.task) else { return false };
-    task.colocated_services().contains(&other.spec.name.as_str())
-        || theirs.colocated_services().contains(&one.spec.name.as_str())
-        || local_mounts(task).any(|own| local_mounts(theirs).any(|their| share_data(own, their)))
+/// Returns `first` and up to [`MAX_COLOCATED`] services that are co-located with it, nearest first.
+fn colocated_with<'a>(
+    store: &'a Store,
+    first: &'a Arc<Service>,
+    stack: StackId,
+) -> Vec<&'a Arc<Service>> {
+    let mut known = vec![first];
+    let mut next = 0;
+    while let Some(service) = known.get(next).copied() {
+        next += 1;
+        let ties = Ties::new(service);
+        for other in store.stack_services(stack).filter(|other| !other.removing) {
+            if ties.bind(other) && known.iter().all(|known| known.id != other.id) {
+                known.push(other);
+            }
+            if known.len() > MAX_COLOCATED {
+                return known;
+            }
+        }
+    }
+    known
+}
+
+/// The namespaces and data through which a service can be co-located with others.
+struct Ties<'a> {
+    name: &'a str,
+    providers: Vec<&'a str>,
+    mounted: SourceSet,
+    /// The part of `mounted` that is shared even with a service that only reads it.
+    exclusive: SourceSet,
+}
+
+impl<'a> Ties<'a> {
+    fn new(service: &'a Service) -> Self {
+        let task = service.spec.task();
+        let is_only_read = |mount: &Mount| mount.r#type() == MountType::Bind && mount.read_only;
+        let exclusive = local_mounts(task).filter(|mount| !is_only_read(mount));
+        Self {
+            name: &service.spec.name,
+            providers: task.colocated_services(),
+            mounted: local_mounts(task).map(|mount| &mount.source).collect(),
+            exclusive: exclusive.map(|mount| &mount.source).collect(),
+        }
+    }
+
+    /// Returns whether `other` must run on the same node.
+    fn bind(&self, other: &Service) -> bool {
+        let shares_data = |mount: &Mount| {
+            let sources = if mount.read_only { &self.exclusive } else { &self.mounted };
+            sources.overlapping(&mount.source).next().is_some()
+        };
+        let task = other.spec.task();
+        self.providers.contains(&other.spec.name.as_str())
+            || task.colocated_services().contains(&self.name)
+            || local_mounts(task).any(shares_data)
+    }
 }
 
 /// Returns the mounts of node-local data whose sources are not templated.
@@ -165,15 +212,15 @@ fn local_mounts(task: &TaskSpec) -> impl Iterator<Item = &Mount> {
     mounts::of_task(task).filter(|mount| mount.is_node_local() && !mount.source.contains("{{"))
 }
 
-fn share_data(one: &Mount, other: &Mount) -> bool {
-    let is_only_read = one.r#type() == MountType::Bind && one.read_only && other.read_only;
-    !is_only_read && mounts::overlap(&one.source, &other.source)
-}
-
-fn shared_data(store: &Store, service: &Service, spec: &TaskSpec) -> Vec<Requirement> {
+fn shared_data(
+    store: &Store,
+    service: &Service,
+    written: &impl Deref<Target = SourceSet>,
+) -> Vec<Requirement> {
     if service.is_global() || mounts::has_slot_volumes(store, service) {
         return Vec::new();
     }
+    let spec = service.spec.task();
     let request = Request { store, service, spec, slot: FIRST_SLOT, pinned_node: None };
-    request.requirements().unwrap_or_default()
+    request.requirements(written).unwrap_or_default()
 }

@@ -10,11 +10,16 @@ use super::node_usage::{Loads, NodeLoad};
 use super::task_group::Rank;
 use crate::placement::Subject;
 
+/// Index of the group, or branch, that contains all nodes.
+const ROOT: usize = 0;
+
 /// A service's task counts per group at each topology level.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Groups {
     levels: Vec<Subject>,
-    counts: BTreeMap<Vec<String>, usize>,
+    /// The index of each group in `counts`, by the index of its parent and its own value.
+    indexes: BTreeMap<(usize, String), usize>,
+    counts: Vec<usize>,
 }
 
 impl Groups {
@@ -24,7 +29,7 @@ impl Groups {
         loads: &Loads,
         count: impl Fn(&NodeLoad) -> usize,
     ) -> Self {
-        let mut groups = Self { levels, counts: BTreeMap::new() };
+        let mut groups = Self { levels, indexes: BTreeMap::new(), counts: vec![0] };
         if !groups.levels.is_empty() {
             loads.iter().for_each(|load| groups.add(load, count(load)));
         }
@@ -37,57 +42,68 @@ impl Groups {
     }
 
     pub(super) fn add(&mut self, load: &NodeLoad, tasks: usize) {
-        if self.levels.is_empty() {
-            return;
-        }
-        let path = self.path(load);
-        for level in 1..=path.len() {
-            *self.counts.entry(path[..level].to_vec()).or_default() += tasks;
+        let mut group = ROOT;
+        for value in self.path(load) {
+            group = *self.indexes.entry((group, value)).or_insert_with(|| {
+                self.counts.push(0);
+                self.counts.len() - 1
+            });
+            self.counts[group] += tasks;
         }
     }
 
     /// Returns the task count of the node's group at each level.
     pub(super) fn counts(&self, load: &NodeLoad) -> Vec<usize> {
-        let path = self.path(load);
-        let count = |level| self.counts.get(&path[..level]).copied().unwrap_or(0);
-        (1..=path.len()).map(count).collect()
+        let mut group = Some(ROOT);
+        let mut counts = Vec::new();
+        for value in self.path(load) {
+            group = group.and_then(|parent| self.indexes.get(&(parent, value)).copied());
+            counts.push(group.map_or(0, |group| self.counts[group]));
+        }
+        counts
     }
 }
 
 /// A priority tree of candidate nodes, which avoids scanning all nodes for each identical task.
 #[derive(Debug)]
-pub(super) enum Tree {
-    /// A topology level, with its children ordered by (task count, child index).
-    Inner { order: BTreeSet<(usize, usize)>, children: Vec<Tree> },
+pub(super) struct Tree {
+    branches: Vec<Branch>,
+}
+
+/// A group of nodes. Only the groups of the last level hold the nodes themselves.
+#[derive(Debug, Default)]
+struct Branch {
+    /// The groups of the next level, as (task count, branch index).
+    children: BTreeSet<(usize, usize)>,
     /// Nodes, best first. Ranks are refreshed lazily: a stale rank is too optimistic, so it is
     /// corrected when it reaches the top.
-    Leaf(BinaryHeap<Reverse<(Rank, usize)>>),
+    nodes: BinaryHeap<Reverse<(Rank, usize)>>,
 }
 
 impl Tree {
     pub(super) fn new(groups: &Groups, nodes: Vec<(Rank, usize)>, loads: &Loads) -> Self {
-        let nodes =
-            nodes.into_iter().map(|(rank, index)| (groups.path(loads.at(index)), (rank, index)));
-        Self::build(groups, &[], nodes.collect())
-    }
+        // In the order of their paths, so that groups with equal counts are tried by value.
+        let mut by_path: BTreeMap<Vec<String>, Vec<(Rank, usize)>> = BTreeMap::new();
+        for (rank, index) in nodes {
+            by_path.entry(groups.path(loads.at(index))).or_default().push((rank, index));
+        }
 
-    fn build(groups: &Groups, prefix: &[String], nodes: Vec<(Vec<String>, (Rank, usize))>) -> Self {
-        let level = prefix.len();
-        if level == groups.levels.len() {
-            return Self::Leaf(nodes.into_iter().map(|(_, node)| Reverse(node)).collect());
+        let mut branches = vec![Branch::default()];
+        let mut indexes: BTreeMap<(usize, String), usize> = BTreeMap::new();
+        for (path, nodes) in by_path {
+            let counts = groups.counts(loads.at(nodes[0].1));
+            let mut branch = ROOT;
+            for (value, count) in path.into_iter().zip(counts) {
+                let parent = branch;
+                branch = *indexes.entry((parent, value)).or_insert_with(|| {
+                    branches.push(Branch::default());
+                    branches.len() - 1
+                });
+                branches[parent].children.insert((count, branch));
+            }
+            branches[branch].nodes = nodes.into_iter().map(Reverse).collect();
         }
-        let mut by_value: BTreeMap<String, Vec<_>> = BTreeMap::new();
-        for node in nodes {
-            by_value.entry(node.0[level].clone()).or_default().push(node);
-        }
-        let (mut order, mut children) = (BTreeSet::new(), Vec::new());
-        for (value, nodes) in by_value {
-            let path: Vec<String> = prefix.iter().cloned().chain([value]).collect();
-            let count = groups.counts.get(&path).copied().unwrap_or(0);
-            order.insert((count, children.len()));
-            children.push(Self::build(groups, &path, nodes));
-        }
-        Self::Inner { order, children }
+        Self { branches }
     }
 
     /// Returns the best node that is not rejected. The node remains a candidate for later tasks.
@@ -96,35 +112,45 @@ impl Tree {
         refused: &dyn Fn(usize) -> bool,
         rank: &dyn Fn(usize) -> Rank,
     ) -> Option<usize> {
-        match self {
-            Self::Inner { order, children } => {
-                while let Some((count, child)) = order.pop_first() {
-                    if let Some(index) = children[child].take(refused, rank) {
-                        order.insert((count + 1, child));
-                        return Some(index);
-                    }
-                }
-                None
+        // The branches that lead to `current`, as (parent, task count, child). Each child is taken
+        // out of its parent, and returns only if it has a node.
+        let mut trail = Vec::new();
+        let mut current = ROOT;
+        let node = loop {
+            if let Some((count, child)) = self.branches[current].children.pop_first() {
+                trail.push((current, count, child));
+                current = child;
+            } else if let Some(node) = self.branches[current].best_node(refused, rank) {
+                break node;
+            } else {
+                (current, _, _) = trail.pop()?;
             }
-            Self::Leaf(nodes) => {
-                while let Some(Reverse((cached, index))) = nodes.pop() {
-                    if refused(index) {
-                        continue;
-                    }
-                    let current = rank(index);
-                    nodes.push(Reverse((current, index)));
-                    // With packing, a node's rank improves as it fills, so it stays the best.
-                    if current <= cached {
-                        return Some(index);
-                    }
-                }
-                None
-            }
+        };
+
+        for (parent, count, child) in trail {
+            self.branches[parent].children.insert((count + 1, child));
         }
+        Some(node)
     }
 }
 
-/// Parses a service's spread preferences into topology levels.
-pub(super) fn levels(service: &[String]) -> Vec<Subject> {
-    service.iter().filter_map(|text| text.parse().ok()).collect()
+impl Branch {
+    fn best_node(
+        &mut self,
+        refused: &dyn Fn(usize) -> bool,
+        rank: &dyn Fn(usize) -> Rank,
+    ) -> Option<usize> {
+        while let Some(Reverse((cached, index))) = self.nodes.pop() {
+            if refused(index) {
+                continue;
+            }
+            let current = rank(index);
+            self.nodes.push(Reverse((current, index)));
+            // With packing, a node's rank improves as it fills, so it stays the best.
+            if current <= cached {
+                return Some(index);
+            }
+        }
+        None
+    }
 }

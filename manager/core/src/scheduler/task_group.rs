@@ -13,8 +13,8 @@ use shoal_proto::{NodeId, ServiceId};
 use super::colocation::{self, ColocatedService};
 use super::filter::{self, Rejection};
 use super::node_usage::{Amounts, Loads, NodeLoad};
-use super::spread::{self, Groups, Tree};
-use crate::placement::{PlacementRules, Subject, flapping_until, is_movable};
+use super::spread::{Groups, Tree};
+use crate::placement::{PlacementRules, Subject, flapping_until, is_movable, spread_levels};
 use crate::store::{Node, Slot, Store, Task};
 use crate::volume::device::incapability;
 use crate::volume::placement::Requirement;
@@ -125,7 +125,7 @@ impl TaskGroup {
         let last_resorts = stranded
             .filter_map(|volume| volume.node)
             .filter(|node| store.is_last_resort(*node, &task.service_name));
-        let levels = spread::levels(&placement.spread);
+        let levels = spread_levels(&task.spec);
         Self {
             service: task.service,
             spec_version: task.spec_version,

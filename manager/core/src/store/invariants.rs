@@ -55,17 +55,11 @@ impl Store {
             let (old, new) = (before.object(*key), self.object(*key));
             self.volume_index.update(old.as_ref(), new.as_ref());
             let (had, has) = (claims_of(old.as_ref()), claims_of(new.as_ref()));
-            had.iter().filter(|claim| !has.contains(claim)).for_each(|claim| {
-                self.claims.remove(claim, *key);
-            });
-            let more = has.into_iter().filter(|claim| !had.contains(claim));
-            claimed.extend(more.map(|claim| (claim, *key)));
+            difference(&had, &has).for_each(|claim| self.claims.remove(claim, *key));
+            claimed.extend(difference(&has, &had).map(|claim| (claim.clone(), *key)));
             let (had, has) = (references_of(old.as_ref()), references_of(new.as_ref()));
-            had.iter().filter(|used| !has.contains(used)).for_each(|used| {
-                self.used_by.remove(*used, *key);
-            });
-            let more = has.into_iter().filter(|used| !had.contains(used));
-            referred.extend(more.map(|used| (used, *key)));
+            difference(&had, &has).for_each(|used| self.used_by.remove(*used, *key));
+            referred.extend(difference(&has, &had).map(|used| (*used, *key)));
         }
         for (claim, key) in claimed {
             let holder = match &claim {
@@ -114,6 +108,15 @@ impl Store {
         }
         Ok(())
     }
+}
+
+/// Returns the items of `list` that `other` lacks. Their common start and end are skipped without a
+/// search, so that a write that changes few of an object's items takes linear time.
+fn difference<'a, T: PartialEq>(list: &'a [T], other: &'a [T]) -> impl Iterator<Item = &'a T> {
+    let is_equal = |(own, theirs): &(&T, &T)| own == theirs;
+    let rest = &list[list.iter().zip(other).take_while(is_equal).count()..];
+    let common_end = rest.iter().rev().zip(other.iter().rev()).take_while(is_equal).count();
+    rest[..rest.len() - common_end].iter().filter(move |item| !other.contains(item))
 }
 
 fn claims_of(object: Option<&Object>) -> Vec<unique_keys::Claim> {

@@ -3,7 +3,9 @@
 //!
 //! Such a record pins no task. Its node is the node that runs the backups.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -12,7 +14,7 @@ use shoal_proto::spec::volume::{self, Kind};
 use shoal_proto::v1::{Mount, MountType, NodeState, TaskState, VolumeState};
 use shoal_proto::{NodeId, VolumeId};
 
-use super::mounts::{self, FIRST_SLOT};
+use super::mounts::{self, FIRST_SLOT, SourceSet};
 use crate::clock_random::Context;
 use crate::store::{Changes, Object, Service, Store, Volume};
 
@@ -67,9 +69,10 @@ pub(super) fn records(
 fn unclaimed_data(store: &Store) -> BTreeMap<(String, Location), Users<'_>> {
     let mut data: BTreeMap<_, Users<'_>> = BTreeMap::new();
     for service in store.services().filter(|service| !service.removing) {
+        let written = LazyCell::new(|| mounts::written_in_stack(store, service, FIRST_SLOT));
         for mount in mounts::of_service(service).filter(|mount| !mount.disposable) {
             let Some(name) = mounts::source(service, mount, FIRST_SLOT) else { continue };
-            for location in locations(store, service, mount, &name) {
+            for location in locations(store, service, mount, &name, &written) {
                 data.entry((name.clone(), location)).or_default().push((service, mount));
             }
         }
@@ -78,11 +81,14 @@ fn unclaimed_data(store: &Store) -> BTreeMap<(String, Location), Users<'_>> {
 }
 
 /// Returns where a mount's data is, or nothing if its tasks claim it or it holds no data.
-fn locations(store: &Store, service: &Service, mount: &Mount, name: &str) -> BTreeSet<Location> {
-    let is_written = || {
-        let written = mounts::written_in_stack(store, service, name, FIRST_SLOT);
-        written.iter().any(|outer| Path::new(name).starts_with(outer))
-    };
+fn locations(
+    store: &Store,
+    service: &Service,
+    mount: &Mount,
+    name: &str,
+    written: &impl Deref<Target = SourceSet>,
+) -> BTreeSet<Location> {
+    let is_written = || written.overlapping(name).any(|outer| Path::new(name).starts_with(outer));
     let location = match mount.r#type() {
         _ if name.is_empty()
             || is_system_path(name)

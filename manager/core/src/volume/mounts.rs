@@ -1,5 +1,7 @@
 //! Resolves a service's mounts to the names that their data has on a node.
 
+use std::collections::BTreeSet;
+use std::ops::Bound;
 use std::path::{Path, PathBuf};
 
 use shoal_proto::spec::template::{self, TemplateContext};
@@ -9,6 +11,8 @@ use crate::store::{Service, Slot, Store};
 
 /// The slot that keeps a volume's plain name, so that a single replica can be scaled up.
 pub(crate) const FIRST_SLOT: Slot = Slot(1);
+/// Length in bytes of the longest path that Linux can mount (`PATH_MAX`).
+const MAX_PATH_LEN: usize = 4096;
 
 pub(crate) fn of_task(spec: &TaskSpec) -> impl Iterator<Item = &Mount> {
     spec.container.iter().flat_map(|container| &container.mounts)
@@ -58,19 +62,40 @@ pub(crate) fn overlap(source: &str, other: &str) -> bool {
     Path::new(source).starts_with(other) || Path::new(other).starts_with(source)
 }
 
-/// Returns the host paths overlapping `path` that replicated services of the same stack write to.
-pub(super) fn written_in_stack(
-    store: &Store,
-    service: &Service,
-    path: &str,
-    slot: Slot,
-) -> Vec<String> {
+/// Mount sources, indexed so that a search for overlaps does not compare each of them.
+#[derive(Debug)]
+pub(crate) struct SourceSet(BTreeSet<PathBuf>);
+
+impl<S: Into<PathBuf>> FromIterator<S> for SourceSet {
+    fn from_iter<I: IntoIterator<Item = S>>(sources: I) -> Self {
+        Self(sources.into_iter().map(Into::into).collect())
+    }
+}
+
+impl SourceSet {
+    /// Returns the sources that [`overlap`] with `source`, which must not be empty.
+    pub(crate) fn overlapping<'a>(&'a self, source: &'a str) -> impl Iterator<Item = &'a str> {
+        let source = Path::new(source);
+        let parents = source.ancestors().skip(1);
+        let above = parents
+            .filter(|parent| parent.as_os_str().len() <= MAX_PATH_LEN)
+            .filter_map(move |parent| self.0.get(parent));
+
+        // Paths sort by component, so the contents of a directory follow it.
+        let following = self.0.range::<Path, _>((Bound::Included(source), Bound::Unbounded));
+        let below = following.take_while(move |other| other.starts_with(source));
+        above.chain(below).filter_map(|path| path.to_str())
+    }
+}
+
+/// Returns the sources that replicated services of the same stack write to.
+pub(crate) fn written_in_stack(store: &Store, service: &Service, slot: Slot) -> SourceSet {
     let stack = service.stack.into_iter().flat_map(|stack| store.stack_services(stack));
     let written = stack.filter(|other| !other.removing && !other.is_global()).flat_map(|other| {
         let mounts = of_service(other).filter(|mount| !mount.read_only && mount.is_node_local());
         mounts.filter_map(move |mount| source(other, mount, slot))
     });
-    written.filter(|other| overlap(path, other)).collect()
+    written.collect()
 }
 
 struct SlotContext<'a> {

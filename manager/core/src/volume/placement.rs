@@ -4,16 +4,23 @@ mod host_path;
 mod migrated;
 mod named;
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
+use std::ops::Deref;
 use std::sync::Arc;
 
 use shoal_proto::v1::{Mount, MountType, NodeState, TaskSpec, VolumeReplicas, VolumeState};
 use shoal_proto::{NodeId, VolumeId};
 
+use super::mounts::SourceSet;
 use super::unavailable::Unavailable;
 use super::{advice, copy_id, describe, device, mounts, node_names};
 use crate::placement::PlacementRules;
 use crate::store::{Node, Service, Slot, Store, Task, Volume};
+
+/// Maximum number of mounts of a task that is scheduled. The API accepts no more, but release 0.2
+/// did. Each mount gets a record, which the volume loop compares with all other mounts.
+pub(crate) const MAX_MOUNTS: usize = 1000;
 
 /// The restriction that one mount places on a task's node.
 #[derive(Debug, Clone, Default)]
@@ -97,13 +104,24 @@ pub(crate) fn for_task(store: &Store, task: &Task) -> Result<Vec<Requirement>, U
         slot: task.slot,
         pinned_node: task.pinned_node,
     };
-    let mut all = request.requirements()?;
+    let written = LazyCell::new(|| mounts::written_in_stack(store, service, task.slot));
+    let mut all = request.requirements(&written)?;
     all.extend(migrated::requirements(store, service, task));
     Ok(all)
 }
 
 impl Request<'_> {
-    pub(crate) fn requirements(&self) -> Result<Vec<Requirement>, Unavailable> {
+    /// Returns the requirements of the slot's mounts. `written` collects the paths that the stack
+    /// writes to on first use.
+    pub(crate) fn requirements(
+        &self,
+        written: &impl Deref<Target = SourceSet>,
+    ) -> Result<Vec<Requirement>, Unavailable> {
+        let count = self.spec.container().mounts.len();
+        if count > MAX_MOUNTS {
+            return Err(Unavailable::TooManyMounts { count, limit: MAX_MOUNTS });
+        }
+
         let mut all = Vec::new();
         for mount in mounts::of_task(self.spec).filter(|mount| !mount.source.is_empty()) {
             let Some(mut requirement) = self.unrestricted(mount) else { continue };
@@ -112,7 +130,7 @@ impl Request<'_> {
             }
             match mount.r#type() {
                 MountType::Volume => self.restrict_volume(mount, &mut requirement)?,
-                MountType::Bind => self.restrict_path(mount, &mut requirement)?,
+                MountType::Bind => self.restrict_path(mount, written, &mut requirement)?,
                 MountType::Tmpfs | MountType::Image => {}
             }
             self.check_filled(&requirement)?;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use shoal_proto::v1::{NodeState, TaskState, VolumeState, VolumeUser};
+use shoal_proto::v1::{Mount, NodeState, TaskState, VolumeState, VolumeUser};
 use shoal_proto::{Feature, Timestamp, VolumeId};
 
 use super::placement::{is_unclaimed, newer_copy};
@@ -143,11 +143,14 @@ fn is_mounted(store: &Store, volume: &Volume, user: &VolumeUser) -> bool {
     let service = store.service_by_name(&user.service).filter(|service| !service.removing);
     let Some(service) = service else { return false };
     let slot = user.slots.first().copied().map_or(mounts::FIRST_SLOT, Slot);
-    mounts::of_service(service).filter(|mount| mount.is_node_local()).any(|mount| {
+    let overlaps = |mount: &Mount| {
         let source = mounts::source(service, mount, slot);
-        mount.source == volume.source
-            || source.is_some_and(|source| mounts::overlap(&source, &volume.name))
-    })
+        source.is_some_and(|source| mounts::overlap(&source, &volume.name))
+    };
+    // The cheap comparison almost always succeeds, and each of the service's mounts has a record.
+    let all = || mounts::of_service(service);
+    all().any(|mount| mount.source == volume.source && mount.is_node_local())
+        || all().any(|mount| mount.is_node_local() && overlaps(mount))
 }
 
 /// Applies the report of the record's own node. No other node can change the state.

@@ -54,6 +54,8 @@ pub(crate) enum Unavailable {
     Mirror { name: String, reason: String },
     #[error("waiting for the {kind} of volume {name}")]
     Held { name: String, kind: shoal_proto::v1::VolumeOperationKind },
+    #[error("the service has {count} mounts, and the limit is {limit}; remove some of them")]
+    TooManyMounts { count: usize, limit: usize },
 }
 
 /// Describes the commands that give up the current copy.

@@ -13,9 +13,12 @@ use super::{Constraint, ConstraintError, Rule, Subject, Value};
 
 /// A value that no constraint names.
 const OTHER: &str = "\0";
+/// Maximum number of values that are compared for one attribute, which takes quadratic time. With
+/// more values, only the scheduler reports that no node matches.
+const MAX_COMPARED_VALUES: usize = 100;
 
-/// Explains why no node can satisfy all `constraints`, or returns `None` if they are satisfiable.
-/// Unparsable constraints are ignored.
+/// Explains why no node can satisfy all `constraints`, or returns `None` if they are satisfiable
+/// or too many to compare. Unparsable constraints are ignored.
 #[must_use]
 pub fn contradiction(constraints: &[String]) -> Option<String> {
     let mut by_subject: BTreeMap<Subject, Vec<(Constraint, &str)>> = BTreeMap::new();
@@ -31,6 +34,12 @@ pub fn contradiction(constraints: &[String]) -> Option<String> {
 
 /// Finds a contradiction among constraints on one attribute, naming as few constraints as possible.
 fn find_for_subject(rules: &[(Constraint, &str)]) -> Option<String> {
+    let all: Vec<&Constraint> = rules.iter().map(|(rule, _)| rule).collect();
+    let values: usize = all.iter().map(|rule| value_count(rule)).sum();
+    if values > MAX_COMPARED_VALUES || is_satisfiable(&all) {
+        return None;
+    }
+
     if let Some((rule, text)) = rules.iter().find(|(rule, _)| !is_satisfiable(&[rule])) {
         return Some(format!("no node can satisfy {text}{}", hint(rule)));
     }
@@ -40,12 +49,16 @@ fn find_for_subject(rules: &[(Constraint, &str)]) -> Option<String> {
             return Some(format!("no node can satisfy both {before} and {after}"));
         }
     }
-    let all: Vec<&Constraint> = rules.iter().map(|(rule, _)| rule).collect();
-    if is_satisfiable(&all) {
-        return None;
-    }
+
     let texts: Vec<&str> = rules.iter().map(|(_, text)| *text).collect();
     Some(format!("no node can satisfy all of {}", texts.join(", ")))
+}
+
+fn value_count(constraint: &Constraint) -> usize {
+    match &constraint.rule {
+        Rule::OneOf { values, .. } => values.len().max(1),
+        Rule::Exists { .. } | Rule::Less(_) | Rule::Greater(_) => 1,
+    }
 }
 
 fn invalid_role(rule: &Constraint, text: &str) -> Option<String> {

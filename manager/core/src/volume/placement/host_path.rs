@@ -2,6 +2,7 @@
 //! select different nodes may use the same path independently.
 
 use std::collections::BTreeSet;
+use std::ops::Deref;
 use std::sync::Arc;
 
 use shoal_proto::NodeId;
@@ -9,18 +10,19 @@ use shoal_proto::v1::{Mount, NodeState, VolumeState};
 
 use super::{Request, Requirement, Unavailable, is_bound, require_record};
 use crate::store::Volume;
-use crate::volume::mounts::{FIRST_SLOT, written_in_stack};
+use crate::volume::mounts::{FIRST_SLOT, SourceSet};
 use crate::volume::node_names;
 
 impl Request<'_> {
     pub(super) fn restrict_path(
         &self,
         mount: &Mount,
+        written: &impl Deref<Target = SourceSet>,
         requirement: &mut Requirement,
     ) -> Result<(), Unavailable> {
         requirement.is_tracked &= self.pinned_node.is_none();
         if requirement.is_tracked && mount.read_only {
-            self.follow_writer(requirement);
+            self.follow_writer(written, requirement);
         }
         let (store, name) = (self.store, requirement.name.clone());
         let project_node = store.host(&mount.node_id).map(|node| node.id);
@@ -63,23 +65,27 @@ impl Request<'_> {
                 requirement.excluded.extend(reset.nodes().filter(|id| Some(*id) != reset.node));
                 self.check_all_reported(&name)
             }
-            None => self.join_others(mount, &records, requirement),
+            None => self.join_others(mount, &records, written, requirement),
         }
     }
 
     /// Ties a read-only mount to the path that another service writes to, if there is such a path.
-    fn follow_writer(&self, requirement: &mut Requirement) {
-        let written = written_in_stack(self.store, self.service, &requirement.name, self.slot);
+    fn follow_writer(
+        &self,
+        written: &impl Deref<Target = SourceSet>,
+        requirement: &mut Requirement,
+    ) {
         let has_other_user = |record: &Arc<Volume>| {
             !record.storage.backup_only
                 && record.users.iter().any(|user| user.service != self.service.spec.name)
         };
-        if written.contains(&requirement.name)
+        if written.overlapping(&requirement.name).any(|path| path == requirement.name)
             || self.store.volumes_named(&requirement.name).any(has_other_user)
         {
             return;
         }
-        match written.into_iter().min() {
+        let first = written.overlapping(&requirement.name).min().map(str::to_owned);
+        match first {
             Some(path) => {
                 (requirement.source, requirement.name) = (path.clone(), path);
                 requirement.target.clear();
@@ -93,6 +99,7 @@ impl Request<'_> {
         &self,
         mount: &Mount,
         records: &[&Arc<Volume>],
+        written: &impl Deref<Target = SourceSet>,
         requirement: &mut Requirement,
     ) -> Result<(), Unavailable> {
         let (store, name) = (self.store, requirement.name.clone());
@@ -118,15 +125,18 @@ impl Request<'_> {
             return Err(Unavailable::Ambiguous { name, nodes: node_names(store, nodes) });
         }
         if nodes.is_empty() && requirement.slot.is_none() {
-            nodes = self.nodes_with_overlapping_paths(&name);
+            nodes = self.nodes_with_overlapping_paths(written, &name);
         }
         requirement.only = Some(nodes).filter(|nodes| !nodes.is_empty());
         Ok(())
     }
 
-    fn nodes_with_overlapping_paths(&self, path: &str) -> BTreeSet<NodeId> {
-        let paths = written_in_stack(self.store, self.service, path, self.slot);
-        let records = paths.iter().flat_map(|path| self.store.volumes_named(path));
+    fn nodes_with_overlapping_paths(
+        &self,
+        written: &impl Deref<Target = SourceSet>,
+        path: &str,
+    ) -> BTreeSet<NodeId> {
+        let records = written.overlapping(path).flat_map(|path| self.store.volumes_named(path));
         let bound = records.filter(|record| is_bound(self.store, record));
         self.eligible(bound.filter_map(|record| record.node))
     }
