@@ -17,6 +17,7 @@ mod git_sources;
 mod image_updates;
 mod info;
 mod ingress;
+mod labels;
 mod lists;
 mod logs;
 mod maintenance;

@@ -7,6 +7,7 @@ mod built_images;
 mod deployer;
 mod grants;
 pub(crate) mod guide;
+mod list_limits;
 mod port_forward;
 pub(crate) mod project_files;
 mod remote_ctl;

@@ -17,7 +17,6 @@ use crate::store::{Changes, Node, Object, Service, Store, cluster_protocol};
 
 pub(crate) use outages::unserved;
 
-const MAX_CONSTRAINTS: usize = 16;
 const MAX_CONSTRAINT_LEN: usize = 1024;
 /// Maximum number of node names in a summary or an error.
 const MAX_NAMES: usize = 10;
@@ -28,11 +27,8 @@ pub enum EdgeError {
     /// A constraint cannot be parsed.
     #[error("cannot select edge nodes (example: node.labels.edge==true): {0}")]
     Syntax(#[from] ConstraintError),
-    /// The constraints exceed their limits.
-    #[error(
-        "invalid edge constraints: expected at most {MAX_CONSTRAINTS}, each one line of at most \
-         {MAX_CONSTRAINT_LEN} bytes"
-    )]
+    /// A constraint is too long or has control characters.
+    #[error("invalid edge constraint: expected one line of at most {MAX_CONSTRAINT_LEN} bytes")]
     TooLarge,
     /// A constraint uses an attribute that a node can forge.
     #[error(
@@ -170,7 +166,7 @@ pub fn check_constraints(store: &Store, texts: &[String]) -> Result<(), EdgeErro
         return Ok(());
     }
     let fits = |text: &String| text.len() <= MAX_CONSTRAINT_LEN && !text.contains(char::is_control);
-    if texts.len() > MAX_CONSTRAINTS || !texts.iter().all(fits) {
+    if !texts.iter().all(fits) {
         return Err(EdgeError::TooLarge);
     }
     for text in texts {

@@ -11,8 +11,8 @@ use shoal_proto::v1::{
 use shoal_proto::{NodeId, StatusExt};
 use tonic::{Response, Status};
 
-use super::Api;
 use super::error::not_found;
+use super::{Api, labels};
 use crate::raft::Raft;
 
 /// Returns the ID of the leader node, if known.
@@ -81,6 +81,8 @@ impl Api {
                     let name = &node.spec.name;
                     return Err(Status::aborted(format!("node {name} has changed; try again")));
                 }
+                let (added, removed) = (&update.add_labels, &update.remove_labels);
+                labels::check_growth("NodeSpec.labels", &node.spec.labels, added, removed)?;
                 node::update(store, node, &update, context, changes).map_err(to_status)?;
                 if update.availability == Some(NodeAvailability::Drain) && !request.accept_impact {
                     node::check_drain(store, node).map_err(|error| at_risk(node, &error))?;

@@ -14,8 +14,8 @@ use shoal_proto::v1::{ErrorReason, PayloadKind, PayloadSpec, PayloadSummary};
 use shoal_proto::{StackId, StatusExt};
 use tonic::Status;
 
-use super::Api;
 use super::paging::Page;
+use super::{Api, labels};
 
 pub(super) fn to_status(error: PayloadError) -> Status {
     let message = error.to_string();
@@ -106,6 +106,9 @@ impl Api {
         update: &PayloadUpdate,
     ) -> Result<(String, Vec<String>), Status> {
         let updated = self.change(|store, context, changes| {
+            let current = secrets_configs::find(store, kind, name).map_err(to_status)?;
+            let (added, removed) = (&update.add_labels, &update.remove_labels);
+            labels::check_growth("PayloadSpec.labels", &current.spec.labels, added, removed)?;
             secrets_configs::update(store, kind, name, update, context, changes).map_err(to_status)
         });
         let ((id, services), _) = updated.await?;

@@ -16,8 +16,6 @@ use crate::upgrade::cluster_protocol;
 
 /// Maximum number of notifiers. Every change of an alert rewrites all of them.
 const MAX_NOTIFIERS: usize = 16;
-/// Maximum number of stacks in a filter.
-const MAX_STACKS: usize = 100;
 /// Default time between heartbeats.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -117,8 +115,8 @@ fn check_options(
     include_output: bool,
 ) -> Result<(), NotifierError> {
     ensure(
-        options.stacks.len() <= MAX_STACKS && options.stacks.iter().all(|stack| is_name(stack)),
-        "invalid stack filter: expected up to 100 stack names, without wildcards",
+        options.stacks.iter().all(|stack| is_name(stack)),
+        "invalid stack filter: expected stack names, without wildcards",
     )?;
     ensure(
         AlertSeverity::try_from(options.min_severity).is_ok(),

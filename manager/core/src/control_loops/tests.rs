@@ -3,6 +3,7 @@
 mod colocation;
 mod conflicts;
 mod host_shutdown;
+mod list_limits;
 mod properties;
 mod removals;
 mod returning_node;

@@ -9,8 +9,6 @@ use super::{DeployError, SpecError};
 use crate::ingress::{self, backends};
 use crate::store::{Change, Changes, Claim, Conflict, Key, Object, Service, Store};
 
-/// Maximum number of routes per service.
-const MAX_ROUTES: usize = 1000;
 /// Length of a bcrypt hash in its text form.
 const BCRYPT_LEN: usize = 60;
 
@@ -95,9 +93,6 @@ pub enum RouteProblem {
 
 /// Validates the routes of one spec.
 pub(super) fn validate(object: &str, spec: &ServiceSpec) -> Result<(), SpecError> {
-    if spec.routes.len() > MAX_ROUTES {
-        return Err(invalid(object, format!("a service is limited to {MAX_ROUTES} routes")));
-    }
     let mut seen = BTreeSet::new();
     for route @ HttpRoute { host, path, .. } in &spec.routes {
         route.check().map_err(|error| invalid(object, format!("route: {error}")))?;

@@ -17,8 +17,8 @@ use crate::clock_random::Context;
 use crate::name::is_name;
 use crate::store::{Changes, Store, cluster_protocol};
 
-/// Maximum number of providers, and of the entries in each of a provider's lists.
-const MAX_ENTRIES: usize = 100;
+/// Maximum number of providers.
+const MAX_PROVIDERS: usize = 100;
 const MAX_WAIT: Duration = Duration::from_secs(3600);
 const MAX_LISTED_HOSTS: usize = 5;
 /// Maximum number of failed orders that new settings retry, which bounds the size of a Raft entry.
@@ -154,13 +154,11 @@ fn check(store: &Store, provider: &DnsProvider) -> Result<(), RouteError> {
     let require = |is_valid: bool, field: &'static str, value: &str, expected: &'static str| {
         if is_valid { Ok(()) } else { Err(RouteError { field, value: value.to_owned(), expected }) }
     };
-    let DnsProvider { name, zones, stacks, wildcards, resolvers, .. } = provider;
+    let DnsProvider { name, zones, stacks, wildcards, .. } = provider;
     let others: Vec<_> = providers(store).filter(|other| other.name != *name).collect();
     require(is_name(name), "name", name, "letters, digits, '_', '.' and '-'")?;
     require(!zones.is_empty(), "DNS provider", name, "at least one zone")?;
-    let fits = [zones, stacks, wildcards, resolvers].iter().all(|all| all.len() <= MAX_ENTRIES);
-    let expected = "at most 100 providers, with up to 100 entries per list";
-    require(fits && others.len() < MAX_ENTRIES, "DNS provider", name, expected)?;
+    require(others.len() < MAX_PROVIDERS, "DNS provider", name, "at most 100 providers")?;
     for zone in zones {
         let is_domain = check_host(zone).is_ok() && !zone.starts_with('*');
         require(is_domain, "zone", zone, "a domain such as example.com")?;

@@ -1,6 +1,7 @@
-//! Estimates the memory that an encoded message takes once prost has decoded it.
+//! The layout of the API's messages, and an estimate of the memory that an encoded message takes
+//! once prost has decoded it.
 //!
-//! The table here holds only what the estimate needs. A reflection pool would cost every manager
+//! The table here holds only what the limits need. A reflection pool would cost every manager
 //! several megabytes.
 
 use std::collections::BTreeMap;
@@ -8,6 +9,8 @@ use std::sync::LazyLock;
 
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+
+use super::lists::ListLimit;
 
 /// Upper bound for the inline size in bytes of a scalar, string, list or map.
 const FIELD_BYTES: usize = 24;
@@ -22,6 +25,7 @@ const MAX_DEPTH: usize = 100;
 // Values of `FieldDescriptorProto.label` and `FieldDescriptorProto.type`.
 const LABEL_REPEATED: i32 = 3;
 const TYPE_STRING: i32 = 9;
+const TYPE_MESSAGE: i32 = 11;
 const TYPE_BYTES: i32 = 12;
 
 // The parts of descriptor.proto that this module reads.
@@ -53,6 +57,8 @@ struct Descriptor {
 
 #[derive(Message)]
 struct Field {
+    #[prost(string, tag = "1")]
+    name: String,
     #[prost(uint32, tag = "3")]
     number: u32,
     #[prost(int32, tag = "4")]
@@ -82,13 +88,24 @@ struct Rpc {
 }
 
 /// The memory layout of one field.
-struct FieldLayout {
-    number: u32,
-    message: MessageType,
+pub(super) struct FieldLayout {
+    /// The name, as `Message.field`.
+    pub(super) name: Box<str>,
+    pub(super) number: u32,
+    pub(super) message: MessageType,
+    /// The limits of a repeated field or a map.
+    pub(super) list: Option<&'static ListLimit>,
     /// Size of an element in bytes, or 0 if the field is not repeated.
     element_bytes: u32,
     is_map: bool,
-    is_numeric: bool,
+    pub(super) is_numeric: bool,
+}
+
+impl FieldLayout {
+    /// Returns the name without that of the message.
+    pub(super) fn short_name(&self) -> &str {
+        self.name.rsplit('.').next().unwrap_or_default()
+    }
 }
 
 struct Schema {
@@ -147,13 +164,16 @@ impl<'a> TypeIndex<'a> {
 
     fn layout(&self, parent: &str, field: &Field) -> FieldLayout {
         let is_repeated = field.label == LABEL_REPEATED;
+        let name = format!("{}.{}", parent.rsplit('.').next().unwrap_or_default(), field.name);
         FieldLayout {
+            list: is_repeated.then(|| ListLimit::of(&name)),
+            name: name.into(),
             number: field.number,
             message: self.find(&field.type_name),
             element_bytes: if is_repeated { self.value_bytes(field) as u32 } else { 0 },
             // The entry type of a map is nested in the message that has the map.
             is_map: field.type_name.strip_prefix(parent).is_some_and(|rest| rest.starts_with('.')),
-            is_numeric: !matches!(field.kind, TYPE_STRING | TYPE_BYTES),
+            is_numeric: !matches!(field.kind, TYPE_STRING | TYPE_MESSAGE | TYPE_BYTES),
         }
     }
 }
@@ -173,6 +193,17 @@ impl MessageType {
     #[must_use]
     pub fn response(path: &str) -> Self {
         SCHEMA.rpcs.get(path).map(|[_, response]| *response).unwrap_or_default()
+    }
+
+    pub(super) fn fields(self) -> &'static [FieldLayout] {
+        match self.0 {
+            Some(position) => &SCHEMA.layouts[position],
+            None => &[],
+        }
+    }
+
+    pub(super) fn field(self, number: u32) -> Option<&'static FieldLayout> {
+        self.fields().iter().find(|field| field.number == number)
     }
 
     /// Returns an upper estimate of the heap memory in bytes that decoding `message` allocates.
@@ -210,7 +241,7 @@ impl MessageType {
 }
 
 /// Reads a field. Returns its number, and its content if it is length-delimited.
-fn next_field<'a>(message: &mut &'a [u8]) -> Option<(u32, &'a [u8])> {
+pub(super) fn next_field<'a>(message: &mut &'a [u8]) -> Option<(u32, &'a [u8])> {
     let (number, kind) = decode_key(message).ok()?;
     if kind != WireType::LengthDelimited {
         skip_field(kind, number, message, DecodeContext::default()).ok()?;
