@@ -66,6 +66,16 @@ impl Export {
                  system run commands from the project; deploy the stack without that path first"
             );
         }
+        let is_manifest = |path: &&String| {
+            let name = path.rsplit('/').next().unwrap_or_default();
+            repository_layout::fold(name) == repository_layout::fold(MANIFEST)
+        };
+        if let Some(path) = places.iter().find(is_manifest) {
+            bail!(
+                "cannot export stack {stack}: {path:?} has the name of an export's manifest; \
+                 deploy the stack without that file first"
+            );
+        }
         let deployers = authors::other_than_admins(client, stack).await?;
 
         DirBuilder::new()

@@ -153,6 +153,13 @@ impl Exported {
         );
 
         let mut build = build.clone();
+        // Resolved later, a relative path could leave the export through `..`.
+        if build.context.starts_with('/')
+            && let Some(name) = build.dockerfile.as_mut().filter(|name| *name != "Dockerfile")
+        {
+            *name = absolute(&build.context, name);
+        }
+
         let secrets = build.secret_files.iter_mut().map(|(_, path)| path);
         let paths = secrets
             .chain(build.additional_contexts.values_mut())
@@ -204,8 +211,9 @@ impl Exported {
         let path = self.locate(&absolute(&build.context, name));
 
         // The file systems of macOS ignore case.
-        let is_same_file = |file: &String| self.locate(file).to_uppercase() == path.to_uppercase();
-        Path::new(&path).is_file() && !self.manifest.files.iter().any(is_same_file)
+        let is_same_file = |file: &str| self.locate(file).to_uppercase() == path.to_uppercase();
+        let mut written = self.manifest.files.iter().map(String::as_str).chain([MANIFEST]);
+        Path::new(&path).is_file() && !written.any(is_same_file)
     }
 
     /// Returns the deployed source if the export omitted `path` and the user has not added it.
@@ -247,6 +255,7 @@ pub(super) async fn complete(
 
 #[cfg(test)]
 mod tests {
+    use super::super::files::LoadedStack;
     use super::*;
 
     #[test]
@@ -286,6 +295,32 @@ mod tests {
             exported.environment(&process_env),
             variables("TAG=1 PWD=/srv/shop COMPOSE_PROJECT_NAME=shop COMPOSE_PROFILES=dev")
         );
+    }
+
+    #[test]
+    fn only_a_dockerfile_that_the_user_added_receives_the_ssh_agent() {
+        let root = tempfile::tempdir().unwrap();
+        for name in [MANIFEST, "Added", "Shipped"] {
+            std::fs::write(root.path().join(name), "").unwrap();
+        }
+        let manifest = Manifest { files: vec!["Shipped".to_owned()], ..manifest() };
+        let dir = root.path().display().to_string();
+        let exported = Exported { manifest, dir: dir.clone(), deployed: None };
+
+        for (settings, is_allowed) in [
+            ("context: ., dockerfile: Added", true),
+            ("context: /x, dockerfile: ../srv/shop/Added", true),
+            ("context: ., dockerfile: Shipped", false),
+            ("context: ., dockerfile_inline: FROM scratch", false),
+            ("context: /x, dockerfile: ../srv/shop/shoal-export.json", false),
+            ("context: 'https://example.com/a.git', dockerfile: Added", false),
+        ] {
+            let text = format!("services: {{web: {{build: {{{settings}, ssh: [default]}}}}}}");
+            let loaded = LoadedStack::from_text(Path::new("/srv/shop"), "compose.yml", &text);
+            let located = exported.locate_build(&loaded.stack.builds[0]).ok();
+            let expected = is_allowed.then(|| format!("{dir}/Added"));
+            assert_eq!(located.and_then(|build| build.dockerfile), expected, "{settings}");
+        }
     }
 
     #[test]

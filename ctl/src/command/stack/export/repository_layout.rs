@@ -38,7 +38,7 @@ fn is_head_of_git_dir(path: &str, entries: &BTreeSet<&str>) -> bool {
 
 /// Returns a form of `path` that is equal for all spellings of a file on macOS, whose file systems
 /// ignore case and some invisible characters (Apple Technical Note TN1150).
-fn fold(path: &str) -> String {
+pub(super) fn fold(path: &str) -> String {
     let is_invisible = |character: &char| {
         matches!(
             character,
