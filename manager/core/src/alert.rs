@@ -51,11 +51,18 @@ fn is_per_version(condition: AlertCondition) -> bool {
     )
 }
 
-/// Returns whether `node` has a `host_error` alert, and no working notifier has yet to receive it.
+/// Returns whether `node` has a `host_error` alert about its agent, and no working notifier has yet
+/// to receive it.
 #[must_use]
 pub fn has_announced_error(store: &Store, node: NodeId) -> bool {
     let wanted = (AlertCondition::HostError, node.to_string());
     let Some(alert) = store.alerts().find(|alert| key(alert) == wanted) else { return false };
+
+    let findings = store.node(node).into_iter().flat_map(|node| node.status.findings());
+    let mut urgent = findings.filter(|finding| conditions::is_urgent(finding));
+    if !urgent.any(|finding| alert.summary.contains(&finding.problem)) {
+        return false;
+    }
 
     let id = alert.id.to_string();
     let working = store.notifiers().filter(|notifier| notifier.outbox.error.is_empty());
@@ -117,7 +124,9 @@ impl Evaluator {
             conditions::scan(store, &active, unreachable, &next.interruptions, now)
         };
         let mut notifications = Vec::new();
-        for (key, conditions::Problem { mut alert, grace_period, is_expected }) in problems {
+        for (key, problem) in problems {
+            let has_news = active.get(&key).is_some_and(|old| problem.has_news(old));
+            let conditions::Problem { mut alert, grace_period, is_expected, .. } = problem;
             let excused = if is_expected { elapsed } else { Duration::ZERO };
             let since = self.first_seen.get(&key).map_or(now, |since| now.min(*since + excused));
             match active.remove(&key) {
@@ -126,7 +135,7 @@ impl Evaluator {
                     (alert.id, alert.meta) = (old.id, old.meta.clone());
                     alert.silenced = old.silenced && silence::covers(store, &alert, now);
                     let is_new = is_per_version(alert.condition) && alert.summary != old.summary;
-                    let is_due = old.silenced || is_new;
+                    let is_due = old.silenced || is_new || has_news;
                     if is_due && !silence::covers(store, &alert, now) {
                         notifications.push(outbox::raised(&alert));
                     }

@@ -26,6 +26,8 @@ use shoal_proto::v1::AlertCondition::{
 use shoal_proto::v1::{AlertSeverity, AlertSubject, NodeAvailability, NodeCondition, NodeState};
 use shoal_proto::{AlertId, Feature, Timestamp};
 
+pub(super) use host::is_urgent;
+
 use super::cause::Cause;
 use super::planned::Interruptions;
 use super::{ProblemKey, key};
@@ -77,6 +79,17 @@ pub(super) struct Problem {
     pub(super) grace_period: Duration,
     /// Whether a planned operation explains the problem at present, which pauses the grace period.
     pub(super) is_expected: bool,
+    /// Parts of the summary whose addition to an active alert is announced again.
+    pub(super) news: Vec<String>,
+}
+
+impl Problem {
+    /// Returns whether the problem has [news](Self::news) that its active alert lacks.
+    pub(super) fn has_news(&self, active: &Alert) -> bool {
+        let is_added =
+            |text: &str| self.alert.summary.contains(text) && !active.summary.contains(text);
+        self.news.iter().any(|text| is_added(text))
+    }
 }
 
 /// Returns the cluster's current problems.
@@ -172,7 +185,8 @@ impl Scan<'_> {
     fn add(&mut self, alert: Alert) -> &mut Problem {
         let (key, grace_period) = (key(&alert), grace_period(self.store, alert.condition));
         self.problems.remove(&key);
-        self.problems.entry(key).or_insert(Problem { alert, grace_period, is_expected: false })
+        let problem = Problem { alert, grace_period, is_expected: false, news: Vec::new() };
+        self.problems.entry(key).or_insert(problem)
     }
 
     fn report(

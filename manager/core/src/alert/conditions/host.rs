@@ -13,7 +13,7 @@ const MAX_QUOTED: usize = 3;
 
 /// Returns whether a finding needs no grace period. A manager reports a stall or crashes only once
 /// they have lasted, and a leader that keeps crashing would not outlive the grace period.
-fn is_urgent(finding: &Finding) -> bool {
+pub(in crate::alert) fn is_urgent(finding: &Finding) -> bool {
     finding.is_error() && finding.check() == HostCheck::Agent
 }
 
@@ -22,20 +22,31 @@ impl Scan<'_> {
         for (condition, severity) in
             [(HostError, FindingSeverity::Error), (HostWarning, FindingSeverity::Warning)]
         {
-            let findings = node.status.findings().iter().filter(|one| one.severity() == severity);
+            let all = node.status.findings().iter();
+            let mut quoted: Vec<_> = all.filter(|finding| finding.severity() == severity).collect();
+            // No standing problem of the host may hide a stalled, crashing or paused manager.
+            quoted.sort_by_key(|finding| finding.check() != HostCheck::Agent);
+            quoted.truncate(MAX_QUOTED);
             let (problems, fixes): (Vec<&str>, Vec<&str>) =
-                findings.take(MAX_QUOTED).map(|one| (&*one.problem, &*one.fix)).unzip();
+                quoted.iter().map(|finding| (&*finding.problem, &*finding.fix)).unzip();
             if problems.is_empty() {
                 continue;
             }
+
             let text = format!("reports: {}", problems.join(". Also: "));
             // The node has written the fixes, so they must not be applied anywhere else.
             let (name, fixes) = (node.shell_safe_name(), fixes.join(". Also: "));
             let step = format!("See `ctl node check {name}`. On that node: {fixes}");
             let subject = subject("node", node.id, &node.spec.name);
             let problem = self.report(condition, subject, &text, &step);
-            if condition == HostError && node.status.findings().iter().any(is_urgent) {
+
+            if quoted.iter().any(|finding| is_urgent(finding)) {
                 problem.grace_period = Duration::ZERO;
+            }
+            // A worker could otherwise send any number of notifications.
+            if node.raft_id.is_some() {
+                quoted.retain(|finding| finding.check() == HostCheck::Agent);
+                problem.news = quoted.iter().map(|finding| finding.problem.clone()).collect();
             }
         }
     }

@@ -5,9 +5,10 @@ use shoal_proto::v1::{Finding, HostCheck};
 use super::*;
 use crate::host_features::status_notes;
 
-fn report(fixture: &mut Fixture, finding: Option<Finding>) {
+fn report(fixture: &mut Fixture, findings: impl IntoIterator<Item = Finding>) {
     let mut node = node(1);
-    node.status.warnings.get_or_insert_default().findings.extend(finding);
+    node.raft_id = Some(NonZeroU64::MIN);
+    node.status.warnings.get_or_insert_default().findings.extend(findings);
     fixture.cluster.put(node);
 }
 
@@ -41,6 +42,29 @@ fn host_error_is_announced_once_its_notification_is_delivered() {
 
     fixture.deliver();
     assert!(is_announced(&fixture));
+}
+
+#[test]
+fn active_host_alert_does_not_hide_a_problem_of_the_manager() {
+    for added in [HostCheck::Agent.error("stalled", ""), HostCheck::Agent.warning("paused", "")] {
+        let mut fixture = Fixture::new();
+        let standing = ["a", "b", "c"]
+            .map(|name| Finding { severity: added.severity, ..HostCheck::Disk.error(name, "") });
+        report(&mut fixture, standing.clone());
+        fixture.after(0);
+        fixture.after(10);
+        assert_eq!(fixture.deliver(), [false]);
+
+        report(&mut fixture, standing.iter().chain([&added]).cloned());
+        assert!(!has_announced_error(&fixture.cluster.store, node(1).id));
+        fixture.after(1);
+        assert!(fixture.cluster.store.alerts().all(|alert| alert.summary.contains(&added.problem)));
+        assert_eq!(fixture.deliver(), [false]);
+
+        report(&mut fixture, standing);
+        fixture.after(1);
+        assert!(fixture.deliver().is_empty());
+    }
 }
 
 #[test]
