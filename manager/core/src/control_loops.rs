@@ -100,6 +100,11 @@ impl Control {
         control
     }
 
+    /// Records that this leader takes over at `uptime`, which restarts the deadlines of updates.
+    pub fn take_over(&mut self, uptime: Duration) {
+        self.leader_state.take_over(uptime);
+    }
+
     /// Halves the batch limit after a pass was too large for one Raft entry.
     pub fn shrink_batch(&mut self) {
         self.batch_limit = (self.batch_limit / 2).max(1);

@@ -15,8 +15,10 @@ const LOG_TARGET: &str = "shoal_manager::leader";
 pub(super) struct ControlLoop(Control);
 
 impl ControlLoop {
-    pub(super) fn new() -> Self {
-        Self(Control::new(&Store::default()))
+    pub(super) fn new(uptime: Duration) -> Self {
+        let mut control = Control::new(&Store::default());
+        control.take_over(uptime);
+        Self(control)
     }
 }
 

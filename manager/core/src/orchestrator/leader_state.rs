@@ -15,6 +15,8 @@ use crate::store::{RevisionId, Slot, Store, Task};
 pub struct LeaderState {
     fences: Fences,
     uptime: Duration,
+    /// When this leader took over, if earlier time must not count against deadlines.
+    took_over_at: Option<Duration>,
     /// When each task of an updating service was first seen running.
     running_since: BTreeMap<TaskId, Duration>,
     /// When each slot's current series of failures was first seen.
@@ -30,6 +32,12 @@ pub struct LeaderState {
 }
 
 impl LeaderState {
+    /// Restarts the progress deadlines at `uptime`. Before a takeover, updates may have had no
+    /// chance to progress, because the leader was missing, stalled or paused.
+    pub(crate) fn take_over(&mut self, uptime: Duration) {
+        self.took_over_at = Some(uptime);
+    }
+
     /// Advances the clock and drops stale entries. `uptime` must come from a monotonic clock.
     pub fn observe(&mut self, store: &Store, uptime: Duration) {
         self.uptime = uptime;
@@ -108,17 +116,18 @@ impl LeaderState {
     }
 
     /// Returns the time elapsed since a task's timestamp `at`. If clock skew puts `at` in the
-    /// future, measures from when this leader first saw it.
+    /// future, measures from when this leader first saw it. Time before the takeover does not count.
     pub(super) fn elapsed_since(
         &mut self,
         task: TaskId,
         at: SystemTime,
         now: SystemTime,
     ) -> Duration {
-        now.duration_since(at).unwrap_or_else(|_| {
+        let elapsed = now.duration_since(at).unwrap_or_else(|_| {
             let seen = *self.ahead_since.entry(task).or_insert(self.uptime);
             self.uptime.saturating_sub(seen)
-        })
+        });
+        self.took_over_at.map_or(elapsed, |start| elapsed.min(self.uptime.saturating_sub(start)))
     }
 
     /// Returns how long this leader has seen the task running.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use shoal_proto::StackId;
-use shoal_proto::api::time::{std_duration, system_time};
+use shoal_proto::api::time::std_duration;
 use shoal_proto::v1::{RolloutState, RolloutStatus, RunState, StackRollout, StackRolloutState};
 
 use super::{awaited_services, finish, targets, tracker};
@@ -17,8 +17,6 @@ use crate::stack_history::{self, Cause, RollbackOptions};
 use crate::store::{Changes, Conflict, Object, Stack, Store};
 use crate::text::{MAX_TEXT_LEN, truncate};
 
-/// Time that a new leader gives a rollout at least, because nothing progressed without a leader.
-const TAKEOVER_GRACE_PERIOD: Duration = Duration::from_secs(30);
 /// Maximum number of reasons that are stored for a failure.
 const MAX_REASONS: usize = 30;
 
@@ -96,7 +94,7 @@ impl Supervisor {
                 return changes;
             }
             let known = known.filter(|known| known.rollout == *rollout);
-            let followed = known.unwrap_or_else(|| Followed::new(rollout, uptime, context));
+            let followed = known.unwrap_or_else(|| Followed::new(rollout, uptime));
             let status = self.followed.entry(id).or_insert(followed).poll(store, uptime, context);
             if status.state() != RolloutState::InProgress {
                 // The commit can fail.
@@ -109,12 +107,10 @@ impl Supervisor {
 }
 
 impl Followed {
-    fn new(rollout: &StackRollout, uptime: Duration, context: &Context<'_>) -> Self {
-        let started = rollout.started_at.as_ref().map_or(context.now, system_time);
-        let elapsed = context.now.duration_since(started).unwrap_or_default();
-        let left =
-            |limit: Duration| limit.saturating_sub(elapsed).max(limit.min(TAKEOVER_GRACE_PERIOD));
-        let deadline = timeout(rollout).map(|limit| uptime + left(limit));
+    /// Starts the full timeout, also on a new leader: the rollout could not progress if the previous
+    /// leader was missing, stalled or paused.
+    fn new(rollout: &StackRollout, uptime: Duration) -> Self {
+        let deadline = timeout(rollout).map(|limit| uptime + limit);
         Self { rollout: rollout.clone(), tracker: tracker(rollout), deadline }
     }
 

@@ -348,6 +348,18 @@ fn timeout_starts_the_automatic_rollback() {
 }
 
 #[test]
+fn new_leader_gives_a_rollout_its_full_timeout() {
+    let (mut site, limit) = (Site::running(&[app(1)]), Duration::from_secs(600));
+    site.options.timeout = Some(proto_duration(limit));
+    site.submit(&app(2)).unwrap();
+    site.cluster.now += limit * 2;
+
+    let mut supervisor = Supervisor::default();
+    site.supervise(&mut supervisor, Duration::ZERO);
+    assert_eq!((site.rollout().state(), supervisor.wake_at()), (InProgress, Some(limit)));
+}
+
+#[test]
 fn automatic_rollback_has_only_the_permissions_of_the_deployer() {
     let mut privileged = app(1);
     container(declared(&mut privileged, "migrate")).privileged = true;

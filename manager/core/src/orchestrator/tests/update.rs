@@ -673,6 +673,20 @@ fn rollback_skips_label_only_revision() {
 }
 
 #[test]
+fn time_before_a_takeover_does_not_count_against_the_deadline() {
+    let mut script = Script::new(1, UpdateConfig { progress_deadline: seconds(30), ..config() });
+    script.deploy("app:2");
+    script.cluster.now += std::time::Duration::from_secs(600);
+    script.memory = LeaderState::default();
+    script.memory.take_over(script.cluster.now.duration_since(std::time::UNIX_EPOCH).unwrap());
+
+    script.wait(29);
+    assert_eq!(script.service().update.state(), UpdateState::Updating, "{}", script.line());
+    script.wait(1);
+    assert_eq!(script.service().update.state(), UpdateState::Paused, "{}", script.line());
+}
+
+#[test]
 fn late_task_gets_own_progress_deadline() {
     let deadline = UpdateConfig { progress_deadline: seconds(30), ..config() };
     let mut script = Script::new(2, deadline);
