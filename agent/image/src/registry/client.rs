@@ -10,6 +10,7 @@
 //!   ([`SsrfGuard`]).
 //! - Redirects from HTTPS to HTTP are rejected.
 
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -98,6 +99,8 @@ pub(super) struct Client {
     ca_path: Option<PathBuf>,
     registry: reqwest::Client,
     others: reqwest::Client,
+    /// The CA files of `others`.
+    others_trust: Arc<TlsFiles>,
     /// The SSRF policy for servers other than the registry.
     ssrf_guard: SsrfGuard,
     trust_level: RegistryTrust,
@@ -121,23 +124,15 @@ impl Client {
         };
         // Present the client certificate only to the registry.
         let others = TlsFiles { client_cert: None, ..trust.clone() };
-        let build = |builder: reqwest::ClientBuilder, ssrf_guard: &SsrfGuard| {
-            // Bypass proxies for loopback registries, because a proxy would connect to its own
-            // loopback.
-            let builder = if is_loopback(name) { builder.no_proxy() } else { builder };
-            builder
-                .dns_resolver(Arc::new(ssrf_guard.clone()))
-                .build()
-                .expect("the HTTP client configuration is valid")
-        };
         Ok(Self {
             name: name.into(),
             host: host.into(),
             // Use a scheme without a default port, because the parser drops default ports.
             port: Url::parse(&format!("registry://{name}")).ok().and_then(|url| url.port()),
             ca_path,
-            registry: build(builder(trust)?, &own),
-            others: build(builder(&others)?, &ssrf_guard),
+            registry: guarded_client(name, trust, &own)?,
+            others: guarded_client(name, &others, &ssrf_guard)?,
+            others_trust: Arc::new(others),
             ssrf_guard,
             trust_level,
         })
@@ -154,9 +149,20 @@ impl Client {
             ca_path: None,
             registry: client.clone(),
             others: client,
+            others_trust: Arc::default(),
             ssrf_guard: SsrfGuard::new(name, Arc::new(|_| false)),
             trust_level: RegistryTrust::Trusted,
         })
+    }
+
+    /// Returns a client for URLs that the redirect target at `peer` supplies. A remote target may
+    /// not refer to local addresses, even if the registry may.
+    pub(super) fn narrowed_to(&self, peer: Option<IpAddr>) -> Result<Self, RegistryError> {
+        let Some(ssrf_guard) = peer.and_then(|peer| self.ssrf_guard.narrowed_to(peer)) else {
+            return Ok(self.clone());
+        };
+        let others = guarded_client(&self.name, &self.others_trust, &ssrf_guard)?;
+        Ok(Self { others, ssrf_guard, ..self.clone() })
     }
 
     /// Sends a request to the registry or to a URL that it supplied, and follows redirects. Error
@@ -305,6 +311,18 @@ impl Client {
     }
 }
 
+/// Creates an HTTP client for the registry `name` that resolves host names through `ssrf_guard`.
+fn guarded_client(
+    name: &str,
+    trust: &TlsFiles,
+    ssrf_guard: &SsrfGuard,
+) -> Result<reqwest::Client, RegistryError> {
+    let builder = builder(trust)?.dns_resolver(Arc::new(ssrf_guard.clone()));
+    // Bypass proxies for loopback registries, because a proxy would connect to its own loopback.
+    let builder = if is_loopback(name) { builder.no_proxy() } else { builder };
+    Ok(builder.build().expect("the HTTP client configuration is valid"))
+}
+
 /// Returns a client builder with automatic redirects disabled.
 pub(super) fn builder(trust: &TlsFiles) -> Result<reqwest::ClientBuilder, RegistryError> {
     Ok(reqwest::Client::builder()
@@ -332,6 +350,11 @@ impl HttpResponse {
     /// Returns the final URL after redirects.
     pub(super) fn url(&self) -> &Url {
         self.response.url()
+    }
+
+    /// Returns the address of the server that responded, or `None` for a Unix socket.
+    pub(super) fn peer(&self) -> Option<IpAddr> {
+        self.response.remote_addr().map(|address| address.ip())
     }
 
     /// Returns the values of a header, skipping values that are not ASCII.
@@ -447,6 +470,26 @@ mod tests {
                 is_blocked,
                 "{error}"
             );
+        }
+    }
+
+    #[tokio::test]
+    async fn remote_target_of_a_local_registry_cannot_refer_to_localhost() {
+        let (trust, level) = (TlsFiles::default(), RegistryTrust::Trusted);
+        let client =
+            Client::new("127.0.0.1:2", "127.0.0.1", None, &trust, Arc::new(|_| false), level);
+        let (client, request) = (client.unwrap(), HttpRequest::default());
+
+        for (peer, is_blocked) in [("127.0.0.1", false), ("192.0.2.1", true)] {
+            let client = client.narrowed_to(peer.parse().ok()).unwrap();
+            for host in ["127.0.0.1", "localhost"] {
+                let url = Url::parse(&format!("http://{host}:1/token")).unwrap();
+                let sent =
+                    client.send_for(Referrer::RedirectTarget, &url, &Authorization::None, &request);
+                let error = sent.await.err().unwrap();
+                let is_refused = matches!(error, RegistryError::UnsafeRedirect { .. });
+                assert_eq!(is_refused, is_blocked, "{peer}: {error}");
+            }
         }
     }
 

@@ -117,7 +117,7 @@ impl Session {
         server: TokenServer,
         challenged: Vec<String>,
     ) -> Result<(), RegistryError> {
-        let token = self.token(Referrer::Registry, &server, &challenged).await?;
+        let token = self.token(&server, &challenged).await?;
 
         let due = Instant::now() + token.lifetime.saturating_sub(RENEWAL_MARGIN);
         let renewal = Some(Renewal { server, challenged, due });

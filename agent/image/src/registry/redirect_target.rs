@@ -4,6 +4,7 @@
 //! Such a server gets only an anonymous token from its own token server. The session's credentials,
 //! its token and its client certificate are never involved, and the SSRF policy applies.
 
+use parking_lot::Mutex;
 use reqwest::header::WWW_AUTHENTICATE;
 use reqwest::{StatusCode, Url};
 
@@ -31,13 +32,40 @@ impl Session {
             return Ok(response);
         }
 
-        let token = match self.token(Referrer::RedirectTarget, &server, &scopes).await {
-            Err(RegistryError::Denied { .. }) => return Err(self.redirect_target_error(url)),
-            token => token?.value,
-        };
-        self.redirect_tokens.lock().insert(origin(url), token.clone());
-        let response = self.send_with_token(url, token, request).await?;
-        response.ok_or_else(|| self.redirect_target_error(url))
+        // The redirect may have renamed the repository, so the target's scopes come first. They may
+        // also be a placeholder, whose token is either refused or useless.
+        let mut candidates = vec![&scopes, &self.scopes];
+        candidates.retain(|scopes| !scopes.is_empty());
+        candidates.dedup();
+
+        let anonymous = self.anonymous_session(&challenged)?;
+        for scopes in candidates {
+            let token = anonymous.request_token(Referrer::RedirectTarget, &server, scopes).await;
+            let token = match token {
+                Err(RegistryError::Denied { .. }) => continue,
+                token => token?.value,
+            };
+            if let Some(response) = self.send_with_token(url, token.clone(), request).await? {
+                self.redirect_tokens.lock().insert(origin(url), token);
+                return Ok(response);
+            }
+        }
+        Err(self.redirect_target_error(url))
+    }
+
+    /// Returns a session for the token server that `challenged` names. The target receives the
+    /// token, so the session reaches no address that is more private than the target's.
+    fn anonymous_session(&self, challenged: &HttpResponse) -> Result<Self, RegistryError> {
+        Ok(Self {
+            host: self.host.clone(),
+            repository: self.repository.clone(),
+            base: self.base.clone(),
+            client: self.client.narrowed_to(challenged.peer())?,
+            credentials: None,
+            scopes: Vec::new(),
+            login: Mutex::default(),
+            redirect_tokens: Mutex::default(),
+        })
     }
 
     /// Sends a request to a redirect target. Returns `None` if the target rejects the token.

@@ -86,6 +86,13 @@ impl SsrfGuard {
         Self(Arc::new(Settings { registry, furthest: Mutex::default(), proxies, is_isolated }))
     }
 
+    /// Returns the policy for URLs that the server at `peer` supplies, or `None` if it is no
+    /// stricter than this policy.
+    pub(super) fn narrowed_to(&self, peer: IpAddr) -> Option<Self> {
+        let is_stricter = self.locality(peer) < self.max_locality();
+        is_stricter.then(|| Self::new(&peer.to_string(), Arc::clone(&self.0.is_isolated)))
+    }
+
     /// Checks a host other than the registry. Only IP literals and proxy hosts are rejected here.
     /// Other names are checked when they are resolved.
     pub(crate) fn check(&self, host: &str) -> Result<(), BlockedHost> {

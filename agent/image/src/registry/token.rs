@@ -13,24 +13,15 @@ use super::{RegistryError, Session};
 use shoal_files::truncate_text::excerpt;
 
 impl Session {
-    /// Gets a token for the session's scopes and those of a challenge that `referrer` sent.
+    /// Gets a token for the session's scopes and those of the registry's challenge.
     pub(super) async fn token(
         &self,
-        referrer: Referrer,
         server: &TokenServer,
         challenged: &[String],
     ) -> Result<Token, RegistryError> {
-        let candidates = match referrer {
-            // A redirect may rename the repository, which makes the session's scopes meaningless.
-            Referrer::RedirectTarget if !challenged.is_empty() => {
-                vec![challenged.to_vec(), self.scopes.clone()]
-            }
-            _ => scope_candidates(&self.scopes, challenged),
-        };
-
         let mut denial = self.denied(String::new());
-        for scopes in candidates {
-            match self.request_token(referrer, server, &scopes).await {
+        for scopes in scope_candidates(&self.scopes, challenged) {
+            match self.request_token(Referrer::Registry, server, &scopes).await {
                 Err(error @ RegistryError::Denied { .. }) => denial = error,
                 result => return result,
             }
@@ -191,7 +182,8 @@ mod tests {
         ] {
             let server = TokenServer { realm: realm.to_owned(), service: None };
             for referrer in [Referrer::Registry, Referrer::RedirectTarget] {
-                let error = session.token(referrer, &server, &[]).await.err().unwrap().to_string();
+                let error =
+                    session.request_token(referrer, &server, &[]).await.err().unwrap().to_string();
                 assert!(error.contains(word) && !error.contains("SECRET"), "{realm}: {error}");
             }
         }

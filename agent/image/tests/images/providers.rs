@@ -9,7 +9,7 @@ use shoal_image::{
 
 use crate::image_fixtures::{LayerCompression, TestImage, image, layer};
 use crate::{Store, reference, skip_without_root};
-use profiles::{DISTRIBUTION, GHCR, PROFILES, Profile};
+use profiles::{DISTRIBUTION, GHCR, PROFILES, Profile, Scopes};
 use stand_in::{IDENTITY_TOKEN, StandIn, USER};
 
 fn password(password: &str) -> Credentials {
@@ -217,6 +217,17 @@ async fn pulls_anonymously_through_a_redirecting_domain() {
         }
         assert!(!registry.state().authorizations.contains(USER));
     }
+}
+
+#[tokio::test]
+async fn redirect_target_may_grant_a_useless_token_for_its_placeholder() {
+    if skip_without_root() {
+        return;
+    }
+    let registry =
+        start(Profile { names_repository: false, scopes: Scopes::Narrowed, ..GHCR }).await;
+    registry.publish("public/app", &app("app"));
+    Store::new().await.pull(&format!("{}/public/app:1", registry.vanity_host)).await.unwrap();
 }
 
 #[tokio::test]
