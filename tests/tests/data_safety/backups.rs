@@ -104,12 +104,14 @@ fn files_and_dumps_are_restored_and_failures_are_reported() {
     assert!(![records, events, agent.log()].concat().contains(PASSWORD));
 }
 
-/// Replaces the repository's key file by a copy with the scrypt cost `cost`, and moves the original
-/// to `real-key`. Returns the original's former path.
-fn forge_key(repository: &Path, cost: u64) -> PathBuf {
+/// Replaces the repository's key file by a copy for which scrypt needs `mebibytes`, and moves the
+/// original to `real-key`. Returns the original's former path.
+fn forge_key(repository: &Path, mebibytes: u64) -> PathBuf {
     let real = fs::read_dir(repository.join("keys")).unwrap().next().unwrap().unwrap().path();
     let mut key: serde_json::Value = serde_json::from_slice(&fs::read(&real).unwrap()).unwrap();
-    key["N"] = cost.into();
+    // scrypt needs 128 * N * r bytes (RFC 7914).
+    key["N"] = (1 << 20).into();
+    key["r"] = (mebibytes / 128).into();
     key["p"] = 1.into();
 
     // A directory is listed in any order, so the real key must not be found first.
@@ -135,10 +137,10 @@ fn forged_key_file_fails_the_operation_within_the_memory_limit() {
     in_volume(&agent, "echo saved >a");
     let snapshot = ctl(&agent, 0, "volume backup app_data").stdout;
 
-    // The cgroup stops a restic that uses 512 MiB. The allocation of 64 GiB fails at once.
+    // The cgroup stops the smaller allocation, and the resource limit refuses the larger one.
     let repository = repository.join("app_data");
-    for (cost, command) in [(1 << 19, "snapshots"), (1 << 26, "backup")] {
-        let real = forge_key(&repository, cost);
+    for (mebibytes, command) in [(512, "snapshots"), (1920, "backup")] {
+        let real = forge_key(&repository, mebibytes);
         let expected = "needs more than 256MiB of memory; to double the limit, set helper-memory";
         assert_fails(&agent, &format!("volume {command} app_data"), expected);
 
