@@ -46,6 +46,7 @@ pub use run::{
 };
 pub use source::context::Context;
 pub use source::context_sync::RemoteContext;
+pub use source::git::GitMemoryLimit;
 pub use source::git_proxy::GitProxy;
 pub use source::on_demand::{BuildClient, ClientResponse};
 
@@ -145,7 +146,9 @@ impl Builder {
         let commands = Arc::clone(&runner);
         let ssrf_guard =
             SsrfGuard::for_untrusted(Arc::new(move |address| commands.is_isolated(address)));
-        let (contexts, images) = self.open_contexts(&spec, contexts, &ssrf_guard, &report).await?;
+        let git_memory = runner.git_memory_limit();
+        let (contexts, images) =
+            self.open_contexts(&spec, contexts, &ssrf_guard, &git_memory, &report).await?;
         let (name, text) = load_dockerfile(&spec, &contexts[""])?;
         let file = Arc::new(run_blocking(|| Dockerfile::parse(&name, &text))?);
         // Validate the platforms, because they are also used as directory names.
@@ -245,6 +248,7 @@ impl Builder {
         spec: &BuildSpec,
         contexts: BTreeMap<String, Context>,
         ssrf_guard: &SsrfGuard,
+        git_memory: &GitMemoryLimit,
         report: &Reporter,
     ) -> Result<(BTreeMap<String, OpenContext>, BTreeMap<String, String>), BuildError> {
         let (mut dirs, mut images) = (BTreeMap::new(), BTreeMap::new());
@@ -257,7 +261,8 @@ impl Builder {
             let opened = match context {
                 Context::Image(image) => Err(image),
                 context => {
-                    Ok(context::open(store, &name, context, spec, ssrf_guard, report).await?)
+                    Ok(context::open(store, &name, context, spec, ssrf_guard, git_memory, report)
+                        .await?)
                 }
             };
             Ok::<_, BuildError>((name, opened))

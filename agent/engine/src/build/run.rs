@@ -13,8 +13,8 @@ use oci_spec::image::ImageConfiguration;
 use oci_spec::runtime::Mount;
 use shoal_image::Platform;
 use shoal_image::build::{
-    Command, CommandError, CommandMount, CopyMemoryPool, MountSource, NetworkMode, Output, Runner,
-    Running,
+    Command, CommandError, CommandMount, CopyMemoryPool, GitMemoryLimit, MountSource, NetworkMode,
+    Output, Runner, Running,
 };
 use shoal_proto::TaskId;
 use shoal_proto::api::git_source;
@@ -26,7 +26,7 @@ use tokio_util::task::TaskTracker;
 
 use super::ssh::Relays;
 use crate::container::{self, CreateParams, Sandbox, StartError};
-use crate::host::memory_limits::MemoryLimit;
+use crate::host::memory_limits::{Helper, MemoryLimit};
 use crate::host::random_bits;
 use crate::node::Node;
 use crate::standalone::StandaloneContainers;
@@ -291,6 +291,15 @@ impl Runner for CommandRunner {
 
     fn copy_memory_pool(&self) -> Option<Arc<CopyMemoryPool>> {
         self.is_for_git_source.then(|| Arc::clone(&self.source_copies))
+    }
+
+    fn git_memory_limit(&self) -> GitMemoryLimit {
+        let limits = &self.node().memory_limits;
+        let limit = match self.is_for_git_source {
+            true => limits.helper(Helper::GitTransfer),
+            false => limits.builder_git(),
+        };
+        GitMemoryLimit { bytes: limit.bytes, description: limit.to_string() }
     }
 
     fn run(&self, command: Command, output: mpsc::Sender<Output>) -> Running {

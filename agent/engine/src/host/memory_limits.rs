@@ -3,6 +3,7 @@
 
 use std::fmt;
 
+use shoal_image::build::GitMemoryLimit;
 use shoal_proto::ByteSize;
 
 const MIB: u64 = 1 << 20;
@@ -75,6 +76,12 @@ impl MemoryLimits {
         let bytes = scale(self.helper_bytes, divisor, minimum).min(self.helper_bytes);
         let doubled_setting = bytes.saturating_mul(2 * divisor);
         MemoryLimit { bytes, setting: "helper-memory", doubled_setting }
+    }
+
+    /// Returns the limit of each Git process of a build that no Git source has started.
+    pub(crate) fn builder_git(&self) -> MemoryLimit {
+        let bytes = self.helper_bytes.max(GitMemoryLimit::default().bytes);
+        MemoryLimit { bytes, setting: "helper-memory", doubled_setting: bytes.saturating_mul(2) }
     }
 
     /// Returns the limit of each `RUN` step of any build, if the operator has set one.

@@ -18,7 +18,7 @@ use shoal_proto::spec::platform::Platform;
 use shoal_proto::v1::{ContainerLimits, SshAgentData, Ulimit};
 use tokio::sync::{mpsc, oneshot};
 
-use super::CopyMemoryPool;
+use super::{CopyMemoryPool, GitMemoryLimit};
 use crate::error::ImageError;
 use crate::oci::digest::Digest;
 use crate::store::{CacheGuard, Inner, Parents, Snapshot, Staging};
@@ -46,6 +46,11 @@ pub trait Runner: Send + Sync + 'static {
     /// Returns the memory that this build's COPY and ADD steps share with other builds, if any.
     fn copy_memory_pool(&self) -> Option<Arc<CopyMemoryPool>> {
         None
+    }
+
+    /// Returns the memory limit for cloning this build's Git contexts and ADD sources.
+    fn git_memory_limit(&self) -> GitMemoryLimit {
+        GitMemoryLimit::default()
     }
 
     /// Runs a command to completion, streams its output and removes the container, keeping only its

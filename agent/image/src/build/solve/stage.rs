@@ -325,7 +325,8 @@ impl<'a> StageBuilder<'a> {
                 }
                 let keep_git = add.keep_git_dir.unwrap_or(false);
                 let _permit = self.solver.fetches.acquire().await;
-                let cloned = git::clone(store, &repository, keep_git, ssrf_guard).await;
+                let memory = self.solver.runner.git_memory_limit();
+                let cloned = git::clone(store, &repository, keep_git, ssrf_guard, &memory).await;
                 sources.push(whole_source(cloned.map_err(failed)?));
                 fetched += 1;
                 continue;

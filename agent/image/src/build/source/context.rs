@@ -15,6 +15,7 @@ use tokio::sync::mpsc;
 
 use super::context_sync::{self, RemoteContext};
 use super::fetch;
+use super::git::GitMemoryLimit;
 use crate::archive::import::send;
 use crate::archive::load::ChannelReader;
 use crate::build::copy::plan::Origin;
@@ -132,6 +133,7 @@ pub(in crate::build) async fn open(
     context: Context,
     spec: &BuildSpec,
     ssrf_guard: &SsrfGuard,
+    git_memory: &GitMemoryLimit,
     report: &Reporter,
 ) -> Result<OpenContext, BuildError> {
     match context {
@@ -154,8 +156,8 @@ pub(in crate::build) async fn open(
             })
         }
         Context::Url(url) => {
-            let fetched =
-                fetch::context(store, &url, builtin_args::keeps_git(spec), ssrf_guard).await;
+            let keeps_git = builtin_args::keeps_git(spec);
+            let fetched = fetch::context(store, &url, keeps_git, ssrf_guard, git_memory).await;
             fetched.map_err(|error| {
                 BuildError::Context(format!("cannot fetch build context {url}: {error}"))
             })

@@ -15,7 +15,7 @@ use tokio::io::AsyncRead;
 use tokio_util::io::StreamReader;
 
 use super::context::{OpenContext, extract, receive, staged};
-use super::git::{Repository, clone};
+use super::git::{GitMemoryLimit, Repository, clone};
 use crate::build::copy::instruction::open_if_archive;
 use crate::concurrency::cancel::CancelToken;
 use crate::error::{ImageError, is_full};
@@ -42,9 +42,10 @@ pub(in crate::build) async fn context(
     url: &str,
     keeps_git: bool,
     ssrf_guard: &SsrfGuard,
+    git_memory: &GitMemoryLimit,
 ) -> io::Result<OpenContext> {
     if let Some(repository) = Repository::parse_context(url) {
-        return clone(store, &repository, keeps_git, ssrf_guard).await;
+        return clone(store, &repository, keeps_git, ssrf_guard, git_memory).await;
     }
     let (found, name) = download(store, url, Some(DOCKERFILE), None, ssrf_guard).await?;
     let stop = CancelToken::default();

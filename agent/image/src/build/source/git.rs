@@ -29,12 +29,31 @@ use crate::store::Inner;
 
 /// Maximum bytes of Git's stderr to keep. The server can produce unlimited output.
 const MAX_STDERR_BYTES: u64 = 64 << 10;
-/// Shell wrapper that limits each Git process to 2 GiB. In a "Git bomb", a few nested trees expand
-/// to millions of files.
-const GIT_WRAPPER: &str = r#"ulimit -d 2097152 2>/dev/null
+/// Shell wrapper that limits each Git process to the number of KiB in its first argument. In a "Git
+/// bomb", a few nested trees expand to millions of files.
+const GIT_WRAPPER: &str = r#"ulimit -d "$1" 2>/dev/null; shift
 command -v git >/dev/null && exec git "$@"
 echo "git not found on this host; install it" >&2; exit 1"#;
 const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Settings with which Git fits a limit of a few hundred MiB, whatever the size of the files.
+const LOW_MEMORY_SETTINGS: [&str; 3] =
+    ["core.bigFileThreshold=16m", "core.deltaBaseCacheLimit=32m", "pack.threads=1"];
+
+/// The memory limit of each Git process that a build starts.
+#[derive(Debug, Clone)]
+pub struct GitMemoryLimit {
+    /// The limit.
+    pub bytes: u64,
+    /// The limit and how to raise it, to follow "needs more than" in an error.
+    pub description: String,
+}
+
+impl Default for GitMemoryLimit {
+    fn default() -> Self {
+        Self { bytes: 2 << 30, description: "2GiB of memory".to_owned() }
+    }
+}
 
 /// An invalid query string in a Git URL.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -225,12 +244,16 @@ struct Git {
     workdir: GitWorkdir,
     proxy: GitProxy,
     credentials: Option<GitCredentials>,
+    memory: GitMemoryLimit,
 }
 
 impl Git {
     async fn run(&self, args: &[&str]) -> io::Result<()> {
         let mut command = Command::new("/bin/sh");
-        command.args(["-c", GIT_WRAPPER, "git"]);
+        command.args(["-c", GIT_WRAPPER, "git"]).arg((self.memory.bytes >> 10).to_string());
+        if self.memory.bytes < GitMemoryLimit::default().bytes {
+            command.args(LOW_MEMORY_SETTINGS.map(|setting| ["-c", setting]).as_flattened());
+        }
         command.args(["-c", "core.hooksPath=/dev/null", "-c", "core.fsmonitor=false"]);
         command.args(["-c", "protocol.allow=never"]);
         // Only the main remote has been checked, so submodules must use HTTP and go through the
@@ -272,8 +295,15 @@ impl Git {
             exited = exited => exited?,
             full = until_full(self.workdir.path()) => return Err(full),
         };
+
+        // Git has the same exit code for all fatal errors.
+        let lacks_memory = String::from_utf8_lossy(&output).contains("fatal: Out of memory");
         match status.success() {
             true => Ok(()),
+            false if lacks_memory => Err(io::Error::other(format!(
+                "the repository is too large: git needs more than {}",
+                self.memory.description
+            ))),
             false => Err(io::Error::other(match self.proxy.last_error() {
                 Some(reason) => excerpt(&reason),
                 None => excerpt(String::from_utf8_lossy(&output).trim()),
@@ -328,13 +358,15 @@ pub(in crate::build) async fn clone(
     repository: &Repository,
     keep_git: bool,
     ssrf_guard: &SsrfGuard,
+    memory: &GitMemoryLimit,
 ) -> io::Result<OpenContext> {
     if let Some(query_error) = &repository.query_error {
         return Err(io::Error::other(query_error.clone()));
     }
     let (remote, credentials) = repository.remote(ssrf_guard).await?;
     let workdir = GitWorkdir::new(&store.content.git_workdirs())?;
-    let git = Git { workdir, proxy: GitProxy::open(ssrf_guard.clone()).await?, credentials };
+    let proxy = GitProxy::open(ssrf_guard.clone()).await?;
+    let git = Git { workdir, proxy, credentials, memory: memory.clone() };
     let Repository { reference, dir, commit, .. } = repository;
     let revision = if reference.is_empty() { "HEAD" } else { reference };
     git.run(&["init", "-q", "."]).await?;
@@ -386,6 +418,23 @@ mod tests {
         let error =
             repository.remote(&SsrfGuard::for_untrusted(Arc::new(|_| false))).await.err().unwrap();
         assert!(error.to_string().contains("letters, digits"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn git_fails_at_its_memory_limit_and_names_it() {
+        if shoal_prereq::lacks_root() {
+            return;
+        }
+        let dir = tempfile::tempdir().unwrap();
+        let proxy = GitProxy::open(SsrfGuard::for_untrusted(Arc::new(|_| false))).await.unwrap();
+        let memory = GitMemoryLimit { bytes: 32 << 20, description: "the limit".to_owned() };
+        let workdir = GitWorkdir::new(dir.path()).unwrap();
+        let git = Git { workdir, proxy, credentials: None, memory };
+        git.run(&["init", "-q", "."]).await.unwrap();
+
+        // Git reads a patch into memory as a whole.
+        let error = git.run(&["apply", "/dev/zero"]).await.unwrap_err();
+        assert!(error.to_string().contains("git needs more than the limit"), "{error}");
     }
 
     #[test]
