@@ -272,6 +272,11 @@ impl<'a> Provider<'a> {
         Ok(vec![claims, info])
     }
 
+    /// Returns whether the provider has a UserInfo endpoint.
+    pub(crate) fn has_user_info(&self) -> bool {
+        !self.metadata["userinfo_endpoint"].is_null()
+    }
+
     /// Calls the UserInfo endpoint (OpenID Connect Core 1.0, section 5.3). Returns `None` if the
     /// provider has none, or if the access token is not valid there.
     ///
@@ -283,7 +288,7 @@ impl<'a> Provider<'a> {
         access_token: &str,
         keys: &Value,
     ) -> Result<Option<Value>, ProviderError> {
-        if self.metadata["userinfo_endpoint"].is_null() {
+        if !self.has_user_info() {
             return Ok(None);
         }
         let url = self.endpoint("userinfo_endpoint")?;

@@ -207,6 +207,13 @@ impl Gate {
         let name = preferred_name(&documents);
         let claims = rules::relevant_claims(&settings.rules, &documents);
         let refusal = no_matching_rule(&name, &claims, &documents);
+        // The leader would remove the user, although the missing claims might match a rule.
+        let lacks_user_info = provider.has_user_info() && documents.len() == 1;
+        if lacks_user_info && !rules::admits(&settings.rules, &claims) {
+            let reason = "Its UserInfo endpoint refused the access token.";
+            return Err(Status::unauthenticated(format!("{} {reason}", refusal.message())));
+        }
+
         let subject = documents.iter().find_map(|one| one["sub"].as_str()).unwrap_or_default();
         let (issuer, subject) = (settings.issuer.clone(), subject.to_owned());
         let (digest, key) = (ca_digest(&store)?, [random::bits(), random::bits()]);

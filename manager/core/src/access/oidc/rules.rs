@@ -91,6 +91,12 @@ pub(super) fn evaluate(rules: &[OidcRule], claims: &[String]) -> Option<Access> 
     validate_access(access).ok()
 }
 
+/// Returns whether any rule matches a user with `claims`.
+#[must_use]
+pub fn admits(rules: &[OidcRule], claims: &[String]) -> bool {
+    evaluate(rules, claims).is_some()
+}
+
 /// Returns the address in `document`, unless the user may have entered another person's.
 ///
 /// Entra ID never sends `email_verified`. Its optional claim `xms_edov` says that the owner of the
