@@ -17,6 +17,7 @@ mod port_requests;
 mod process;
 mod proxy_protocol;
 mod published_ports;
+mod relay_source;
 mod reuseport;
 mod sockets;
 mod splice;

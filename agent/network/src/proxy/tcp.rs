@@ -1,15 +1,18 @@
 //! TCP proxy for published ports.
 
-use std::net::SocketAddr;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use nix::sys::socket::setsockopt;
+use nix::sys::socket::sockopt::IpBindAddressNoPort;
 use rustix::net::sockopt;
 use tokio::io::AsyncWriteExt;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use super::published_ports::{Backends, PortQuota, Targets};
-use super::{proxy_protocol, splice};
+use super::{proxy_protocol, relay_source, splice};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay after an accept error, such as running out of file descriptors.
@@ -53,7 +56,12 @@ async fn forward(
         (true, Err(_)) => return,
     };
     for target in backends.order(address.ip().to_canonical(), counter) {
-        let connect = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(target));
+        // With the PROXY protocol, the backend must trust the proxy, and learns the real client.
+        let source = match backends.proxy_protocol {
+            true => None,
+            false => relay_source::for_client(address, target),
+        };
+        let connect = tokio::time::timeout(CONNECT_TIMEOUT, connect_from(source, target));
         let Ok(Ok(mut server)) = connect.await else { continue };
         for side in [&client, &server] {
             // Best effort: failing to disable Nagle's algorithm only adds latency.
@@ -76,6 +84,16 @@ async fn forward(
     }
     // If this fails, the connection is closed normally.
     let _ = client.set_zero_linger();
+}
+
+/// Connects to `target`, from the IPv4 address `source` if there is one.
+async fn connect_from(source: Option<IpAddr>, target: SocketAddr) -> io::Result<TcpStream> {
+    let Some(source) = source else { return TcpStream::connect(target).await };
+    let socket = TcpSocket::new_v4()?;
+    // Binding would otherwise reserve a port for all destinations, and clients could exhaust them.
+    setsockopt(&socket, IpBindAddressNoPort, &true)?;
+    socket.bind(SocketAddr::new(source, 0))?;
+    socket.connect(target).await
 }
 
 /// Enables TCP keepalive, so that connections to dead hosts are eventually closed.

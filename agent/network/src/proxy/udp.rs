@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, watch};
 
 use super::published_ports::{PortQuota, Targets, wait_for_drain};
+use super::relay_source;
 use super::udp_socket::{DatagramSocket, LocalAddr};
 
 /// Idle timeout of a flow. Matches nf_conntrack_udp_timeout_stream.
@@ -100,7 +101,9 @@ async fn relay(
     target: SocketAddr,
     mut packets: mpsc::Receiver<Vec<u8>>,
 ) {
-    let Ok(inside) = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await else { return };
+    let source = relay_source::for_client(client, target);
+    let source = source.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
+    let Ok(inside) = UdpSocket::bind((source, 0)).await else { return };
     if inside.connect(target).await.is_err() {
         return;
     }
