@@ -21,7 +21,7 @@ help:
 	@echo "make soak          mix operator commands and faults for MINUTES (30); SEED or STEPS selects them"
 	@echo "make test-upgrade  upgrade a loaded five-node cluster (FROM=REV, or a directory with old binaries)"
 	@echo "make sim           run the simulation over SEEDS seeds (1000), from FIRST_SEED on"
-	@echo "make fuzz          fuzz the image, compose, Dockerfile and request parsers for SECONDS_EACH (60) seconds each; GUIDED=1 uses AFL++"
+	@echo "make fuzz          fuzz the image, compose, Dockerfile, request and response parsers for SECONDS_EACH (60) seconds each; GUIDED=1 uses AFL++"
 	@echo "make lint          check formatting, layering, clippy lints, licenses and the documentation"
 	@echo "make docs          build the documentation site in target/book"
 	@echo "make docs-generate regenerate the API and CLI references and the Compose support matrix"

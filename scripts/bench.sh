@@ -85,8 +85,7 @@ compose_path=$clients:/usr/libexec/docker/cli-plugins
 examples/images/pack.sh target/test-images nginx python postgres
 examples/hello/image.sh >target/test-images/hello.tar
 
-# `cargo bench` would compile every dependency again, because it cannot use panic = "abort". So the
-# programs that measure a library in process are examples, which share the agent's release build.
+# The programs that measure a library in process are examples, which share the agent's release build.
 # The others drive real agents: they use the development build, with optimized load generators.
 examples=() benches=()
 for program in $(sed 's|[/ ].*||' <<<"$parts" | sort -u); do

@@ -77,8 +77,10 @@ export CARGO_TARGET_DIR=$home/build CARGO_INCREMENTAL=0
 for target; do
     need_toolchain "$target"
     say "building for $target"
-    programs=(ctl) suffix=
+    programs=(ctl) suffix= options=()
     [[ $target != *-gnu ]] || programs=(agent ctl) suffix=.$glibc_version
-    cargo zigbuild --locked --profile "$profile" --target "$target$suffix" "${programs[@]/#/--package=shoal-}"
+    # The standard library for musl is built without unwinding, which only the agent needs.
+    [[ $target != *-musl ]] || options=(--config "profile.$profile.panic=\"abort\"")
+    cargo zigbuild --locked "${options[@]}" --profile "$profile" --target "$target$suffix" "${programs[@]/#/--package=shoal-}"
     scripts/check-binary.py "$target$suffix" "${programs[@]/#/$home/build/$target/$profile/}"
 done

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Fuzzes the parsers of untrusted input and every API call. SECONDS_EACH: duration per target. SEED:
-# random seed. INPUT and TARGET: replay one file against one target, as printed on failure.
+# Fuzzes the parsers of untrusted input, peers' responses and every API call. SECONDS_EACH: duration
+# per target. SEED: random seed. INPUT and TARGET: replay one file against one target, as printed on
+# failure.
 # PROFILE=release tries more inputs per second, but has no overflow checks and needs a long build.
 # GUIDED=1 runs fuzz-guided.sh instead.
 cd "$(dirname "$0")/.."

@@ -2,8 +2,9 @@
 """Enforces the dependency rules of docs/internals/code-map.md.
 
 Fails if a module imports from a higher layer, if modules import each other in a cycle, or if a crate
-that is independent of the agent depends on a crate under agent/ that is not marked as shared. Test
-code is exempt from the first two rules.
+that is independent of the agent depends on a crate under agent/ that is not marked as shared. Also
+fails if a module bypasses a wrapper of docs/internals/panics.md. Test code is exempt from all rules
+but the one for crates.
 """
 
 import graphlib
@@ -35,6 +36,34 @@ LAYERS = {
 }
 # The crates in these directories may use only the shared crates under agent/.
 INDEPENDENT_OF_AGENT = ("manager", "compose", "proto")
+# Library items that only their wrappers may use: a pattern, the replacement, and the exempt paths.
+WRAPPED = [
+    (
+        r"tonic::transport::(channel::)?(Channel|Endpoint)\b",
+        "shoal_rpc::dial",
+        ("proto/rpc/src/dial",),
+    ),
+    (
+        r"client::conn::http2\b",
+        "shoal_rpc::dial, or call sanitize_response and exempt the file",
+        # The ingress forwards responses without parsing their status.
+        ("proto/rpc/src/client/connection.rs", "agent/docker-api/src/buildkit/session/registry.rs", "agent/ingress/"),
+    ),
+    (
+        r"(std|tokio)::sync::\w*Mutex",
+        "parking_lot or shoal_spawn::sync",
+        # The descriptors' cache only gains complete entries.
+        ("proto/spawn/", "proto/src/api/descriptor.rs"),
+    ),
+    (
+        r"(std|tokio)::sync::RwLock\b",
+        "parking_lot",
+        # These locks guard no value.
+        ("agent/engine/src/backup/locks.rs", "agent/image/src/store/cache_mounts.rs"),
+    ),
+    (r"\bsend_(modify|if_modified)\b", "shoal_spawn::sync::Modify", ("proto/spawn/",)),
+]
+PROGRAM_DIRECTORIES = ("agent", "compose", "ctl", "manager", "proto")
 
 REPOSITORY = Path(__file__).resolve().parent.parent
 CODE_MAP = "docs/internals/code-map.md"
@@ -129,8 +158,22 @@ def crate_violations():
                 yield f"{crate}: depends on {used}, which {CODE_MAP} does not mark as shared"
 
 
+def wrapper_violations():
+    """Yields a message for each use of an item in `WRAPPED` outside its exempt paths."""
+    files = (file for directory in PROGRAM_DIRECTORIES for file in (REPOSITORY / directory).rglob("*.rs"))
+    for file in files:
+        name = str(file.relative_to(REPOSITORY))
+        if "/src/" not in name or "/generated/" in name or TEST_FILE.search(name):
+            continue
+        code = flatten(IGNORED_CODE.sub("", file.read_text()))
+        for pattern, replacement, exempt in WRAPPED:
+            used = re.search(pattern, code)
+            if used and not name.startswith(exempt):
+                yield f"{name}: instead of {used[0]}, use {replacement}"
+
+
 if __name__ == "__main__":
-    found = set(crate_violations())
+    found = {*crate_violations(), *wrapper_violations()}
     for path, order in LAYERS.items():
         found.update(module_violations(REPOSITORY / path, order))
     sys.exit("\n".join(sorted(found)) or None)

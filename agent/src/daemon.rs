@@ -158,7 +158,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
     let keeper = node.clone();
     shoal_spawn::task(async move { keeper.statuses.retry_failed_saves().await });
     tasks.resume().await;
-    let tasks = Arc::new(tokio::sync::Mutex::new(tasks));
+    let tasks = Arc::new(shoal_spawn::sync::Mutex::new(tasks));
     standalone.resume().await;
     usage.spawn();
     if let Some(listener) = metrics_listener {
@@ -355,7 +355,7 @@ async fn run_member(
     config: &Config,
     membership: Membership,
     node: &Node,
-    tasks: Arc<tokio::sync::Mutex<Tasks>>,
+    tasks: Arc<shoal_spawn::sync::Mutex<Tasks>>,
     role: &RoleHandle,
     managers: &Managers,
     credentials_tx: watch::Sender<Option<Credentials>>,

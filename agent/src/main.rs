@@ -1,5 +1,8 @@
 //! `agent`: the daemon on each node. It runs containers, and on managers the control plane.
 
+#[cfg(not(panic = "unwind"))]
+compile_error!("the agent needs panic = \"unwind\", or a panic in one call would end it");
+
 mod api;
 mod check;
 mod cluster;
@@ -28,7 +31,9 @@ use host::logging;
 const IDLE_THREAD_TIMEOUT: Duration = Duration::from_millis(1500);
 
 fn main() -> ExitCode {
-    // Shims and the proxies run this same binary, so these calls must come first.
+    shoal_proto::panic_scope::abort_outside_calls();
+
+    // Shims and the proxies run this same binary, so these calls must precede the rest.
     shoal_runtime::run_if_shim();
     let confine = |profile: &str| shoal_runtime::confine(profile).map_err(std::io::Error::other);
     shoal_network::run_if_proxy(confine);

@@ -19,7 +19,8 @@ use bytes::Bytes;
 use shoal_engine::Node;
 use shoal_engine::usage::UsageMonitor;
 use shoal_manager::ca::Credentials;
-use tokio::sync::{Mutex, watch};
+use shoal_spawn::sync::Mutex;
+use tokio::sync::watch;
 
 pub(crate) use self::api_calls::ApiCalls;
 use self::node::NodeSnapshot;

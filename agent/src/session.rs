@@ -23,7 +23,8 @@ use shoal_proto::v1::{
     AgentMessage, Assignments, AssignmentsAck, Heartbeat, Hello, Inventory, NodeMembership,
     NodeRole, PortConflict, PortProtocol, StatusUpdate, agent_message,
 };
-use tokio::sync::{Mutex, mpsc, watch};
+use shoal_spawn::sync::Mutex;
+use tokio::sync::{mpsc, watch};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;

@@ -18,6 +18,7 @@ use ui::output;
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() -> ExitCode {
+    shoal_proto::panic_scope::abort_outside_calls();
     shoal_files::platform::tolerate_missing_proc();
     let cli = match Cli::parse_args(std::env::args_os()) {
         Ok(cli) => cli,

@@ -20,7 +20,7 @@ use shoal_core::ingress::certificates::{self, Attempt, Failure, IssuedCertificat
 use shoal_core::ingress::dns::challenges::{self, Cleanup};
 use shoal_core::store::{Change, Changes, Event, Object, Service, Store};
 use shoal_proto::v1::KeyPairPem;
-use tokio::sync::Mutex;
+use shoal_spawn::sync::Mutex;
 use tokio::time::sleep;
 
 use self::error::IssueError;

@@ -7,9 +7,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use shoal_core::dispatch::status_validation;
 use shoal_proto::NodeId;
-use shoal_rpc::dial::{Dialer, root_cause};
+use shoal_rpc::dial::{Channel, Dialer, root_cause};
 use tokio::sync::watch;
-use tonic::transport::Channel;
 
 use crate::ca::Credentials;
 use crate::raft::{Leadership, Raft};

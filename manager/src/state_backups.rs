@@ -16,8 +16,7 @@ use shoal_proto::v1::{
     PullPolicy, ResolveImageRequest, ResolveImageResponse, SavedState, StateChunk,
 };
 use shoal_rpc::client::MAX_MESSAGE;
-use shoal_rpc::dial::node_endpoint;
-use tonic::transport::Channel;
+use shoal_rpc::dial::{Channel, node_endpoint};
 use tonic::{Code, Response, Status};
 
 use crate::backup::{self, Backup};

@@ -54,6 +54,11 @@ pub(crate) fn malformed(error: prost::DecodeError) -> Status {
     Status::internal(error.to_string())
 }
 
+/// Decodes a message. A panic fails the call, even if a loop reads its stream.
+fn read_contained<M: WireMessage>(bytes: Bytes) -> Result<M, Status> {
+    crate::panic_scope::catch(|| M::read(bytes))?
+}
+
 /// A message that is not decoded yet.
 struct Encoded(Bytes);
 
@@ -112,7 +117,7 @@ impl<M: WireMessage> Decoder for Receive<M> {
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<M>, Status> {
         // This splits the receive buffer and copies nothing.
-        M::read(buffer.copy_to_bytes(buffer.remaining())).map(Some)
+        read_contained(buffer.copy_to_bytes(buffer.remaining())).map(Some)
     }
 }
 

@@ -1,5 +1,5 @@
 //! Protobuf messages for Shoal's APIs and Raft log, plus supporting types such as IDs, states,
-//! units and diagnostics. This crate uses no I/O, clocks or randomness.
+//! units and diagnostics. Apart from its panic hook, this crate uses no I/O, clocks or randomness.
 
 #![allow(clippy::unwrap_used)] // Only for generated protobuf code.
 
@@ -16,6 +16,7 @@ pub mod git_url;
 mod grpc;
 pub mod lookup;
 pub mod net;
+pub mod panic_scope;
 mod protocol;
 pub mod spec;
 pub mod text;

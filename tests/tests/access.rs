@@ -90,7 +90,7 @@ fn outcome(status: &Status) -> Option<Outcome> {
     }
 }
 
-fn certificate(agent: &Agent, is_manager: bool) -> NodeCertificate {
+pub(crate) fn certificate(agent: &Agent, is_manager: bool) -> NodeCertificate {
     let identity = std::fs::read_to_string(agent.dir().join("data/identity")).unwrap();
     let (cluster, dir) = (identity.lines().nth(1).unwrap(), agent.dir().join("data/node"));
     let key = is_manager.then(|| keys::load_or_create(&dir, None).unwrap());

@@ -15,6 +15,7 @@ mod data_safety;
 mod docker;
 mod docker_api;
 mod docker_scripts;
+mod hostile_worker;
 mod image;
 mod ingress;
 mod install_script;

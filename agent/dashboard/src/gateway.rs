@@ -21,6 +21,7 @@ use http_body_util::BodyExt;
 use serde::Deserialize;
 use serde_json::json;
 use shoal_proto::PROTOCOL_VERSION;
+use shoal_proto::panic_scope::catch_future;
 use shoal_rpc::client::{TARGET_NODE_KEY, Transport};
 use shoal_rpc::newer_client::PROTOCOL_KEY;
 use tokio::sync::{Semaphore, mpsc};
@@ -100,8 +101,8 @@ pub(crate) async fn websocket(
         .read_buffer_size(4096);
     upgrade.on_upgrade(move |socket| async move {
         let (mut sink, mut source) = socket.split();
-        let (Ok(status) | Err(status)) =
-            call(&dashboard, &origin, head, &mut sink, &mut source).await;
+        let ended = catch_future(call(&dashboard, &origin, head, &mut sink, &mut source)).await;
+        let (Ok(status) | Err(status)) = ended.unwrap_or_else(|panicked| Err(panicked.into()));
         let status = json!({ "code": i32::from(status.code()), "message": status.message() });
         let close = async {
             sink.send(Message::text(status.to_string())).await?;

@@ -1,10 +1,13 @@
 //! Routes requests to handlers, and rejects the endpoints that Shoal does not implement.
 
 use axum::Router;
+use axum::body::Body;
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, Method, StatusCode, Uri};
+use shoal_proto::panic_scope::catch_future;
 use shoal_rpc::client::{Client, EXACT_CONTAINER_KEY, Transport};
+use shoal_rpc::containment::{Report, contain_body};
 use tower::ServiceExt as _;
 
 use crate::Api;
@@ -49,8 +52,17 @@ impl DockerApi {
         Self { buildkit: Some(BuildKit::new(client)), ..Self::new(transport) }
     }
 
-    /// Serves one request.
-    pub async fn handle(self, mut request: Request) -> Response {
+    /// Serves one request. A panic in the handler, or in the body of its response, fails the request.
+    pub async fn handle(self, request: Request) -> Response {
+        match catch_future(self.route(request)).await {
+            Ok(response) => response.map(|body| {
+                Body::new(contain_body(tonic::body::Body::new(body), Report::HttpError))
+            }),
+            Err(panicked) => ApiError::internal(panicked).into_response(),
+        }
+    }
+
+    async fn route(self, mut request: Request) -> Response {
         if let Some(buildkit) = self.buildkit {
             request.extensions_mut().insert(buildkit);
         }

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use shoal_proto::v1::{Finding, HostCheck};
+use shoal_spawn::sync::Modify as _;
 
 use crate::node::{Node, disk};
 use crate::standalone::StandaloneContainers;
@@ -37,7 +38,7 @@ pub fn spawn_monitor(node: Node) {
         }
     });
     shoal_spawn::task(shoal_findings::follow(move |findings| {
-        node.warnings.send_modify(|warnings| warnings.findings = findings);
+        node.warnings.modify(|warnings| warnings.findings = findings);
     }));
 }
 

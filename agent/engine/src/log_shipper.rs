@@ -22,6 +22,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use shoal_proto::spec::log::REMOTE_DRIVERS;
 use shoal_proto::v1::NodeWarnings;
+use shoal_spawn::sync::Modify as _;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -122,7 +123,7 @@ impl LogShipper {
         let state = self.state.lock();
         let assignment = state.assignments.get(id);
         if let Some(sender) = assignment.filter(|sender| sender.borrow().phase == Phase::Running) {
-            sender.send_modify(|assignment| assignment.phase = Phase::Stopped);
+            sender.modify(|assignment| assignment.phase = Phase::Stopped);
         }
     }
 
@@ -134,7 +135,7 @@ impl LogShipper {
         let files = fs::read_dir(self.root.join(id)).into_iter().flatten().flatten();
         let bytes = files.filter_map(|file| Some(file.metadata().ok()?.len())).sum();
         let phase = Phase::Removed { at: Instant::now(), bytes };
-        sender.send_modify(|assignment| assignment.phase = phase);
+        sender.modify(|assignment| assignment.phase = phase);
         state.discard_excess();
         // A finished task drops the sender.
         let mut receiver = sender.subscribe();
@@ -188,7 +189,7 @@ impl LogShipper {
             None => _ = state.errors.remove(id),
         }
         let first = state.errors.values().next().map_or("", String::as_str);
-        self.warnings.send_if_modified(|warnings| {
+        self.warnings.modify_if(|warnings| {
             std::mem::replace(&mut warnings.log_shipping, first.to_owned()) != first
         });
     }
@@ -207,7 +208,7 @@ impl State {
         for (index, (_, bytes, sender)) in removed.into_iter().enumerate() {
             total += bytes;
             if index >= MAX_REMOVED_LOGS || index > 0 && total > MAX_REMOVED_BYTES {
-                sender.send_modify(|assignment| assignment.phase = Phase::Discarded);
+                sender.modify(|assignment| assignment.phase = Phase::Discarded);
             }
         }
     }

@@ -16,6 +16,7 @@ use std::{fs, io, thread};
 
 use parking_lot::{Condvar, Mutex};
 use shoal_proto::v1::{MirrorState, VolumeMirror};
+use shoal_spawn::sync::Modify as _;
 use tokio::time::{Instant, sleep};
 
 use crate::node::Node;
@@ -88,7 +89,7 @@ impl Mirrors {
         for id in table.entries.keys() {
             goals.entry(id.clone()).or_insert(Goal::Stop);
         }
-        self.node.volumes.devices.states.send_if_modified(|states| {
+        self.node.volumes.devices.states.modify_if(|states| {
             let before = states.len();
             states.retain(|id, _| goals.contains_key(id));
             states.len() != before

@@ -44,6 +44,7 @@ use shoal_proto::v1::{
 };
 use shoal_runtime::Runtime;
 use shoal_spawn::OpaqueArc;
+use shoal_spawn::sync::Modify as _;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -195,7 +196,7 @@ impl Node {
         has_stuck_log: &'a (dyn Fn() -> bool + Sync),
     ) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            let report = |routes| self.warnings.send_modify(|all| all.failing_routes = routes);
+            let report = |routes| self.warnings.modify(|all| all.failing_routes = routes);
             tokio::select! {
                 () = self.ingress.monitor(&report) => {}
                 () = self.ingress.monitor_partition(|| !self.lease.is_expired()) => {}

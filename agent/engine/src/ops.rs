@@ -8,6 +8,7 @@ mod containers;
 mod disk_usage;
 mod error;
 mod images;
+mod response_stream;
 pub mod usage;
 mod volumes;
 

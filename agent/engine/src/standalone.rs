@@ -32,6 +32,7 @@ use parking_lot::{Mutex, MutexGuard};
 use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::{ContainerRecord, ContainerStateInfo, ContainerStatus, Payload};
 use shoal_spawn::OpaqueArc;
+use shoal_spawn::sync::Modify as _;
 use tokio::sync::watch;
 
 use exit::{RequestSequence, Run};
@@ -104,7 +105,7 @@ struct Shared {
     /// IDs of containers whose records are unreadable.
     lost: Vec<String>,
     /// Serializes name changes so that names stay unique.
-    naming: tokio::sync::Mutex<()>,
+    naming: shoal_spawn::sync::Mutex<()>,
     /// The network settings of running build steps, by container ID.
     leased: Mutex<BTreeMap<String, ContainerRecord>>,
     /// IDs of containers being created, which the managers may already know.
@@ -128,10 +129,10 @@ pub struct StandaloneContainer {
     /// Notifies waiters of each state change.
     changed: watch::Sender<u64>,
     /// Held while the container is being started, stopped or removed.
-    busy: tokio::sync::Mutex<()>,
+    busy: shoal_spawn::sync::Mutex<()>,
     /// Held while networks or limits change, and during a policy restart. Separate from `busy` so
     /// that a hung restart does not block a stop.
-    settings: tokio::sync::Mutex<()>,
+    settings: shoal_spawn::sync::Mutex<()>,
     /// The most recent run.
     run: Mutex<Arc<Run>>,
     requests: RequestSequence,
@@ -154,8 +155,8 @@ impl StandaloneContainer {
             is_deleted: Mutex::new(false),
             needs_sync: Mutex::default(),
             changed: watch::Sender::new(0),
-            busy: tokio::sync::Mutex::default(),
-            settings: tokio::sync::Mutex::default(),
+            busy: shoal_spawn::sync::Mutex::default(),
+            settings: shoal_spawn::sync::Mutex::default(),
             run: Mutex::default(),
             requests: RequestSequence::default(),
             last_exit: watch::Sender::new(0),
@@ -201,7 +202,7 @@ impl StandaloneContainer {
     }
 
     /// Returns guards that exclude all starts, stops and removals.
-    pub(crate) async fn lock_lifecycle(&self) -> [tokio::sync::MutexGuard<'_, ()>; 2] {
+    pub(crate) async fn lock_lifecycle(&self) -> [shoal_spawn::sync::MutexGuard<'_, ()>; 2] {
         [self.settings.lock().await, self.busy.lock().await]
     }
 
@@ -267,7 +268,7 @@ impl StandaloneContainers {
             store,
             list: Mutex::new(list),
             lost: loaded.lost,
-            naming: tokio::sync::Mutex::default(),
+            naming: shoal_spawn::sync::Mutex::default(),
             leased: Mutex::default(),
             creating: Mutex::default(),
             sync_needed: tokio::sync::Notify::new(),
@@ -349,7 +350,7 @@ impl StandaloneContainers {
                 );
             }
         }
-        standalone.changed.send_modify(|count| *count += 1);
+        standalone.changed.modify(|count| *count += 1);
     }
 
     fn change_state(

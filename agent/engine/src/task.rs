@@ -30,6 +30,7 @@ use shoal_findings::HostCheck;
 use shoal_ingress::IngressConfig;
 use shoal_proto::lookup::{self, LookupError, TaskNames};
 use shoal_proto::v1::{Assignments, Network, Task, TaskState};
+use shoal_spawn::sync::Modify as _;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tracing::{Instrument, Span};
@@ -228,9 +229,7 @@ impl Tasks {
                 // A host shutdown must not start a task or cancel its stop.
                 Some(_) if self.shutdown.is_some() && desired <= TaskState::Running => {}
                 Some(worker) => {
-                    worker
-                        .desired
-                        .send_if_modified(|old| std::mem::replace(old, desired) != desired);
+                    worker.desired.modify_if(|old| std::mem::replace(old, desired) != desired);
                 }
                 None => {
                     let worker = start(self.node.clone(), task.clone(), &self.assigned);

@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use shoal_proto::api::time::system_time;
 use shoal_proto::spec::log::Retention;
 use shoal_proto::v1::{LogDriver, Task, TaskState, TaskStatus};
+use shoal_spawn::sync::Modify as _;
 use tokio::sync::{Notify, watch};
 
 /// A task that has run for this long does not count as a repetition of the previous failure.
@@ -180,7 +181,7 @@ impl TaskLogs {
         files::save(&self.root.join(&task.id), &log);
         let mut state = self.state.lock();
         state.logs.insert(task.id.clone(), log);
-        if !self.services.send_if_modified(|services| services.insert(task.service_id.clone())) {
+        if !self.services.modify_if(|services| services.insert(task.service_id.clone())) {
             // The service's limits may have changed.
             self.changed.notify_one();
         }

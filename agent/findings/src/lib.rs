@@ -9,6 +9,7 @@ use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 pub use shoal_proto::v1::{Finding, FindingSeverity, HostCheck};
+use shoal_spawn::sync::Modify as _;
 use tokio::sync::watch;
 
 /// How long the finding about a single event is kept.
@@ -32,7 +33,7 @@ pub fn set(source: &str, findings: impl IntoIterator<Item = Finding>) {
 
 fn replace(source: &str, findings: Vec<Finding>) {
     let mut before = Vec::new();
-    BY_SOURCE.send_if_modified(|all| {
+    BY_SOURCE.modify_if(|all| {
         before = all.standing.remove(source).unwrap_or_default();
         if !findings.is_empty() {
             all.standing.insert(source.to_owned(), findings.clone());
@@ -49,7 +50,7 @@ fn replace(source: &str, findings: Vec<Finding>) {
 /// Keeps a finding about an event that the caller has logged, until `source` has been quiet for an
 /// hour.
 pub fn record_event(source: &'static str, finding: Finding) {
-    BY_SOURCE.send_if_modified(|all| {
+    BY_SOURCE.modify_if(|all| {
         let (is_new, now) = (!all.events.contains_key(source), Instant::now());
         all.events.entry(source).or_insert((finding, now)).1 = now;
         is_new
@@ -58,7 +59,7 @@ pub fn record_event(source: &'static str, finding: Finding) {
 
 /// Removes the findings about events that are more than an hour old.
 pub fn expire_events(now: Instant) {
-    BY_SOURCE.send_if_modified(|all| {
+    BY_SOURCE.modify_if(|all| {
         let before = all.events.len();
         all.events.retain(|_, (_, time)| now.duration_since(*time) < EVENT_LIFETIME);
         all.events.len() != before

@@ -90,11 +90,11 @@ pub(crate) struct Inner {
     pub(crate) content: Content,
     pub(crate) catalog: Catalog,
     /// Serializes catalog flushes, so that waiters do not occupy blocking threads.
-    flush_lock: Arc<tokio::sync::Mutex<()>>,
+    flush_lock: Arc<shoal_spawn::sync::Mutex<()>>,
     pub(crate) registries: Arc<Registries>,
     pub(crate) downloads: Semaphore,
     /// Serializes evictions.
-    pub(crate) evictions: tokio::sync::Mutex<()>,
+    pub(crate) evictions: shoal_spawn::sync::Mutex<()>,
     pub(crate) pulls: Pulls,
     pub(crate) pull_metrics: PullMetrics,
     pub(crate) layers: Layers,
@@ -143,7 +143,7 @@ impl ImageStore {
                 flush_lock: Arc::default(),
                 downloads: Semaphore::new(registries.max_downloads.max(1)),
                 registries: Arc::new(Registries::new(registries)),
-                evictions: tokio::sync::Mutex::default(),
+                evictions: shoal_spawn::sync::Mutex::default(),
                 pulls: Pulls::new(),
                 pull_metrics: PullMetrics::default(),
                 layers: Layers::new(),

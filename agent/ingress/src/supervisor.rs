@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use prost::Message;
 use shoal_proto::v1::FailingRoute;
+use shoal_spawn::sync::Modify as _;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -83,7 +84,7 @@ impl Ingress {
     /// the proxy is stopped and its ports are closed.
     pub async fn apply(&self, config: IngressConfig) {
         self.call(|done| Command::Apply(Box::new(config.clone()), done)).await;
-        self.targets.send_if_modified(|targets| targets.update(&config));
+        self.targets.modify_if(|targets| targets.update(&config));
     }
 
     /// Calls `report` whenever the list of routes whose requests fail changes. Never returns.

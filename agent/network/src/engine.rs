@@ -32,7 +32,8 @@ use ipnet::IpNet;
 use rtnetlink::Handle;
 use shoal_proto::net::NODE_SUBNET;
 use shoal_proto::v1::NodeEncryption;
-use tokio::sync::{Mutex, MutexGuard, OnceCell, watch};
+use shoal_spawn::sync::{Modify as _, Mutex, MutexGuard};
+use tokio::sync::{OnceCell, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
@@ -344,7 +345,7 @@ impl Engine {
         let applied = &mut *lock;
         let networks: BTreeSet<String> =
             desired.networks.iter().map(|one| one.id.clone()).collect();
-        self.shared.applied_networks.send_modify(|ids| ids.retain(|id| networks.contains(id)));
+        self.shared.applied_networks.modify(|ids| ids.retain(|id| networks.contains(id)));
         let before = applied.desired.as_ref().map(|before| &before.networks);
         // A removed subnet keeps its route until its rules are gone. Packets that peers still send to
         // it would otherwise follow the default route, unencrypted.
@@ -443,7 +444,7 @@ impl Engine {
             .map(|others| others.peers.clone())
             .unwrap_or_default();
         let changed = |known: &mut _| std::mem::replace(known, peers.clone()) != peers;
-        self.shared.peers.send_if_modified(changed);
+        self.shared.peers.modify_if(changed);
         drop(lock);
         acknowledgement.received().await;
         Ok(ApplyReport { ports, overlay })

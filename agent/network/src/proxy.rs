@@ -36,6 +36,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_proxy_process::{DNS_PROXY_ID, Profile};
+use shoal_spawn::sync::Modify as _;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::error::NetworkError;
@@ -344,7 +345,7 @@ impl Proxy {
                 devices: self.setup.veth_prefix.clone(),
                 dns_clients: dns_clients.collect(),
             };
-            self.config.send_if_modified(|config| {
+            self.config.modify_if(|config| {
                 let is_new = !Arc::ptr_eq(&config.desired, &desired)
                     || config.listeners != self.listeners
                     || config.settings != settings;

@@ -8,6 +8,7 @@ use std::task::{Context, Poll};
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
 use shoal_engine::Caller;
+use shoal_proto::panic_scope::catch_future;
 use shoal_rpc::method::Method;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -56,15 +57,20 @@ where
                 error
             }))
         });
-        let work = self.calls.spawn(self.service.call(request).in_current_span());
+        let work = self.calls.spawn(catch_future(self.service.call(request)).in_current_span());
         let waiting = gone.drop_guard();
         Box::pin(async move {
             let response = work.await;
             waiting.disarm();
-            response.unwrap_or_else(|error| {
-                Ok(Status::internal(format!("the request handler failed unexpectedly: {error}"))
-                    .into_http())
-            })
+
+            let failure = match response {
+                Ok(Ok(response)) => return response,
+                Ok(Err(panicked)) => Status::from(panicked),
+                Err(error) => {
+                    Status::internal(format!("the request handler failed unexpectedly: {error}"))
+                }
+            };
+            Ok(failure.into_http())
         })
     }
 }

@@ -11,7 +11,7 @@ use shoal_core::node_shutdown::{is_handed_over, suspends_quorum};
 use shoal_engine::{Mirrors, Node, StandaloneContainers, Tasks};
 use shoal_proto::v1::MirrorState;
 use shoal_runtime::uptime;
-use tokio::sync::Mutex;
+use shoal_spawn::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::managers::Managers;

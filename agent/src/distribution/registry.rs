@@ -33,10 +33,10 @@ use shoal_engine::Node;
 use shoal_image::RegistryBlobs;
 use shoal_manager::ca::Credentials;
 use shoal_proto::NodeId;
+use shoal_rpc::dial::Channel;
 use shoal_rpc::limit::concurrency::ConcurrencyLimiter;
 use shoal_spawn::OpaqueArc;
 use tokio::sync::watch;
-use tonic::transport::Channel;
 
 use crate::cluster::managers::Managers;
 use crate::cluster::role::{Role, RoleHandle, RunningManager};

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use shoal_engine::Tasks;
 use shoal_proto::v1::Assignments;
-use tokio::sync::{Mutex, mpsc, watch};
+use shoal_spawn::sync::Mutex;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 /// Channel for the sequence number of a session's last applied assignments.

@@ -12,8 +12,8 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use shoal_manager::ca::Credentials;
 use shoal_proto::v1::dispatcher_client::DispatcherClient;
 use shoal_proto::v1::{FindLeaderRequest, FindLeaderResponse};
-use shoal_rpc::dial::Dialer;
-use tonic::transport::{Channel, Endpoint, Uri};
+use shoal_rpc::dial::{Channel, Dialer, Endpoint};
+use tonic::transport::Uri;
 use tonic::{Code, Status};
 use tower::ServiceExt as _;
 

@@ -9,11 +9,11 @@ use shoal_engine::Node;
 use shoal_proto::api::time::system_time;
 use shoal_proto::v1::dispatcher_client::DispatcherClient;
 use shoal_proto::v1::{LogEntry, LogSubscription, PublishLogsRequest};
+use shoal_rpc::dial::{Channel, Endpoint};
 use shoal_runtime::LogQuery;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::AbortOnDropHandle;
-use tonic::transport::{Channel, Endpoint};
 
 use self::merged::{MergedLogs, Source, share_tail};
 

@@ -7,6 +7,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use shoal_manager::ca::Credentials;
 use shoal_proto::v1::FindLeaderResponse;
+use shoal_spawn::sync::Modify as _;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -45,7 +46,7 @@ impl Contact {
 
     /// Records that the manager has acknowledged a heartbeat.
     pub(super) fn touch(&self) {
-        self.term.send_modify(|_| {});
+        self.term.modify(|_| {});
     }
 
     /// Waits until the node should leave the manager. Returns the successor's address, if known.

@@ -10,6 +10,7 @@ use shoal_core::dispatch::session::Session;
 use shoal_core::image::locations::SessionToken;
 use shoal_proto::NodeId;
 use shoal_proto::api::time::proto_duration;
+use shoal_proto::panic_scope::catch_future;
 use shoal_proto::v1::manager_message::Message;
 use shoal_proto::v1::{
     AgentMessage, Heartbeat, HeartbeatAck, KnownAssignments, ManagerMessage, Welcome, agent_message,
@@ -55,12 +56,17 @@ pub(super) fn serve(
         let (confirmed, acks) = watch::channel(None);
         dispatcher.shared.broker.add_session(node, direct.clone());
         let raft = dispatcher.shared.raft.clone();
-        tokio::select! {
-            () = send(&dispatcher, node, known, &outbound, direct_inbox, acks) => {}
-            () = confirm(&dispatcher, heartbeats, &confirmed) => {}
-            () = receive(&dispatcher, node, generation, images, inbound, &last_heartbeat) => {}
-            () = raft.deposed() => {}
-        }
+        let exchange = catch_future(async {
+            tokio::select! {
+                () = send(&dispatcher, node, known, &outbound, direct_inbox, acks) => {}
+                () = confirm(&dispatcher, heartbeats, &confirmed) => {}
+                () = receive(&dispatcher, node, generation, images, inbound, &last_heartbeat) => {}
+                () = raft.deposed() => {}
+            }
+        });
+        // After a panic, the session closes as usual and the node reconnects.
+        let _ = exchange.await;
+
         dispatcher.shared.broker.remove_session(node, &direct);
         dispatcher.image_locations().end_session(node, images);
         tracing::info!(node.id = %node, "session closed");

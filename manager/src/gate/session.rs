@@ -19,6 +19,7 @@ use shoal_proto::v1::{
 };
 use shoal_proto::{Feature, TokenId};
 use shoal_rpc::auth::{BearerToken, InvalidToken, LoginResponse, User};
+use shoal_spawn::sync::Modify as _;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
@@ -80,7 +81,7 @@ impl Sessions {
 
     /// Edits the local state, and drops the entries that `store` has made obsolete.
     fn change_local(&self, store: &Store, edit: impl FnOnce(&mut LocalSessions)) {
-        self.local.send_modify(|local| {
+        self.local.modify(|local| {
             edit(local);
             local.started.retain(|id, all| store.token(*id).is_some() && !all.is_empty());
             local.ended.retain(|(id, ended)| is_stored(store, *id, &ended.hash));

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use shoal_core::store::Store;
 use shoal_core::watch::{Journal, Subject};
+use shoal_spawn::sync::Modify as _;
 use tokio::sync::{broadcast, watch};
 
 use super::{Commit, Leadership, Members, Status};
@@ -71,7 +72,7 @@ impl Publisher {
             false => journal.record(&commit.store, &commit.events),
         }
         drop(journal);
-        self.state.send_modify(|state| {
+        self.state.modify(|state| {
             state.store = commit.store.clone();
             // Sending fails only if there are no subscribers.
             let _ = self.commits.send(Box::new(commit.clone()));
@@ -79,7 +80,7 @@ impl Publisher {
     }
 
     pub(super) fn members(&self, members: &Members) {
-        self.state.send_if_modified(|state| {
+        self.state.modify_if(|state| {
             let changed = state.members != *members;
             if changed {
                 state.members = members.clone();
@@ -89,7 +90,7 @@ impl Publisher {
     }
 
     pub(super) fn status(&self, leadership: Leadership, status: Status) {
-        self.state.send_if_modified(|state| {
+        self.state.modify_if(|state| {
             let changed = state.leadership != leadership || state.status != status;
             state.leadership = leadership;
             state.status = status;
@@ -99,7 +100,7 @@ impl Publisher {
     }
 
     fn set_leadership(&self, now: Leadership) {
-        self.leadership.send_if_modified(|leadership| {
+        self.leadership.modify_if(|leadership| {
             let changed = *leadership != now;
             *leadership = now;
             changed
@@ -109,7 +110,7 @@ impl Publisher {
 
 impl Drop for Publisher {
     fn drop(&mut self) {
-        self.state.send_modify(|state| {
+        self.state.modify(|state| {
             state.leadership = Leadership::Follower { leader: None };
             state.status.leader = 0;
         });

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use shoal_proto::v1::RaftFrame;
 use shoal_proto::v1::raft_client::RaftClient;
+use shoal_rpc::dial::Channel;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
-use tonic::transport::Channel;
 
 use super::{MAX_PART_SIZE, Sender, is_dismissal, report_undelivered};
 use crate::peers::Peers;

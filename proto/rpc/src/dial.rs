@@ -1,10 +1,13 @@
 //! Outgoing TLS connections to other nodes.
 
+mod channel;
+
 use std::time::Duration;
 
 use shoal_proto::{MAX_HEADER_BYTES, NodeId};
-use tonic::transport::{ClientTlsConfig, Endpoint, Error};
+use tonic::transport::{ClientTlsConfig, Error};
 
+pub use self::channel::{Channel, Endpoint};
 use crate::identity::node_name;
 
 /// Timeouts that determine how quickly a connection detects an unreachable node.
@@ -37,14 +40,15 @@ impl Dialer {
     /// # Errors
     /// Fails if `address` is not `HOST:PORT` or `tls` is invalid.
     pub fn endpoint(&self, address: &str, tls: ClientTlsConfig) -> Result<Endpoint, Error> {
-        Ok(Endpoint::from_shared(format!("https://{address}"))?
+        let endpoint = tonic::transport::Endpoint::from_shared(format!("https://{address}"))?
             .tls_config(tls)?
             .http2_max_header_list_size(MAX_HEADER_BYTES)
             .connect_timeout(self.connect_timeout)
             .http2_keep_alive_interval(self.ping_interval)
             .keep_alive_timeout(self.ping_timeout)
             .keep_alive_while_idle(self.ping_while_idle)
-            .tcp_nodelay(true))
+            .tcp_nodelay(true);
+        Ok(Endpoint(endpoint))
     }
 }
 

@@ -3,10 +3,11 @@
 //! Every request takes one path: a listener authenticates it ([`auth::Principal`]), the method
 //! table authorizes and routes it ([`method::Method`]), and a handler serves it.
 //!
-//! The only Shoal crate that this crate may depend on is `shoal-proto`.
+//! This crate may depend only on `shoal-proto`, `shoal-lock` and `shoal-spawn`.
 
 pub mod auth;
 pub mod client;
+pub mod containment;
 pub mod dial;
 pub mod framing;
 pub mod identity;
@@ -16,5 +17,6 @@ pub mod method;
 pub mod newer_client;
 pub mod passthrough;
 pub mod password;
+pub mod sanitize;
 pub mod trace;
 pub mod unverified_tls;

@@ -1,4 +1,4 @@
-//! Sends the calls of the generated clients.
+//! Sends the calls of the generated clients. A panic in a call fails that call.
 
 use std::marker::PhantomData;
 
@@ -9,7 +9,8 @@ use tonic::codegen::tokio_stream::{self, Stream, StreamExt as _};
 use tonic::codegen::{Body as HttpBody, StdError};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{AnyMessage, AnyStream, Encoded, Receive, Reply, WireMessage};
+use super::{AnyMessage, AnyStream, Encoded, Receive, Reply, WireMessage, read_contained};
+use crate::panic_scope::catch_future;
 
 /// A call that has not been sent yet.
 pub(crate) struct Call {
@@ -48,7 +49,7 @@ where
 {
     /// Sends a call whose response is one message.
     pub(crate) fn message<R: WireMessage>(self, call: Call) -> Reply<'a, R> {
-        decode(self.encoded_message(call))
+        decode(contain(self.encoded_message(call)))
     }
 
     fn encoded_message(self, Call { path, request }: Call) -> Reply<'a, Encoded> {
@@ -61,18 +62,23 @@ where
 
     /// Sends a call whose response is a stream.
     pub(crate) fn stream<R: WireMessage>(self, call: Call) -> Reply<'a, Streaming<R>> {
-        Box::pin(async move {
+        contain(Box::pin(async move {
             self.0.ready().await.map_err(not_ready)?;
             let path = PathAndQuery::from_static(call.path);
             self.0.streaming(call.request, path, Receive(PhantomData)).await
-        })
+        }))
     }
+}
+
+fn contain<R: 'static>(reply: Reply<'_, R>) -> Reply<'_, R> {
+    let reply = catch_future(reply);
+    Box::pin(async move { reply.await? })
 }
 
 fn decode<R: WireMessage>(reply: Reply<'_, Encoded>) -> Reply<'_, R> {
     Box::pin(async move {
         let (metadata, Encoded(bytes), extensions) = reply.await?.into_parts();
-        Ok(Response::from_parts(metadata, R::read(bytes)?, extensions))
+        Ok(Response::from_parts(metadata, read_contained(bytes)?, extensions))
     })
 }
 

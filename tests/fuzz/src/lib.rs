@@ -36,6 +36,8 @@ pub use subprocess::{Test, run_isolated, with_limits};
 const MAX_INPUTS: usize = 2000;
 /// Number of generated inputs that AFL++ gets besides the corpus.
 const GENERATED_SEEDS: usize = 50;
+/// The exit code of a failed test, which AFL++ is told to count as a crash.
+const PANIC_EXIT_CODE: i32 = 101;
 
 /// Configuration of a fuzz target.
 pub struct Target {
@@ -90,6 +92,13 @@ fn run(
     current: &Path,
     reader: &mut impl FnMut(&[u8]) -> String,
 ) {
+    // The code under test may catch a panic to fail only one call. It is still a bug.
+    let print = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |info| {
+        print(info);
+        std::process::exit(PANIC_EXIT_CODE);
+    }));
+
     let file = File::create(current).expect("target directory should be writable");
     let mut attempt = |input: &[u8]| {
         // Save the input first, because it may abort the process.

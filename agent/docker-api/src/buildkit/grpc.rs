@@ -15,6 +15,8 @@ use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
+use shoal_proto::panic_scope::catch_future;
+use shoal_rpc::containment::{Report, contain_body};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::codec::Codec as _;
 use tonic::{Status, Streaming};
@@ -41,7 +43,11 @@ pub(super) async fn serve(
     let solves = Arc::new(Solves::new(buildkit));
     let service = service_fn(move |request: Request| {
         let solves = Arc::clone(&solves);
-        async move { Ok::<_, Infallible>(respond(call(&solves, request).await)) }.boxed()
+        async move {
+            let reply = catch_future(call(&solves, request)).await;
+            Ok::<_, Infallible>(respond(reply.unwrap_or_else(|panicked| Err(panicked.into()))))
+        }
+        .boxed()
     });
     let connection = http2::Builder::new(TokioExecutor::new())
         .max_concurrent_streams(MAX_STREAMS)
@@ -145,5 +151,7 @@ fn respond(reply: Result<Reply, Status>) -> Response {
         let mut trailers = HeaderMap::new();
         yield status.add_header(&mut trailers).map(|()| Frame::trailers(trailers));
     };
-    ([(http::header::CONTENT_TYPE, GRPC)], Body::new(StreamBody::new(frames))).into_response()
+
+    let body = contain_body(tonic::body::Body::new(StreamBody::new(frames)), Report::GrpcStatus);
+    ([(http::header::CONTENT_TYPE, GRPC)], Body::new(body)).into_response()
 }

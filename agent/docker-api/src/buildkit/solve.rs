@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
 use parking_lot::Mutex;
+use shoal_spawn::sync::Modify as _;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
@@ -126,7 +127,7 @@ impl Solves {
 
 impl Solve {
     fn start(&self, request: &Arc<SolveRequest>) -> Result<FinishGuard<'_>, Status> {
-        let is_first = self.state.send_if_modified(|state| {
+        let is_first = self.state.modify_if(|state| {
             let is_first = state.request.is_none() && !self.finished.is_cancelled();
             if is_first {
                 state.request = Some(Arc::clone(request));
@@ -161,7 +162,7 @@ impl Solve {
     /// Stores a result until the solve ends, and returns a reference to it.
     pub(super) fn add(&self, result: Referent) -> Result<String, Status> {
         let mut reference = None;
-        self.state.send_modify(|state| {
+        self.state.modify(|state| {
             if state.request.is_some() && state.results.len() < MAX_RESULTS_PER_SOLVE {
                 reference = Some(format!("{}/{}", self.id, state.results.len()));
                 state.results.push(result);
@@ -171,7 +172,7 @@ impl Solve {
     }
 
     pub(super) fn set_returned(&self, request: ReturnRequest) {
-        self.state.send_modify(|state| state.returned = Some(request));
+        self.state.modify(|state| state.returned = Some(request));
     }
 
     /// Waits for `Return`, and returns the reference to export, if any.

@@ -11,6 +11,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use shoal_proto::panic_scope::catch_future;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::UnixStream;
 
@@ -67,7 +68,9 @@ impl Hijack {
         // docker-py reads the headers through a buffer and the stream from the bare socket, so it
         // loses output that arrives together with the headers.
         let _ = tokio::time::timeout(HEADER_READ_TIMEOUT, peer.next_edge()).await;
-        (self.session)(RawConnection { stream, early_input, peer }).await;
-        Ok(())
+
+        let connection = RawConnection { stream, early_input, peer };
+        let session = self.session;
+        catch_future(async move { session(connection).await }).await.map_err(io::Error::other)
     }
 }

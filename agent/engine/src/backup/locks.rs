@@ -9,7 +9,8 @@ use std::path::Path;
 use std::sync::{Arc, Weak};
 
 use serde::Deserialize;
-use tokio::sync::{Mutex, RwLock};
+use shoal_spawn::sync::Mutex;
+use tokio::sync::RwLock;
 
 use super::BackupError;
 use super::restic::{Files, Output, Restic};

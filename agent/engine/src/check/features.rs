@@ -7,6 +7,7 @@ use std::sync::LazyLock;
 use shoal_mirror::drbd::missing_capability;
 use shoal_proto::v1::HostCheck::{Cgroups, Kernel, Programs, Security};
 use shoal_proto::v1::{Finding, HostFeature, MirrorCapability, WireguardKind};
+use shoal_spawn::sync::Modify as _;
 use tokio::sync::watch;
 
 use crate::helper::find_program;
@@ -126,7 +127,7 @@ fn controller(name: &str) -> Finding {
 pub(super) async fn mirrors() -> Option<Finding> {
     let missing = shoal_spawn::blocking(missing_capability).await.ok()?;
     let new = to_capability(missing.as_ref());
-    MIRROR_CAPABILITY.send_if_modified(|known| known.replace(new) != *known);
+    MIRROR_CAPABILITY.modify_if(|known| known.replace(new) != *known);
     missing
 }
 

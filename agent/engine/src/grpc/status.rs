@@ -58,7 +58,9 @@ impl From<OpError> for Status {
             OpError::ConsoleLost => Self::data_loss(message),
             OpError::Cancelled(_) => Self::cancelled(message),
             OpError::Runtime(_) | OpError::Failed(_) => Self::unknown(message),
-            OpError::Internal(_) | OpError::Join(_) => Self::internal(message),
+            OpError::Internal(_) | OpError::Join(_) | OpError::Panicked(_) => {
+                Self::internal(message)
+            }
         }
     }
 }

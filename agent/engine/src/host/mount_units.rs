@@ -7,8 +7,8 @@ use std::sync::LazyLock;
 
 use anyhow::bail;
 use shoal_findings::HostCheck;
+use shoal_spawn::sync::Mutex;
 use tokio::process::Command;
-use tokio::sync::Mutex;
 
 /// Returns the name of the agent's unit, if it runs as a service of `Type=notify`.
 pub fn own_service() -> Option<&'static str> {
@@ -101,7 +101,7 @@ impl MountUnit {
     /// unit cannot gain dependencies.
     async fn order_before(&self, service: &str) -> anyhow::Result<()> {
         /// Keeps containers that start together from creating the same unit.
-        static LOCK: Mutex<()> = Mutex::const_new(());
+        static LOCK: LazyLock<Mutex<()>> = LazyLock::new(Mutex::default);
         let _guard = LOCK.lock().await;
         let hash = shoal_proto::stable_hash(format!("{service} {}", self.name));
         let name = format!("shoal-mount-{hash:016x}.service");

@@ -12,6 +12,7 @@ use shoal_mirror::drbd::{Drbd, mount_point};
 use shoal_mirror::{Assignment, Driver, reconcile};
 use shoal_proto::v1::{ClusterVolume, MirrorReport};
 use shoal_runtime::Runtime;
+use shoal_spawn::sync::Modify as _;
 
 use super::holders;
 use super::layout::LayoutCheck;
@@ -80,9 +81,7 @@ impl Supervisor {
             Goal::Stop | Goal::Delete => None,
         };
         let volumes = &self.node.volumes;
-        if !has_role
-            && volumes.devices.reports.send_if_modified(|all| all.remove(&self.id).is_some())
-        {
+        if !has_role && volumes.devices.reports.modify_if(|all| all.remove(&self.id).is_some()) {
             tracing::info!(mirror = self.id, "mirror no longer runs on this node");
             // DRBD writes the copy's consistency to disk when the device stops.
             drop(volumes.inventory());
@@ -163,7 +162,7 @@ impl Supervisor {
         if reports.borrow().get(&self.id) == Some(report) {
             return;
         }
-        reports.send_modify(|all| drop(all.insert(self.id.clone(), report.clone())));
+        reports.modify(|all| drop(all.insert(self.id.clone(), report.clone())));
         tracing::info!(
             volume,
             epoch = report.epoch,
@@ -189,9 +188,7 @@ impl Supervisor {
             );
         }
         let is_new = state.is_mounted && !old.is_mounted;
-        devices
-            .states
-            .send_if_modified(|all| all.insert(self.id.clone(), state.clone()) != Some(state));
+        devices.states.modify_if(|all| all.insert(self.id.clone(), state.clone()) != Some(state));
         if is_new && !volume.is_empty() {
             let (node, volume) = (self.node.clone(), volume.to_owned());
             // If this fails, the next container that mounts the volume tries again.

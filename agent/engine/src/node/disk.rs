@@ -8,6 +8,7 @@ use nix::sys::statvfs::statvfs;
 use shoal_image::ImageStore;
 use shoal_proto::ByteSize;
 use shoal_proto::v1::{Finding, HostCheck, NodeCondition, UnschedulableReason};
+use shoal_spawn::sync::Modify as _;
 
 use super::Node;
 
@@ -41,7 +42,7 @@ pub(crate) async fn watch(node: &Node, has_stuck_log: &(dyn Fn() -> bool + Sync)
                 if was_full { RESUME_THRESHOLD } else { FULL_THRESHOLD },
             ),
         };
-        node.unschedulable_reason.send_if_modified(|before| {
+        node.unschedulable_reason.modify_if(|before| {
             // Report only transitions, not changes in the amount of free space.
             let changed = before.is_some() != now.is_some();
             if changed {
@@ -64,7 +65,7 @@ fn update_warning(node: &Node) {
     let limit = if was_warning { WARNING_RESET_PERCENT } else { WARNING_PERCENT };
     let warning = usage_warning(&node.data_dir, limit);
     if warning.is_some() != was_warning {
-        node.warnings.send_modify(|warnings| warnings.disk = warning.unwrap_or_default());
+        node.warnings.modify(|warnings| warnings.disk = warning.unwrap_or_default());
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use shoal_network::AddressKeeper;
 use shoal_proto::v1::{AddressAssignment, AddressReport, AddressState};
 use shoal_runtime::Runtime;
+use shoal_spawn::sync::Modify as _;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -45,7 +46,7 @@ impl FloatingAddresses {
     }
 
     pub(crate) fn assign(&self, new: Vec<AddressAssignment>) {
-        self.assignments.send_if_modified(|known| known.replace(new) != *known);
+        self.assignments.modify_if(|known| known.replace(new) != *known);
     }
 }
 
@@ -72,9 +73,7 @@ async fn supervise(node: &Node) {
         let is_in_use = current.as_ref().is_some_and(|all| !all.is_empty());
         if let Some(current) = current {
             let new = apply(node, &mut keeper, current).await;
-            node.addresses
-                .reports
-                .send_if_modified(|known| std::mem::replace(known, new) != *known);
+            node.addresses.reports.modify_if(|known| std::mem::replace(known, new) != *known);
         }
         tokio::select! {
             _ = assignments.changed() => {}

@@ -6,9 +6,9 @@ use std::time::Duration;
 use shoal_proto::v1::dispatcher_client::DispatcherClient;
 use shoal_proto::v1::{SetContainerNetworksRequest, SetContainerNetworksResponse};
 use shoal_proto::{Feature, StatusExt as _};
+use shoal_rpc::dial::Channel;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
 /// How long to wait for a leader. Longer than a typical election.

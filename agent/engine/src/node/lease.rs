@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use shoal_spawn::sync::Modify as _;
 use tokio::sync::watch;
 
 /// Maximum number of unacknowledged heartbeats to track.
@@ -30,7 +31,7 @@ impl Lease {
         let mut state = self.state.lock();
         change(&mut state);
         let until = state.from.zip(state.length).map(|(from, length)| from + length);
-        self.until.send_if_modified(|known| std::mem::replace(known, until) != until);
+        self.until.modify_if(|known| std::mem::replace(known, until) != until);
     }
 
     /// Starts a new session, discarding the previous session's pending heartbeats.

@@ -10,7 +10,8 @@ use std::sync::Arc;
 use ipnet::{IpNet, Ipv4Net};
 use parking_lot::RwLock;
 use shoal_network::{ApplyReport, Desired, Engine, Network, NetworkError};
-use tokio::sync::{Mutex, watch};
+use shoal_spawn::sync::Mutex;
+use tokio::sync::watch;
 
 /// Name of the node-local network.
 const NAME: &str = "bridge";

@@ -7,6 +7,7 @@ use shoal_network::{self as net, PathState};
 use shoal_proto::MAX_PROBED_PEERS;
 use shoal_proto::api::time::{proto_duration, timestamp};
 use shoal_proto::v1::{NetworkPath, NetworkPathState, Peer};
+use shoal_spawn::sync::Modify as _;
 use tokio::time::sleep;
 
 use super::Node;
@@ -83,7 +84,7 @@ pub(crate) async fn monitor(node: &Node) {
         failures =
             failed.iter().map(|one| (one.target_id.clone(), count(&one.target_id))).collect();
         failed.retain(|path| failures[&path.target_id] >= FAILURE_THRESHOLD);
-        node.warnings.send_if_modified(|warnings| {
+        node.warnings.modify_if(|warnings| {
             let before = warnings.clone();
             warnings.overlay_port = failed.first().map_or(0, |path| path.udp_port);
             warnings.unreachable_node_ids = failed.into_iter().map(|path| path.target_id).collect();

@@ -16,6 +16,7 @@ use shoal_proto::NodeId;
 use shoal_proto::v1::{GenericResource, LogDriver, NodeWarnings, Ulimit};
 use shoal_runtime::Runtime;
 use shoal_spawn::OpaqueArc;
+use shoal_spawn::sync::Modify as _;
 use tokio::sync::watch;
 
 use super::{
@@ -199,9 +200,7 @@ async fn open_ingress(
         access_log: data_dir.join("ingress-access.log"),
         port_owner: |port| shoal_network::port_owner(Protocol::Tcp, port),
         report_ports: Box::new(move |ports| network.set_http_ports(ports)),
-        report: Box::new(move |error| {
-            warnings.send_modify(|all| error.clone_into(&mut all.ingress))
-        }),
+        report: Box::new(move |error| warnings.modify(|all| error.clone_into(&mut all.ingress))),
     };
     Ingress::open(options).await.context("cannot supervise the ingress proxy")
 }

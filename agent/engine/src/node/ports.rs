@@ -68,7 +68,7 @@ pub struct Ports {
     agent: Vec<PortSpec>,
     allocations: Mutex<Allocations>,
     /// Serializes allocations.
-    allocating: tokio::sync::Mutex<()>,
+    allocating: shoal_spawn::sync::Mutex<()>,
 }
 
 impl Ports {

@@ -23,14 +23,13 @@ use shoal_proto::v1::{
 };
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
-use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use self::on_demand::StreamClient;
 use self::ssh_forwarding::PendingRequests;
 use self::uploads::{PendingUploads, receive};
-use super::{OpError, OpStream};
+use super::{OpError, OpStream, response_stream};
 use crate::build::CommandRunner;
 use crate::node::Node;
 
@@ -123,7 +122,7 @@ impl BuildOps {
         let (builder, stop) = (self.node.builder.clone(), self.stop.clone());
         let runner = Arc::new(self.commands.for_build(&request.spec));
         let (sender, stream) = mpsc::channel(BACKLOG);
-        shoal_spawn::task(async move {
+        let produce = async move {
             let (progress, mut updates) = mpsc::channel(BACKLOG);
             if request.spec.on_demand {
                 let client = StreamClient::new(progress.clone(), uploads.clone(), ssh_sender);
@@ -160,8 +159,8 @@ impl BuildOps {
             let last = built.map(|done| BuildProgress { progress: Some(Progress::Done(done)) });
             // The client may have disconnected.
             let _ = sender.send(last.map_err(OpError::from)).await;
-        });
-        Ok(Box::pin(ReceiverStream::new(stream)))
+        };
+        Ok(response_stream::spawn(produce, stream))
     }
 
     pub(crate) async fn list_build_cache(&self) -> Result<ListBuildCacheResponse, OpError> {

@@ -38,7 +38,7 @@ pub(crate) struct ContainerOps {
     exec_instances: exec_instances::ExecInstances,
     commits: commit::CommitLocks,
     /// Serializes the creation of local networks, so that their names and subnets stay unique.
-    network_creation: tokio::sync::Mutex<()>,
+    network_creation: shoal_spawn::sync::Mutex<()>,
 }
 
 impl ContainerOps {

@@ -4,6 +4,7 @@ use std::io;
 
 use shoal_image::build::BuildError;
 use shoal_image::{ImageError, ReferenceError};
+use shoal_proto::panic_scope::Panicked;
 use shoal_runtime::{ArchiveError, RuntimeError};
 use tokio::task::JoinError;
 
@@ -76,6 +77,8 @@ pub enum OpError {
     Internal(String),
     #[error("background task failed: {0}")]
     Join(#[from] JoinError),
+    #[error(transparent)]
+    Panicked(Panicked),
 }
 
 impl From<RuntimeError> for OpError {

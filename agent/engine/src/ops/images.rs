@@ -20,9 +20,8 @@ use shoal_proto::v1::{
 };
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
-use tokio_stream::wrappers::ReceiverStream;
 
-use super::{OpError, OpStream};
+use super::{OpError, OpStream, response_stream};
 use crate::Caller;
 use crate::node::{Node, registry_auth};
 use crate::standalone::StandaloneContainers;
@@ -247,7 +246,7 @@ impl ImageOps {
         let credentials = self.node.registry_auth(request.registry_auth).for_reader(request.reader);
         let (images, history) = (self.images.clone(), Arc::clone(self.standalone.history()));
         let (sender, stream) = mpsc::channel(BACKLOG);
-        shoal_spawn::task(async move {
+        let produce = async move {
             let updates = sender.clone();
             let pull = images.pull(&reference, &platform, &credentials, |event| {
                 // Drop updates if the client reads slowly.
@@ -271,8 +270,8 @@ impl ImageOps {
             };
             // The client may have disconnected.
             let _ = sender.send(last).await;
-        });
-        Ok(Box::pin(ReceiverStream::new(stream)))
+        };
+        Ok(response_stream::spawn(produce, stream))
     }
 
     pub(crate) fn push_image(
@@ -287,7 +286,7 @@ impl ImageOps {
         let credentials = self.node.registry_auth(registry_auth).for_reader(reader);
         let images = self.images.clone();
         let (sender, stream) = mpsc::channel(BACKLOG);
-        shoal_spawn::task(async move {
+        let produce = async move {
             let updates = sender.clone();
             let mode = if by_digest { PushMode::DigestOnly } else { PushMode::Tagged };
             let push = images.push_as(&reference, mode, &credentials, |event| {
@@ -311,8 +310,8 @@ impl ImageOps {
             };
             // The client may have disconnected.
             let _ = sender.send(last).await;
-        });
-        Ok(Box::pin(ReceiverStream::new(stream)))
+        };
+        Ok(response_stream::spawn(produce, stream))
     }
 
     pub(crate) async fn import_image(

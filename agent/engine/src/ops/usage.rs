@@ -46,7 +46,7 @@ struct Shared {
     history_file: PathBuf,
     history: Mutex<History>,
     /// The last sample, and the usage during the interval that it ended.
-    latest: tokio::sync::Mutex<Option<(Arc<Sample>, v1::GetUsageResponse)>>,
+    latest: shoal_spawn::sync::Mutex<Option<(Arc<Sample>, v1::GetUsageResponse)>>,
     volumes: Mutex<Arc<Vec<VolumeSize>>>,
     routes: Mutex<RecentCounters>,
 }
@@ -60,7 +60,7 @@ impl UsageMonitor {
             standalone,
             history_file,
             history: Mutex::new(History::decode(saved.as_slice()).unwrap_or_default()),
-            latest: tokio::sync::Mutex::default(),
+            latest: shoal_spawn::sync::Mutex::default(),
             volumes: Mutex::default(),
             routes: Mutex::default(),
         }))

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use oci_spec::image::ImageConfiguration;
 use shoal_proto::v1::{ContainerRecord, ContainerStatus, Removal, SetContainerNetworksRequest};
+use shoal_spawn::sync::Modify as _;
 
 use super::exit::ExitAction;
 use super::{StandaloneContainer, StandaloneContainers, StandaloneError, lock};
@@ -99,7 +100,7 @@ impl StandaloneContainers {
         node.events.remove_image_labels(&container.id);
         self.release_cluster_addresses(container).await;
         // Wake clients that are waiting for the removal.
-        container.changed.send_modify(|count| *count += 1);
+        container.changed.modify(|count| *count += 1);
         record.map_err(|error| failed("cannot remove the container's record", error.to_string()))
     }
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
 use nix::sys::statvfs::statvfs;
+use shoal_spawn::sync::Modify as _;
 
 use super::{READERS_TIMEOUT, State, TaskLog, TaskLogs, budget, files};
 
@@ -63,7 +64,7 @@ impl TaskLogs {
         let state = &mut *self.state.lock();
         let remaining: BTreeSet<_> = state.logs.values().map(|log| &log.service_id).collect();
         state.exits.retain(|(service, _), _| remaining.contains(service));
-        self.services.send_if_modified(|services| {
+        self.services.modify_if(|services| {
             let before = services.len();
             services.retain(|service| remaining.contains(service));
             services.len() < before

@@ -17,6 +17,7 @@ use shoal_proto::spec::label::STACK_LABEL;
 use shoal_proto::spec::volume::Kind;
 use shoal_proto::v1::{ClusterVolume, VolumeCopy};
 use shoal_proto::volume::file_name;
+use shoal_spawn::sync::Modify as _;
 use tokio::sync::watch;
 
 use super::location::Inodes;
@@ -98,7 +99,7 @@ impl Volumes {
         {
             return;
         }
-        self.inventory.send_if_modified(|inventory| match self.read_copy(name) {
+        self.inventory.modify_if(|inventory| match self.read_copy(name) {
             Some(copy) => inventory.insert(name.to_owned(), copy.clone()) != Some(copy),
             None => inventory.remove(name).is_some(),
         });

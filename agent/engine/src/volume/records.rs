@@ -9,6 +9,7 @@ use std::time::Duration;
 use shoal_proto::v1::{ClusterVolume, VolumeState};
 use shoal_proto::volume::node_copy::{self, Action};
 use shoal_proto::volume::{copy_id, describe};
+use shoal_spawn::sync::Modify as _;
 use tokio::sync::watch;
 
 use super::identity::{Identity, is_path};
@@ -73,8 +74,7 @@ impl Volumes {
                 tracing::warn!(volume = record.name, %error, "cannot update the volume's identity");
             }
         }
-        self.records
-            .send_if_modified(|known| std::mem::replace(known, records.clone()) != *records);
+        self.records.modify_if(|known| std::mem::replace(known, records.clone()) != *records);
         let mut removed = self.inventory.borrow().clone();
         removed.retain(|_, copy| copy.removed && self.record_of(&copy.copy_id).is_none());
         for name in removed.keys() {

@@ -8,7 +8,8 @@ use std::sync::atomic::AtomicU64;
 
 use shoal_files::mirror::LocalMirror;
 use shoal_proto::v1::{BackupJob, BackupResult, BackupSecrets, VolumeOperation, VolumeStep};
-use tokio::sync::{Mutex, Notify};
+use shoal_spawn::sync::Mutex;
+use tokio::sync::Notify;
 
 use super::StepError;
 use super::archive::Upload;

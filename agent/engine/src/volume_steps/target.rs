@@ -13,10 +13,9 @@ use shoal_files::{SafeDir, mirror};
 use shoal_image::{Platform, Reference};
 use shoal_proto::v1::volume_transfer_client::VolumeTransferClient;
 use shoal_proto::v1::{VolumeChunk, VolumePhase};
-use shoal_rpc::dial::{Dialer, root_cause};
+use shoal_rpc::dial::{Channel, Dialer, root_cause};
 use shoal_rpc::identity::node_name;
 use tokio::time::Instant;
-use tonic::transport::Channel;
 use tonic::{Code, Response, Status, Streaming};
 
 use super::{Job, StepError, chunks, run};

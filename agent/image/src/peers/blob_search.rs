@@ -10,7 +10,8 @@ use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, stream};
 use shoal_proto::NodeId;
 use shoal_proto::v1::ImageOwner;
-use tokio::sync::{Mutex, mpsc};
+use shoal_spawn::sync::Mutex;
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::MAX_PART_BYTES;

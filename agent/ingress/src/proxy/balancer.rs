@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use shoal_spawn::sync::Modify as _;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -34,7 +35,7 @@ impl Balancer {
     /// Replaces the endpoints, and closes the idle connections to those that were removed.
     pub(super) fn set(&self, addresses: &[IpAddr]) {
         let mut previous = HashMap::new();
-        self.state.send_modify(|state| {
+        self.state.modify(|state| {
             previous.extend(state.endpoints.drain(..).map(|endpoint| (endpoint.address, endpoint)));
             if !previous.is_empty() {
                 state.emptied = Some(Instant::now());

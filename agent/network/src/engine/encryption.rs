@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::SystemTime;
 
 use shoal_proto::v1::NodeEncryption;
+use shoal_spawn::sync::Modify as _;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -49,7 +50,7 @@ impl Engine {
         applied.overlay.set_underlay(netlink, &names.overlay(), underlay).await?;
         if is_encrypted.swap(desired.is_encrypted(), Ordering::Relaxed) != desired.is_encrypted() {
             // Probe the path MTUs again.
-            peers.send_modify(|_| {});
+            peers.modify(|_| {});
         }
         Ok(error)
     }

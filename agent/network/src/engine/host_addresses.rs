@@ -8,6 +8,7 @@ use std::time::Duration;
 use netlink_sys::protocols::NETLINK_ROUTE;
 use netlink_sys::{AsyncSocket, AsyncSocketExt, TokioSocket};
 use nix::libc;
+use shoal_spawn::sync::Modify as _;
 use tokio::sync::watch;
 
 use super::Engine;
@@ -48,9 +49,7 @@ impl Engine {
         let mut found = link::host_addresses(|device| !self.shared.names.is_own(device))?;
         found.retain(|address| !matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local()));
         let found = Vec::from_iter(found);
-        self.shared
-            .host_addresses
-            .send_if_modified(|known| std::mem::replace(known, found) != *known);
+        self.shared.host_addresses.modify_if(|known| std::mem::replace(known, found) != *known);
         Ok(())
     }
 }

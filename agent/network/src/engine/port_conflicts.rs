@@ -7,6 +7,7 @@
 
 mod forwarded_ports;
 
+use shoal_spawn::sync::Modify as _;
 use tokio::sync::watch;
 
 use super::{Applied, Engine};
@@ -71,7 +72,7 @@ impl Engine {
         applied.forwarded_ports.update(forwarded);
         self.shared
             .port_conflicts
-            .send_if_modified(|known| std::mem::replace(known, conflicts.clone()) != conflicts);
+            .modify_if(|known| std::mem::replace(known, conflicts.clone()) != conflicts);
         errors
     }
 }

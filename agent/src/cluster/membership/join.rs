@@ -17,11 +17,11 @@ use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::node_ca_client::NodeCaClient;
 use shoal_proto::v1::{GetRootRequest, IssueCertificateRequest, NodeRole};
-use shoal_rpc::dial::Dialer;
+use shoal_rpc::dial::{Channel, Dialer, Endpoint};
 use shoal_rpc::unverified_tls::AcceptAnyCertificate;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
-use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Uri};
+use tonic::transport::{ClientTlsConfig, Uri};
 
 use super::NodeDir;
 use crate::cluster::is_removed;
@@ -186,9 +186,8 @@ async fn connect_unverified(address: &str) -> anyhow::Result<Channel> {
             Ok::<_, std::io::Error>(TokioIo::new(connector.connect(name, stream).await?))
         }
     });
-    Endpoint::from_shared(format!("http://{address}"))
+    Endpoint::without_tls(address, REQUEST_TIMEOUT)
         .with_context(|| format!("{address:?} is not of the form ADDR:PORT"))?
-        .connect_timeout(REQUEST_TIMEOUT)
         .timeout(REQUEST_TIMEOUT)
         .connect_with_connector(dial)
         .await

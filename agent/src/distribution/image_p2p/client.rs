@@ -19,12 +19,11 @@ use shoal_proto::v1::{
     BlobSource, CheckImagesRequest, EndSearchRequest, FindBlobRequest, KnownImage, ReadBlobRequest,
     RemovedImage, ReportRemovedImagesRequest,
 };
-use shoal_rpc::dial::node_endpoint;
+use shoal_rpc::dial::{Channel, node_endpoint};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tonic::Code;
-use tonic::transport::Channel;
 
 /// How long a pull waits for a manager session before falling back to the registry.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);

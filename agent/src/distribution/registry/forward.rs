@@ -10,11 +10,10 @@ use shoal_core::store::Store;
 use shoal_image::Digest;
 use shoal_proto::NodeId;
 use shoal_proto::v1::NodeRole;
-use shoal_rpc::dial::{Dialer, root_cause};
+use shoal_rpc::dial::{Channel, Dialer, root_cause};
 use shoal_rpc::identity::NodeIdentity;
 use shoal_rpc::limit::concurrency::with_permit;
 use tonic::body::Body as NodeBody;
-use tonic::transport::Channel;
 use tower::{Service as _, ServiceExt as _};
 
 use super::error::RegistryError;

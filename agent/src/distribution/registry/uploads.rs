@@ -12,7 +12,7 @@ use http::{HeaderName, Method, Request, Response, StatusCode};
 use parking_lot::{Mutex, MutexGuard};
 use ring::rand::{SecureRandom as _, SystemRandom};
 use shoal_image::{BlobUpload, Digest};
-use tokio::sync::OwnedMutexGuard;
+use shoal_spawn::sync::OwnedMutexGuard;
 use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
 
@@ -37,7 +37,7 @@ pub(super) struct Uploads(Mutex<BTreeMap<String, Arc<Upload>>>);
 struct Upload {
     repository: String,
     /// The partial blob. `None` once the upload has completed or failed.
-    incoming: Arc<tokio::sync::Mutex<Option<BlobUpload>>>,
+    incoming: Arc<shoal_spawn::sync::Mutex<Option<BlobUpload>>>,
     size: AtomicU64,
     used: Mutex<Instant>,
 }
@@ -72,7 +72,7 @@ impl Uploads {
         }
         let upload = Upload {
             repository: repository.to_owned(),
-            incoming: Arc::new(tokio::sync::Mutex::new(Some(incoming))),
+            incoming: Arc::new(shoal_spawn::sync::Mutex::new(Some(incoming))),
             size: AtomicU64::new(0),
             used: Mutex::new(Instant::now()),
         };

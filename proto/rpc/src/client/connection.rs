@@ -21,6 +21,7 @@ use tonic::body::Body;
 
 use super::{ConnectError, Host, SshTarget};
 use crate::dial::root_cause;
+use crate::sanitize::sanitize_response;
 
 /// Timeout for name resolution and the TCP and TLS handshakes together.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
@@ -152,7 +153,7 @@ impl Connection {
             Status::unavailable(format!("lost the connection to {host}: {}", root_cause(&error)))
         };
         let response = self.sender.send_request(Request::from_parts(head, body)).await;
-        Ok(response.map_err(&lost)?.map(|body| Body::new(body.map_err(lost))))
+        Ok(sanitize_response(response.map_err(&lost)?.map(|body| Body::new(body.map_err(lost)))))
     }
 }
 

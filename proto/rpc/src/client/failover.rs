@@ -6,7 +6,7 @@ use http::{Request, Response};
 use http_body_util::{BodyExt as _, Full};
 use shoal_proto::StatusExt as _;
 use shoal_proto::v1::ErrorReason;
-use tokio::sync::Mutex;
+use shoal_spawn::sync::Mutex;
 use tonic::body::Body;
 use tonic::{Code, Status};
 

@@ -5,11 +5,15 @@ use std::fmt;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use http::{HeaderValue, Request, Response};
+use shoal_proto::panic_scope::{Panicked, catch, catch_future};
 use tonic::Status;
 use tonic::body::Body;
 use tower::Service;
+
+use crate::containment::{Report, contain_body};
 
 type Handler = dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync;
 
@@ -21,14 +25,15 @@ type Handler = dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Sen
 pub struct Transport(Arc<Handler>);
 
 impl Transport {
-    /// Creates a transport that serves each call with `handler`.
+    /// Creates a transport that serves each call with `handler`. A panic in the handler, or in the
+    /// body of its response, fails that call.
     pub fn from_fn<F>(handler: impl Fn(Request<Body>) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Result<Response<Body>, Status>> + Send + 'static,
     {
         Self(Arc::new(move |request| {
-            let response = handler(request);
-            Box::pin(async move { response.await.unwrap_or_else(Status::into_http) })
+            let report = Report::for_request(request.headers());
+            respond(catch(|| handler(request).boxed()), report)
         }))
     }
 
@@ -52,6 +57,25 @@ impl Transport {
             async move { Ok(response.ok_or_else(invalid)?.await) }
         })
     }
+}
+
+/// Awaits the response of a handler that has started, unless it has already panicked.
+fn respond(
+    started: Result<BoxFuture<'static, Result<Response<Body>, Status>>, Panicked>,
+    report: Report,
+) -> BoxFuture<'static, Response<Body>> {
+    Box::pin(async move {
+        let finished = match started {
+            Ok(response) => catch_future(response).await,
+            Err(panicked) => Err(panicked),
+        };
+
+        match finished {
+            Ok(Ok(response)) => response.map(|body| contain_body(body, report)),
+            Ok(Err(status)) => status.into_http(),
+            Err(panicked) => report.response(panicked),
+        }
+    })
 }
 
 impl fmt::Debug for Transport {

@@ -5,6 +5,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, Uri};
 use prost::Message;
+use shoal_proto::panic_scope::catch_future;
 use shoal_rpc::client::Transport;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -79,8 +80,8 @@ impl Session {
             Grpc::with_origin(self.transport.clone(), Uri::from_static("http://session"));
         let started = AbortOnDropHandle::new(shoal_spawn::task(async move {
             let codec = ProstCodec::<S, R>::default();
-            let response = grpc.streaming(request, PathAndQuery::from_static(method), codec).await;
-            response.map(tonic::Response::into_inner)
+            let response = grpc.streaming(request, PathAndQuery::from_static(method), codec);
+            catch_future(response).await?.map(tonic::Response::into_inner)
         }));
         let responses = stream::once(async move { started.await.unwrap_or_else(task_failed) });
         Call { requests, responses: responses.try_flatten().boxed() }

@@ -11,6 +11,8 @@ use http::HeaderMap;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use shoal_rpc::client::Transport;
+use shoal_rpc::sanitize::sanitize_response;
+use shoal_spawn::sync::Modify as _;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tokio_util::io::{ReaderStream, StreamReader};
@@ -46,7 +48,7 @@ struct Registration<'a>(&'a Sessions, String);
 
 impl Drop for Registration<'_> {
     fn drop(&mut self) {
-        self.0.0.send_modify(|open| {
+        self.0.0.modify(|open| {
             if let Some(session) = open.remove(&self.1) {
                 session.closed.cancel();
             }
@@ -107,7 +109,7 @@ impl Sessions {
 
     fn register(&self, id: String, session: Session) -> Result<Registration<'_>, Status> {
         let mut result = Ok(());
-        self.0.send_modify(|open| {
+        self.0.modify(|open| {
             if open.contains_key(&id) {
                 result = Err(Status::already_exists(format!("session {id} is already open")));
             } else if open.len() >= MAX_SESSIONS {
@@ -132,7 +134,10 @@ fn connect(
     let connected = handshake.map_err(lost).map_ok(|(sender, connection)| {
         let transport = Transport::from_fn(move |request| {
             let mut sender = sender.clone();
-            async move { Ok(sender.send_request(request).await.map_err(lost)?.map(Body::new)) }
+            async move {
+                let response = sender.send_request(request).await.map_err(lost)?;
+                Ok(sanitize_response(response.map(Body::new)))
+            }
         });
         // Clients end a session by closing the connection without notice, so that is no error.
         (transport, connection.map(drop).boxed())

@@ -18,10 +18,10 @@ use crate::{Caller, container, task};
 /// Per-task commit locks. Without them, one commit could unpause the container while another is
 /// still reading it.
 #[derive(Debug, Default)]
-pub(super) struct CommitLocks(Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>);
+pub(super) struct CommitLocks(Mutex<BTreeMap<String, Weak<shoal_spawn::sync::Mutex<()>>>>);
 
 impl CommitLocks {
-    pub(super) fn for_task(&self, task: &str) -> Arc<tokio::sync::Mutex<()>> {
+    pub(super) fn for_task(&self, task: &str) -> Arc<shoal_spawn::sync::Mutex<()>> {
         let mut all = self.0.lock();
         all.retain(|_, lock| lock.strong_count() > 0);
         let lock = all.get(task).and_then(Weak::upgrade).unwrap_or_default();

@@ -8,12 +8,11 @@ use shoal_proto::api::time::system_time;
 use shoal_proto::v1;
 use shoal_proto::v1::{ArchivePart, ImageArchive, ImageLayer};
 use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 
 use super::archive_input::ArchiveInput;
 use super::{BACKLOG, summary};
 use crate::node::Node;
-use crate::ops::{OpError, OpStream};
+use crate::ops::{OpError, OpStream, response_stream};
 use crate::standalone::StandaloneContainers;
 use crate::{Caller, task};
 
@@ -104,13 +103,13 @@ pub(super) async fn prune(
 pub(super) fn save(node: &Node, names: Vec<String>) -> OpStream<ImageArchive> {
     let (sender, stream) = mpsc::channel(BACKLOG);
     let (images, output) = (node.images.clone(), ChunkWriter(sender.clone()));
-    shoal_spawn::task(async move {
+    let produce = async move {
         if let Err(error) = images.save(&names, output).await {
             // The client may have disconnected.
             let _ = sender.send(Err(error.into())).await;
         }
-    });
-    Box::pin(ReceiverStream::new(stream))
+    };
+    response_stream::spawn(produce, stream)
 }
 
 /// Blocking writer that sends chunks to a response stream.

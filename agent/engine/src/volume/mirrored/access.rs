@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use shoal_proto::v1::{MirrorReport, VolumeState};
+use shoal_spawn::sync::Modify as _;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
@@ -61,7 +62,7 @@ impl ReadGuard {
 impl Devices {
     /// Refuses new users of a device, and tells its readers to stop.
     pub(crate) fn revoke(&self, id: &str) {
-        self.states.send_if_modified(|all| {
+        self.states.modify_if(|all| {
             all.get_mut(id).is_some_and(|own| std::mem::take(&mut own.is_mounted))
         });
     }

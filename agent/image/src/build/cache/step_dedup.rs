@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
 
-use tokio::sync::{Mutex, MutexGuard};
+use shoal_spawn::sync::{Mutex, MutexGuard};
 
 use crate::build::copy::layer::StepOutcome;
 use crate::concurrency::cancel::{CancelToken, Cancelled};

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use tokio::sync::{Mutex, mpsc};
+use shoal_spawn::sync::Mutex;
+use tokio::sync::mpsc;
 use tokio::task::JoinError;
 
 use crate::error::ImageError;
