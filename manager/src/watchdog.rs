@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use shoal_spawn::sync::Modify as _;
 use tokio::sync::watch;
 
 /// How long one step may run before its loop counts as stalled. A step handles a bounded batch and
@@ -31,7 +32,7 @@ struct Stall {
 
 impl Drop for Stall {
     fn drop(&mut self) {
-        self.stalled.send_modify(|names| {
+        self.stalled.modify(|names| {
             if let Some(index) = names.iter().position(|name| *name == self.name) {
                 names.remove(index);
             }
@@ -66,7 +67,7 @@ impl Watchdog {
             }
         }
 
-        self.stalled.send_modify(|names| names.push(name));
+        self.stalled.modify(|names| names.push(name));
         stall.get_or_init(|| Stall { name, stalled: self.stalled.clone() });
         // The driver notices a step that did not complete by its missing result.
         let _ = running.await;
