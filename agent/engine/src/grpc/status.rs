@@ -158,6 +158,7 @@ fn build(error: &BuildError, message: String) -> Status {
         BuildError::Dockerfile(_) | BuildError::Request(_) => Status::invalid_argument(message),
         BuildError::RegistryUnavailable(_) => Status::unavailable(message),
         BuildError::Stopped => Status::cancelled(message),
+        BuildError::Panicked(_) => Status::internal(message),
         BuildError::Step(_)
         | BuildError::Command { .. }
         | BuildError::Image(_)

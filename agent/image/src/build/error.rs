@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use shoal_dockerfile::{Diagnostic, Errors, SourceLocation};
+use shoal_proto::panic_scope::Panicked;
 
 use super::merged_layers::check_path_length;
 use crate::error::ImageError;
@@ -16,6 +17,9 @@ pub enum BuildError {
     /// The Dockerfile or a build argument is invalid.
     #[error(transparent)]
     Dockerfile(#[from] Errors),
+    /// A stage has panicked.
+    #[error(transparent)]
+    Panicked(Panicked),
     /// A build step failed.
     #[error(transparent)]
     Step(#[from] Diagnostic),

@@ -8,6 +8,7 @@ use std::hash::Hash;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
+use shoal_proto::panic_scope::catch_future;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
@@ -65,7 +66,10 @@ impl<K: Eq + Hash, V: Send + Sync + 'static, P: Default> SingleFlight<K, V, P> {
         let (sender, result) = watch::channel(None);
         let work = begin(Arc::clone(&progress));
         let task = shoal_spawn::task(async move {
-            sender.send_replace(Some(work.await));
+            // After a panic, the closed channel tells the waiters.
+            if let Ok(output) = catch_future(work).await {
+                sender.send_replace(Some(output));
+            }
         });
         let flight = Arc::new(Flight { progress, result, task: task.abort_handle() });
         open.insert(key, Arc::downgrade(&flight));
@@ -122,5 +126,12 @@ mod tests {
         let flights = SingleFlight::<u8, (), ()>::new();
         let (flight, _) = flights.join(1, |_| async { panic!("on purpose") });
         assert_eq!(flight.wait().await, None);
+    }
+
+    #[tokio::test]
+    async fn a_panic_would_not_abort_the_agent() {
+        let flights = SingleFlight::<u8, bool, ()>::new();
+        let (flight, _) = flights.join(1, |_| async { shoal_proto::panic_scope::is_in_call() });
+        assert_eq!(flight.wait().await, Some(true));
     }
 }

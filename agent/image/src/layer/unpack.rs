@@ -15,6 +15,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 
+use shoal_proto::panic_scope::catch;
 use tokio::sync::mpsc;
 
 use super::decompress::{Compression, PEEK_LEN};
@@ -75,7 +76,8 @@ pub(crate) fn unpack(
         let reader = FeedReader::new(scope, feed, blob, expected.blob);
         let decoder = scope.spawn(|| {
             let (full, free) = (full, free);
-            decode(reader, &full, &free, should_abort)
+            // A panic in a decompressor fails only this layer.
+            catch(|| decode(reader, &full, &free, should_abort)).unwrap_or(Err(LayerError::Stopped))
         });
         let blocks = BlockReader::new(blocks, used, diff_id.as_ref(), expected.stop.clone());
         let extracted = untar(blocks, root, &disk_failed);

@@ -10,6 +10,7 @@ use serde_json::{Map, Value};
 use shoal_dockerfile::{
     Dockerfile, Instruction, Kind, Origin, Plan, RunConfig, SourceLocation, StageState,
 };
+use shoal_proto::panic_scope::catch_future;
 use shoal_proto::spec::platform::Platform;
 use shoal_proto::v1::BuildSpec;
 use tokio::sync::{OnceCell, Semaphore, SemaphorePermit, mpsc, watch};
@@ -141,28 +142,28 @@ impl Solver {
         let _waiting = self.stop.drop_guard();
         let mut work = JoinSet::new();
         for &number in &self.plan.order {
-            work.spawn(Arc::clone(self).stage(number));
+            work.spawn(catch_future(Arc::clone(self).stage(number)));
         }
         for (name, platform) in self.referenced_images() {
             let solver = Arc::clone(self);
             // This is only a prefetch. The step that needs the image reports any error.
-            work.spawn(async move {
+            work.spawn(catch_future(async move {
                 let _ = solver.image(&name, &platform, |_| {}).await;
                 Ok(())
-            });
+            }));
         }
         let on_demand = Arc::clone(&self.on_demand);
-        work.spawn(async move {
+        work.spawn(catch_future(async move {
             on_demand.prefetch().await;
             Ok(())
-        });
+        }));
         let mut started: BTreeSet<usize> = self.plan.order.iter().copied().collect();
         loop {
             let done = tokio::select! {
                 biased;
                 Some(number) = requested.recv() => {
                     if started.insert(number) {
-                        work.spawn(Arc::clone(self).stage(number));
+                        work.spawn(catch_future(Arc::clone(self).stage(number)));
                     }
                     continue;
                 }
@@ -170,8 +171,8 @@ impl Solver {
             };
             match done {
                 None => break,
-                Some(Ok(Ok(()))) => {}
-                Some(Ok(Err(error))) => return Err(error),
+                Some(Ok(Ok(result))) => result?,
+                Some(Ok(Err(panicked))) => return Err(BuildError::Panicked(panicked)),
                 Some(Err(_)) => return Err(BuildError::Stopped),
             }
         }
