@@ -31,6 +31,7 @@ use crate::placement::image_platforms;
 use crate::store::{Changes, ColocatedTask, Event, Node, Object, Store, Task};
 use crate::volume::{claim, placement};
 pub use capacity::{NodeCapacity, node_capacity};
+use colocation::Colocations;
 use node_usage::Loads;
 use preemption::Preemption;
 pub(crate) use relocation::{relocation_refusal, standing_refusal};
@@ -102,6 +103,7 @@ impl Scheduler {
             store,
             with_claims: store.clone(),
             loads: &mut self.loads,
+            colocations: Colocations::default(),
             preemption: Preemption::default(),
             added: Vec::new(),
             used: BTreeSet::new(),
@@ -115,7 +117,7 @@ impl Scheduler {
                 continue;
             }
             if !group.as_ref().is_some_and(|group| group.contains(task)) {
-                group = Some(TaskGroup::new(store, task, pass.loads));
+                group = Some(TaskGroup::new(store, task, pass.loads, &mut pass.colocations));
             }
             if let Some(group) = &mut group {
                 pass.place(group, task, context, changes);
@@ -146,6 +148,7 @@ struct Pass<'a> {
     /// `store` plus this run's volume records and the tasks that claim them.
     with_claims: Store,
     loads: &'a mut Loads,
+    colocations: Colocations,
     preemption: Preemption,
     /// Uncommitted tasks that were temporarily added to the loads.
     added: Vec<Task>,
@@ -164,7 +167,8 @@ impl Pass<'_> {
         if let Some(reason) = group.waits_for_storage_node(self.store, task) {
             return Self::hold(task, reason, context, changes);
         }
-        group.volumes = match placement::for_task(&self.with_claims, task) {
+        let written = &mut self.colocations.written;
+        group.volumes = match placement::for_task_cached(&self.with_claims, task, written) {
             Ok(requirements) => requirements,
             Err(reason) => return Self::hold(task, reason.to_string(), context, changes),
         };

@@ -18,6 +18,7 @@ pub(crate) mod mounts;
 pub(crate) mod placement;
 pub(crate) mod reconcile;
 mod restore;
+pub(crate) mod source_set;
 pub(crate) mod storage;
 pub(crate) mod unavailable;
 pub(crate) mod unrecorded;

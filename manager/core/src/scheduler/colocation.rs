@@ -5,35 +5,35 @@
 //! which the others also fit. Co-location is transitive: two services that share with a third must
 //! be on the same node.
 
+mod ties;
+
 use std::cell::LazyCell;
-use std::collections::BTreeSet;
-use std::ops::Deref;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 use std::sync::Arc;
 
-use shoal_proto::v1::{GenericReservation, Mount, MountType, TaskSpec};
+use shoal_proto::v1::{GenericReservation, TaskSpec};
 use shoal_proto::{NodeId, ServiceId, StackId};
 
+use self::ties::StackTies;
 use super::filter;
 use super::node_usage::{Amounts, NodeLoad};
 use crate::placement::PlacementRules;
 use crate::store::{Service, ServiceMode, Slot, Store, Task};
-use crate::volume::mounts::{self, FIRST_SLOT, SourceSet};
+use crate::volume::mounts::{self, FIRST_SLOT, WrittenSources};
 use crate::volume::placement::{Request, Requirement};
 
-/// Maximum number of co-located services that influence the choice of a node. Each service of a
-/// stack examines them, so the work would otherwise grow with the cube of the stack's size.
-const MAX_COLOCATED: usize = 32;
-
 /// The node requirements of a co-located service.
+#[derive(Clone)]
 pub(super) struct ColocatedService {
     service: ServiceId,
     /// Number of slots, or `None` for a global service.
     slots: Option<u64>,
     /// Whether this service follows the service being scheduled, rather than the reverse.
     follows: bool,
-    rules: PlacementRules,
+    rules: Rc<PlacementRules>,
     /// Where this service finds the data that all its slots share.
-    volumes: Vec<Requirement>,
+    volumes: Rc<[Requirement]>,
     reserved: Amounts,
     generic: Vec<GenericReservation>,
     /// Node of this service's task that is paired with the task being scheduled.
@@ -105,38 +105,60 @@ pub(super) fn have_capacity(
     filter::lacking(wanted, load.available()).is_none()
 }
 
-/// Returns the services in the same stack that are transitively co-located with `service`.
-pub(super) fn for_service(store: &Store, service: ServiceId) -> Vec<ColocatedService> {
-    let Some((first, stack)) = store.service(service).and_then(|one| Some((one, one.stack?)))
-    else {
-        return Vec::new();
-    };
-    let known = colocated_with(store, first, stack);
-    let followers = followers(&known);
-    let written = LazyCell::new(|| mounts::written_in_stack(store, first, FIRST_SLOT));
-    let sharers = known.into_iter().skip(1).filter_map(|sharer| {
-        let task = sharer.spec.task.as_ref()?;
-        let slots = match sharer.mode() {
-            ServiceMode::Replicated(slots) => Some(slots),
-            ServiceMode::ReplicatedJob { completions, .. } => Some(completions),
-            ServiceMode::Global | ServiceMode::GlobalJob => None,
+/// Caches what the task groups of one scheduler run need to know about their stacks.
+#[derive(Default)]
+pub(super) struct Colocations {
+    ties: BTreeMap<StackId, StackTies>,
+    described: BTreeMap<ServiceId, ColocatedService>,
+    pub(super) written: WrittenSources,
+}
+
+impl Colocations {
+    /// Returns the services in the same stack that are transitively co-located with `service`.
+    pub(super) fn for_service(
+        &mut self,
+        store: &Store,
+        service: ServiceId,
+    ) -> Vec<ColocatedService> {
+        let Some(stack) = store.service(service).and_then(|service| service.stack) else {
+            return Vec::new();
         };
-        Some(ColocatedService {
-            service: sharer.id,
-            slots,
-            follows: followers.contains(sharer.spec.name.as_str()),
-            rules: PlacementRules::for_service(sharer),
-            volumes: shared_data(store, sharer, &written),
-            reserved: Amounts::reserved(task),
-            generic: task.generic_reservations.clone(),
-            node: None,
-        })
-    });
-    sharers.collect()
+        let ties = self.ties.entry(stack).or_insert_with(|| StackTies::new(store, stack));
+        let known = ties.colocated_with(service);
+        let followers = followers(&known);
+
+        let mut sharers = Vec::new();
+        for sharer in known.iter().skip(1) {
+            let described = self.described.entry(sharer.id);
+            let described = described.or_insert_with(|| describe(store, sharer, &mut self.written));
+            let follows = followers.contains(sharer.spec.name.as_str());
+            sharers.push(ColocatedService { follows, ..described.clone() });
+        }
+        sharers
+    }
+}
+
+fn describe(store: &Store, service: &Service, sources: &mut WrittenSources) -> ColocatedService {
+    let task = service.spec.task();
+    let slots = match service.mode() {
+        ServiceMode::Replicated(slots) => Some(slots),
+        ServiceMode::ReplicatedJob { completions, .. } => Some(completions),
+        ServiceMode::Global | ServiceMode::GlobalJob => None,
+    };
+    ColocatedService {
+        service: service.id,
+        slots,
+        follows: false,
+        rules: Rc::new(PlacementRules::for_service(service)),
+        volumes: shared_data(store, service, sources).into(),
+        reserved: Amounts::reserved(task),
+        generic: task.generic_reservations.clone(),
+        node: None,
+    }
 }
 
 /// Returns the name of the first service and of all services that transitively follow it.
-fn followers<'a>(known: &[&'a Arc<Service>]) -> BTreeSet<&'a str> {
+fn followers(known: &[Arc<Service>]) -> BTreeSet<&str> {
     let mut followers: BTreeSet<&str> =
         known.first().map(|first| first.spec.name.as_str()).into_iter().collect();
     let providers = known.iter().map(|service| service.spec.task().colocated_services());
@@ -149,78 +171,12 @@ fn followers<'a>(known: &[&'a Arc<Service>]) -> BTreeSet<&'a str> {
     followers
 }
 
-/// Returns `first` and up to [`MAX_COLOCATED`] services that are co-located with it, nearest first.
-fn colocated_with<'a>(
-    store: &'a Store,
-    first: &'a Arc<Service>,
-    stack: StackId,
-) -> Vec<&'a Arc<Service>> {
-    let mut known = vec![first];
-    let mut next = 0;
-    while let Some(service) = known.get(next).copied() {
-        next += 1;
-        let ties = Ties::new(service);
-        for other in store.stack_services(stack).filter(|other| !other.removing) {
-            if ties.bind(other) && known.iter().all(|known| known.id != other.id) {
-                known.push(other);
-            }
-            if known.len() > MAX_COLOCATED {
-                return known;
-            }
-        }
-    }
-    known
-}
-
-/// The namespaces and data through which a service can be co-located with others.
-struct Ties<'a> {
-    name: &'a str,
-    providers: Vec<&'a str>,
-    mounted: SourceSet,
-    /// The part of `mounted` that is shared even with a service that only reads it.
-    exclusive: SourceSet,
-}
-
-impl<'a> Ties<'a> {
-    fn new(service: &'a Service) -> Self {
-        let task = service.spec.task();
-        let is_only_read = |mount: &Mount| mount.r#type() == MountType::Bind && mount.read_only;
-        let exclusive = local_mounts(task).filter(|mount| !is_only_read(mount));
-        Self {
-            name: &service.spec.name,
-            providers: task.colocated_services(),
-            mounted: local_mounts(task).map(|mount| &mount.source).collect(),
-            exclusive: exclusive.map(|mount| &mount.source).collect(),
-        }
-    }
-
-    /// Returns whether `other` must run on the same node.
-    fn bind(&self, other: &Service) -> bool {
-        let shares_data = |mount: &Mount| {
-            let sources = if mount.read_only { &self.exclusive } else { &self.mounted };
-            sources.overlapping(&mount.source).next().is_some()
-        };
-        let task = other.spec.task();
-        self.providers.contains(&other.spec.name.as_str())
-            || task.colocated_services().contains(&self.name)
-            || local_mounts(task).any(shares_data)
-    }
-}
-
-/// Returns the mounts of node-local data whose sources are not templated.
-fn local_mounts(task: &TaskSpec) -> impl Iterator<Item = &Mount> {
-    mounts::of_task(task).filter(|mount| mount.is_node_local() && !mount.source.contains("{{"))
-}
-
-fn shared_data(
-    store: &Store,
-    service: &Service,
-    written: &impl Deref<Target = SourceSet>,
-) -> Vec<Requirement> {
+fn shared_data(store: &Store, service: &Service, sources: &mut WrittenSources) -> Vec<Requirement> {
     if service.is_global() || mounts::has_slot_volumes(store, service) {
         return Vec::new();
     }
     let spec = service.spec.task();
     let request = Request { store, service, spec, slot: FIRST_SLOT, pinned_node: None };
-    request.requirements(written).unwrap_or_default()
+    let written = LazyCell::new(|| sources.get(store, service, FIRST_SLOT));
+    request.requirements(&written).unwrap_or_default()
 }

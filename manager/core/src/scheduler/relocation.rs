@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::colocation::Colocations;
 use super::filter::{self, Rejection};
 use super::node_usage::Loads;
 use super::task_group::TaskGroup;
@@ -35,7 +36,8 @@ pub(crate) fn relocation_refusal(
     tasks.iter().for_each(|task| loads.remove(task));
     loop {
         let rejection = |task: &Task| {
-            filter::ignoring_data(&TaskGroup::new(store, task, &loads), task, loads.at(index))
+            let group = TaskGroup::new(store, task, &loads, &mut Colocations::default());
+            filter::ignoring_data(&group, task, loads.at(index))
         };
         // A task may have an affinity for another of the tasks, so take them in any order that works.
         let Some(next) = tasks.iter().position(|task| rejection(task).is_none()) else {

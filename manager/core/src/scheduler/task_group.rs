@@ -10,7 +10,7 @@ use shoal_proto::v1::{
 };
 use shoal_proto::{NodeId, ServiceId};
 
-use super::colocation::{self, ColocatedService};
+use super::colocation::{self, ColocatedService, Colocations};
 use super::filter::{self, Rejection};
 use super::node_usage::{Amounts, Loads, NodeLoad};
 use super::spread::{Groups, Tree};
@@ -96,7 +96,12 @@ pub(super) struct HandedOver {
 }
 
 impl TaskGroup {
-    pub(super) fn new(store: &Store, task: &Task, loads: &Loads) -> Self {
+    pub(super) fn new(
+        store: &Store,
+        task: &Task,
+        loads: &Loads,
+        colocations: &mut Colocations,
+    ) -> Self {
         let placement = task.spec.placement();
         let own = store.service(task.service).map(|service| service.spec.name.clone());
         let affinities = placement.affinities.iter().map(|affinity| {
@@ -144,7 +149,7 @@ impl TaskGroup {
             },
             volumes: Vec::new(),
             providers: companions(store, task),
-            colocated: colocation::for_service(store, task.service),
+            colocated: colocations.for_service(store, task.service),
             affinities: affinities.collect(),
             packs: placement.strategy() == PlacementStrategy::Pack,
             groups: Groups::new(levels, loads, |load| staying(load, task.service, &departing)),

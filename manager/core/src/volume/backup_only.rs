@@ -14,7 +14,8 @@ use shoal_proto::spec::volume::{self, Kind};
 use shoal_proto::v1::{Mount, MountType, NodeState, TaskState, VolumeState};
 use shoal_proto::{NodeId, VolumeId};
 
-use super::mounts::{self, FIRST_SLOT, SourceSet};
+use super::mounts::{self, FIRST_SLOT, WrittenSources};
+use super::source_set::SourceSet;
 use crate::clock_random::Context;
 use crate::store::{Changes, Object, Service, Store, Volume};
 
@@ -68,8 +69,9 @@ pub(super) fn records(
 
 fn unclaimed_data(store: &Store) -> BTreeMap<(String, Location), Users<'_>> {
     let mut data: BTreeMap<_, Users<'_>> = BTreeMap::new();
+    let mut sources = WrittenSources::default();
     for service in store.services().filter(|service| !service.removing) {
-        let written = LazyCell::new(|| mounts::written_in_stack(store, service, FIRST_SLOT));
+        let written = LazyCell::new(|| sources.get(store, service, FIRST_SLOT));
         for mount in mounts::of_service(service).filter(|mount| !mount.disposable) {
             let Some(name) = mounts::source(service, mount, FIRST_SLOT) else { continue };
             for location in locations(store, service, mount, &name, &written) {
@@ -88,7 +90,8 @@ fn locations(
     name: &str,
     written: &impl Deref<Target = SourceSet>,
 ) -> BTreeSet<Location> {
-    let is_written = || written.overlapping(name).any(|outer| Path::new(name).starts_with(outer));
+    let is_written =
+        || written.overlapping(name).iter().any(|outer| Path::new(name).starts_with(outer));
     let location = match mount.r#type() {
         _ if name.is_empty()
             || is_system_path(name)

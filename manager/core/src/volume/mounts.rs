@@ -1,18 +1,17 @@
 //! Resolves a service's mounts to the names that their data has on a node.
 
-use std::collections::BTreeSet;
-use std::ops::Bound;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use shoal_proto::StackId;
 use shoal_proto::spec::template::{self, TemplateContext};
 use shoal_proto::v1::{Mount, MountType, TaskSpec, VolumeReplicas};
 
+use super::source_set::SourceSet;
 use crate::store::{Service, Slot, Store};
 
 /// The slot that keeps a volume's plain name, so that a single replica can be scaled up.
 pub(crate) const FIRST_SLOT: Slot = Slot(1);
-/// Length in bytes of the longest path that Linux can mount (`PATH_MAX`).
-const MAX_PATH_LEN: usize = 4096;
 
 pub(crate) fn of_task(spec: &TaskSpec) -> impl Iterator<Item = &Mount> {
     spec.container.iter().flat_map(|container| &container.mounts)
@@ -62,34 +61,32 @@ pub(crate) fn overlap(source: &str, other: &str) -> bool {
     Path::new(source).starts_with(other) || Path::new(other).starts_with(source)
 }
 
-/// Mount sources, indexed so that a search for overlaps does not compare each of them.
-#[derive(Debug)]
-pub(crate) struct SourceSet(BTreeSet<PathBuf>);
-
-impl<S: Into<PathBuf>> FromIterator<S> for SourceSet {
-    fn from_iter<I: IntoIterator<Item = S>>(sources: I) -> Self {
-        Self(sources.into_iter().map(Into::into).collect())
-    }
+/// Caches the sources that each stack writes to, while its services do not change.
+#[derive(Default)]
+pub(crate) struct WrittenSources {
+    /// The sources of the first slot, and whether a template can give other slots other sources.
+    stacks: BTreeMap<Option<StackId>, (SourceSet, bool)>,
 }
 
-impl SourceSet {
-    /// Returns the sources that [`overlap`] with `source`, which must not be empty.
-    pub(crate) fn overlapping<'a>(&'a self, source: &'a str) -> impl Iterator<Item = &'a str> {
-        let source = Path::new(source);
-        let parents = source.ancestors().skip(1);
-        let above = parents
-            .filter(|parent| parent.as_os_str().len() <= MAX_PATH_LEN)
-            .filter_map(move |parent| self.0.get(parent));
+impl WrittenSources {
+    /// Returns the sources that replicated services in the stack of `service` write to in `slot`.
+    pub(crate) fn get(&mut self, store: &Store, service: &Service, slot: Slot) -> SourceSet {
+        let (first, has_templates) = self.stacks.entry(service.stack).or_insert_with(|| {
+            let stack = service.stack.into_iter().flat_map(|stack| store.stack_services(stack));
+            let mut mounts = stack.flat_map(|other| of_service(other));
+            let has_templates = mounts.any(|mount| mount.source.contains("{{"));
+            (written_in_stack(store, service, FIRST_SLOT), has_templates)
+        });
 
-        // Paths sort by component, so the contents of a directory follow it.
-        let following = self.0.range::<Path, _>((Bound::Included(source), Bound::Unbounded));
-        let below = following.take_while(move |other| other.starts_with(source));
-        above.chain(below).filter_map(|path| path.to_str())
+        if *has_templates && slot != FIRST_SLOT {
+            return written_in_stack(store, service, slot);
+        }
+        first.clone()
     }
 }
 
 /// Returns the sources that replicated services of the same stack write to.
-pub(crate) fn written_in_stack(store: &Store, service: &Service, slot: Slot) -> SourceSet {
+fn written_in_stack(store: &Store, service: &Service, slot: Slot) -> SourceSet {
     let stack = service.stack.into_iter().flat_map(|stack| store.stack_services(stack));
     let written = stack.filter(|other| !other.removing && !other.is_global()).flat_map(|other| {
         let mounts = of_service(other).filter(|mount| !mount.read_only && mount.is_node_local());

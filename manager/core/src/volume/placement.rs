@@ -12,7 +12,8 @@ use std::sync::Arc;
 use shoal_proto::v1::{Mount, MountType, NodeState, TaskSpec, VolumeReplicas, VolumeState};
 use shoal_proto::{NodeId, VolumeId};
 
-use super::mounts::SourceSet;
+use super::mounts::WrittenSources;
+use super::source_set::SourceSet;
 use super::unavailable::Unavailable;
 use super::{advice, copy_id, describe, device, mounts, node_names};
 use crate::placement::PlacementRules;
@@ -96,6 +97,15 @@ pub(crate) struct Request<'a> {
 
 /// Returns the requirements of a task's mounts, or the reason why the task must wait.
 pub(crate) fn for_task(store: &Store, task: &Task) -> Result<Vec<Requirement>, Unavailable> {
+    for_task_cached(store, task, &mut WrittenSources::default())
+}
+
+/// Like [`for_task`], with a cache that several tasks share.
+pub(crate) fn for_task_cached(
+    store: &Store,
+    task: &Task,
+    sources: &mut WrittenSources,
+) -> Result<Vec<Requirement>, Unavailable> {
     let Some(service) = store.service(task.service) else { return Ok(Vec::new()) };
     let request = Request {
         store,
@@ -104,7 +114,7 @@ pub(crate) fn for_task(store: &Store, task: &Task) -> Result<Vec<Requirement>, U
         slot: task.slot,
         pinned_node: task.pinned_node,
     };
-    let written = LazyCell::new(|| mounts::written_in_stack(store, service, task.slot));
+    let written = LazyCell::new(|| sources.get(store, service, task.slot));
     let mut all = request.requirements(&written)?;
     all.extend(migrated::requirements(store, service, task));
     Ok(all)

@@ -185,3 +185,27 @@ fn stored_spec_beyond_the_limits_does_no_harm() {
         leader.assert_stack_is_removed(case);
     }
 }
+
+#[test]
+fn chain_of_pending_services_with_deep_mounts_does_no_harm() {
+    let names = Vec::from_iter((0..100).map(|number| format!("s{number}")));
+    let mut spec = stack_spec(STACK, &Vec::from_iter(names.iter().map(String::as_str)));
+    let directory = "/d".repeat(1000);
+    for (number, name) in names.iter().enumerate() {
+        let task = declared(&mut spec, name).task.get_or_insert_default();
+        task.placement.get_or_insert_default().constraints = vec!["node.labels.a==b".to_owned()];
+        let bind = |link: usize| Mount {
+            r#type: MountType::Bind.into(),
+            source: format!("{directory}/{link}"),
+            target: format!("/{link}"),
+            ..Mount::default()
+        };
+        task.container.get_or_insert_default().mounts = vec![bind(number), bind(number + 1)];
+    }
+    assert_eq!(check_request(&spec), Ok(()));
+
+    let mut leader = Leader::new(3);
+    leader.try_deploy(&spec).unwrap();
+    leader.assert_other_stack_runs("chain");
+    leader.assert_stack_is_removed("chain");
+}

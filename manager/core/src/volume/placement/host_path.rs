@@ -10,8 +10,9 @@ use shoal_proto::v1::{Mount, NodeState, VolumeState};
 
 use super::{Request, Requirement, Unavailable, is_bound, require_record};
 use crate::store::Volume;
-use crate::volume::mounts::{FIRST_SLOT, SourceSet};
+use crate::volume::mounts::FIRST_SLOT;
 use crate::volume::node_names;
+use crate::volume::source_set::SourceSet;
 
 impl Request<'_> {
     pub(super) fn restrict_path(
@@ -79,13 +80,13 @@ impl Request<'_> {
             !record.storage.backup_only
                 && record.users.iter().any(|user| user.service != self.service.spec.name)
         };
-        if written.overlapping(&requirement.name).any(|path| path == requirement.name)
+        let paths = written.overlapping(&requirement.name);
+        if paths.contains(&requirement.name.as_str())
             || self.store.volumes_named(&requirement.name).any(has_other_user)
         {
             return;
         }
-        let first = written.overlapping(&requirement.name).min().map(str::to_owned);
-        match first {
+        match paths.into_iter().min().map(str::to_owned) {
             Some(path) => {
                 (requirement.source, requirement.name) = (path.clone(), path);
                 requirement.target.clear();
@@ -136,7 +137,8 @@ impl Request<'_> {
         written: &impl Deref<Target = SourceSet>,
         path: &str,
     ) -> BTreeSet<NodeId> {
-        let records = written.overlapping(path).flat_map(|path| self.store.volumes_named(path));
+        let records =
+            written.overlapping(path).into_iter().flat_map(|path| self.store.volumes_named(path));
         let bound = records.filter(|record| is_bound(self.store, record));
         self.eligible(bound.filter_map(|record| record.node))
     }
