@@ -36,6 +36,7 @@ mod services;
 mod stack_clone;
 mod stack_history;
 mod stack_restore;
+mod stack_size;
 mod stacks;
 pub(crate) mod tokens;
 mod users;

@@ -13,8 +13,8 @@ use shoal_proto::v1::{
 use shoal_rpc::newer_client::PROTOCOL_KEY;
 use tonic::{Request, Status};
 
-use super::Api;
 use super::error::{deploy_status, missing_field, not_found};
+use super::{Api, stack_size};
 
 fn spec<T>(spec: Option<T>) -> Result<T, Status> {
     spec.ok_or_else(|| missing_field("spec"))
@@ -47,6 +47,7 @@ impl Api {
                 let created = deploy::create_service(store, spec.clone(), context, changes);
                 let id = created.map_err(deploy_status)?;
                 self.join_labeled_stack(store, context, changes)?;
+                stack_size::check_growth(store, changes)?;
                 registry_auth::set_for_service(
                     store,
                     &spec.name,
@@ -85,6 +86,7 @@ impl Api {
                 deploy::update_service(store, service, version, spec, context, changes)
                     .map_err(deploy_status)?;
                 self.join_labeled_stack(store, context, changes)?;
+                stack_size::check_growth(store, changes)?;
                 registry_auth::set_for_service(
                     store,
                     &service.spec.name,
@@ -115,6 +117,7 @@ impl Api {
                 let revision =
                     deploy::roll_back_service(store, service, revision, secrets, context, changes)
                         .map_err(deploy_status)?;
+                stack_size::check_growth(store, changes)?;
                 let unchanged = changes.is_empty();
                 let stack = service.stack.and_then(|id| store.stack(id)).filter(|_| !unchanged);
                 let action = format!("service {} was rolled back", service.spec.name);

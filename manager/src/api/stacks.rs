@@ -22,7 +22,7 @@ use tonic::Status;
 use super::error::{deploy_status, not_found, with_source_path};
 use super::platforms::RequestedService;
 use super::stack_history::find_revision;
-use super::{Api, secrets_configs};
+use super::{Api, secrets_configs, stack_size};
 use crate::raft::ProposeError;
 use crate::random;
 
@@ -175,6 +175,7 @@ pub(super) fn decide_deploy(
         deploy::keep_rotated_secrets(store, &mut merged, request.secrets()).map_err(to_status)?;
     let mut summary =
         deploy::deploy_stack(store, merged, request.prune, context, changes).map_err(to_status)?;
+    stack_size::check_growth(store, changes)?;
     if request.git_sync != 0 {
         deploy::keep_stopped(store, &mut summary, changes);
     }

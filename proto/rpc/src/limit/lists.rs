@@ -7,6 +7,8 @@
 use std::collections::BTreeMap;
 
 use http::Request;
+use prost::Message as _;
+use shoal_proto::v1::ServiceSpec;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -131,7 +133,7 @@ pub enum LimitError {
     },
     /// The lists of one field are too long together.
     #[error(
-        "the request has {count} entries of {field} in total, and the limit is {limit}; remove \
+        "{field} has {count} entries in total, and the limit is {limit}; remove \
          some of them, or split the stack"
     )]
     Total {
@@ -198,6 +200,34 @@ pub fn check(kind: MessageType, message: &[u8]) -> Result<(), LimitError> {
         }
     }
     Ok(())
+}
+
+/// Checks the services that a stack would have after a change against the totals of one request.
+///
+/// # Errors
+/// Fails if a total exceeds both its limit and its value `before` the change.
+pub fn check_stack_growth(
+    before: &[&ServiceSpec],
+    after: &[&ServiceSpec],
+) -> Result<(), LimitError> {
+    let previous = stack_totals(before);
+    for (field, count) in stack_totals(after) {
+        let limit = ListLimit::of(field).total;
+        if count > limit && count > previous.get(field).copied().unwrap_or(0) {
+            return Err(LimitError::Total { field, count, limit });
+        }
+    }
+    Ok(())
+}
+
+fn stack_totals(services: &[&ServiceSpec]) -> Totals {
+    let kind = MessageType::service_spec();
+    let mut totals = Totals::from([("StackSpec.services", services.len())]);
+    for spec in services {
+        // A stored list may exceed its own limit, which ends the count for that service early.
+        let _ = check_element(kind, &spec.encode_to_vec(), MAX_DEPTH, &mut totals);
+    }
+    totals
 }
 
 /// The recursion ends because no message of the API contains itself outside a list.

@@ -113,6 +113,7 @@ struct Schema {
     layouts: Vec<Vec<FieldLayout>>,
     /// Request and response types by gRPC path.
     rpcs: BTreeMap<String, [MessageType; 2]>,
+    service_spec: MessageType,
 }
 
 static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
@@ -132,7 +133,7 @@ static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
     let layouts = index.0.iter().map(|(name, message)| {
         message.fields.iter().map(|field| index.layout(name, field)).collect()
     });
-    Schema { layouts: layouts.collect(), rpcs }
+    Schema { layouts: layouts.collect(), rpcs, service_spec: index.find(".shoal.v1.ServiceSpec") }
 });
 
 /// All message types, sorted by full name.
@@ -193,6 +194,10 @@ impl MessageType {
     #[must_use]
     pub fn response(path: &str) -> Self {
         SCHEMA.rpcs.get(path).map(|[_, response]| *response).unwrap_or_default()
+    }
+
+    pub(super) fn service_spec() -> Self {
+        SCHEMA.service_spec
     }
 
     pub(super) fn fields(self) -> &'static [FieldLayout] {

@@ -102,7 +102,21 @@ fn nested_lists_share_a_total() {
     let constraints = vec!["node.role==worker".to_owned(); 1000];
     let request = deploy_request(11, Placement { constraints, ..Placement::default() });
     let error = error(DEPLOY, &request);
-    assert!(error.contains("11000 entries of Placement.constraints in total"), "{error}");
+    assert!(error.contains("Placement.constraints has 11000 entries in total"), "{error}");
+}
+
+#[test]
+fn stack_cannot_grow_beyond_a_total_but_can_shrink() {
+    let spec = placed(Placement { constraints: vec![String::new(); 1000], ..Placement::default() });
+    for (before, after, is_valid) in
+        [(9, 10, true), (10, 11, false), (12, 12, true), (12, 11, true)]
+    {
+        let result = check_stack_growth(&vec![&spec; before], &vec![&spec; after]);
+        assert_eq!(result.is_ok(), is_valid, "{before} to {after}: {result:?}");
+    }
+
+    let empty = ServiceSpec::default();
+    assert!(check_stack_growth(&[&empty; 500], &[&empty; 501]).is_err());
 }
 
 #[test]
