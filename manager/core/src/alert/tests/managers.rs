@@ -1,9 +1,18 @@
 //! Alerts about stalled, crashing and paused managers, which report these states as findings.
 
-use shoal_proto::v1::{Finding, HostCheck};
+use shoal_proto::PROTOCOL_VERSION;
+use shoal_proto::v1::{ClusterState, Finding, HostCheck};
 
 use super::*;
 use crate::host_features::status_notes;
+
+/// Returns a cluster whose protocol version has host alerts.
+fn fixture() -> Fixture {
+    let mut fixture = Fixture::new();
+    let state = ClusterState { protocol: PROTOCOL_VERSION, ..ClusterState::default() };
+    fixture.cluster.put(crate::store::Cluster { meta: Default::default(), state });
+    fixture
+}
 
 fn report(fixture: &mut Fixture, findings: impl IntoIterator<Item = Finding>) {
     let mut node = node(1);
@@ -19,7 +28,7 @@ fn only_errors_of_the_agent_skip_the_grace_period() {
         (HostCheck::Agent.warning("paused", "fix"), &[], "host_warning"),
         (HostCheck::Firewall.error("blocks", "fix"), &[], "host_error"),
     ] {
-        let mut fixture = Fixture::new();
+        let mut fixture = fixture();
         report(&mut fixture, Some(finding));
         assert_eq!(fixture.after(0), at_once);
         assert_eq!(fixture.after(10), [later]);
@@ -32,7 +41,7 @@ fn only_errors_of_the_agent_skip_the_grace_period() {
 
 #[test]
 fn host_error_is_announced_once_its_notification_is_delivered() {
-    let mut fixture = Fixture::new();
+    let mut fixture = fixture();
     let is_announced = |fixture: &Fixture| has_announced_error(&fixture.cluster.store, node(1).id);
     report(&mut fixture, Some(HostCheck::Agent.error("crashes", "fix")));
     assert!(!is_announced(&fixture));
@@ -47,7 +56,7 @@ fn host_error_is_announced_once_its_notification_is_delivered() {
 #[test]
 fn active_host_alert_does_not_hide_a_problem_of_the_manager() {
     for added in [HostCheck::Agent.error("stalled", ""), HostCheck::Agent.warning("paused", "")] {
-        let mut fixture = Fixture::new();
+        let mut fixture = fixture();
         let standing = ["a", "b", "c"]
             .map(|name| Finding { severity: added.severity, ..HostCheck::Disk.error(name, "") });
         report(&mut fixture, standing.clone());
@@ -69,7 +78,7 @@ fn active_host_alert_does_not_hide_a_problem_of_the_manager() {
 
 #[test]
 fn problem_of_the_agent_is_a_note_until_its_alert_is_raised() {
-    let mut fixture = Fixture::new();
+    let mut fixture = fixture();
     report(&mut fixture, Some(HostCheck::Agent.warning("paused", "fix")));
     fixture.after(0);
     assert!(status_notes(&fixture.cluster.store)[0].contains("paused"));
@@ -80,7 +89,7 @@ fn problem_of_the_agent_is_a_note_until_its_alert_is_raised() {
 
 #[test]
 fn evaluation_of_nodes_neither_raises_nor_resolves_other_alerts() {
-    let mut fixture = Fixture::new();
+    let mut fixture = fixture();
     let mut web = service(1, "web", 1);
     web.update.set_state(UpdateState::Paused);
     fixture.cluster.put(web.clone());
