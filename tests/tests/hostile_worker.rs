@@ -95,8 +95,8 @@ fn malformed_responses_of_a_worker_fail_only_the_calls_to_it() {
         for is_in_trailers in [false, true] {
             in_trailers.store(is_in_trailers, Ordering::Relaxed);
             for manager in managers {
-                let listed = manager.expect_exit(1, &["volume", "ls", "--all-nodes"]);
-                let warning = "node w1 is not included: the peer sent a malformed gRPC response";
+                let listed = manager.expect_exit(0, &["volume", "ls", "--all-nodes"]);
+                let warning = "node w1; showing its last report (the peer sent a malformed gRPC";
                 assert!(listed.stderr.contains(warning), "{listed:#?}");
                 assert!(listed.stdout.contains("intact"), "{listed:#?}");
             }
