@@ -7163,7 +7163,7 @@ pub struct ImageReader {
     /// Names of all other stacks. Not stored.
     #[prost(string, repeated, tag = "3")]
     pub other_stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Repositories that are named like the deployer's, but were built for other stacks. Not stored.
+    /// Repositories named like the deployer's but built for other stacks. Only Git sources store it.
     #[prost(string, repeated, tag = "4")]
     pub other_repositories: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The deployer's name, such as "token:ci", for error messages.
