@@ -104,10 +104,13 @@ mod tests {
     }
     use End::{Crash, PowerFailure, Stop};
 
+    /// A run of the agent: its duration in seconds, and how it ends.
+    type Run = (u64, End);
+
     #[test]
     fn only_a_series_of_unclean_exits_is_reported() {
-        // Each run lasts for the given seconds. The result is the time left until the alert ends.
-        let cases: [(&[(u64, End)], Option<u64>); 9] = [
+        // The result is the time left until the alert ends.
+        let cases: [(&[Run], Option<u64>); 9] = [
             (&[(5, Crash), (5, Crash)], None),
             (&[(5, Crash), (5, Crash), (5, Crash)], Some(600)),
             (&[(5, Crash), (599, Crash), (599, Crash)], Some(600)),
