@@ -156,7 +156,8 @@ impl Engine {
         let existing = sources(&link::routes(netlink).await?);
         let anchor = link::index(&names.anchor())?;
         let gateways = desired.networks.iter().flat_map(Network::gateways);
-        for gateway in gateways.filter(|one| !existing.contains_key(&(one.trunc(), anchor))) {
+        for gateway in gateways.filter(|gateway| !existing.contains_key(&(gateway.trunc(), anchor)))
+        {
             link::add_subnet(netlink, anchor, gateway).await?;
             repaired = true;
         }
