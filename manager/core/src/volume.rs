@@ -22,6 +22,7 @@ pub(crate) mod source_set;
 pub(crate) mod storage;
 pub(crate) mod unavailable;
 pub(crate) mod unrecorded;
+pub(crate) mod written_sources;
 
 use std::sync::Arc;
 

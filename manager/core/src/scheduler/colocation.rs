@@ -20,8 +20,9 @@ use super::filter;
 use super::node_usage::{Amounts, NodeLoad};
 use crate::placement::PlacementRules;
 use crate::store::{Service, ServiceMode, Slot, Store, Task};
-use crate::volume::mounts::{self, FIRST_SLOT, WrittenSources};
+use crate::volume::mounts::{self, FIRST_SLOT};
 use crate::volume::placement::{Request, Requirement};
+use crate::volume::written_sources::WrittenSources;
 
 /// The node requirements of a co-located service.
 #[derive(Clone)]

@@ -34,9 +34,11 @@ pub(crate) fn relocation_refusal(
     }
     let index = loads.index_of(node.id)?;
     tasks.iter().for_each(|task| loads.remove(task));
+
+    let mut colocations = Colocations::default();
     loop {
-        let rejection = |task: &Task| {
-            let group = TaskGroup::new(store, task, &loads, &mut Colocations::default());
+        let mut rejection = |task: &Task| {
+            let group = TaskGroup::new(store, task, &loads, &mut colocations);
             filter::ignoring_data(&group, task, loads.at(index))
         };
         // A task may have an affinity for another of the tasks, so take them in any order that works.

@@ -14,8 +14,8 @@ use shoal_proto::spec::volume::{self, Kind};
 use shoal_proto::v1::{Mount, MountType, NodeState, TaskState, VolumeState};
 use shoal_proto::{NodeId, VolumeId};
 
-use super::mounts::{self, FIRST_SLOT, WrittenSources};
-use super::source_set::SourceSet;
+use super::mounts::{self, FIRST_SLOT};
+use super::written_sources::{SlotSources, WrittenSources};
 use crate::clock_random::Context;
 use crate::store::{Changes, Object, Service, Store, Volume};
 
@@ -88,7 +88,7 @@ fn locations(
     service: &Service,
     mount: &Mount,
     name: &str,
-    written: &impl Deref<Target = SourceSet>,
+    written: &impl Deref<Target = SlotSources>,
 ) -> BTreeSet<Location> {
     let is_written =
         || written.overlapping(name).iter().any(|outer| Path::new(name).starts_with(outer));

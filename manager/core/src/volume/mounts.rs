@@ -1,13 +1,10 @@
 //! Resolves a service's mounts to the names that their data has on a node.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use shoal_proto::StackId;
 use shoal_proto::spec::template::{self, TemplateContext};
 use shoal_proto::v1::{Mount, MountType, TaskSpec, VolumeReplicas};
 
-use super::source_set::SourceSet;
 use crate::store::{Service, Slot, Store};
 
 /// The slot that keeps a volume's plain name, so that a single replica can be scaled up.
@@ -59,40 +56,6 @@ pub(crate) fn has_slot_volumes(store: &Store, service: &Service) -> bool {
 /// Returns whether two sources are equal, or one is a path that contains the other.
 pub(crate) fn overlap(source: &str, other: &str) -> bool {
     Path::new(source).starts_with(other) || Path::new(other).starts_with(source)
-}
-
-/// Caches the sources that each stack writes to, while its services do not change.
-#[derive(Default)]
-pub(crate) struct WrittenSources {
-    /// The sources of the first slot, and whether a template can give other slots other sources.
-    stacks: BTreeMap<Option<StackId>, (SourceSet, bool)>,
-}
-
-impl WrittenSources {
-    /// Returns the sources that replicated services in the stack of `service` write to in `slot`.
-    pub(crate) fn get(&mut self, store: &Store, service: &Service, slot: Slot) -> SourceSet {
-        let (first, has_templates) = self.stacks.entry(service.stack).or_insert_with(|| {
-            let stack = service.stack.into_iter().flat_map(|stack| store.stack_services(stack));
-            let mut mounts = stack.flat_map(|other| of_service(other));
-            let has_templates = mounts.any(|mount| mount.source.contains("{{"));
-            (written_in_stack(store, service, FIRST_SLOT), has_templates)
-        });
-
-        if *has_templates && slot != FIRST_SLOT {
-            return written_in_stack(store, service, slot);
-        }
-        first.clone()
-    }
-}
-
-/// Returns the sources that replicated services of the same stack write to.
-fn written_in_stack(store: &Store, service: &Service, slot: Slot) -> SourceSet {
-    let stack = service.stack.into_iter().flat_map(|stack| store.stack_services(stack));
-    let written = stack.filter(|other| !other.removing && !other.is_global()).flat_map(|other| {
-        let mounts = of_service(other).filter(|mount| !mount.read_only && mount.is_node_local());
-        mounts.filter_map(move |mount| source(other, mount, slot))
-    });
-    written.collect()
 }
 
 struct SlotContext<'a> {

@@ -12,9 +12,8 @@ use std::sync::Arc;
 use shoal_proto::v1::{Mount, MountType, NodeState, TaskSpec, VolumeReplicas, VolumeState};
 use shoal_proto::{NodeId, VolumeId};
 
-use super::mounts::WrittenSources;
-use super::source_set::SourceSet;
 use super::unavailable::Unavailable;
+use super::written_sources::{SlotSources, WrittenSources};
 use super::{advice, copy_id, describe, device, mounts, node_names};
 use crate::placement::PlacementRules;
 use crate::store::{Node, Service, Slot, Store, Task, Volume};
@@ -125,7 +124,7 @@ impl Request<'_> {
     /// writes to on first use.
     pub(crate) fn requirements(
         &self,
-        written: &impl Deref<Target = SourceSet>,
+        written: &impl Deref<Target = SlotSources>,
     ) -> Result<Vec<Requirement>, Unavailable> {
         let count = self.spec.container().mounts.len();
         if count > MAX_MOUNTS {

@@ -6,7 +6,10 @@ mod sample;
 use prost::Message as _;
 use prost_reflect::{FieldDescriptor, MessageDescriptor};
 use shoal_proto::api::descriptor;
-use shoal_proto::v1::{DeployStackRequest, Mount, MountType, Placement, StackSpec, TaskState};
+use shoal_proto::v1::{
+    DeployStackRequest, Mount, MountType, Placement, ReplicatedMode, ServiceMode, StackSpec,
+    TaskState, service_mode,
+};
 use shoal_rpc::limit::lists::{self, LimitError, ListLimit};
 use shoal_rpc::limit::schema::MessageType;
 
@@ -208,4 +211,39 @@ fn chain_of_pending_services_with_deep_mounts_does_no_harm() {
     leader.try_deploy(&spec).unwrap();
     leader.assert_other_stack_runs("chain");
     leader.assert_stack_is_removed("chain");
+}
+
+#[test]
+fn pending_replicas_beside_deep_templated_mounts_do_no_harm() {
+    let directory = "/d".repeat(1000);
+    let bind = |source: String, number: usize| Mount {
+        r#type: MountType::Bind.into(),
+        source,
+        target: format!("/{number}"),
+        ..Mount::default()
+    };
+    let replicas = |replicas| {
+        let mode = service_mode::Mode::Replicated(ReplicatedMode { replicas });
+        Some(ServiceMode { mode: Some(mode) })
+    };
+    let mut spec = stack_spec(STACK, &["reader", "writer"]);
+
+    let writer = declared(&mut spec, "writer");
+    writer.mode = replicas(0);
+    let templated = |number| bind(format!("{directory}/{number}/{{{{.Task.Slot}}}}"), number);
+    let container = writer.task.get_or_insert_default().container.get_or_insert_default();
+    container.mounts = (0..100).map(templated).collect();
+
+    let reader = declared(&mut spec, "reader");
+    reader.mode = replicas(100);
+    let task = reader.task.get_or_insert_default();
+    task.placement.get_or_insert_default().constraints = vec!["node.labels.a==b".to_owned()];
+    let read_only = Mount { read_only: true, ..bind("/srv/data".to_owned(), 0) };
+    task.container.get_or_insert_default().mounts = vec![read_only];
+    assert_eq!(check_request(&spec), Ok(()));
+
+    let mut leader = Leader::new(3);
+    leader.try_deploy(&spec).unwrap();
+    leader.assert_other_stack_runs("templates");
+    leader.assert_stack_is_removed("templates");
 }

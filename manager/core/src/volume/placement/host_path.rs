@@ -12,13 +12,13 @@ use super::{Request, Requirement, Unavailable, is_bound, require_record};
 use crate::store::Volume;
 use crate::volume::mounts::FIRST_SLOT;
 use crate::volume::node_names;
-use crate::volume::source_set::SourceSet;
+use crate::volume::written_sources::SlotSources;
 
 impl Request<'_> {
     pub(super) fn restrict_path(
         &self,
         mount: &Mount,
-        written: &impl Deref<Target = SourceSet>,
+        written: &impl Deref<Target = SlotSources>,
         requirement: &mut Requirement,
     ) -> Result<(), Unavailable> {
         requirement.is_tracked &= self.pinned_node.is_none();
@@ -73,7 +73,7 @@ impl Request<'_> {
     /// Ties a read-only mount to the path that another service writes to, if there is such a path.
     fn follow_writer(
         &self,
-        written: &impl Deref<Target = SourceSet>,
+        written: &impl Deref<Target = SlotSources>,
         requirement: &mut Requirement,
     ) {
         let has_other_user = |record: &Arc<Volume>| {
@@ -100,7 +100,7 @@ impl Request<'_> {
         &self,
         mount: &Mount,
         records: &[&Arc<Volume>],
-        written: &impl Deref<Target = SourceSet>,
+        written: &impl Deref<Target = SlotSources>,
         requirement: &mut Requirement,
     ) -> Result<(), Unavailable> {
         let (store, name) = (self.store, requirement.name.clone());
@@ -134,7 +134,7 @@ impl Request<'_> {
 
     fn nodes_with_overlapping_paths(
         &self,
-        written: &impl Deref<Target = SourceSet>,
+        written: &impl Deref<Target = SlotSources>,
         path: &str,
     ) -> BTreeSet<NodeId> {
         let records =
