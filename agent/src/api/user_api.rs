@@ -133,8 +133,14 @@ impl UserApi {
     ) -> Result<Response<Body>, Status> {
         let user = principal.user().cloned();
         let user = user.ok_or_else(|| Status::unauthenticated("the caller is not a user"))?;
-        let request = shoal_rpc::newer_client::check(request).await?;
-        let request = shoal_rpc::limit::lists::check_request(request).await?;
+        let mut request = shoal_rpc::newer_client::check(request).await?;
+
+        // Any other call is denied and audited below, whatever its message contains.
+        let is_permitted = authorize(&mut request, principal.clone(), &self.managers).is_ok();
+        if is_permitted {
+            request = shoal_rpc::limit::lists::check_request(request).await?;
+        }
+
         let gate = match self.role.running() {
             Some(manager) => manager.gate.clone(),
             // Local admins and viewers have permissions that do not depend on the cluster state.
