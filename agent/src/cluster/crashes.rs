@@ -82,8 +82,8 @@ impl CrashLog {
     }
 
     fn save(&self, record: &Record) {
-        let json = serde_json::to_vec(record).map_err(std::io::Error::from);
-        if let Err(error) = json.and_then(|json| atomic::replace_transient(&self.path, json)) {
+        let saved = atomic::replace(&self.path, |file| Ok(serde_json::to_writer(file, record)?));
+        if let Err(error) = saved {
             tracing::warn!(path = %self.path.display(), %error, "cannot count the manager's crashes");
             // An outdated record would turn each planned restart into a crash.
             let _ = std::fs::remove_file(&self.path);
