@@ -54,7 +54,9 @@ fn credentials_are_not_sent_to_redirect_target() {
         let pulled = lab.ctl(&["image", "pull", image]);
         let received: String = storage.try_iter().collect();
         assert!(received.contains("/kept"), "{pulled:?}");
-        assert!(!received.contains("/token") && !received.contains(CREDENTIALS), "{received}");
+        // The target's challenge is answered, but only anonymously.
+        let is_anonymous = !received.to_lowercase().contains("authorization:");
+        assert!(is_anonymous && !received.contains(CREDENTIALS), "{received}");
     }
     assert!(registry.try_iter().any(|head| head.contains(CREDENTIALS)));
 }
