@@ -161,6 +161,8 @@ fn tasks_survive_manager_and_worker_restarts() {
         return;
     }
     let mut cluster = TestCluster::start(1, 1);
+    // On a busy host, a debug agent needs longer than the default of 3 seconds to start.
+    cluster.managers[0].must(&["cluster", "update", "--node-down-after", "60s"]);
     cluster.deploy(&cluster.managers[0], 4);
     until_placement(&cluster, "spread", &[("m1", 2), ("w1", 2)]);
     let before = cluster.managers[0].running("app");
