@@ -43,7 +43,9 @@ fn local_image_runs_on_all_nodes() {
     let archive = hello_tar().display().to_string();
     manager.must(&[&["import", &archive, "shoal-hello"][..], &changed].concat());
     deploy(manager, "shoal-hello", "{mode: global}");
-    let id = manager.must(&["images", "-q", "shoal-hello"]);
+    // The tag matters: a manager that has replicated the previous image lists that one too.
+    let id = manager.must(&["images", "-q", "shoal-hello:latest"]);
+    assert_eq!(id.lines().count(), 1, "{id}");
     until(
         "all nodes run the new image",
         || cluster.tasks_per_node(manager),
