@@ -4,7 +4,7 @@
 use siphasher::sip::SipHasher13;
 
 /// Protocol version of this build. A release that changes any format increments it by one.
-pub const PROTOCOL_VERSION: u32 = 10;
+pub const PROTOCOL_VERSION: u32 = 11;
 /// Oldest protocol version whose data directories and backups this build reads. Lower numbers
 /// belong to development builds before the first release.
 pub const OLDEST_DATA_VERSION: u32 = 9;
@@ -86,6 +86,9 @@ pub enum Feature {
     /// The cluster has a backup policy and an instance, and an operation can pause, back up and
     /// restore several volumes.
     ClusterBackups,
+    /// The copies of a mirror are compared before their admission and on a schedule, and alerts
+    /// report differences and damaged filesystems.
+    MirrorChecks,
 }
 
 impl Feature {
@@ -128,6 +131,7 @@ impl Feature {
             | Self::Mirrors
             | Self::ClusterBackups
             | Self::ImageLimits => 10,
+            Self::MirrorChecks => 11,
         };
         protocol >= since
     }

@@ -21,6 +21,8 @@ type Migration = fn(&Path) -> anyhow::Result<()>;
 const MIGRATIONS: [Migration; (PROTOCOL_VERSION - OLDEST_DATA_VERSION) as usize] = [
     // Version 10 only adds fields that have defaults.
     |_| Ok(()),
+    // So does version 11.
+    |_| Ok(()),
 ];
 
 /// Returns the version of the data directory, or `None` if it is unused. Writes nothing.

@@ -1489,6 +1489,27 @@ pub struct VolumeMirror {
     /// users run there until they can switch back.
     #[prost(bool, tag = "151")]
     pub last_resort: bool,
+    /// Whether both nodes have protocol version 11. Their connection then has checksums, and a copy
+    /// that was attached again does not connect before the managers have admitted it to a resync.
+    #[prost(bool, tag = "152")]
+    pub checks_copies: bool,
+    /// The newest epoch that the primary is known to have saved. See MirrorReport.reverted.
+    #[prost(uint64, tag = "153")]
+    pub primary_saved_epoch: u64,
+    /// The node from whose copy a difference is repaired: the primary, if it has had that role since
+    /// the copies were last equal, or the node that an operator has chosen. Empty if it is unknown.
+    #[prost(string, tag = "154")]
+    pub trusted_node_id: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "155")]
+    pub verification: ::core::option::Option<MirrorVerification>,
+    /// Whether the primary's disk failed during a resync. Another resync would stop the volume's users
+    /// again, so none begins until an operator asks for a verification.
+    #[prost(bool, tag = "156")]
+    pub primary_unreadable: bool,
+    /// Set to a larger number to stop the volume's users and repair every error of its filesystem.
+    /// Zero once the primary has done that. See MirrorReport.filesystem_repair.
+    #[prost(uint64, tag = "157")]
+    pub filesystem_repair: u64,
 }
 impl ::prost::Name for VolumeMirror {
     const NAME: &'static str = "VolumeMirror";
@@ -1498,6 +1519,44 @@ impl ::prost::Name for VolumeMirror {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.VolumeMirror".into()
+    }
+}
+/// The comparisons of a protected mirror's copies, which DRBD runs while the volume is in use.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MirrorVerification {
+    /// Whether an operator waits for a verification. Cleared by the next result.
+    #[prost(bool, tag = "1")]
+    pub requested: bool,
+    /// Number of the last verification that has begun.
+    #[prost(uint32, tag = "2")]
+    pub run: u32,
+    /// Whether that verification is still running. Any transition ends it without a result.
+    #[prost(bool, tag = "3")]
+    pub running: bool,
+    /// The 4 KiB blocks in which the running verification found a difference. Both nodes read them
+    /// again, because a page that changed while it was being written differs until its next write.
+    #[prost(uint64, repeated, tag = "4")]
+    pub suspect_blocks: ::prost::alloc::vec::Vec<u64>,
+    /// Result of the last verification that has finished.
+    #[prost(enumeration = "MirrorVerificationResult", tag = "5")]
+    pub result: i32,
+    #[prost(message, optional, tag = "6")]
+    pub finished_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Size of the differences that the last verification found.
+    #[prost(uint64, tag = "7")]
+    pub differing_bytes: u64,
+    /// When the copies were last created, compared in full or verified. The schedule counts from then.
+    #[prost(message, optional, tag = "8")]
+    pub compared_at: ::core::option::Option<::prost_types::Timestamp>,
+}
+impl ::prost::Name for MirrorVerification {
+    const NAME: &'static str = "MirrorVerification";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.MirrorVerification".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.MirrorVerification".into()
     }
 }
 /// The second copy of a mirror.
@@ -1525,6 +1584,19 @@ pub struct MirrorStandby {
     /// Number of resyncs that have failed since the volume was last protected.
     #[prost(uint32, tag = "132")]
     pub failures: u32,
+    /// The newest epoch that the standby is known to have saved. See MirrorReport.reverted.
+    #[prost(uint64, tag = "133")]
+    pub saved_epoch: u64,
+    /// The epoch in which the standby was excluded on purpose while it was connected, or zero. A copy
+    /// that returns with this seal needs only the blocks that have changed since.
+    #[prost(uint64, tag = "134")]
+    pub seal: u64,
+    /// Asks the recorded attachment to flush its disk and to save the seal once it is excluded.
+    #[prost(bool, tag = "135")]
+    pub sealing: bool,
+    /// Whether the present resync compares every block, because the standby has shown no seal.
+    #[prost(bool, tag = "136")]
+    pub comparing: bool,
 }
 impl ::prost::Name for MirrorStandby {
     const NAME: &'static str = "MirrorStandby";
@@ -1537,7 +1609,7 @@ impl ::prost::Name for MirrorStandby {
     }
 }
 /// A node's report about its copy of a mirror.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MirrorReport {
     /// The newest epoch that the node knew before it observed the device.
     #[prost(uint64, tag = "1")]
@@ -1582,6 +1654,36 @@ pub struct MirrorReport {
     /// The larger size that the volume asks for, if the node has the disk space for it.
     #[prost(uint64, tag = "151")]
     pub growable_bytes: u64,
+    /// Whether the disk has had pending requests for 30 seconds, and has completed none of them. The
+    /// other fields may then be outdated.
+    #[prost(bool, tag = "152")]
+    pub stalled: bool,
+    /// The last seal that the copy has saved. See MirrorStandby.
+    #[prost(uint64, tag = "153")]
+    pub seal: u64,
+    /// Whether the copy lacks an epoch that it had saved, as after its disk was restored from a
+    /// snapshot. It is not used until it has been compared in full, or an operator adopts it.
+    #[prost(bool, tag = "154")]
+    pub reverted: bool,
+    /// How far the copy had got. Set while a paired copy is neither connected nor DRBD's primary.
+    #[prost(message, optional, tag = "155")]
+    pub position: ::core::option::Option<MirrorPosition>,
+    /// The last epoch in which the disk failed while the copy was DRBD's primary.
+    #[prost(uint64, tag = "156")]
+    pub disk_failure_epoch: u64,
+    /// Progress of the verification that the record asks for.
+    #[prost(message, optional, tag = "157")]
+    pub verification: ::core::option::Option<MirrorVerificationReport>,
+    /// What is wrong with the primary's filesystem, such as errors that ext4 has recorded, or a growth
+    /// that has failed. Unlike `error`, it does not hold up the replication.
+    #[prost(string, tag = "158")]
+    pub filesystem_problem: ::prost::alloc::string::String,
+    /// The last request for a repair that the node has carried out. See VolumeMirror.
+    #[prost(uint64, tag = "159")]
+    pub filesystem_repair: u64,
+    /// Data that the lost connection had sent and received, in KiB. Zero while connected.
+    #[prost(uint64, tag = "160")]
+    pub transferred_kib: u64,
 }
 impl ::prost::Name for MirrorReport {
     const NAME: &'static str = "MirrorReport";
@@ -1591,6 +1693,67 @@ impl ::prost::Name for MirrorReport {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.MirrorReport".into()
+    }
+}
+/// Tells which of two interrupted copies is newer.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MirrorPosition {
+    /// DRBD's current generation UUID, without the bit for the role.
+    #[prost(fixed64, tag = "1")]
+    pub generation: u64,
+    /// The generation since which DRBD tracks writes that the peer lacks, or zero.
+    #[prost(fixed64, tag = "2")]
+    pub base_generation: u64,
+    /// The last epoch in which the copy was flushed, connected and up to date.
+    #[prost(uint64, tag = "3")]
+    pub epoch: u64,
+    /// Data that the connection had sent and received by then, in KiB. It lags by up to a second.
+    #[prost(uint64, tag = "4")]
+    pub transferred_kib: u64,
+}
+impl ::prost::Name for MirrorPosition {
+    const NAME: &'static str = "MirrorPosition";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.MirrorPosition".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.MirrorPosition".into()
+    }
+}
+/// A node's part in a verification.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MirrorVerificationReport {
+    /// See MirrorVerification.
+    #[prost(uint32, tag = "1")]
+    pub run: u32,
+    /// Progress from 0 to 100. Only the primary reports it.
+    #[prost(uint32, tag = "2")]
+    pub percent: u32,
+    /// Whether the node has finished the scan or, if the record has suspect blocks, their recheck.
+    #[prost(bool, tag = "3")]
+    pub finished: bool,
+    /// Size of the blocks that the scan found different.
+    #[prost(uint64, tag = "4")]
+    pub differing_bytes: u64,
+    /// Numbers of those 4 KiB blocks. Empty if there are more than 1,024.
+    #[prost(uint64, repeated, tag = "5")]
+    pub suspect_blocks: ::prost::alloc::vec::Vec<u64>,
+    /// Checksums of the suspect blocks that did not change during the recheck, by block number.
+    #[prost(btree_map = "uint64, fixed64", tag = "6")]
+    pub checksums: ::prost::alloc::collections::BTreeMap<u64, u64>,
+    /// Whether this report is about the recheck.
+    #[prost(bool, tag = "7")]
+    pub rechecking: bool,
+}
+impl ::prost::Name for MirrorVerificationReport {
+    const NAME: &'static str = "MirrorVerificationReport";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.MirrorVerificationReport".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.MirrorVerificationReport".into()
     }
 }
 /// The roles of a mirror's nodes in one epoch.
@@ -1647,6 +1810,12 @@ pub struct MirrorStatus {
     /// Progress of a running resync, from 0 to 100.
     #[prost(uint32, optional, tag = "3")]
     pub resync_percent: ::core::option::Option<u32>,
+    /// Progress of a running verification, from 0 to 100.
+    #[prost(uint32, optional, tag = "4")]
+    pub verification_percent: ::core::option::Option<u32>,
+    /// What is wrong with the volume's filesystem, and what to do about it.
+    #[prost(string, tag = "5")]
+    pub filesystem_problem: ::prost::alloc::string::String,
 }
 impl ::prost::Name for MirrorStatus {
     const NAME: &'static str = "MirrorStatus";
@@ -1698,6 +1867,41 @@ impl MirrorState {
             "MIRROR_STATE_PROTECTED" => Some(Self::Protected),
             "MIRROR_STATE_FAILING_OVER" => Some(Self::FailingOver),
             "MIRROR_STATE_SWITCHING" => Some(Self::Switching),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum MirrorVerificationResult {
+    /// No verification has finished.
+    Unspecified = 0,
+    Equal = 1,
+    /// The copies differ, and the volume is not protected until that is repaired.
+    Different = 2,
+    /// The copies differed, and a full resync has made them equal.
+    Repaired = 3,
+}
+impl MirrorVerificationResult {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "MIRROR_VERIFICATION_RESULT_UNSPECIFIED",
+            Self::Equal => "MIRROR_VERIFICATION_RESULT_EQUAL",
+            Self::Different => "MIRROR_VERIFICATION_RESULT_DIFFERENT",
+            Self::Repaired => "MIRROR_VERIFICATION_RESULT_REPAIRED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "MIRROR_VERIFICATION_RESULT_UNSPECIFIED" => Some(Self::Unspecified),
+            "MIRROR_VERIFICATION_RESULT_EQUAL" => Some(Self::Equal),
+            "MIRROR_VERIFICATION_RESULT_DIFFERENT" => Some(Self::Different),
+            "MIRROR_VERIFICATION_RESULT_REPAIRED" => Some(Self::Repaired),
             _ => None,
         }
     }
@@ -3417,6 +3621,10 @@ pub enum AlertCondition {
     MirrorDegraded = 147,
     /// No reachable copy of a mirrored volume is known to have every write, so its services wait.
     MirrorWaiting = 148,
+    /// The last verification of a mirrored volume found that its copies differ.
+    MirrorDifferent = 195,
+    /// The filesystem of a mirrored volume has errors, or cannot grow.
+    MirrorFilesystem = 196,
     /// A commit of a Git source could not be built or deployed.
     SyncFailed = 151,
     /// The branch or tag of a Git source has been unreadable for a long time.
@@ -3467,6 +3675,8 @@ impl AlertCondition {
             Self::AddressDown => "ALERT_CONDITION_ADDRESS_DOWN",
             Self::MirrorDegraded => "ALERT_CONDITION_MIRROR_DEGRADED",
             Self::MirrorWaiting => "ALERT_CONDITION_MIRROR_WAITING",
+            Self::MirrorDifferent => "ALERT_CONDITION_MIRROR_DIFFERENT",
+            Self::MirrorFilesystem => "ALERT_CONDITION_MIRROR_FILESYSTEM",
             Self::SyncFailed => "ALERT_CONDITION_SYNC_FAILED",
             Self::SourceUnreachable => "ALERT_CONDITION_SOURCE_UNREACHABLE",
             Self::ApprovalRequired => "ALERT_CONDITION_APPROVAL_REQUIRED",
@@ -3508,6 +3718,8 @@ impl AlertCondition {
             "ALERT_CONDITION_ADDRESS_DOWN" => Some(Self::AddressDown),
             "ALERT_CONDITION_MIRROR_DEGRADED" => Some(Self::MirrorDegraded),
             "ALERT_CONDITION_MIRROR_WAITING" => Some(Self::MirrorWaiting),
+            "ALERT_CONDITION_MIRROR_DIFFERENT" => Some(Self::MirrorDifferent),
+            "ALERT_CONDITION_MIRROR_FILESYSTEM" => Some(Self::MirrorFilesystem),
             "ALERT_CONDITION_SYNC_FAILED" => Some(Self::SyncFailed),
             "ALERT_CONDITION_SOURCE_UNREACHABLE" => Some(Self::SourceUnreachable),
             "ALERT_CONDITION_APPROVAL_REQUIRED" => Some(Self::ApprovalRequired),
@@ -18332,6 +18544,25 @@ impl ::prost::Name for AdoptVolumeRequest {
         "/shoal.v1.AdoptVolumeRequest".into()
     }
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VerifyVolumeRequest {
+    /// The volume, as in ClusterVolumeRequest.
+    #[prost(string, tag = "1")]
+    pub volume: ::prost::alloc::string::String,
+    /// First stop the volume's users and repair its filesystem, which may discard damaged files.
+    #[prost(bool, tag = "2")]
+    pub repair_filesystem: bool,
+}
+impl ::prost::Name for VerifyVolumeRequest {
+    const NAME: &'static str = "VerifyVolumeRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.VerifyVolumeRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.VerifyVolumeRequest".into()
+    }
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetJoinTokenRequest {
     /// Generate a new token and invalidate the old token.
@@ -20132,6 +20363,22 @@ pub mod control_client {
             );
             crate::grpc::client::Connection(&mut self.inner).message(call)
         }
+        /// Asks for a comparison of a mirrored volume's copies, and returns at once. See
+        /// MirrorVerification.
+        pub fn verify_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::VerifyVolumeRequest>,
+        ) -> crate::grpc::Reply<'_, super::ClusterVolume>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Control/VerifyVolume",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
         /// Lets a volume's tasks start with an empty volume. The previous copy is kept and marked stale.
         pub fn reset_volume(
             &mut self,
@@ -20904,6 +21151,12 @@ pub mod control_server {
             &self,
             request: tonic::Request<super::AdoptVolumeRequest>,
         ) -> std::result::Result<tonic::Response<super::ClusterVolume>, tonic::Status>;
+        /// Asks for a comparison of a mirrored volume's copies, and returns at once. See
+        /// MirrorVerification.
+        async fn verify_volume(
+            &self,
+            request: tonic::Request<super::VerifyVolumeRequest>,
+        ) -> std::result::Result<tonic::Response<super::ClusterVolume>, tonic::Status>;
         /// Lets a volume's tasks start with an empty volume. The previous copy is kept and marked stale.
         async fn reset_volume(
             &self,
@@ -21441,6 +21694,13 @@ pub mod control_server {
                         Responses::message,
                     )
                 }
+                "/shoal.v1.Control/VerifyVolume" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::verify_volume(s, r),
+                        Responses::message,
+                    )
+                }
                 "/shoal.v1.Control/ResetVolume" => {
                     call.with_message(
                         inner,
@@ -21809,6 +22069,7 @@ crate::grpc::wire_message!(ListClusterVolumesRequest);
 crate::grpc::wire_message!(ListClusterVolumesResponse);
 crate::grpc::wire_message!(AdoptVolumeRequest);
 crate::grpc::wire_message!(ClusterVolume);
+crate::grpc::wire_message!(VerifyVolumeRequest);
 crate::grpc::wire_message!(ClusterVolumeRequest);
 crate::grpc::wire_message!(GetJoinTokenRequest);
 crate::grpc::wire_message!(GetJoinTokenResponse);

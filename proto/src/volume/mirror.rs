@@ -21,6 +21,12 @@ pub const FAILOVER_DELAY: Duration = Duration::from_secs(
         + FREEZE_DELAY.as_secs()
         + MARGIN.as_secs(),
 );
+/// How long a disk may complete none of its pending requests before it counts as stalled.
+pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Size of the blocks that DRBD tracks and verifies.
+pub const BLOCK_BYTES: u64 = 4096;
+/// Largest number of differing blocks that are rechecked. More are not due to writes in flight.
+pub const MAX_SUSPECT_BLOCKS: usize = 1024;
 /// TCP ports for replication on the nodes' overlay addresses. Only root can bind them.
 pub const PORTS: RangeInclusive<u16> = 700..=827;
 
