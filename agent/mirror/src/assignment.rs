@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use shoal_proto::v1::{ClusterVolume, VolumeMirror, VolumeState};
+use shoal_proto::v1::{ClusterVolume, MirrorVerification, VolumeMirror, VolumeState};
 
 use crate::Link;
 
@@ -55,6 +55,20 @@ impl<'a> Assignment<'a> {
         let (standby, (local, peer)) = (self.mirror.standby.as_ref()?, self.addresses?);
         let port = u16::try_from(standby.port).ok()?;
         let (local, peer) = (SocketAddr::new(local, port), SocketAddr::new(peer, port));
-        Some(Link { local, peer, secret: &standby.secret })
+        let has_checksums = self.mirror.checks_copies;
+        Some(Link { local, peer, secret: &standby.secret, has_checksums })
+    }
+
+    /// Returns the newest epoch that this node is known to have saved in its present role.
+    pub(crate) fn saved_epoch(&self) -> u64 {
+        match &self.mirror.standby {
+            _ if self.is_primary() => self.mirror.primary_saved_epoch,
+            Some(standby) if standby.node_id == self.node_id => standby.saved_epoch,
+            _ => 0,
+        }
+    }
+
+    pub(crate) fn running_verification(&self) -> Option<&'a MirrorVerification> {
+        self.mirror.verification.as_ref().filter(|verification| verification.running)
     }
 }

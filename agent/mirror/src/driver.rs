@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use shoal_proto::v1::MirrorReport;
+use shoal_proto::v1::{MirrorPosition, MirrorReport, MirrorVerificationReport};
 
 use crate::SavedState;
 
@@ -35,6 +35,8 @@ pub struct Link<'a> {
     pub peer: SocketAddr,
     /// Authenticates the copies to each other.
     pub secret: &'a str,
+    /// Whether resyncs and verifications exchange checksums. DRBD refuses a peer that disagrees.
+    pub has_checksums: bool,
 }
 
 /// Controls one copy of a mirror. No method may block indefinitely on a suspended device, and each
@@ -56,7 +58,8 @@ pub trait Driver {
     /// Returns the device's state, or `None` if the kernel has no such device.
     ///
     /// Sets `attachment_id`, `primary`, `suspended`, `connection`, `disk`, `peer_disk`,
-    /// `resync_percent`, `size_bytes` and `mounted`. A device is connected only once its handshake
+    /// `resync_percent`, `size_bytes`, `mounted`, `filesystem_problem` and `transferred_kib`, the
+    /// last even while the device is connected. A device is connected only once its handshake
     /// is complete, and has a new size only once [`Self::grow`] is complete.
     fn observe(&mut self) -> Result<Option<MirrorReport>, Self::Error>;
 
@@ -72,6 +75,29 @@ pub trait Driver {
     /// Drops the connection without negotiating with the peer, which suspends a primary.
     fn disconnect(&mut self) -> Result<(), Self::Error>;
 
+    /// Makes the next resync of a disconnected primary cover every block. The peer's copy stays as
+    /// it is until that resync begins.
+    fn mark_all_blocks(&mut self) -> Result<(), Self::Error>;
+
+    /// Makes every write that the copy's disk has completed durable. A resync does not do that.
+    fn flush(&mut self) -> Result<(), Self::Error>;
+
+    /// Durably notes that the copy is current in `epoch` after `transferred_kib` on its connection.
+    /// May skip a change of `transferred_kib` that comes within a second of the last note.
+    fn save_position(&mut self, epoch: u64, transferred_kib: u64) -> Result<(), Self::Error>;
+
+    /// Returns the last saved position, and the generations in the metadata of the attached disk.
+    fn position(&mut self) -> Result<MirrorPosition, Self::Error>;
+
+    /// Advances the scan of the verification `run` on a connected primary, and returns its progress.
+    /// The scan starts again if the agent has restarted or the connection was lost.
+    fn verify(&mut self, run: u32) -> Result<MirrorVerificationReport, Self::Error>;
+
+    /// Advances the recheck of the 4 KiB `blocks` for the verification `run`, and returns its
+    /// progress. It reads them twice, far enough apart that every dirty page is written in between.
+    fn recheck(&mut self, run: u32, blocks: &[u64])
+    -> Result<MirrorVerificationReport, Self::Error>;
+
     /// Lets a suspended primary acknowledge writes by itself.
     fn resume(&mut self) -> Result<(), Self::Error>;
 
@@ -81,14 +107,24 @@ pub trait Driver {
     /// Creates the filesystem durably.
     fn format(&mut self) -> Result<(), Self::Error>;
 
-    /// Mounts the filesystem.
+    /// Mounts the filesystem. If it has errors, first repairs those whose repair loses no data.
     fn mount(&mut self) -> Result<(), Self::Error>;
+
+    /// Kills the users, unmounts the filesystem and repairs all of its errors. Keeps the role.
+    fn repair_filesystem(&mut self) -> Result<(), Self::Error>;
 
     /// Returns whether the host has the disk space to grow the copy by `extra_bytes`.
     fn has_space(&mut self, extra_bytes: u64) -> bool;
 
-    /// Grows a disconnected copy: the storage and, on a primary, the device and its filesystem.
+    /// Grows a disconnected copy: the storage and, on a primary, the device and its filesystem. The
+    /// new blocks are zeros on both nodes, and need no resync. A filesystem that cannot grow is no
+    /// error, but a `filesystem_problem`.
     fn grow(&mut self, size_bytes: u64) -> Result<(), Self::Error>;
+
+    /// Grows the device of a disconnected secondary to `size_bytes`, if it is smaller, without
+    /// marking the new blocks for a resync. Call it only once the primary has grown: DRBD refuses a
+    /// smaller peer.
+    fn match_primary_size(&mut self, size_bytes: u64) -> Result<(), Self::Error>;
 
     /// Kills the remaining users, unmounts and takes the secondary role. Keeps the connection.
     fn demote(&mut self) -> Result<(), Self::Error>;

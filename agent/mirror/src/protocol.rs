@@ -1,14 +1,23 @@
-//! Makes a device follow its record. Three rules keep acknowledged writes safe:
+//! Makes a device follow its record. These rules keep acknowledged writes safe:
 //!
 //! - A node saves an epoch before it acts on it, and ignores older records.
 //! - A primary resumes or starts without an up-to-date peer only if the record is standalone.
 //! - A primary that has requested an exclusion does not connect before it is granted. The request
 //!   therefore stays true however late it commits.
+//! - A copy connects only with an attachment that the record names. DRBD's handshake would trust the
+//!   metadata of a disk that has lost writes or was restored from a snapshot.
+//! - A standby flushes its disk before it reports the end of a resync.
+
+mod primary;
+mod standby;
 
 use shoal_proto::stable_hash;
-use shoal_proto::v1::{MirrorConnection, MirrorDisk, MirrorReport, MirrorState};
+use shoal_proto::v1::{
+    MirrorConnection, MirrorDisk, MirrorPosition, MirrorReport, MirrorState,
+    MirrorVerificationReport,
+};
 
-use crate::{Assignment, Contents, Driver, Promotion, SavedState};
+use crate::{Assignment, Contents, Driver, SavedState};
 
 /// Number of attempts to connect after which the connection is reported as refused.
 const MAX_ATTEMPTS: u8 = 4;
@@ -23,6 +32,8 @@ enum Error<E> {
     Missing,
     #[error("the node's copy is outdated or damaged")]
     Unusable,
+    #[error("the node's disk has gone back to an earlier state, as after restoring a snapshot")]
+    Reverted,
     #[error("there is no encrypted path to the other node")]
     NoPath,
 }
@@ -38,6 +49,7 @@ type Outcome<D> = Result<(), Error<<D as Driver>::Error>>;
 /// Makes the device follow `assignment` as far as possible, and returns the report for the leader.
 ///
 /// Call this whenever the record or the device changes, and again after a report with an error.
+/// While the device is connected, also call it at least once per second.
 pub fn reconcile<D: Driver>(assignment: &Assignment<'_>, driver: &mut D) -> MirrorReport {
     // No record has epoch 0, so the leader draws no conclusions from this report.
     run(assignment, driver)
@@ -45,28 +57,21 @@ pub fn reconcile<D: Driver>(assignment: &Assignment<'_>, driver: &mut D) -> Mirr
 }
 
 fn run<D: Driver>(assignment: &Assignment<'_>, driver: &mut D) -> Result<MirrorReport, D::Error> {
-    let observed = driver.observe()?;
-    let (exists, device) = (observed.is_some(), observed.unwrap_or_default());
-    let saved = SavedState::default();
-    let mut replica = Replica { assignment, driver, saved, exists, device };
+    let mut replica = Replica {
+        assignment,
+        driver,
+        saved: SavedState::default(),
+        exists: false,
+        device: MirrorReport::default(),
+        verification: None,
+    };
+    replica.refresh()?;
+
     let outcome = replica.follow();
     if outcome.is_err() {
         replica.refresh()?;
     }
-    let Replica { saved, device, driver, .. } = replica;
-    let extra_bytes = assignment.wanted_bytes.saturating_sub(assignment.mirror.size_bytes);
-    let can_grow = extra_bytes > 0 && driver.has_space(extra_bytes);
-    Ok(MirrorReport {
-        growable_bytes: if can_grow { assignment.wanted_bytes } else { 0 },
-        epoch: saved.epoch,
-        error: outcome.as_ref().err().map(ToString::to_string).unwrap_or_default(),
-        requests_exclusion: saved.requests_exclusion && is_usable(&device),
-        refused: saved.attempts >= MAX_ATTEMPTS,
-        roles: (assignment.mirror.restored && outcome.is_ok()).then(|| saved.roles()),
-        resync_percent: device.resync_percent.map(|percent| percent - percent % PROGRESS_STEP),
-        size_bytes: if assignment.mirror.restored { saved.size_bytes } else { device.size_bytes },
-        ..device
-    })
+    Ok(replica.into_report(&outcome))
 }
 
 fn is_usable(device: &MirrorReport) -> bool {
@@ -81,6 +86,7 @@ struct Replica<'a, D> {
     /// Whether the kernel has the device.
     exists: bool,
     device: MirrorReport,
+    verification: Option<MirrorVerificationReport>,
 }
 
 impl<D: Driver> Replica<'_, D> {
@@ -93,16 +99,15 @@ impl<D: Driver> Replica<'_, D> {
             }
             return Err(error);
         }
+
         if mirror.restored || mirror.epoch < self.saved.epoch {
             Ok(())
         } else if self.assignment.standby_id() == Some(node_id) {
             self.stand_by()
-        } else if !self.assignment.is_primary() {
-            self.tear_down()
-        } else if mirror.state() == MirrorState::Standalone {
-            self.serve_alone()
+        } else if self.assignment.is_primary() {
+            self.serve()
         } else {
-            self.serve_paired()
+            self.tear_down()
         }
     }
 
@@ -115,102 +120,50 @@ impl<D: Driver> Replica<'_, D> {
         self.save(|saved| saved.follow(assignment))
     }
 
-    fn serve_alone(&mut self) -> Outcome<D> {
-        let Assignment { mirror, may_create, .. } = *self.assignment;
-        if self.saved.generation.is_none() && may_create {
-            self.create(Contents::Zeros)?;
-        }
-        self.disconnect()?;
-        self.attach()?;
-        if !self.device.primary {
-            let promotion = match is_usable(&self.device) {
-                true => Promotion::Alone,
-                false if mirror.forced => Promotion::Forced,
-                false => return Err(Error::Unusable),
-            };
-            self.act(|driver| driver.promote(promotion))?;
-        }
-        if self.device.suspended {
-            self.act(D::resume)?;
-        }
-        if self.saved.needs_format && may_create {
-            self.driver.format()?;
-            self.save(|saved| saved.needs_format = false)?;
-        }
-        self.mount()?;
-        self.grow()
-    }
+    fn into_report(mut self, outcome: &Outcome<D>) -> MirrorReport {
+        let growable_bytes = self.growable_bytes();
+        let position = self.interrupted_position();
+        let Self { assignment, saved, device, verification, .. } = self;
+        let is_restored = assignment.mirror.restored;
 
-    fn serve_paired(&mut self) -> Outcome<D> {
-        let mirror = self.assignment.mirror;
-        // A primary whose disk has failed uses the standby's disk until the roles are exchanged.
-        if !(self.device.has_current_peer() && (self.device.primary || mirror.demoting)) {
-            self.attach()?;
-        }
-        if self.has_every_write() && self.needs_exclusion() {
-            self.disconnect()?;
-            // The disk may have failed while the standby still accepted writes.
-            if self.device.is_up_to_date() {
-                self.save(|saved| saved.requests_exclusion = true)?;
-            }
-            return Ok(());
-        }
-        if self.saved.requests_exclusion || mirror.state() == MirrorState::FailingOver {
-            return self.disconnect();
-        }
-        self.connect()?;
-        if mirror.demoting {
-            return if self.device.primary { self.act(D::demote) } else { Ok(()) };
-        }
-        // DRBD does not suspend a primary that loses its peer during a resync, although the peer may
-        // already consider itself up to date.
-        if !self.device.primary && self.device.is_up_to_date() && self.device.has_current_peer() {
-            self.act(|driver| driver.promote(Promotion::Connected))?;
-        }
-        self.mount()
-    }
-
-    /// Returns whether the primary's copy is known to have every acknowledged write. The disk state
-    /// does not prove that, because a disk may have missed writes while it was detached.
-    fn has_every_write(&self) -> bool {
-        let (device, recorded) = (&self.device, &self.assignment.mirror.primary_attachment_id);
-        let is_recorded = !recorded.is_empty() && device.attachment_id == *recorded;
-        let is_sync_source =
-            device.is_connected() && device.peer_disk() == MirrorDisk::Inconsistent;
-        device.is_up_to_date() && (device.primary || is_recorded || is_sync_source)
-    }
-
-    fn needs_exclusion(&self) -> bool {
-        let (device, mirror) = (&self.device, self.assignment.mirror);
-        match mirror.state() {
-            _ if mirror.excluding || device.suspended => true,
-            MirrorState::FailingOver => true,
-            MirrorState::Syncing if device.primary => device.peer_disk() == MirrorDisk::Diskless,
-            _ => !device.has_current_peer(),
+        MirrorReport {
+            epoch: saved.epoch,
+            error: outcome.as_ref().err().map(ToString::to_string).unwrap_or_default(),
+            requests_exclusion: saved.requests_exclusion && is_usable(&device),
+            refused: saved.attempts >= MAX_ATTEMPTS,
+            roles: (is_restored && outcome.is_ok()).then(|| saved.roles()),
+            resync_percent: device.resync_percent.map(|percent| percent - percent % PROGRESS_STEP),
+            size_bytes: if is_restored { saved.size_bytes } else { device.size_bytes },
+            growable_bytes,
+            seal: saved.seal,
+            reverted: saved.reverted,
+            position,
+            // The count of a live connection would change the report with every write.
+            transferred_kib: if device.is_connected() { 0 } else { device.transferred_kib },
+            disk_failure_epoch: saved.disk_failure_epoch,
+            filesystem_repair: saved.filesystem_repair,
+            verification,
+            ..device
         }
     }
 
-    fn stand_by(&mut self) -> Outcome<D> {
-        let mirror = self.assignment.mirror;
-        if self.device.primary {
-            self.tear_down()?;
+    /// Answers a request for growth: with the wanted size if it fits, or else with the present size.
+    fn growable_bytes(&mut self) -> u64 {
+        let Assignment { mirror, wanted_bytes, .. } = *self.assignment;
+        match wanted_bytes.saturating_sub(mirror.size_bytes) {
+            0 => 0,
+            extra_bytes if self.driver.has_space(extra_bytes) => wanted_bytes,
+            _ => mirror.size_bytes,
         }
-        if self.saved.generation != Some(mirror.standby_count) {
-            // In other states, the primary would take an empty peer as proof that it lacks nothing.
-            if mirror.state() != MirrorState::Standalone {
-                return Err(Error::Missing);
-            }
-            let is_first = mirror.standby.as_ref().is_some_and(|standby| standby.first);
-            self.create(if is_first { Contents::Zeros } else { Contents::Unknown })?;
-        }
-        self.attach()?;
-        match mirror.state() {
-            MirrorState::Syncing | MirrorState::Protected | MirrorState::Switching => {
-                self.connect()
-            }
-            MirrorState::FailingOver | MirrorState::Unspecified => self.disconnect(),
-            MirrorState::Standalone => self.disconnect().and_then(|()| self.grow()),
-        }
+    }
+
+    /// Returns the copy's position if the leader may have to choose between the copies.
+    fn interrupted_position(&mut self) -> Option<MirrorPosition> {
+        let (mirror, device) = (self.assignment.mirror, &self.device);
+        let is_paired = mirror.checks_copies && mirror.state() != MirrorState::Standalone;
+        let is_idle = device.is_attached() && !device.primary && !device.is_connected();
+        // Without a position, the leader waits.
+        if is_paired && is_idle { self.driver.position().ok() } else { None }
     }
 
     fn create(&mut self, contents: Contents) -> Outcome<D> {
@@ -218,7 +171,9 @@ impl<D: Driver> Replica<'_, D> {
         self.tear_down()?;
         self.driver.create(mirror.size_bytes, contents)?;
         self.save(|saved| {
-            (saved.generation, saved.needs_format) = (Some(mirror.standby_count), is_primary);
+            saved.generation = Some(mirror.standby_count);
+            saved.needs_format = is_primary;
+            saved.reverted = false;
         })
     }
 
@@ -227,7 +182,13 @@ impl<D: Driver> Replica<'_, D> {
         if self.device.is_attached() {
             return Ok(());
         }
+
+        let has_failed_as_primary = self.device.primary;
         self.tear_down()?;
+        if has_failed_as_primary {
+            self.save(|saved| saved.disk_failure_epoch = saved.epoch)?;
+        }
+
         if self.saved.generation.is_none() {
             return Err(Error::Missing);
         }
@@ -235,15 +196,27 @@ impl<D: Driver> Replica<'_, D> {
         if self.device.is_attached() { Ok(()) } else { Err(Error::Unusable) }
     }
 
+    /// Returns whether the disk was attached again since the record named the attachment `recorded`,
+    /// so that it may have lost writes. A device that is already connected is left alone.
+    fn is_unproven(&self, recorded: &str) -> bool {
+        self.assignment.mirror.checks_copies
+            && self.device.attachment_id != recorded
+            && !self.device.is_connected()
+    }
+
     fn connect(&mut self) -> Outcome<D> {
         if self.device.is_connected() {
             return self.save(|saved| saved.attempts = 0);
         }
+
         let Some(link) = self.assignment.link() else { return Err(Error::NoPath) };
-        let digest = stable_hash(format!("{} {} {}", link.local, link.peer, link.secret));
+        let parameters =
+            format!("{} {} {} {}", link.local, link.peer, link.secret, link.has_checksums);
+        let digest = stable_hash(parameters);
         if self.device.connection() == MirrorConnection::Connecting && self.saved.link == digest {
             return Ok(());
         }
+
         self.disconnect()?;
         self.save(|saved| saved.link = digest)?;
         self.act(|driver| driver.connect(&link))?;
@@ -255,9 +228,24 @@ impl<D: Driver> Replica<'_, D> {
         if is_needed { self.act(D::disconnect) } else { Ok(()) }
     }
 
-    fn mount(&mut self) -> Outcome<D> {
-        let is_needed = self.device.primary && !self.device.mounted && !self.device.suspended;
-        if is_needed { self.act(D::mount) } else { Ok(()) }
+    /// Does the work of a copy that is in sync with its peer: it saves its position, and takes part
+    /// in a running verification.
+    fn stay_in_sync(&mut self) -> Outcome<D> {
+        let mirror = self.assignment.mirror;
+        let is_in_sync = self.device.is_up_to_date() && self.device.has_current_peer();
+        if !mirror.checks_copies || !is_in_sync {
+            return Ok(());
+        }
+        self.driver.save_position(mirror.epoch, self.device.transferred_kib)?;
+
+        let Some(verification) = self.assignment.running_verification() else { return Ok(()) };
+        if !verification.suspect_blocks.is_empty() {
+            let progress = self.driver.recheck(verification.run, &verification.suspect_blocks)?;
+            self.verification = Some(progress);
+        } else if self.device.primary {
+            self.verification = Some(self.driver.verify(verification.run)?);
+        }
+        Ok(())
     }
 
     fn grow(&mut self) -> Outcome<D> {
@@ -277,7 +265,8 @@ impl<D: Driver> Replica<'_, D> {
 
     fn refresh(&mut self) -> Result<(), D::Error> {
         let observed = self.driver.observe()?;
-        (self.exists, self.device) = (observed.is_some(), observed.unwrap_or_default());
+        self.exists = observed.is_some();
+        self.device = observed.unwrap_or_default();
         Ok(())
     }
 

@@ -5,7 +5,7 @@ use shoal_proto::v1::{MirrorRoles, MirrorState};
 
 use crate::Assignment;
 
-/// The durable protocol state of one copy. Its JSON form is shorter than 400 bytes.
+/// The durable protocol state of one copy. Its JSON form fits into one sector of 512 bytes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SavedState {
@@ -26,12 +26,29 @@ pub struct SavedState {
     pub(crate) requests_exclusion: bool,
     /// Number of attempts to connect in this epoch since the last connection.
     pub(crate) attempts: u8,
+    /// Whether the disk has gone back to an earlier epoch, and has not been made current since.
+    pub(crate) reverted: bool,
+    /// The seal of the last planned exclusion of this copy.
+    pub(crate) seal: u64,
+    /// The last epoch in which the primary marked every block for a comparison.
+    #[serde(rename = "marked")]
+    pub(crate) marked_epoch: u64,
+    /// The last epoch in which the disk failed while the copy was DRBD's primary.
+    #[serde(rename = "disk_failure")]
+    pub(crate) disk_failure_epoch: u64,
+    /// The last request for a repair of the filesystem that was carried out.
+    #[serde(rename = "repair")]
+    pub(crate) filesystem_repair: u64,
 }
 
 impl SavedState {
     /// Takes over the epoch and the roles of `assignment`.
     pub(crate) fn follow(&mut self, assignment: &Assignment<'_>) {
         let mirror = assignment.mirror;
+        let has_lost_epoch = self.generation.is_some() && self.epoch < assignment.saved_epoch();
+        let is_adopted = mirror.forced && assignment.is_primary();
+        self.reverted = (self.reverted || has_lost_epoch) && !is_adopted;
+
         if self.epoch != mirror.epoch {
             (self.epoch, self.attempts) = (mirror.epoch, 0);
         }
@@ -40,7 +57,8 @@ impl SavedState {
         self.standalone = mirror.state() == MirrorState::Standalone;
         self.standby_count = mirror.standby_count;
         self.size_bytes = self.size_bytes.max(mirror.size_bytes);
-        self.requests_exclusion &= assignment.is_primary() && !self.standalone;
+
+        self.requests_exclusion &= assignment.is_primary() && !self.standalone && !self.reverted;
         if assignment.is_primary() {
             self.generation = self.generation.and(Some(mirror.standby_count));
         }
@@ -54,5 +72,31 @@ impl SavedState {
             standalone: self.standalone,
             standby_count: self.standby_count,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn largest_state_fits_into_one_sector() {
+        let state = SavedState {
+            epoch: u64::MAX,
+            primary_id: "p".repeat(25),
+            standby_id: "s".repeat(25),
+            standby_count: u32::MAX,
+            size_bytes: u64::MAX,
+            link: u64::MAX,
+            generation: Some(u32::MAX),
+            attempts: u8::MAX,
+            seal: u64::MAX,
+            marked_epoch: u64::MAX,
+            disk_failure_epoch: u64::MAX,
+            filesystem_repair: u64::MAX,
+            ..SavedState::default()
+        };
+        let length = serde_json::to_vec(&state).unwrap().len();
+        assert!(length <= 512, "{length}");
     }
 }

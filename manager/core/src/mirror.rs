@@ -11,21 +11,25 @@ mod placement;
 mod ports;
 mod replication;
 mod restored;
+mod reunion;
 mod status;
 mod takeover;
 mod timers;
 mod transition;
+mod verification;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_proto::NodeId;
-use shoal_proto::v1::{MirrorReport, MirrorRoles, MirrorState};
+use shoal_proto::v1::{MirrorReport, MirrorRoles, MirrorState, MirrorVerificationReport};
+use shoal_proto::volume::mirror::MAX_SUSPECT_BLOCKS;
 
 pub use control::Mirrors;
 pub(crate) use placement::{MIN_MANAGERS, failover_refusal, unprepared};
 pub use placement::{obstacle, standby_refusal};
 pub use status::status;
-pub use transition::{begin_switch, set_standby};
+pub use transition::{begin_switch, request_filesystem_repair, set_standby};
+pub use verification::{awaits_choice, request_verification, trust};
 
 use crate::store::{Store, Volume};
 use crate::text::{MAX_NAME_LEN, MAX_TEXT_LEN, truncate};
@@ -68,9 +72,21 @@ pub(crate) fn sanitize(
             standby_id: truncate(&roles.standby_id, MAX_NAME_LEN),
             ..*roles
         }),
+        filesystem_problem: truncate(&report.filesystem_problem, MAX_TEXT_LEN),
+        verification: report.verification.as_ref().map(bounded_verification),
         ..*report
     };
     own.into_iter().filter_map(|id| Some((id.clone(), bounded(reports.get(id)?)))).collect()
+}
+
+fn bounded_verification(report: &MirrorVerificationReport) -> MirrorVerificationReport {
+    let checksums = report.checksums.iter().map(|(block, checksum)| (*block, *checksum));
+    MirrorVerificationReport {
+        percent: report.percent.min(100),
+        suspect_blocks: report.suspect_blocks.iter().copied().take(MAX_SUSPECT_BLOCKS).collect(),
+        checksums: checksums.take(MAX_SUSPECT_BLOCKS).collect(),
+        ..*report
+    }
 }
 
 #[cfg(test)]

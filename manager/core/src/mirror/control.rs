@@ -10,6 +10,7 @@ use shoal_proto::v1::{MirrorState, TaskState, VolumeState};
 use super::pair::Pair;
 use super::ports::Ports;
 use super::timers::Timers;
+use super::verification::Verifications;
 use super::{placement, replication, restored, takeover};
 use crate::clock_random::{Context, Instant};
 use crate::orchestrator::stop;
@@ -96,6 +97,7 @@ impl Mirrors {
     ) -> Option<Duration> {
         self.timers.begin_pass(uptime);
         let (mut seen, mut ports) = (BTreeSet::new(), Ports::default());
+        let mut verifications = Verifications::new(store);
         for volume in store.mirrored_volumes() {
             let is_foreign = volume.node.is_some_and(|node| store.is_isolated_from(node));
             if is_foreign || seen.contains(&volume.id) {
@@ -109,7 +111,7 @@ impl Mirrors {
                 let members = Group::members(store, volume);
                 let mut group = Group::new(store, &members);
                 group.pairs.retain(|pair| !pair.mirror.restored && seen.insert(pair.volume.id));
-                self.advance(&group, &mut ports, context, changes);
+                self.advance(&group, &mut ports, &mut verifications, context, changes);
             }
         }
         self.wake_after(uptime)
@@ -124,6 +126,7 @@ impl Mirrors {
         &mut self,
         group: &Group<'_>,
         ports: &mut Ports,
+        verifications: &mut Verifications,
         context: &mut Context<'_>,
         changes: &mut Changes,
     ) {
@@ -133,6 +136,7 @@ impl Mirrors {
             let advance = |pair| {
                 let mut new = replication::advance(pair, standby, timers, context);
                 placement::apply(group, pair, standby, &mut new, ports, context);
+                verifications.advance(pair, &mut new, timers, context);
                 new
             };
             group.pairs.iter().map(advance).collect()

@@ -1,9 +1,11 @@
 //! A mirror's record together with what its two nodes have reported.
 
-use shoal_proto::NodeId;
 use shoal_proto::v1::{MirrorReport, MirrorState, NodeState, VolumeMirror};
+use shoal_proto::{Feature, NodeId};
 
+use super::verification;
 use crate::store::{Node, Store, Volume};
+use crate::upgrade::cluster_protocol;
 
 /// One of the two nodes of a mirror.
 #[derive(Clone, Copy)]
@@ -54,13 +56,49 @@ pub(super) struct Pair<'a> {
     pub(super) mirror: &'a VolumeMirror,
     pub(super) primary: Side<'a>,
     pub(super) standby: Side<'a>,
+    /// Whether all managers keep the fields of [`Feature::MirrorChecks`].
+    pub(super) stores_checks: bool,
 }
 
 impl<'a> Pair<'a> {
     pub(super) fn new(store: &'a Store, volume: &'a Volume) -> Option<Self> {
         let mirror = volume.mirror.as_ref()?;
         let side = |id| Side::new(store, id, mirror);
-        Some(Self { volume, mirror, primary: side(volume.node), standby: side(volume.standby()) })
+        Some(Self {
+            volume,
+            mirror,
+            primary: side(volume.node),
+            standby: side(volume.standby()),
+            stores_checks: Feature::MirrorChecks.is_in(cluster_protocol(store)),
+        })
+    }
+
+    /// Returns whether the managers and both nodes are new enough to compare the copies.
+    pub(super) fn can_check_copies(&self) -> bool {
+        let is_new_enough = |side: Side<'_>| {
+            side.node.is_some_and(|node| Feature::MirrorChecks.is_in(node.description.protocol))
+        };
+        self.stores_checks && is_new_enough(self.primary) && is_new_enough(self.standby)
+    }
+
+    /// Returns whether a verification has found a difference that is not repaired yet.
+    pub(super) fn differs(&self) -> bool {
+        verification::differs(self.mirror)
+    }
+
+    /// Returns whether a difference is repaired from the copy on `side`.
+    pub(super) fn trusts(&self, side: Side<'_>) -> bool {
+        side.node.is_some_and(|node| node.id.to_string() == self.mirror.trusted_node_id)
+    }
+
+    /// Returns whether the primary's disk has stalled. Its agent may have hung since it said so.
+    pub(super) fn is_stalled(&self) -> bool {
+        self.primary.last.is_some_and(|report| report.stalled)
+    }
+
+    /// Returns whether no known difference speaks against the standby's copy.
+    pub(super) fn is_standby_intact(&self) -> bool {
+        !self.differs() || self.trusts(self.standby)
     }
 
     pub(super) fn standby_name(&self) -> &'a str {
@@ -83,17 +121,31 @@ impl<'a> Pair<'a> {
         use MirrorState::{FailingOver, Protected, Switching};
         matches!(self.mirror.state(), Protected | FailingOver | Switching)
             && !self.mirror.restored
+            && self.is_standby_intact()
             && report.is_up_to_date()
+            && !report.stalled
             && self.is_recorded(report)
     }
 
     pub(super) fn is_protected(&self) -> bool {
+        self.has_promotable_standby() && !self.differs()
+    }
+
+    fn has_promotable_standby(&self) -> bool {
         self.mirror.state() == MirrorState::Protected
             && self.standby.seems(|report| self.is_promotable(report) && report.is_connected())
     }
 
     pub(super) fn can_switch(&self) -> bool {
-        self.is_protected() && self.primary.seems(|one| one.mounted && one.has_current_peer())
+        self.has_promotable_standby()
+            && self.primary.seems(|report| report.mounted && report.has_current_peer())
+    }
+
+    /// Returns whether both nodes confirm that the recorded standby is connected to the primary.
+    pub(super) fn is_connected(&self) -> bool {
+        let is_connected = |report: &MirrorReport| report.is_connected() && report.is_attached();
+        self.primary.confirms(is_connected)
+            && self.standby.confirms(|report| is_connected(report) && self.is_recorded(report))
     }
 
     /// Returns the node that lacks the disk space for the size that the volume asks for. An absent

@@ -250,6 +250,10 @@ pub(super) fn apply(
         let first = mirror.standby.as_ref().map_or(mirror.standby_count == 0, |old| old.first);
         mirror.standby = standby.map(|standby| MirrorStandby { first, ..standby });
         mirror.standby_count = mirror.standby_count.wrapping_add(1);
+        // The copy that differs stays on the former standby, so there is nothing left to choose.
+        if pair.differs() {
+            mirror.trusted_node_id = pair.volume.node.map(|id| id.to_string()).unwrap_or_default();
+        }
         if let Some(former) = pair.standby.node {
             new.add_stale(former, &pair.volume.copy_id);
         }

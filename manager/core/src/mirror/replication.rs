@@ -8,6 +8,7 @@ use shoal_proto::v1::{MirrorConnection, MirrorReport, VolumeMirror};
 use super::pair::Pair;
 use super::timers::{Timer, Timers};
 use super::transition::{edited, enter};
+use super::verification;
 use crate::clock_random::Context;
 use crate::node_shutdown::RETURN_TIMEOUT;
 use crate::store::{Node, Volume};
@@ -28,40 +29,85 @@ pub(super) fn advance(
     let is_replaced = wanted.map(|node| node.id) != pair.volume.standby();
     let plan = planned_exclusion(pair, is_replaced);
     edited(pair, |mirror| match pair.mirror.state() {
-        Standalone => {
-            mirror.forced &= !pair.primary.confirms(|report| report.mounted);
-            mirror.planned = mirror.planned && is_on_schedule(pair, timers, context);
-            if pair.can_grow() {
-                mirror.size_bytes = pair.volume.mirror_bytes;
-            } else if !is_replaced && let Some(report) = syncable_standby(pair, timers) {
-                begin_sync(mirror, report);
-            }
-        }
+        Standalone => advance_standalone(pair, is_replaced, mirror, timers, context),
         _ if pair.primary.confirms(|report| report.requests_exclusion) => {
             exclude(pair, plan, mirror, context);
         }
-        state @ (Syncing | Protected) => {
-            // Once the standby is connected, the primary's next report is about this attachment.
-            let connected =
-                pair.standby.current.filter(|one| one.is_connected() && one.is_attached());
-            if let Some(report) = connected.filter(|report| !pair.is_recorded(report)) {
-                begin_sync(mirror, report);
-                if state == Protected {
-                    mirror.reason = format!("the copy on {} was interrupted", pair.standby_name());
-                    mirror.degraded_at = Some(context.stamp());
-                }
-            } else if state == Syncing
-                && connected.is_some_and(MirrorReport::is_up_to_date)
-                && pair.primary.confirms(|report| report.primary && report.has_current_peer())
-            {
-                admit(pair, mirror);
-            } else {
-                mirror.excluding =
-                    is_replaced || plan.is_some() || (state == Syncing && is_stuck(pair, timers));
-            }
+        Syncing | Protected => {
+            advance_paired(pair, is_replaced || plan.is_some(), mirror, timers, context);
         }
         _ => {}
     })
+}
+
+fn advance_standalone(
+    pair: &Pair<'_>,
+    is_replaced: bool,
+    mirror: &mut VolumeMirror,
+    timers: &mut Timers,
+    context: &Context<'_>,
+) {
+    mirror.forced &= !pair.primary.confirms(|report| report.mounted);
+    mirror.planned = mirror.planned && is_on_schedule(pair, timers, context);
+    // An operator chose the standby's copy while it was current, which it no longer is.
+    if pair.trusts(pair.standby) {
+        mirror.trusted_node_id.clear();
+    }
+
+    if pair.can_grow() {
+        mirror.size_bytes = pair.volume.mirror_bytes;
+    } else if !is_replaced && let Some(report) = syncable_standby(pair, timers) {
+        begin_sync(mirror, report);
+        mirror.checks_copies = pair.can_check_copies();
+        if mirror.checks_copies {
+            choose_extent(pair, report, mirror, context);
+        }
+    }
+}
+
+fn advance_paired(
+    pair: &Pair<'_>,
+    is_exclusion_planned: bool,
+    mirror: &mut VolumeMirror,
+    timers: &mut Timers,
+    context: &Context<'_>,
+) {
+    let state = pair.mirror.state();
+    // Once the standby is connected, the primary's next report is about this attachment.
+    let connected =
+        pair.standby.current.filter(|report| report.is_connected() && report.is_attached());
+
+    // This happens after a cluster restore, and with nodes that do not check copies.
+    if let Some(report) = connected.filter(|report| !pair.is_recorded(report)) {
+        begin_sync(mirror, report);
+        if state == Protected {
+            mirror.reason = format!("the copy on {} was interrupted", pair.standby_name());
+            mirror.degraded_at = Some(context.stamp());
+        }
+        return;
+    }
+
+    // A standby that reports an error may have failed to flush its disk.
+    let has_caught_up = connected
+        .is_some_and(|report| report.is_up_to_date() && report.error.is_empty())
+        && pair.primary.confirms(|report| report.primary && report.has_current_peer());
+    if state == Syncing && has_caught_up {
+        return admit(pair, mirror);
+    }
+
+    let is_stuck = state == Syncing && is_stuck(pair, timers);
+    mirror.excluding = is_exclusion_planned || is_stuck;
+    if pair.is_connected() {
+        offer_seal(mirror, is_exclusion_planned && pair.can_check_copies());
+    }
+}
+
+/// Lets a connected standby prove later that it left on purpose, or withdraws that offer.
+fn offer_seal(mirror: &mut VolumeMirror, is_offered: bool) {
+    if let Some(standby) = &mut mirror.standby {
+        standby.seal = if is_offered { mirror.epoch } else { 0 };
+        standby.sealing = is_offered;
+    }
 }
 
 /// Returns why a working standby must be excluded.
@@ -76,9 +122,17 @@ fn planned_exclusion(pair: &Pair<'_>, is_replaced: bool) -> Option<String> {
         Some(format!("the primary {} shut down", pair.volume.node_name))
     } else if is_replaced {
         Some(format!("the standby {name} is being replaced"))
+    } else if pair.can_grow() {
+        // A connected device grows through a resync, during which a primary is not suspended.
+        Some("the volume is growing".to_owned())
+    } else if pair.mirror.state() != Protected {
+        None
+    } else if pair.differs() && pair.trusts(pair.primary) {
+        Some(format!("the copy on {name} differed, and is being repaired"))
+    } else if pair.can_check_copies() && !pair.mirror.checks_copies {
+        Some("the copies reconnect after the upgrade".to_owned())
     } else {
-        // DRBD would resync the new blocks, and a primary is not suspended during a resync.
-        pair.can_grow().then(|| "the volume is growing".to_owned())
+        None
     }
 }
 
@@ -93,15 +147,22 @@ fn is_on_schedule(pair: &Pair<'_>, timers: &mut Timers, context: &Context<'_>) -
 fn syncable_standby<'a>(pair: &Pair<'a>, timers: &mut Timers) -> Option<&'a MirrorReport> {
     let is_prepared = |report: &MirrorReport| {
         report.is_attached()
+            && !report.stalled
             && report.error.is_empty()
             && report.connection() == MirrorConnection::Standalone
             && report.size_bytes >= pair.mirror.size_bytes
     };
+    let is_serving =
+        |report: &MirrorReport| is_prepared(report) && report.mounted && !report.suspended;
+    let may_overwrite_standby = !pair.differs() || pair.trusts(pair.primary);
+
     let backoff = Duration::from_secs(2_u64.saturating_pow(pair.failures()) - 1).min(MAX_BACKOFF);
     let may_start = timers.exceeds(pair.mirror, Timer::Backoff, backoff)
+        && may_overwrite_standby
+        && !pair.mirror.primary_unreadable
         && !pair.primary.is_shutting_down()
         && !pair.standby.is_shutting_down()
-        && pair.primary.confirms(|one| is_prepared(one) && one.mounted && !one.suspended);
+        && pair.primary.confirms(is_serving);
     pair.standby.current.filter(|report| may_start && !report.primary && is_prepared(report))
 }
 
@@ -113,18 +174,45 @@ fn begin_sync(mirror: &mut VolumeMirror, report: &MirrorReport) {
     }
 }
 
+/// Makes the resync compare every block, unless the standby's `report` proves that DRBD's record of
+/// the changed blocks is complete.
+fn choose_extent(
+    pair: &Pair<'_>,
+    report: &MirrorReport,
+    mirror: &mut VolumeMirror,
+    context: &Context<'_>,
+) {
+    let Some(excluded) = &pair.mirror.standby else { return };
+    let has_seal = excluded.seal != 0 && report.seal == excluded.seal;
+    if has_seal && !pair.differs() {
+        return;
+    }
+
+    // A copy that has never been connected has nothing that it could have lost.
+    if let Some(standby) = &mut mirror.standby {
+        standby.comparing = !excluded.first || pair.differs();
+    }
+    verification::note_equal_copies(pair, mirror, context);
+}
+
 fn is_refused(pair: &Pair<'_>) -> bool {
     [pair.primary, pair.standby].iter().any(|side| side.confirms(|report| report.refused))
 }
 
 fn is_stuck(pair: &Pair<'_>, timers: &mut Timers) -> bool {
+    let has_restarted =
+        pair.mirror.checks_copies && pair.standby.confirms(|report| !pair.is_recorded(report));
     pair.primary.confirms(|report| report.primary && !report.is_connected())
         && (!pair.standby.is_ready()
+            || has_restarted
             || is_refused(pair)
             || timers.exceeds(pair.mirror, Timer::Connecting, CONNECT_TIMEOUT))
 }
 
 fn admit(pair: &Pair<'_>, mirror: &mut VolumeMirror) {
+    if pair.mirror.standby.as_ref().is_some_and(|standby| standby.comparing) {
+        verification::note_repair(mirror);
+    }
     enter(mirror, Protected, format!("the standby {} is up to date", pair.standby_name()));
     (mirror.degraded_at, mirror.planned) = (None, false);
     mirror.standby.iter_mut().for_each(|standby| standby.failures = 0);
@@ -138,17 +226,24 @@ fn exclude(
 ) {
     let name = pair.standby_name();
     mirror.planned = plan.is_some() && (mirror.planned || mirror.degraded_at.is_none());
-    if mirror.state() != Syncing {
+
+    let failure = if mirror.state() == Syncing {
+        if let Some(standby) = mirror.standby.as_mut().filter(|_| plan.is_none()) {
+            standby.failures = standby.failures.saturating_add(1);
+        }
+        // DRBD never reconciles diverged copies, so the standby starts again from nothing.
+        if is_refused(pair) {
+            mirror.standby_count = mirror.standby_count.wrapping_add(1);
+        }
+        format!("the resync to {name} failed")
+    } else {
         mirror.degraded_at = Some(context.stamp());
-        let lost = || format!("the standby {name} lost its connection or its disk");
-        return enter(mirror, Standalone, plan.unwrap_or_else(lost));
+        format!("the standby {name} lost its connection or its disk")
+    };
+    enter(mirror, Standalone, plan.unwrap_or(failure));
+
+    // Only this transition keeps the offer of a seal.
+    if let Some((standby, offered)) = mirror.standby.as_mut().zip(pair.mirror.standby.as_ref()) {
+        (standby.seal, standby.sealing) = (offered.seal, offered.sealing);
     }
-    if let Some(standby) = mirror.standby.as_mut().filter(|_| plan.is_none()) {
-        standby.failures = standby.failures.saturating_add(1);
-    }
-    // DRBD never reconciles diverged copies, so the standby starts again from nothing.
-    if is_refused(pair) {
-        mirror.standby_count = mirror.standby_count.wrapping_add(1);
-    }
-    enter(mirror, Standalone, plan.unwrap_or_else(|| format!("the resync to {name} failed")));
 }

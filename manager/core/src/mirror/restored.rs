@@ -52,6 +52,13 @@ pub(super) fn recover(
         enter(mirror, state, "the cluster was restored");
         (mirror.restored, mirror.forced) = (false, false);
         mirror.primary_attachment_id.clear();
+        mirror.checks_copies = pair.can_check_copies();
+        if let Some(standby) = &mut mirror.standby {
+            standby.attachment_id.clear();
+        }
+        // The roles may have changed any number of times since the backup.
+        mirror.trusted_node_id.clear();
+        mirror.filesystem_repair = 0;
         mirror.next_standby_id.clear();
         // Either copy may have grown first, and DRBD refuses a connection that would shrink a copy.
         let reports = [pair.primary.last, pair.standby.last.filter(|_| is_mutual)];
@@ -101,6 +108,7 @@ fn follow(
     mirror.set_state(if roles.standalone { MirrorState::Standalone } else { MirrorState::Syncing });
     (mirror.epoch, mirror.standby_count, mirror.standby) =
         (roles.epoch, roles.standby_count, standby);
+    mirror.primary_saved_epoch = 0;
     let members = [new.node, new.standby()];
     new.stale_copies.retain(|stale| !members.contains(&stale.node_id.parse().ok()));
     Some(new)

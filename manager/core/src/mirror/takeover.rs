@@ -9,6 +9,7 @@ use shoal_proto::volume::mirror::FAILOVER_DELAY;
 use super::control::Group;
 use super::pair::Pair;
 use super::placement::{failover_refusal, standby_refusal};
+use super::reunion;
 use super::timers::{Timer, Timers};
 use super::transition::{edited, enter, exchange_roles};
 use crate::clock_random::Context;
@@ -18,6 +19,8 @@ use crate::volume::group;
 
 /// How long a disconnected primary whose node is ready has to request the standby's exclusion.
 const EXCLUSION_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a request for an exclusion waits for the standby to report the lost connection.
+const STANDBY_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a task waits for a primary on which it cannot start, before the volumes switch.
 const SCHEDULING_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the primary has to flush and unmount its filesystem in a switch.
@@ -29,35 +32,81 @@ pub(super) fn advance(
     timers: &mut Timers,
     context: &mut Context<'_>,
 ) -> Option<Vec<Volume>> {
-    if group.any(|pair| pair.primary.confirms(|report| report.requests_exclusion)) {
-        return None;
-    }
     let first = group.pairs.first()?;
     let (state, demoting) = (first.mirror.state(), first.mirror.demoting);
-    let can_follow = group.pairs.len() == group.volumes.len()
-        && (state != Protected
-            || super::image_volumes::refusal(group.store, group.volumes).is_none())
-        && group.all(|pair| {
-            (pair.mirror.state(), pair.mirror.demoting) == (state, demoting)
-                && pair.volume.standby() == first.volume.standby()
-                && pair.standby.seems(|report| pair.is_promotable(report))
-        });
-    let Some(standby) = first.standby.node.filter(|_| can_follow) else {
-        return abandon(group, "the standby cannot take over");
+    let standby = first.standby.node.filter(|_| can_follow(group, first));
+    let is_primary_unfit = group.any(|pair| pair.is_stalled() || is_primary_behind(pair));
+
+    let requests_exclusion =
+        group.any(|pair| pair.primary.confirms(|report| report.requests_exclusion));
+    if requests_exclusion && !(standby.is_some() && is_primary_unfit) {
+        let must_wait = standby.is_some() && group.any(|pair| awaits_standby_report(pair, timers));
+        return must_wait.then(|| unchanged(group));
+    }
+
+    let Some(standby) = standby else {
+        return abandon(group, "the standby cannot take over")
+            .or_else(|| reunion::advance(group, context));
     };
     if state == FailingOver {
-        return promote(group, standby, timers, context);
+        let promoted = promote(group, standby, timers, context);
+        return promoted.or_else(|| requests_exclusion.then(|| unchanged(group)));
     }
-    if group.any(|pair| has_lost_primary(group, pair, timers)) {
-        let reason = format!("the primary {} was lost", first.volume.node_name);
+    if is_primary_unfit || group.any(|pair| has_lost_primary(group, pair, timers)) {
+        let name = &first.volume.node_name;
+        let reason = match group.any(Pair::is_stalled) {
+            true => format!("the disk of {name} has stalled"),
+            false => format!("the primary {name} was lost"),
+        };
         return Some(enter_all(group, FailingOver, &reason));
     }
+
     match (state, demoting) {
         (Switching, _) if standby.is_shutting_down() => abandon(group, "the standby shuts down"),
         (Switching, true) => finish_switch(group, standby, timers, context),
         (Switching, false) => demote(group),
         _ => Some(enter_all(group, Switching, &switch_reason(group, standby, timers)?)),
     }
+}
+
+/// Returns whether the standby of `first` could take over all volumes of the group.
+fn can_follow(group: &Group<'_>, first: &Pair<'_>) -> bool {
+    let phase = |pair: &Pair<'_>| (pair.mirror.state(), pair.mirror.demoting);
+    let has_begun = first.mirror.state() != Protected;
+    group.pairs.len() == group.volumes.len()
+        && (has_begun || super::image_volumes::refusal(group.store, group.volumes).is_none())
+        && group.all(|pair| {
+            phase(pair) == phase(first)
+                && pair.volume.standby() == first.volume.standby()
+                && pair.standby.seems(|report| pair.is_promotable(report))
+        })
+}
+
+/// Returns whether the standby has received more than the suspended primary remembers having sent.
+/// That primary is a virtual machine that was restored from a snapshot, together with its memory.
+fn is_primary_behind(pair: &Pair<'_>) -> bool {
+    let Some((primary, standby)) = pair.primary.last.zip(pair.standby.last) else { return false };
+    is_unplanned_loss(pair)
+        && primary.requests_exclusion
+        && standby.transferred_kib > primary.transferred_kib
+}
+
+/// Returns whether the standby has yet to report the count that [`is_primary_behind`] needs.
+fn awaits_standby_report(pair: &Pair<'_>, timers: &mut Timers) -> bool {
+    is_unplanned_loss(pair)
+        && pair.primary.confirms(|report| report.requests_exclusion)
+        && pair.standby.seems(MirrorReport::is_connected)
+        && !timers.exceeds(pair.mirror, Timer::StandbyReport, STANDBY_REPORT_TIMEOUT)
+}
+
+fn is_unplanned_loss(pair: &Pair<'_>) -> bool {
+    let is_sealing = pair.mirror.standby.as_ref().is_some_and(|standby| standby.sealing);
+    pair.mirror.checks_copies && !pair.mirror.excluding && !is_sealing
+}
+
+/// Returns the present records, which keeps the other transitions from happening.
+fn unchanged(group: &Group<'_>) -> Vec<Volume> {
+    group.pairs.iter().map(|pair| pair.volume.clone()).collect()
 }
 
 fn enter_all(group: &Group<'_>, state: MirrorState, reason: &str) -> Vec<Volume> {
@@ -132,6 +181,8 @@ fn switch_reason(group: &Group<'_>, standby: &Node, timers: &mut Timers) -> Opti
     let name = &primary.spec.name;
     let reason = if group.any(|pair| pair.primary.confirms(|report| !report.is_attached())) {
         format!("the disk of {name} has failed")
+    } else if group.any(|pair| pair.differs() && pair.trusts(pair.standby)) {
+        format!("an operator chose the copy on {}", standby.spec.name)
     } else if group.any(|pair| !pair.mirror.next_standby_id.is_empty()) {
         return None;
     } else if primary.is_shutting_down() && !node_shutdown::suspends_quorum(group.store) {

@@ -19,6 +19,7 @@ pub(super) enum Timer {
     Disconnected,
     Isolated,
     StandbyError,
+    StandbyReport,
     Unschedulable,
 }
 

@@ -1,5 +1,7 @@
 //! The changes to a mirror's record. The callers check the conditions.
 
+use std::time::{SystemTime, UNIX_EPOCH};
+
 use shoal_proto::v1::{MirrorState, NodeAvailability, VolumeMirror};
 
 use super::pair::Pair;
@@ -12,11 +14,21 @@ pub(super) fn enter(mirror: &mut VolumeMirror, state: MirrorState, reason: impl 
     mirror.epoch = mirror.epoch.saturating_add(1);
     mirror.reason = reason.into();
     (mirror.excluding, mirror.demoting) = (false, false);
+
+    if let Some(standby) = &mut mirror.standby {
+        (standby.seal, standby.sealing) = (0, false);
+        standby.comparing = false;
+    }
+    if let Some(verification) = &mut mirror.verification {
+        verification.running = false;
+        verification.suspect_blocks.clear();
+    }
 }
 
-/// Returns the volume with a changed mirror.
+/// Returns the volume with a changed mirror, which also records what the nodes have confirmed.
 pub(super) fn edited(pair: &Pair<'_>, edit: impl FnOnce(&mut VolumeMirror)) -> Volume {
     let mut mirror = pair.mirror.clone();
+    acknowledge(pair, &mut mirror);
     edit(&mut mirror);
     Volume { mirror: Some(mirror), ..pair.volume.clone() }
 }
@@ -28,10 +40,18 @@ pub(super) fn exchange_roles(volume: &mut Volume, node: &Node, context: &mut Con
     volume.copy_id = volume.next_copy_id(node, context);
     let former_id = volume.node.replace(node.id).map(|id| id.to_string()).unwrap_or_default();
     let former_name = std::mem::replace(&mut volume.node_name, node.spec.name.clone());
+
     let Some(mirror) = &mut volume.mirror else { return };
     mirror.next_standby_id.clear();
     mirror.last_resort = node.spec.availability() != NodeAvailability::Active;
+    mirror.primary_unreadable = false;
+    // No service has read the new primary's copy, so it may have damage that the other copy lacks.
+    if mirror.trusted_node_id != node.id.to_string() {
+        mirror.trusted_node_id.clear();
+    }
+
     if let Some(standby) = &mut mirror.standby {
+        std::mem::swap(&mut mirror.primary_saved_epoch, &mut standby.saved_epoch);
         mirror.primary_attachment_id = std::mem::take(&mut standby.attachment_id);
         (standby.node_id, standby.node_name, standby.away_since) = (former_id, former_name, None);
     }
@@ -52,4 +72,37 @@ pub fn set_standby(volume: &mut Volume, node: &Node) {
     if let Some(mirror) = &mut volume.mirror {
         mirror.next_standby_id = if is_new { node.id.to_string() } else { String::new() };
     }
+}
+
+/// Asks the primary to stop the volume's users, and to repair every error of its filesystem.
+pub fn request_filesystem_repair(volume: &mut Volume, now: SystemTime) {
+    let Some(mirror) = &mut volume.mirror else { return };
+    // The record forgets finished requests, so the clock keeps their numbers apart.
+    let milliseconds = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+    let next = mirror.filesystem_repair.saturating_add(1);
+    mirror.filesystem_repair = next.max(u64::try_from(milliseconds).unwrap_or(0));
+}
+
+/// Records the epochs that the nodes have saved, and the requests that they have carried out.
+fn acknowledge(pair: &Pair<'_>, mirror: &mut VolumeMirror) {
+    if !pair.stores_checks {
+        return;
+    }
+
+    if let Some(report) = pair.primary.current {
+        mirror.primary_saved_epoch = report.epoch;
+        if report.filesystem_repair == mirror.filesystem_repair {
+            mirror.filesystem_repair = 0;
+        }
+    }
+
+    let is_excluded = mirror.state() == MirrorState::Standalone;
+    let Some(standby) = &mut mirror.standby else { return };
+    if let Some(report) = pair.standby.current {
+        standby.saved_epoch = report.epoch;
+    }
+    // A node that seals later could have been restored from a snapshot of its memory meanwhile.
+    let has_had_its_turn =
+        !pair.standby.is_ready() || pair.standby.confirms(|report| report.error.is_empty());
+    standby.sealing &= !(is_excluded && has_had_its_turn);
 }

@@ -1,0 +1,140 @@
+//! Chooses the copy that continues when the primary was interrupted and no failover is possible, as
+//! after both nodes have lost their power.
+//!
+//! DRBD's handshake would prefer the former primary, even if its disk was restored from a snapshot.
+//! The copies therefore stay apart and report their positions. The newer copy runs alone, and the
+//! other is compared in full. If neither is known to be complete, both wait for an operator.
+
+use shoal_proto::v1::MirrorState::{Standalone, Syncing};
+use shoal_proto::v1::{MirrorDisk, MirrorPosition, MirrorReport};
+
+use super::control::Group;
+use super::pair::Pair;
+use super::transition::{edited, enter, exchange_roles};
+use crate::clock_random::Context;
+use crate::store::{Node, Volume};
+
+/// What the reports say about the copies of one interrupted mirror.
+struct Evidence {
+    /// Whether the primary's copy has every acknowledged write, unless the positions say otherwise.
+    is_primary_complete: bool,
+    /// The same for the standby's copy.
+    is_standby_complete: bool,
+    /// By how many epochs, and then by how many KiB, the standby's position is ahead.
+    standby_lead: (i128, i128),
+}
+
+/// Returns the group's new records if its primary was interrupted, and a copy can be chosen.
+pub(super) fn advance(group: &Group<'_>, context: &mut Context<'_>) -> Option<Vec<Volume>> {
+    let interrupted = group.pairs.iter().filter(|pair| is_interrupted(pair));
+    let evidence: Vec<Evidence> = interrupted.map(weigh).collect::<Option<_>>()?;
+    if evidence.is_empty() {
+        return None;
+    }
+
+    let is_primary_complete = evidence.iter().all(|mirror| mirror.is_primary_complete);
+    let is_standby_complete = evidence.len() == group.volumes.len()
+        && evidence.iter().all(|mirror| mirror.is_standby_complete);
+    let epoch_lead: i128 = evidence.iter().map(|mirror| mirror.standby_lead.0).sum();
+    let data_lead: i128 = evidence.iter().map(|mirror| mirror.standby_lead.1).sum();
+    let is_standby_newer = !is_primary_complete || (epoch_lead, data_lead) > (0, 0);
+
+    if is_standby_complete
+        && is_standby_newer
+        && let Some(standby) = common_standby(group)
+    {
+        return Some(group.pairs.iter().map(|pair| promote(pair, standby, context)).collect());
+    }
+    is_primary_complete.then(|| group.pairs.iter().map(|pair| restart(pair, context)).collect())
+}
+
+/// Returns whether the primary's disk was attached again, so that it waits for this decision.
+fn is_interrupted(pair: &Pair<'_>) -> bool {
+    let is_paired = pair.mirror.checks_copies && pair.mirror.state() != Standalone;
+    is_paired
+        && !pair.primary.confirms(|report| {
+            report.primary
+                || report.is_connected()
+                || report.attachment_id == pair.mirror.primary_attachment_id
+        })
+}
+
+/// Compares the reports of an interrupted mirror. Returns `None` until both have a position.
+fn weigh(pair: &Pair<'_>) -> Option<Evidence> {
+    let (primary_report, standby_report) = pair.primary.current.zip(pair.standby.current)?;
+    let (primary, standby) = primary_report.position.zip(standby_report.position)?;
+
+    // DRBD starts a generation on the copy that continues after the other copy's disk has failed.
+    let has_standby_continued = descends_from(&standby, &primary);
+    let is_same_generation =
+        primary.generation == standby.generation && primary.base_generation == 0;
+    let has_standby_caught_up =
+        pair.mirror.state() != Syncing || standby.epoch == pair.mirror.epoch;
+    let has_standby_kept_up =
+        has_standby_caught_up && (is_same_generation || primary_report.reverted);
+
+    let lead = |standby: u64, primary: u64| i128::from(standby) - i128::from(primary);
+    Some(Evidence {
+        is_primary_complete: is_sound(primary_report) && !has_standby_continued,
+        is_standby_complete: is_sound(standby_report)
+            && pair.is_standby_intact()
+            && (has_standby_continued || has_standby_kept_up),
+        standby_lead: (
+            lead(standby.epoch, primary.epoch),
+            lead(standby.transferred_kib, primary.transferred_kib),
+        ),
+    })
+}
+
+fn descends_from(position: &MirrorPosition, ancestor: &MirrorPosition) -> bool {
+    position.base_generation != 0 && position.base_generation == ancestor.generation
+}
+
+fn is_sound(report: &MirrorReport) -> bool {
+    matches!(report.disk(), MirrorDisk::Consistent | MirrorDisk::UpToDate) && !report.reverted
+}
+
+/// Returns the standby of all of the group's volumes, if their users can follow them there.
+fn common_standby<'a>(group: &Group<'a>) -> Option<&'a Node> {
+    let standby = group.pairs.first()?.standby.node?;
+    let can_follow = group.all(|pair| pair.volume.standby() == Some(standby.id))
+        && super::image_volumes::refusal(group.store, group.volumes).is_none();
+    can_follow.then_some(standby)
+}
+
+/// Lets the standby's copy run alone. The primary has confirmed that it does not serve, so nothing
+/// needs to be fenced.
+fn promote(pair: &Pair<'_>, standby: &Node, context: &mut Context<'_>) -> Volume {
+    let mut volume = edited(pair, |mirror| {
+        let reason = format!("both copies were interrupted, and {} is newer", standby.spec.name);
+        enter(mirror, Standalone, reason);
+        mirror.degraded_at = mirror.degraded_at.or(Some(context.stamp()));
+        mirror.planned = false;
+    });
+    exchange_roles(&mut volume, standby, context);
+    volume
+}
+
+/// Lets the primary's copy run alone, if it was interrupted.
+fn restart(pair: &Pair<'_>, context: &Context<'_>) -> Volume {
+    if !is_interrupted(pair) {
+        return pair.volume.clone();
+    }
+
+    let name = &pair.volume.node_name;
+    let was_resyncing = pair.mirror.state() == Syncing;
+    let has_disk_failed = pair.primary.confirms(|report| report.disk_failure_epoch == report.epoch);
+    edited(pair, |mirror| {
+        mirror.primary_unreadable = was_resyncing && has_disk_failed;
+        let reason = match mirror.primary_unreadable {
+            true => format!("the disk of {name} failed during a resync"),
+            false => format!("the copy on {name} was interrupted"),
+        };
+        enter(mirror, Standalone, reason);
+
+        if !was_resyncing {
+            mirror.degraded_at = Some(context.stamp());
+        }
+        mirror.planned = false;
+    })
+}

@@ -1,0 +1,176 @@
+//! Schedules the verification of protected mirrors, and draws the conclusions.
+//!
+//! The primary scans the volume with DRBD's online verification. Both nodes then recheck the blocks
+//! that differed. A confirmed difference ends the protection until a full resync from the trusted
+//! copy has repaired it.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use shoal_proto::NodeId;
+use shoal_proto::v1::MirrorVerificationResult::{Different, Equal, Repaired};
+use shoal_proto::v1::{MirrorState, MirrorVerification, MirrorVerificationReport, VolumeMirror};
+use shoal_proto::volume::mirror::BLOCK_BYTES;
+
+use super::pair::{Pair, Side};
+use super::timers::Timers;
+use crate::clock_random::Context;
+use crate::store::{Node, Store, Volume};
+
+/// Time from one comparison of all blocks to the next scheduled verification.
+const VERIFICATION_INTERVAL: Duration = Duration::from_hours(7 * 24);
+/// The same after a repair. A disk that has lost data once is likely to do it again.
+const REPAIRED_VERIFICATION_INTERVAL: Duration = Duration::from_hours(24);
+
+/// Asks for a verification that begins now, and allows another resync from an unreadable primary.
+pub fn request_verification(volume: &mut Volume) {
+    let Some(mirror) = &mut volume.mirror else { return };
+    mirror.primary_unreadable = false;
+
+    let verification = mirror.verification.get_or_insert_default();
+    verification.requested = true;
+    // A scan that is under way has not seen what has happened to the blocks behind it.
+    verification.running = false;
+    verification.suspect_blocks.clear();
+}
+
+/// Returns whether the copies differ, and only an operator can say which of them is right.
+#[must_use]
+pub fn awaits_choice(volume: &Volume) -> bool {
+    volume
+        .mirror
+        .as_ref()
+        .is_some_and(|mirror| differs(mirror) && mirror.trusted_node_id.is_empty())
+}
+
+/// Repairs the difference between a volume's copies from the copy on `node`.
+pub fn trust(volume: &mut Volume, node: &Node) {
+    if let Some(mirror) = &mut volume.mirror {
+        mirror.trusted_node_id = node.id.to_string();
+    }
+}
+
+pub(super) fn differs(mirror: &VolumeMirror) -> bool {
+    mirror.verification.as_ref().is_some_and(|verification| verification.result() == Different)
+}
+
+/// Records that the standby has the primary's blocks, or will have them before its admission.
+pub(super) fn note_equal_copies(pair: &Pair<'_>, mirror: &mut VolumeMirror, context: &Context<'_>) {
+    mirror.trusted_node_id = pair.volume.node.map(|id| id.to_string()).unwrap_or_default();
+    mirror.verification.get_or_insert_default().compared_at = Some(context.stamp());
+}
+
+/// Records that a resync has compared every block.
+pub(super) fn note_repair(mirror: &mut VolumeMirror) {
+    let unrepaired = mirror.verification.as_mut().filter(|last| last.result() == Different);
+    if let Some(verification) = unrepaired {
+        verification.set_result(Repaired);
+    }
+}
+
+/// The verifications of one pass of the control loop.
+pub(super) struct Verifications {
+    /// The nodes that take part in a verification. The schedule gives a node one at a time.
+    busy: BTreeSet<NodeId>,
+}
+
+impl Verifications {
+    pub(super) fn new(store: &Store) -> Self {
+        let mut busy = BTreeSet::new();
+        for volume in store.mirrored_volumes() {
+            let is_running = volume
+                .mirror
+                .iter()
+                .flat_map(|mirror| &mirror.verification)
+                .any(|verification| verification.running);
+            if is_running && Pair::new(store, volume).is_some_and(|pair| pair.is_connected()) {
+                busy.extend(nodes(volume));
+            }
+        }
+        Self { busy }
+    }
+
+    /// Begins, advances or ends the verification in `new`, unless that record makes a transition.
+    pub(super) fn advance(
+        &mut self,
+        pair: &Pair<'_>,
+        new: &mut Volume,
+        timers: &mut Timers,
+        context: &Context<'_>,
+    ) {
+        let Some(mirror) = &mut new.mirror else { return };
+        let is_steady = mirror.epoch == pair.mirror.epoch
+            && mirror.state() == MirrorState::Protected
+            && !mirror.excluding;
+        if !is_steady || !mirror.checks_copies || !pair.is_connected() {
+            return;
+        }
+
+        let verification = mirror.verification.get_or_insert_default();
+        if !verification.running {
+            let is_idle = nodes(pair.volume).all(|node| !self.busy.contains(&node));
+            if verification.requested || (is_idle && is_due(verification, timers, context)) {
+                verification.run = verification.run.wrapping_add(1);
+                verification.running = true;
+                self.busy.extend(nodes(pair.volume));
+            }
+        } else if let Some(differing_bytes) = evaluate(pair, verification) {
+            finish(verification, differing_bytes, context);
+            if differing_bytes == 0 {
+                note_equal_copies(pair, mirror, context);
+            }
+        }
+    }
+}
+
+fn nodes(volume: &Volume) -> impl Iterator<Item = NodeId> + use<> {
+    volume.node.into_iter().chain(volume.standby())
+}
+
+/// Returns whether the schedule calls for a verification. Copies from before protocol version 11
+/// have never been compared.
+fn is_due(verification: &MirrorVerification, timers: &mut Timers, context: &Context<'_>) -> bool {
+    let interval = match verification.result() {
+        Different => return false,
+        Repaired => REPAIRED_VERIFICATION_INTERVAL,
+        _ => VERIFICATION_INTERVAL,
+    };
+    verification.compared_at.is_none_or(|since| timers.is_older(&since, interval, context.now))
+}
+
+/// Returns the size of the confirmed differences, once it is known. Starts the recheck if the scan
+/// has found suspect blocks.
+fn evaluate(pair: &Pair<'_>, verification: &mut MirrorVerification) -> Option<u64> {
+    let primary = finished_report(pair.primary, verification)?;
+    if !primary.rechecking {
+        verification.suspect_blocks.clone_from(&primary.suspect_blocks);
+        return primary.suspect_blocks.is_empty().then_some(primary.differing_bytes);
+    }
+
+    // A block that a node has left out was written meanwhile, and so is equal again.
+    let standby = finished_report(pair.standby, verification)?;
+    let confirmed = verification.suspect_blocks.iter().filter(|block| {
+        let checksums = primary.checksums.get(block).zip(standby.checksums.get(block));
+        checksums.is_some_and(|(primary, standby)| primary != standby)
+    });
+    Some(confirmed.count() as u64 * BLOCK_BYTES)
+}
+
+/// Returns a node's report once it has finished the present phase of the verification.
+fn finished_report<'a>(
+    side: Side<'a>,
+    verification: &MirrorVerification,
+) -> Option<&'a MirrorVerificationReport> {
+    let report = side.current?.verification.as_ref()?;
+    let is_same_phase = report.rechecking != verification.suspect_blocks.is_empty();
+    (report.run == verification.run && is_same_phase && report.finished).then_some(report)
+}
+
+fn finish(verification: &mut MirrorVerification, differing_bytes: u64, context: &Context<'_>) {
+    verification.set_result(if differing_bytes == 0 { Equal } else { Different });
+    verification.differing_bytes = differing_bytes;
+    verification.finished_at = Some(context.stamp());
+
+    (verification.running, verification.requested) = (false, false);
+    verification.suspect_blocks.clear();
+}
