@@ -22,6 +22,7 @@ pub(crate) mod source_set;
 pub(crate) mod storage;
 pub(crate) mod unavailable;
 pub(crate) mod unrecorded;
+mod verify;
 pub(crate) mod written_sources;
 
 use std::sync::Arc;
@@ -33,6 +34,7 @@ pub use shoal_proto::volume::{copy_id, describe, node_copy};
 pub use admin::{Busy, VolumeError, adopt, remove, reset};
 pub use mirror_copy::check_adoption;
 pub use restore::{awaits_host, mark_mirrors_restored, mark_restored};
+pub use verify::{VerifyRefusal, repair_filesystem, verify};
 
 use crate::store::{Node, Store};
 

@@ -168,6 +168,13 @@ impl Control for Api {
         self.handle_adopt_volume(request.into_inner()).await.map(Response::new)
     }
 
+    async fn verify_volume(
+        &self,
+        request: Request<v1::VerifyVolumeRequest>,
+    ) -> Result<Response<v1::ClusterVolume>, Status> {
+        self.handle_verify_volume(request.into_inner()).await.map(Response::new)
+    }
+
     async fn reset_volume(
         &self,
         request: Request<v1::ClusterVolumeRequest>,

@@ -1,12 +1,12 @@
 //! Control API handlers for volume records.
 
-use shoal_core::lookup;
 use shoal_core::node::{self, ReclaimError};
 use shoal_core::volume::{self, VolumeError};
+use shoal_core::{lookup, view};
 use shoal_proto::StatusExt;
 use shoal_proto::v1::{
     AdoptVolumeRequest, ClusterVolume, ErrorReason, NodeState, ReclaimNodeRequest,
-    ReclaimNodeResponse,
+    ReclaimNodeResponse, VerifyVolumeRequest,
 };
 use tonic::Status;
 
@@ -46,6 +46,20 @@ impl Api {
             adopted.map_err(to_status)
         });
         Ok(adopted.await?.0.without_secret())
+    }
+
+    pub(super) async fn handle_verify_volume(
+        &self,
+        request: VerifyVolumeRequest,
+    ) -> Result<ClusterVolume, Status> {
+        let requested = self.change(|store, context, changes| {
+            let record = match request.repair_filesystem {
+                true => volume::repair_filesystem(store, &request.volume, context, changes),
+                false => volume::verify(store, &request.volume, context, changes),
+            };
+            Ok(view::volume(store, &record.map_err(to_status)?))
+        });
+        Ok(requested.await?.0)
     }
 
     pub(super) async fn handle_reset_volume(&self, name: &str) -> Result<ClusterVolume, Status> {

@@ -26,7 +26,7 @@ pub fn status(store: &Store, volume: &Volume) -> Option<MirrorStatus> {
     }
     let Some(pair) = Pair::new(store, volume).filter(|_| volume.state == VolumeState::Ready) else {
         let (protection, message) = (Protection::Unprotected.into(), without_device(store, volume));
-        return Some(MirrorStatus { protection, message, resync_percent: None });
+        return Some(MirrorStatus { protection, message, ..MirrorStatus::default() });
     };
     let (protection, message) = outage(store, &pair).unwrap_or_else(|| protection(store, &pair));
     let is_growing = volume.mirror_bytes > pair.mirror.size_bytes && pair.primary.is_ready();
@@ -40,6 +40,7 @@ pub fn status(store: &Store, volume: &Volume) -> Option<MirrorStatus> {
         protection: protection.into(),
         message: parts.join("; "),
         resync_percent: progress.filter(|_| protection == Protection::Syncing),
+        ..MirrorStatus::default()
     })
 }
 

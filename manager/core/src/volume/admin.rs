@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use shoal_proto::v1::{NodeState, VolumeOperation, VolumeOperationKind, VolumePhase, VolumeState};
 
-use super::{copy_id, describe, mirror_copy, ready_node};
+use super::{VerifyRefusal, copy_id, describe, mirror_copy, ready_node};
 use crate::clock_random::Context;
 use crate::lookup::{self, LookupError};
 use crate::store::{Changes, Node, Object, Store, Volume};
@@ -64,6 +64,22 @@ pub enum VolumeError {
     /// Adopting a copy of a mirrored volume needs the operator's consent.
     #[error("{0}")]
     Loss(String),
+    /// The copies of the volume cannot be compared.
+    #[error("cannot verify {}: {reason}", describe(.name))]
+    Unverifiable {
+        /// The volume or path.
+        name: String,
+        /// What prevents the verification.
+        reason: VerifyRefusal,
+    },
+    /// The volume's filesystem cannot be repaired.
+    #[error("cannot repair the filesystem of {}: {reason}", describe(.name))]
+    Unrepairable {
+        /// The volume or path.
+        name: String,
+        /// What prevents the repair.
+        reason: VerifyRefusal,
+    },
     /// Services still mount the volume.
     #[error("{} is used by {}; remove those services first", describe(.name), .services.join(", "))]
     InUse {

@@ -162,6 +162,7 @@ const CONTROL: &[Method] = &[
     rpc("ListVolumeSnapshots", Operator, Manager).deployer().cancel_on_disconnect(),
     rpc("RestoreVolume", Operator, Leader).deployer(),
     rpc("AdoptVolume", Operator, Leader),
+    rpc("VerifyVolume", Operator, Leader),
     rpc("ResetVolume", Operator, Leader).deployer(),
     rpc("RemoveClusterVolume", Operator, Leader).deployer(),
     // Writes to the store when it rotates the token.
