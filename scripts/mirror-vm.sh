@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# mirror-vm.sh BINARIES DIR: writes the kernel, the disks and the database image for the virtual
+# mirror-vm.sh BINARIES DIR: writes the kernel, the disks and the images for the virtual
 # machines of tests/tests/acceptance/mirror to DIR. BINARIES contains agent and ctl. Run it as root.
 # Without arguments, it only downloads what it needs.
 cd "$(dirname "$0")/.."
@@ -11,7 +11,7 @@ servers=$PWD/target/vm/mirror-programs
 sources=tests/tests/acceptance/mirror
 umask 022
 need_vm
-need tcpdump tcpdump restic restic /usr/share/doc/wireguard-go wireguard-go
+need tcpdump tcpdump restic restic /usr/share/doc/wireguard-go wireguard-go dmsetup dmsetup cc gcc
 [ -e "$servers/usr/bin/sqlite3" ] ||
     unpack "$servers" drbd-utils kmod sqlite3 $(apt-cache depends postgresql | sed -n 's/^ *Depends: //p')
 [ -e target/test-images/postgres.tar ] || examples/images/pack.sh target/test-images postgres
@@ -43,15 +43,19 @@ SETTINGS
     tar -C "$root" --numeric-owner -cf "$dir/database.tar" .
 }
 
+pack_ledger() {
+    cc -O2 -Wall -static -s -o "$dir/ledger" "$sources/ledger.c"
+    tar -C "$dir" -cf "$dir/ledger.tar" ledger
+}
+
 pack_system() {
     local directory program
-    mkdir -p "$root"/{dev,proc,sys,tmp,run,etc,root,var/lib/{drbd,shoal/volumes},usr/{bin,lib/{drbd,modules},lib64}}
-    chmod 700 "$root/var/lib/shoal"
+    mkdir -p "$root"/{dev,proc,sys,tmp,run,etc,root,var/lib/{drbd,shoal},usr/{bin,lib/{drbd,modules},lib64}}
     for directory in bin sbin lib lib64; do ln -s "usr/${directory/sbin/bin}" "$root/$directory"; done
     ln -s bin "$root/usr/sbin"
     ln -s ../run ../run/lock "$root/var/"
     put_programs busybox dash nft iptables ip6tables ip ss wg kmod drbdsetup drbdmeta losetup fallocate fstrim \
-        mount umount mkfs.ext4 mke2fs resize2fs e2fsck dumpe2fs restic dd bash ldd
+        mount umount mkfs.ext4 mke2fs resize2fs e2fsck dumpe2fs debugfs filefrag dmsetup restic dd bash ldd
     put "$servers/usr/lib/drbd/drbdsetup-84" /usr/lib/drbd/
     put "$binaries/agent" /usr/bin/
     put "$binaries/ctl" /usr/bin/
@@ -71,6 +75,9 @@ pack_system() {
 }
 
 pack_database
+pack_ledger
 pack_system
 ln -s "$kernel" "$dir/kernel"
-target/programs/bin/mkfs.ext4 -q -m 0 -E lazy_itable_init=0 "$dir/volumes" 6G >/dev/null
+for disk in volumes data; do
+    target/programs/bin/mkfs.ext4 -q -m 0 -E lazy_itable_init=0 "$dir/$disk" 6G >/dev/null
+done

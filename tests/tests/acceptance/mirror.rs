@@ -28,3 +28,27 @@ fn faults_never_promote_an_outdated_copy() {
 fn operations_keep_data_and_protection() {
     run("operations");
 }
+
+#[test]
+#[ignore = "make acceptance"]
+fn returning_copies_prove_themselves() {
+    run("returns");
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn damage_is_found_and_repaired() {
+    run("damage");
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn volumes_grow_and_outlive_drbd_and_the_quorum() {
+    run("recovery");
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn random_faults_lose_no_write() {
+    run("random");
+}

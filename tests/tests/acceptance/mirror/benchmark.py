@@ -1,15 +1,20 @@
-"""Measures failovers, and pgbench on a mirror and on DRBD that is set up by hand."""
+"""Measures failovers, comparisons, and pgbench on a mirror and on DRBD that is set up by hand."""
 
 import json
 import os
 import re
+import time
 
 from clients import Postgres
+from copies import VOLUMES
 from guarantee import PARTITION, POWER_CUT, fail_over
 from lab import each, say
-from nodes import until
-from stack import VOLUMES, Stack
+from nodes import Guest, until
+from stack import DATABASES, LEDGER, Stack, verification_result
 
+# Size of the volume whose copies are compared, and of its data. A comparison also reads the free space.
+COMPARED_BYTES = 2 << 30
+COMPARED_DATA_MIB = 128
 # DRBD's defaults on loop files.
 PLAIN_DRBD = """set -e
 cd {volumes}; fallocate -l 160M .plain; fallocate -l 4M .plain-metadata
@@ -49,7 +54,6 @@ def transactions_per_second(lab, runs):
             mkdir -p /plain; mount /dev/drbd0 /plain; mkdir {path}; chown 998 {path}""")
         lab.ctl("stack deploy --timeout 60s -f - plain", input=json.dumps({"services": {"postgres": {
             **Postgres.SERVICE,
-            "image": "database",
             "command": f"sh -c 'cp -a {Postgres.PATH}/data /plain/ && exec /start -D /plain/data'",
             "volumes": [f"{path}:/plain"],
             "deploy": {"placement": {"constraints": [f"node.hostname == {primary}"]}},
@@ -77,10 +81,13 @@ def transactions_per_second(lab, runs):
         mirror.remove()
 
 
-def measure(lab, stack):
-    """Prints a line with the samples of each figure."""
+def databases(lab):
+    """Returns the samples of pgbench and of the failovers."""
     runs = int(os.environ.get("SHOAL_BENCH_RUNS", 3))
+    stack = Stack(lab, "app", DATABASES.kinds)
+    stack.start()
     samples = transactions_per_second(lab, runs)
+
     with stack.writing():
         stack.settle()
         stack.move(stack.roles()[0])
@@ -88,4 +95,56 @@ def measure(lab, stack):
         for _ in range(runs):
             for name, fault in ("power", POWER_CUT), ("partition", PARTITION):
                 samples.setdefault(name, []).append(fail_over(stack, *fault)["postgres"])
-    print("samples:", json.dumps(samples), flush=True)
+    return samples
+
+
+def return_of_standby(lab, stack, stop):
+    """Reboots the standby. Returns the seconds from its agent's start to protection, and the bytes sent."""
+    primary, standby = stack.roles()
+    stop(standby)
+    stack.wait_for("DEGRADED", on=primary)
+    standby.power_on()
+
+    with lab.traffic() as sent_bytes:
+        start = time.monotonic()
+        standby.start_agent()
+        stack.wait_for("PROTECTED")
+        return round(time.monotonic() - start, 1), sent_bytes()
+
+
+def comparisons(lab):
+    """Returns one sample of each reboot, and of the traffic of each comparison. They take minutes."""
+    stack = Stack(lab, "app", LEDGER.kinds)
+    stack.start(size=f"{COMPARED_BYTES >> 20}m")
+    with stack.writing():
+        stack.writers[0].fill(COMPARED_DATA_MIB)
+
+    clean_seconds, _ = return_of_standby(lab, stack, Guest.shut_down)
+    say(f"  protected {clean_seconds} s after a clean reboot")
+    unclean_seconds, resync_bytes = return_of_standby(lab, stack, Guest.cut_power)
+    say(f"  protected {unclean_seconds} s after a power cut; sent {resync_bytes} bytes")
+
+    with lab.traffic() as sent_bytes:
+        assert verification_result(stack.verify()) == "EQUAL"
+        verification_bytes = sent_bytes()
+    say(f"  the verification sent {verification_bytes} bytes")
+
+    stack.compare_copies()
+    return {
+        "clean_reboot": [clean_seconds],
+        "unclean_reboot": [unclean_seconds],
+        "resync_traffic": [100 * resync_bytes / COMPARED_BYTES],
+        "verification_traffic": [100 * verification_bytes / COMPARED_BYTES],
+    }
+
+
+BENCHMARKS = {"benchmark": [databases, comparisons], "benchmark_comparisons": [comparisons]}
+
+
+def measure(lab, names):
+    """Prints a line with the samples of each figure, for each of the names that is a benchmark."""
+    for name in filter(BENCHMARKS.get, names):
+        samples = {}
+        for part in BENCHMARKS[name]:
+            samples.update(part(lab))
+        print("samples:", json.dumps(samples), flush=True)

@@ -1,19 +1,24 @@
-"""Database clients, and a writer that records which rows were acknowledged."""
+"""Clients of the services, and a writer that records which rows were acknowledged."""
 
 import contextlib
-import itertools
 import socket
 import struct
 import threading
 import time
 
 from lab import FLOATING_ADDRESS
-from nodes import Failure, until
+from nodes import BLOCK_BYTES, Failure, until
 
 # In every row. The server concatenates the halves, so the whole never appears in a client's request.
 MARKER = ("plaintext-of-a-", "mirrored-block")
 # Seconds without an acknowledgment after which a writer opens another connection.
 RETRY_INTERVAL = 2
+BLOCKS_PER_MIB = 256
+
+
+def ledger_block(row):
+    """Returns what ledger.c writes to a block."""
+    return b"".join(struct.pack("<Q", (row + 1) << 16 | index) for index in range(BLOCK_BYTES // 8))
 
 
 class Connection(contextlib.AbstractContextManager):
@@ -29,9 +34,61 @@ class Connection(contextlib.AbstractContextManager):
         self.socket.close()
 
 
-class Postgres(Connection):
-    SERVICE = {"user": "postgres", "command": "/start", "stop_signal": "SIGINT"}
+class Ledger(Connection):
+    """A client of ledger.c. Its rows are blocks of 4 KiB."""
+
+    SERVICE = {"image": "ledger", "command": "/ledger /data/ledger", "stop_signal": "SIGKILL"}
+    PORT, MOUNTS, SIZE = 7000, {"ledger": "/data"}, "64m"
+    RECOVERY = 0
+
+    def greet(self):
+        self.identity()
+
+    def query(self, request):
+        self.socket.sendall(f"{request}\n".encode())
+        reply = self.replies.readline().decode()
+        if not reply.endswith("\n"):
+            raise Failure("the ledger closed the connection")
+        return reply.strip()
+
+    def prepare(self):
+        """Returns the first unused row."""
+        return len(self.query("list"))
+
+    def insert(self, row, count=1):
+        assert self.query(f"write {row} {count}") == "ok"
+
+    def rows(self):
+        return {row for row, digit in enumerate(self.query("list")) if digit == "1"}
+
+    def identity(self):
+        return self.query("host")
+
+
+class DoubleLedger(Ledger):
+    """A ledger that writes each block to two volumes."""
+
+    SERVICE = {**Ledger.SERVICE, "command": "/ledger /left/ledger /right/ledger"}
+    MOUNTS, SIZE = {"left": "/left", "right": "/right"}, "48m"
+
+
+class Database(Connection):
+    def prepare(self):
+        """Creates the table, and returns the first unused row."""
+        self.query("create table if not exists ledger (id bigint primary key, body text)")
+        return time.time_ns() // 1000
+
+    def insert(self, row):
+        self.query(f"insert into ledger values ({row}, '{MARKER[0]}' || '{MARKER[1]}')")
+
+    def rows(self):
+        return set(map(int, self.query("select id from ledger")))
+
+
+class Postgres(Database):
+    SERVICE = {"image": "database", "user": "postgres", "command": "/start", "stop_signal": "SIGINT"}
     PORT, PATH, SIZE = 5432, "/var/lib/postgresql", "160m"
+    MOUNTS = {"postgres": PATH}
     # Seconds that the emulated server may need for its start and crash recovery.
     RECOVERY = 10
 
@@ -41,6 +98,9 @@ class Postgres(Connection):
     def query(self, sql):
         """Returns the values of a result that has one column."""
         return self.exchange(b"Q", sql.encode() + b"\0")
+
+    def identity(self):
+        return self.query("select pg_postmaster_start_time()")
 
     def exchange(self, kind, body):
         self.socket.sendall(kind + struct.pack("!I", len(body) + 4) + body)
@@ -57,10 +117,11 @@ class Postgres(Connection):
         raise Failure("PostgreSQL closed the connection")
 
 
-class Sqlite(Connection):
+class Sqlite(Database):
     # Each connection gets a shell, which exits at the first error.
-    SERVICE = {"command": "nc -ll -p 5000 -e sqlite3 -batch -bail /data/db", "stop_signal": "SIGKILL"}
-    PORT, PATH, SIZE = 5000, "/data", "64m"
+    SERVICE = {"image": "database", "command": "nc -ll -p 5000 -e sqlite3 -batch -bail /data/db",
+               "stop_signal": "SIGKILL"}
+    PORT, MOUNTS, SIZE = 5000, {"sqlite": "/data"}, "64m"
     RECOVERY = 0
 
     def greet(self):
@@ -75,6 +136,14 @@ class Sqlite(Connection):
             rows.append(line.decode().strip())
         raise Failure(f"SQLite closed the connection: {rows[-1:]}")
 
+    def rows(self):
+        assert self.query("pragma integrity_check") == ["ok"]
+        return super().rows()
+
+    def identity(self):
+        # Each task has its own host name.
+        return self.query("select readfile('/etc/hostname')")
+
 
 class Writer:
     """Inserts rows through the floating address. A stalled connection stays open beside its
@@ -88,17 +157,34 @@ class Writer:
         self.error = self.current = None
         self.progress = 0
         self.stopped = threading.Event()
+        self.next_row, self.row_lock = 0, threading.Lock()
 
-    def query(self, sql):
+    def call(self, action):
+        """Applies an action to a new connection, until it succeeds."""
         def attempt():
             with self.kind(FLOATING_ADDRESS, self.port) as connection:
-                return connection.query(sql)
+                return action(connection)
 
         return until(f"{self.name} responds", attempt, lambda _: True)
 
+    def query(self, sql):
+        return self.call(lambda connection: connection.query(sql))
+
+    def reserve(self, count):
+        """Returns the first of `count` unused rows."""
+        with self.row_lock:
+            self.next_row += count
+            return self.next_row - count
+
+    def fill(self, mebibytes):
+        """Writes many blocks to a ledger, beside the steady writes."""
+        for _ in range(mebibytes):
+            first, sent = self.reserve(BLOCKS_PER_MIB), time.monotonic()
+            self.call(lambda ledger: ledger.insert(first, BLOCKS_PER_MIB))
+            self.acknowledged.update(dict.fromkeys(range(first, first + BLOCKS_PER_MIB), (sent, time.monotonic())))
+
     def start(self):
-        self.query("create table if not exists ledger (id bigint primary key, body text)")
-        self.ids = itertools.count(time.time_ns() // 1000)
+        self.next_row = self.call(self.kind.prepare)
         threading.Thread(target=self.supervise, daemon=True).start()
 
     def supervise(self):
@@ -120,8 +206,8 @@ class Writer:
         try:
             with connection:
                 while self.current is connection and not self.stopped.wait(0.1):
-                    row, sent = next(self.ids), time.monotonic()
-                    connection.query(f"insert into ledger values ({row}, '{MARKER[0]}' || '{MARKER[1]}')")
+                    row, sent = self.reserve(1), time.monotonic()
+                    connection.insert(row)
                     self.progress = time.monotonic()
                     self.acknowledged[row] = sent, self.progress
         except (Failure, OSError) as error:
@@ -142,10 +228,8 @@ class Writer:
 
     def verify(self):
         expected = set(self.acknowledged.copy())
-        lost = expected - set(map(int, self.query("select id from ledger")))
+        lost = expected - self.call(self.kind.rows)
         assert not lost, f"{self.name} lost {len(lost)} of {len(expected)} acknowledged rows"
-        if self.kind is Sqlite:
-            assert self.query("pragma integrity_check") == ["ok"]
 
     def forget(self, start):
         """Accepts the loss of the rows that were acknowledged after `start`."""

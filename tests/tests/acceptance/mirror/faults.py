@@ -3,9 +3,10 @@
 import os
 import time
 
+from copies import VOLUMES
 from lab import each, say
 from nodes import Guest, until
-from stack import MAX_OUTAGE, VOLUMES, scratch_stack
+from stack import DATABASES, MAX_OUTAGE, message, scratch_stack
 
 # Longer than a failover, and than the lease of a fenced task.
 OBSERVATION_SECONDS = 20
@@ -71,10 +72,28 @@ def standby_and_quorum_loss(lab, stack):
 
 
 def expect_waiting(stack, primary):
+    """Checks that the volumes wait for an operator, and returns the explanation."""
     stack.stays_silent(MAX_OUTAGE)
     for record in stack.wait_for("WAITING", on=primary):
-        assert "ctl volume adopt" in record["mirrorStatus"]["message"], record
-    say(f"  {record['mirrorStatus']['message']}")
+        assert "ctl volume adopt" in message(record), record
+    say(f"  {message(record)}")
+    return message(record)
+
+
+def adopt_standby(lab, stack, excluded):
+    """Gives up the writes since the time of the standby's exclusion, and the copies that have them."""
+    primary, standby = stack.roles()
+    for writer, volume in zip(stack.writers, stack.volumes):
+        writer.forget(excluded)
+        lab.ctl(f"volume adopt {volume} --node {standby} --force")
+    stack.wait_for_writes()
+
+    if not primary.pid():
+        primary.boot()
+    until("the rejected copies are kept", stack.records,
+          lambda records: all("ctl volume rm" in message(record) for record in records))
+    for volume in stack.volumes:
+        until("the rejected copy is deleted", lambda: lab.ctl(f"volume rm {volume}@{primary}"))
 
 
 def excluded_standby(lab, stack):
@@ -84,20 +103,11 @@ def excluded_standby(lab, stack):
     standby.isolate()
     stack.wait_for("DEGRADED", on=primary)
     stack.wait_for_writes()
+
     primary.cut_power()
     standby.reconnect()
     expect_waiting(stack, primary)
-    for writer, volume in zip(stack.writers, stack.volumes):
-        writer.forget(excluded)
-        lab.ctl(f"volume adopt {volume} --node {standby} --force")
-    stack.wait_for_writes()
-    primary.boot()
-    until("the rejected copies are kept", stack.records,
-          lambda records: all("ctl volume rm" in one["mirrorStatus"].get("message", "") for one in records))
-    for volume in stack.volumes:
-        until("the rejected copy is deleted", lambda: lab.ctl(f"volume rm {volume}@{primary}"))
-    stack.settle()
-    stack.compare_copies()
+    adopt_standby(lab, stack, excluded)
 
 
 def standby_disk_then_primary(lab, stack):
@@ -210,6 +220,7 @@ def memory_pressure(lab, stack):
         scratch.settle()
 
 
+WORKLOAD = DATABASES
 SCENARIOS = [link_cut, standby_loss, quorum_loss, agent_loss, standby_and_quorum_loss, excluded_standby,
              standby_disk_then_primary, primary_disk, both_power_cuts, full_disk, killed_in_transitions,
              memory_pressure]

@@ -8,6 +8,7 @@ import time
 from clients import MARKER, Postgres
 from lab import say
 from nodes import Failure, Guest, until
+from stack import DATABASES
 
 POWER_CUT = Guest.cut_power, Guest.boot
 PARTITION = Guest.isolate, Guest.reconnect
@@ -30,7 +31,6 @@ def ten_faults(lab, stack):
         stack.settle()
         for fault in ([POWER_CUT] * 2 + [PARTITION] * 2) * 2 + [POWER_CUT, PARTITION]:
             fail_over(stack, *fault)
-    stack.compare_copies()
 
 
 def capture(lab, stack):
@@ -98,7 +98,6 @@ def stale_reads(lab, stack):
     stack.settle()
     say(f"  last read after {reads[-1] - cut:.1f} s, promotion after {promoted - cut:.1f} s")
     assert cut < reads[-1] < promoted - 1
-    stack.compare_copies()
 
 
 def paused_primary(_, stack):
@@ -113,4 +112,5 @@ def quick_reboot(_, stack):
         primary.boot()
 
 
+WORKLOAD = DATABASES
 SCENARIOS = [stale_reads, paused_primary, quick_reboot, capture, ten_faults]

@@ -21,8 +21,20 @@ mkdir /run/lock
 busybox mount -t cgroup2 cgroup2 /sys/fs/cgroup
 # As under systemd.
 busybox mount --make-rshared /
-busybox mount -t ext4 /dev/vdb /var/lib/shoal/volumes
-rmdir /var/lib/shoal/volumes/lost+found 2>/dev/null
+
+# mount_disk NAME DISK DIRECTORY: the device mapper lets the disk stall, slow down or lose a sector.
+mount_disk() {
+    dmsetup --noudevsync create "$1" --table "0 $(cat "/sys/block/$2/size") linear /dev/$2 0"
+    dmsetup mknodes "$1"
+    mkdir -p "$3"
+    busybox mount -t ext4 "/dev/mapper/$1" "$3"
+    rmdir "$3/lost+found" 2>/dev/null
+}
+modprobe dm_mod
+mount_disk data vdc /var/lib/shoal
+mount_disk volumes vdb /var/lib/shoal/volumes
+chmod 700 /var/lib/shoal
+
 hostname "$node"
 # Warnings go to the console, whose log outlives a power cut.
 echo 5 >/proc/sys/kernel/printk

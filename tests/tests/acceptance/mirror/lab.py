@@ -2,6 +2,7 @@
 
 import contextlib
 import ctypes
+import json
 import os
 import re
 import shlex
@@ -28,6 +29,11 @@ def each(nodes, action):
         return list(pool.map(action, nodes))
 
 
+def parse_list(output):
+    """Parses the output of `--format api`, which warnings may surround."""
+    return json.JSONDecoder().raw_decode(output[output.index("["):])[0]
+
+
 class Lab:
     def __init__(self, directory):
         self.dir = Path(directory)
@@ -44,8 +50,7 @@ class Lab:
         """Builds and powers on the machines, without starting their agents."""
         say("building the disks")
         (self.dir / "bin").mkdir(parents=True)
-        for program in "agent", "ctl":
-            run("strip", "-o", self.dir / "bin" / program, Path(binaries) / program)
+        self.copy_binaries(binaries)
         run(REPOSITORY / "scripts/mirror-vm.sh", self.dir / "bin", self.dir, timeout=1800)
         run("ip", "netns", "add", self.dir.name)
         self.enter()
@@ -56,24 +61,49 @@ class Lab:
         say("booting")
         each(self.nodes.values(), lambda node: (node.create(), node.power_on()))
 
+    def copy_binaries(self, binaries):
+        for program in "agent", "ctl":
+            (self.dir / "bin" / program).unlink(missing_ok=True)
+            run("strip", "-o", self.dir / "bin" / program, Path(binaries) / program)
+
+    def upgrade(self, binaries):
+        """Replaces the binaries, and restarts one agent after the other."""
+        say("upgrading")
+        self.copy_binaries(binaries)
+        for program in "agent", "ctl":
+            each(self.guests, lambda guest: guest.install(self.dir / "bin" / program))
+
+        for node in self.nodes.values():
+            node.kill_agent("TERM")
+            node.start_agent()
+            until(f"{node} responds", lambda: self.ctl(f"volume ls --node {node}"))
+
     def form_cluster(self):
         """Starts three managers on the host. The guests are workers, and hold the floating address."""
         say("forming the cluster")
         self.hosts[0].start_agent()
         until("the first manager is ready", lambda: "Ready" in self.ctl("node ls"))
         self.ctl("cluster update --encryption on")
-        self.ctl(f"image import {self.dir}/database.tar database")
-        for guest in self.guests:
-            # The second disk's mount point makes the data directory look like another program's.
-            guest.sh("cat >/var/lib/shoal/format; sync", input=(self.dir / "m1/data/format").read_bytes())
-        for node in self.guests + self.hosts[1:]:
-            token = self.ctl(f"cluster join-token -q {'worker' if node in self.guests else 'manager'}")
-            node.start_agent("--join", self.hosts[0].address, "--token", token.strip())
-        self.wait_for_nodes()
-        for guest in self.guests:
-            self.ctl(f"node update --label-add guest=true {guest}")
+        self.join(self.guests + self.hosts[1:])
         self.ctl("cluster update --edge-nodes node.labels.guest==true")
         until("the address is held", lambda: self.ctl(f"ingress update --address-add {FLOATING_ADDRESS}"))
+
+    def join(self, nodes):
+        """Adds nodes whose data directories are empty."""
+        guests = [node for node in nodes if node in self.guests]
+        for guest in guests:
+            # The mount point of the volumes makes the data directory look like another program's.
+            guest.sh("cat >/var/lib/shoal/format; sync", input=(self.dir / "m1/data/format").read_bytes())
+
+        for node in nodes:
+            role = "worker" if node in guests else "manager"
+            token = until("a manager responds", lambda: self.ctl(f"cluster join-token -q {role}"))
+            node.start_agent("--join", self.hosts[0].address, "--token", token.strip())
+        self.wait_for_nodes()
+
+        for guest in guests:
+            self.ctl(f"node update --label-add guest=true {guest}")
+            guest.sh("sync")
 
     def wait_for_nodes(self):
         until("all nodes are ready", lambda: self.ctl("node ls"),
@@ -94,8 +124,40 @@ class Lab:
         environment = {**os.environ, "SHOAL_HOST": f"unix://{self.dir}/m1/run/shoal.sock"}
         return run(self.dir / "bin/ctl", *shlex.split(arguments), env=environment, **options)
 
-    def wait_for_image(self, guest):
-        until(f"{guest} has the image", lambda: guest.sh("ctl image ls -q").strip(), interval=5)
+    def import_image(self, name):
+        if name not in self.ctl("image ls"):
+            self.ctl(f"image import {self.dir}/{name}.tar {name}")
+
+    def wait_for_image(self, guest, name):
+        until(f"{guest} has the image", lambda: name in guest.sh("ctl image ls"), interval=5)
+
+    def wait_for_alert(self, condition, is_active=True):
+        """Waits until an alert is active, and returns it, or until it has ended."""
+        def active():
+            alerts = parse_list(self.ctl("alerts --format api"))
+            return next((alert for alert in alerts
+                         if alert["condition"] == f"ALERT_CONDITION_{condition}" and "resolvedAt" not in alert), None)
+
+        return until(f"{condition} is {'raised' if is_active else 'resolved'}", active,
+                     lambda alert: bool(alert) == is_active, interval=2)
+
+    @contextlib.contextmanager
+    def traffic(self):
+        """Yields a function that returns the bytes that the guests have sent to each other since."""
+        def sent_bytes():
+            listed = json.loads(run("nft", "--json", "list", "counter", "bridge", "traffic", "guests"))
+            return listed["nftables"][-1]["counter"]["bytes"]
+
+        names = ", ".join(guest.name for guest in self.guests)
+        run("nft", "-f", "-", input=f"""table bridge traffic {{}}
+            delete table bridge traffic
+            table bridge traffic {{
+                counter guests {{}}
+                chain forward {{
+                    type filter hook forward priority 1; iifname {{ {names} }} oifname {{ {names} }} counter name guests
+                }}
+            }}""")
+        yield sent_bytes
 
     def block(self, *matches):
         """Drops the frames that match any of these nftables expressions, instead of earlier ones."""

@@ -9,6 +9,13 @@ import subprocess
 import time
 from pathlib import Path
 
+# Without priority, a node misses its heartbeats on a busy host.
+NICENESS = os.environ.get("SHOAL_NODE_NICENESS", "-12")
+# A guest's disks apart from its system: one for the volumes, and one for the rest of the data directory.
+DATA_DISKS = "volumes", "data"
+BLOCK_BYTES = 4096
+SECTOR_BYTES = 512
+
 
 class Failure(AssertionError):
     """A command failed, or a condition was not met in time."""
@@ -62,9 +69,8 @@ class Node:
             process = subprocess.Popen(list(map(str, command)), stdin=subprocess.DEVNULL,
                                        stdout=log, stderr=log, start_new_session=True)
         (self.dir / "pid").write_text(str(process.pid))
-        # Without priority, a node misses its heartbeats on a busy host.
         with contextlib.suppress(OSError):
-            Path(f"/proc/{process.pid}/autogroup").write_text("-12")
+            Path(f"/proc/{process.pid}/autogroup").write_text(NICENESS)
 
     def pid(self):
         """Returns the machine's process, or None if it is off."""
@@ -114,6 +120,11 @@ class Host(Node):
     def create(self):
         self.dir.mkdir()
 
+    def erase(self):
+        """Empties the data directory of a node that is off."""
+        run("rm", "-rf", self.dir / "data")
+        run(self.lab / "bin/agent", *self.flags(), "--forget-data-dir")
+
     def power_on(self):
         run("ip", "link", "del", self.name, check=False)
         run("rm", "-rf", self.dir / "run")
@@ -132,7 +143,7 @@ class Host(Node):
 
 
 class Guest(Node):
-    """An emulated machine whose kernel has DRBD. Its volumes are on a second disk."""
+    """An emulated machine whose kernel has DRBD. Its volumes have their own disk."""
 
     # The host keeps what is written to this port, even after a power cut.
     log = "/dev/hvc0"
@@ -142,15 +153,28 @@ class Guest(Node):
 
     def create(self):
         self.dir.mkdir()
-        run("cp", "--sparse=always", self.lab / "disk", self.lab / "volumes", self.dir)
+        run("cp", "--sparse=always", self.lab / "disk", self.dir)
+        self.copy_disks(self.lab, self.dir)
         for tap, bridge in (self.name, "lan"), (f"{self.name}c", "control"):
             run("ip", "tuntap", "add", tap, "mode", "tap")
             run("ip", "link", "set", tap, "up", "master", bridge)
 
+    def erase(self):
+        """Empties the data directory of a guest that is off."""
+        self.copy_disks(self.lab, self.dir)
+        self.power_on()
+        self.sh("agent --forget-data-dir; sync")
+        self.cut_power()
+
+    def install(self, program):
+        path = f"/usr/bin/{program.name}"
+        self.sh(f"cat >{path}.new && chmod +x {path}.new && mv {path}.new {path} && busybox sync {path} /usr/bin",
+                input=program.read_bytes())
+
     def power_on(self):
         devices = []
-        for disk in "disk", "volumes":
-            devices += ["-drive", f"file={self.dir / disk},format=raw,if=virtio,cache=unsafe"]
+        for disk in "disk", *DATA_DISKS:
+            devices += ["-drive", f"file={self.dir / disk},format=raw,if=virtio,cache=unsafe,discard=unmap"]
         for index, tap in enumerate([self.name, f"{self.name}c"]):
             devices += ["-netdev", f"tap,id={tap},ifname={tap},script=no,downscript=no", "-device",
                         f"virtio-net-pci,netdev={tap},romfile=,mac=52:54:00:00:0{index}:{self.number}"]
@@ -180,6 +204,66 @@ class Guest(Node):
 
     def resume(self):
         os.kill(self.pid(), signal.SIGCONT)
+
+    def shut_down(self):
+        """Powers off in the normal way."""
+        self.kill_agent("PWR")
+        assert "drbd" not in self.sh("cat /proc/mounts")
+        self.sh("sync")
+        self.cut_power()
+
+    @staticmethod
+    def copy_disks(source, destination):
+        run("cp", "--sparse=always", *(source / disk for disk in DATA_DISKS), destination)
+
+    def snapshot(self):
+        """Saves the data directory's disks at one instant, as a hypervisor does."""
+        (self.dir / "snapshot").mkdir(exist_ok=True)
+        # The pause lasts as long as the copy, so deleted blocks must not be part of it.
+        self.sh("fstrim /var/lib/shoal; fstrim /var/lib/shoal/volumes")
+        self.pause()
+        try:
+            self.copy_disks(self.dir, self.dir / "snapshot")
+        finally:
+            self.resume()
+
+    def revert(self):
+        """Cuts the power, and restores the last snapshot."""
+        self.cut_power()
+        self.copy_disks(self.dir / "snapshot", self.dir)
+
+    @contextlib.contextmanager
+    def stalled(self, disks=DATA_DISKS):
+        """Lets disks complete no request, and return no error."""
+        try:
+            self.sh("; ".join(f"dmsetup --noudevsync suspend --nolockfs {disk}" for disk in disks))
+            yield
+        finally:
+            self.sh("; ".join(f"dmsetup --noudevsync resume {disk}" for disk in disks))
+
+    def slow_disk(self, milliseconds):
+        """Delays each request to the disk that holds the volumes."""
+        self.sh("modprobe dm_delay")
+        return self.mapped(f"0 {self.sectors()} delay /dev/vdb 0 {milliseconds}")
+
+    def bad_block(self, block):
+        """Fails the requests for one block of the disk that holds the volumes."""
+        start, end = (number * BLOCK_BYTES // SECTOR_BYTES for number in (block, block + 1))
+        return self.mapped(f"0 {start} linear /dev/vdb 0", f"{start} {end - start} error",
+                           f"{end} {self.sectors() - end} linear /dev/vdb {end}")
+
+    def sectors(self):
+        return (self.dir / "volumes").stat().st_size // SECTOR_BYTES
+
+    @contextlib.contextmanager
+    def mapped(self, *table):
+        """Replaces the device mapper's table for the disk that holds the volumes."""
+        load = "dmsetup load volumes && dmsetup --noudevsync resume --nolockfs volumes"
+        self.sh(load, input="\n".join(table).encode())
+        try:
+            yield
+        finally:
+            self.sh(load, input=f"0 {self.sectors()} linear /dev/vdb 0".encode())
 
     def remove_disk(self):
         """Unplugs the disk that holds the volumes, until the next boot."""

@@ -4,10 +4,11 @@ import re
 import time
 
 from clients import Sqlite
+from copies import VOLUMES
 from guarantee import PARTITION, fail_over
 from lab import each
 from nodes import until
-from stack import VOLUMES, Stack, scratch_stack
+from stack import DATABASES, Stack, scratch_stack
 
 
 def move_and_drain(lab, stack):
@@ -43,10 +44,7 @@ def rolling_reboot(lab, stack):
     first, second = stack.roles()
     for guest in first, second:
         with stack.available(f"shutdown of {guest}"):
-            guest.kill_agent("PWR")
-            assert "drbd" not in guest.sh("cat /proc/mounts")
-            guest.sh("sync")
-            guest.cut_power()
+            guest.shut_down()
         guest.boot()
         lab.wait_for_nodes()
     stack.wait_for("PROTECTED", on=first)
@@ -97,20 +95,17 @@ def refusals(lab, stack):
 
 def conversion_and_growth(lab, _):
     with scratch_stack(lab, "convert", mirrored=False) as stack:
-        def megabytes():
-            return int(stack.roles()[0].sh(f"df -Pm {VOLUMES}/{stack.volumes[0]}/_data/").split()[-5])
-
         stack.deploy()
         stack.settle()
         with stack.not_restarted():
             stack.deploy(size="128m")
-            until("the filesystem has grown", megabytes, lambda size: 90 < size <= 128)
+            until("the filesystem has grown", stack.filesystem_mebibytes, lambda size: 90 < size <= 128)
         assert "error" in (output := stack.deploy(size="64m", check=False)), output
         lab.ctl("stack rollback --to 1 convert")
         stack.settle()
         stack.move(stack.roles()[1])
         stack.settle()
-        assert 90 < megabytes() <= 128
+        assert 90 < stack.filesystem_mebibytes() <= 128
         stack.deploy("--remove-mirrors", mirrored=False)
         assert "mirror" not in stack.records()[0]
         stack.wait_for_writes()
@@ -162,5 +157,6 @@ def late_protection(lab, _):
         lab.ctl("node promote m3", check=False)
 
 
+WORKLOAD = DATABASES
 SCENARIOS = [move_and_drain, drained_standby, rolling_reboot, pause_during_start, agent_restarts, refusals,
              conversion_and_growth, backup_and_restore, clone, late_protection]

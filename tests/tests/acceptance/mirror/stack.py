@@ -1,37 +1,63 @@
-"""A stack of databases on mirrored volumes, with a writer for each."""
+"""A stack of services on mirrored volumes, with a writer for each."""
 
 import contextlib
 import json
 import time
+from typing import NamedTuple
 
-from clients import Sqlite, Writer
-from lab import each, say
+from clients import Ledger, Postgres, Sqlite, Writer
+from copies import VOLUMES, Copy, differing_blocks
+from lab import each, parse_list, say
 from nodes import until
 
-VOLUMES = "/var/lib/shoal/volumes"
 # Seconds within which a service is back after any single fault, without the database's recovery.
 MAX_OUTAGE = 30
+
+
+class Workload(NamedTuple):
+    """The services that a group of scenarios needs."""
+
+    kinds: list
+    # Whether the scenarios share one stack, because it takes long to start.
+    is_reused: bool
+
+
+DATABASES = Workload([Postgres, Sqlite], is_reused=True)
+LEDGER = Workload([Ledger], is_reused=False)
 
 
 def protection(record):
     return record.get("mirrorStatus", {}).get("protection", "").removeprefix("VOLUME_PROTECTION_")
 
 
+def message(record):
+    return record.get("mirrorStatus", {}).get("message", "")
+
+
+def verification(record):
+    return record["mirror"].get("verification", {})
+
+
+def verification_result(record):
+    return verification(record).get("result", "").removeprefix("MIRROR_VERIFICATION_RESULT_")
+
+
 class Stack:
     def __init__(self, lab, name, kinds, port_offset=0):
         self.lab, self.name = lab, name
         self.writers = [Writer(kind, kind.PORT + port_offset) for kind in kinds]
-        self.volumes = [f"{name}_{writer.name}" for writer in self.writers]
+        self.volumes = [f"{name}_{volume}" for kind in kinds for volume in kind.MOUNTS]
 
     def deploy(self, flags="", size=None, mirrored=True, **options):
         file = {"services": {}, "volumes": {}}
         for writer in self.writers:
-            file["volumes"][writer.name] = {"x-shoal-mirror": size or writer.kind.SIZE} if mirrored else {}
+            self.lab.import_image(writer.kind.SERVICE["image"])
+            for volume in writer.kind.MOUNTS:
+                file["volumes"][volume] = {"x-shoal-mirror": size or writer.kind.SIZE} if mirrored else {}
             file["services"][writer.name] = {
                 **writer.kind.SERVICE,
-                "image": "database",
                 "ports": [f"{writer.port}:{writer.kind.PORT}"],
-                "volumes": [f"{writer.name}:{writer.kind.PATH}"],
+                "volumes": [f"{volume}:{path}" for volume, path in writer.kind.MOUNTS.items()],
                 "deploy": {
                     "placement": {"constraints": ["node.labels.guest == true"]},
                     # A failover must not depend on the restart policy.
@@ -41,6 +67,18 @@ class Stack:
         path = self.lab.dir / f"{self.name}.yml"
         path.write_text(json.dumps(file))
         return self.lab.ctl(f"stack deploy -f {path} {flags} {self.name}", **options)
+
+    def start(self, **options):
+        """Replaces any stack of this name, and waits until either guest can run the new one."""
+        say("deploying")
+        with self.lab.clean_logs():
+            if self.name in self.lab.ctl("stack ls -q").split():
+                self.remove()
+            self.deploy(**options)
+            self.wait_for("PROTECTED")
+            for guest in self.lab.guests:
+                for writer in self.writers:
+                    self.lab.wait_for_image(guest, writer.kind.SERVICE["image"])
 
     @contextlib.contextmanager
     def writing(self):
@@ -54,30 +92,34 @@ class Stack:
 
     def remove(self):
         """Removes the stack, and checks that both copies of its volumes are deleted."""
-        ids = [record["mirror"]["id"] for record in self.records() if "mirror" in record]
+        records = parse_list(self.lab.ctl("volume ls --all-nodes --format api"))
+        ids = [record["mirror"]["id"] for record in records
+               if "mirror" in record and record["name"].startswith(f"{self.name}_")]
         self.lab.ctl(f"stack rm --volumes --force {self.name}")
         for guest in self.lab.guests:
             until(f"{guest} has deleted its copies", lambda: guest.sh(f"ls {VOLUMES}/.mirrors; losetup"),
-                  lambda listed: not any(one in listed for one in ids))
+                  lambda listed: not any(mirror in listed for mirror in ids))
 
     def records(self):
-        listed = self.lab.ctl("volume ls --all-nodes --format api")
-        # Warnings may surround the list.
-        records, _ = json.JSONDecoder().raw_decode(listed[listed.index("["):])
+        records = parse_list(self.lab.ctl("volume ls --all-nodes --format api"))
         return [record for record in records if record["name"] in self.volumes]
 
     def wait_for(self, wanted, on=None, timeout=180):
         """Waits until all volumes have a protection state, and optionally a primary."""
         def holds(records):
-            return records and all(protection(one) == wanted and (not on or one["nodeName"] == on.name)
-                                   for one in records)
+            return records and all(protection(record) == wanted and (not on or record["nodeName"] == on.name)
+                                   for record in records)
 
         # A resync yields to the writers, so its duration depends on the speed of the emulation.
         def synced(records):
-            return sum(100 if protection(one) == wanted else one.get("mirrorStatus", {}).get("resyncPercent", 0)
-                       for one in records)
+            return sum(100 if protection(record) == wanted else record.get("mirrorStatus", {}).get("resyncPercent", 0)
+                       for record in records)
 
         return until(f"{self.name} is {wanted} on {on or 'any node'}", self.records, holds, timeout, 1, synced)
+
+    def wait_until(self, what, holds, **options):
+        """Waits until the record of the stack's only volume satisfies `holds`, and returns it."""
+        return until(what, lambda: self.records()[0], holds, interval=1, **options)
 
     def roles(self):
         """Returns the primary and the standby of the first volume."""
@@ -88,6 +130,31 @@ class Stack:
         for record in self.records():
             if record["nodeName"] != node.name:
                 self.lab.ctl(f"volume move {record['name']} --to {node}")
+
+    def verify(self):
+        """Verifies the stack's only volume, and returns its record once it has the result."""
+        previous = verification(self.records()[0]).get("finishedAt")
+        self.lab.ctl(f"volume verify --detach {self.volumes[0]}")
+        return self.wait_until(
+            "the verification has finished", lambda record: verification(record).get("finishedAt") != previous,
+            progress=lambda record: record["mirrorStatus"].get("verificationPercent", 0))
+
+    def grow(self, mebibytes):
+        """Grows the stack's only volume. Returns the seconds for which it was not protected."""
+        def observe():
+            (record,) = self.records()
+            if protection(record) == "PROTECTED":
+                protected.append(time.monotonic())
+                return int(record["mirror"]["sizeBytes"]) == mebibytes << 20
+
+        protected = [time.monotonic()]
+        self.deploy("--detach", size=f"{mebibytes}m")
+        until("the volume has grown and is protected", observe)
+        until("the filesystem has grown", self.filesystem_mebibytes, lambda size: 0.7 * mebibytes < size <= mebibytes)
+        return max(after - before for before, after in zip(protected, protected[1:]))
+
+    def filesystem_mebibytes(self):
+        return int(self.roles()[0].sh(f"df -Pm {VOLUMES}/{self.volumes[0]}/_data/").split()[-5])
 
     def wait_for_writes(self):
         each(self.writers, Writer.wait)
@@ -113,16 +180,14 @@ class Stack:
 
     @contextlib.contextmanager
     def not_restarted(self):
-        """Checks that the databases' processes survive."""
+        """Checks that the services' processes survive."""
         def identities():
-            # Each task has its own host name.
-            return [writer.query("select readfile('/etc/hostname')" if writer.kind is Sqlite
-                                 else "select pg_postmaster_start_time()") for writer in self.writers]
+            return [writer.call(writer.kind.identity) for writer in self.writers]
 
         before = identities()
         yield
         self.settle()
-        assert identities() == before, "a database was restarted"
+        assert identities() == before, "a service was restarted"
 
     def keeps_writing(self, seconds):
         deadline = time.monotonic() + seconds
@@ -135,17 +200,18 @@ class Stack:
         time.sleep(seconds)
         assert not any(writer.since(start) for writer in self.writers), "a write was acknowledged"
 
+    def copy_on(self, guest):
+        """Returns a guest's copy of the first volume."""
+        return Copy(guest, self.records()[0])
+
+    def differences(self, record):
+        return differing_blocks(*(Copy(guest, record) for guest in self.lab.guests))
+
     def compare_copies(self):
         """Checks that the two backing files of each volume are equal."""
         for record in self.records():
-            primary, path = self.lab.nodes[record["nodeName"]], f"{VOLUMES}/.mirrors/{record['mirror']['id']}"
-            primary.sh(f"fsfreeze --freeze {path}/mnt")
-            try:
-                script = f"dd if={path}/data.img iflag=direct bs=1M status=none | md5sum"
-                sums = each(self.lab.guests, lambda guest: guest.sh(f"test -s {path}/data.img && {script}"))
-            finally:
-                primary.sh(f"fsfreeze --unfreeze {path}/mnt")
-            assert sums[0] == sums[1], f"the copies of {record['name']} differ"
+            blocks = self.differences(record)
+            assert not blocks, f"the copies of {record['name']} differ in {len(blocks)} blocks: {blocks[:20]}"
 
 
 @contextlib.contextmanager

@@ -1,0 +1,166 @@
+"""Injects random faults without waiting for protection, and compares the copies at each admission.
+
+The seed determines the faults and the pauses between them, but not how far the cluster gets meanwhile.
+"""
+
+import collections
+import random
+import time
+
+from clients import DoubleLedger
+from copies import Copy
+from lab import each, say
+from nodes import Guest
+from stack import Workload, protection
+
+# Each round has its own seed and new volumes, which this many faults do not fill.
+ROUND_FAULTS = 20
+# Seconds between the end of a fault and the next. The short ones interrupt the recovery.
+PAUSES = 0, 1, 3, 6, 10, 15, 25
+# Seconds for which a fault lasts. The short ones end before the cluster reacts.
+DURATIONS = 1, 4, 8, 15
+GROWTH_MIB = 8
+
+
+def admission(record):
+    return record["name"], record["mirror"]["epoch"]
+
+
+class Round:
+    """Each fault takes a victim and a duration. It returns False if it is not possible at present."""
+
+    def __init__(self, lab, stack, seed):
+        self.lab, self.stack = lab, stack
+        self.random = random.Random(seed)
+        self.size = int(stack.records()[0]["mirror"]["sizeBytes"]) >> 20
+        self.injected = collections.Counter()
+        self.unprotected_faults = 0
+        # The volumes and epochs in which the copies were compared.
+        self.admissions = set()
+
+    def power_cut(self, victim, seconds):
+        victim.cut_power()
+        time.sleep(seconds)
+        victim.boot()
+
+    def both_power_cuts(self, *_):
+        each(self.lab.guests, Guest.cut_power)
+        each(self.lab.guests, Guest.boot)
+
+    def power_cut_in_resync(self, victim, _):
+        self.stack.wait_for_writes()
+        _, standby = self.stack.roles()
+        standby.isolate()
+        self.stack.writers[0].fill(2)
+        standby.reconnect()
+
+        standby.sh("until grep -q cs:SyncTarget /proc/drbd; do sleep 0.1; done; sleep 1")
+        self.power_cut(victim, 0)
+
+    def isolation(self, victim, seconds):
+        victim.isolate()
+        time.sleep(seconds)
+        victim.reconnect()
+
+    def link_cut(self, _, seconds):
+        self.lab.cut_link()
+        time.sleep(seconds)
+        self.lab.cut_link(False)
+
+    def revert(self, victim, _):
+        """Reverts a disk whose writes the other copy has too. Reverting the only copy would lose them."""
+        self.stack.wait_for_writes()
+        primary, standby = self.stack.roles()
+        if victim is primary and not self.is_protected():
+            victim = standby
+
+        victim.revert()
+        victim.boot()
+        (standby if victim is primary else primary).snapshot()
+
+    def agent_kill(self, victim, seconds):
+        victim.kill_agent()
+        time.sleep(seconds)
+        victim.start_agent()
+
+    def stall(self, victim, seconds):
+        with victim.stalled():
+            time.sleep(seconds)
+
+    def move(self, *_):
+        if not self.is_protected():
+            return False
+        self.lab.ctl(f"volume move --detach {self.stack.volumes[0]} --to {self.stack.roles()[1]}")
+
+    def growth(self, *_):
+        self.size += GROWTH_MIB
+        self.stack.deploy("--detach", size=f"{self.size}m")
+
+    FAULTS = (power_cut, power_cut, both_power_cuts, power_cut_in_resync, isolation, link_cut, revert, agent_kill,
+              stall, move, growth)
+
+    def is_protected(self):
+        return all(protection(record) == "PROTECTED" for record in self.stack.records())
+
+    def is_admitted(self, record):
+        """Returns whether a record that says protected is still true. It lags behind a fault."""
+        is_in_sync = all(Copy(guest, record).is_in_sync() for guest in self.lab.guests)
+        return is_in_sync and admission(record) in map(admission, self.stack.records())
+
+    def compare_admitted_copies(self):
+        for record in self.stack.records():
+            is_new = record["mirror"]["state"] == "MIRROR_STATE_PROTECTED" and admission(record) not in self.admissions
+            if not is_new or not self.is_admitted(record):
+                continue
+
+            if blocks := self.stack.differences(record):
+                assert not self.is_admitted(record), f"the copies of {admission(record)} differ in {blocks}"
+            else:
+                self.admissions.add(admission(record))
+
+    def watch(self, seconds):
+        deadline = time.monotonic() + seconds
+        while time.monotonic() < deadline:
+            self.compare_admitted_copies()
+            time.sleep(1)
+
+    def inject(self):
+        fault, victim, seconds, pause = map(self.random.choice, (self.FAULTS, self.lab.guests, DURATIONS, PAUSES))
+        self.compare_admitted_copies()
+        states = [f"{protection(record)} on {record['nodeName']}" for record in self.stack.records()]
+        was_protected = self.is_protected()
+
+        say(f"  {self.injected.total() + 1}: {fault.__name__}({victim}, {seconds} s) while {', '.join(states)}")
+        if fault(self, victim, seconds) is not False:
+            self.injected[fault.__name__] += 1
+            self.unprotected_faults += not was_protected
+            self.watch(pause)
+
+    def run(self, count):
+        each(self.lab.guests, Guest.snapshot)
+        self.admissions.update(map(admission, self.stack.records()))
+        initial = len(self.admissions)
+
+        while self.injected.total() < count:
+            self.inject()
+
+        self.stack.settle()
+        self.compare_admitted_copies()
+        say(f"  {count} faults, {self.unprotected_faults} of them without protection: {dict(self.injected)}")
+        say(f"  compared the copies at {len(self.admissions) - initial} admissions")
+
+
+def rounds(seed, faults):
+    """Returns a scenario for each round. The seeds count up, so a run can be split or resumed."""
+    def scenario(seed, count):
+        def run(lab, stack):
+            Round(lab, stack, seed).run(count)
+
+        run.__name__ = f"random_with_seed_{seed}"
+        return run
+
+    return [scenario(seed + index, min(ROUND_FAULTS, faults - done))
+            for index, done in enumerate(range(0, faults, ROUND_FAULTS))]
+
+
+WORKLOAD = Workload([DoubleLedger], is_reused=False)
