@@ -95,6 +95,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
         address: advertised,
         election_timeout: config.election_timeout,
         pause_control_loops: config.pause_control_loops,
+        force_new_cluster: config.force_new_cluster,
         crashes: CrashLog::new(&config.run_dir),
     };
     let role = RoleHandle::new(setup, managers.clone());

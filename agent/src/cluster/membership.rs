@@ -137,7 +137,12 @@ pub(crate) fn load(
             (BootstrapMode::Join, None)
         }
         None if dir.was_forced() => {
-            tracing::warn!("--force-new-cluster was already applied; start the agent without it");
+            // A restore by release 0.2.0 has left the same marker, so this must say how to clear it.
+            tracing::warn!(
+                fix = "start the agent without the flag; to force a new cluster again, then \
+                       restart it with the flag",
+                "--force-new-cluster was already applied, and is ignored"
+            );
             (BootstrapMode::Join, None)
         }
         None => bootstrap::force_new_cluster(config, identity, address, raft_id, &dir)?,

@@ -38,6 +38,8 @@ pub(crate) struct ManagerSetup {
     pub(crate) election_timeout: Option<Duration>,
     pub(crate) git: Arc<dyn shoal_manager::git::GitRunner>,
     pub(crate) pause_control_loops: bool,
+    /// Whether the agent was started with `--force-new-cluster`.
+    pub(crate) force_new_cluster: bool,
     pub(crate) crashes: CrashLog,
 }
 
@@ -254,7 +256,9 @@ impl RoleHandle {
         credentials: &Credentials,
         part: ManagerState,
     ) -> anyhow::Result<()> {
-        let forced = part.bootstrap.as_ref().is_some_and(|founding| founding.force_new_cluster);
+        // A restore also forces a new cluster, but it must not use up the operator's next flag.
+        let forced = self.setup.force_new_cluster
+            && part.bootstrap.as_ref().is_some_and(|bootstrap| bootstrap.force_new_cluster);
         let loops = LoopConfig {
             is_paused: self.setup.pause_control_loops,
             crash_alert_until: self.setup.crashes.record_start().map(|left| Instant::now() + left),
