@@ -364,9 +364,27 @@ fn restores_backup_on_another_host() {
     );
     restored.must(&["node", "rm", "--force", "m1"]);
     restored.must(&["stack", "rm", "app"]);
-    restored.kill("-9");
-    restored.set_flags(&["--name", "m2"]);
-    restored.restart();
+
+    // The flag applies at the first start after a restore, and only once.
+    for role in ["worker", "manager"] {
+        let promoted = restored.ctl(&["node", "promote", "w1"]);
+        assert!(promoted.code == 0 && promoted.stderr.contains("two managers"), "{promoted:#?}");
+        let status = || manager_status(&cluster, &restored, "w1");
+        until("w1 is a reachable manager", status, |status| status == "REACHABLE");
+        assert!(restored.ctl(&["status"]).stdout.contains("two managers"));
+
+        restored.kill("-9");
+        restored.set_flags(&["--name", "m2", "--force-new-cluster"]);
+        restored.restart();
+        let w1 = || restored.ctl(&["node", "ls", "-f", "name=w1", "--format", "{{.Role}}"]).stdout;
+        until(&format!("w1 is a {role}"), w1, |found| found.trim() == role);
+        if role == "worker" {
+            let list = || cluster.workers[0].ctl(&["node", "ls"]).stderr;
+            until("w1 steps down", list, |stderr| stderr.contains("this node is a worker"));
+            let nodes = || cluster.nodes(&restored);
+            until("w1 is ready", nodes, |nodes| nodes["w1"].state == "READY");
+        }
+    }
     assert_eq!(restored.must(&["cluster", "join-token", "-q"]), before);
     cluster.managers.push(restored);
 }

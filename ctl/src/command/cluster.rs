@@ -191,6 +191,13 @@ async fn join_token(client: &mut Client, command: JoinToken) -> anyhow::Result<(
         return output::line(response.token);
     }
     let (token, addresses) = (response.token, response.addresses);
+    if role == NodeRole::Manager && addresses.len() == 1 {
+        output::note(
+            "warning: a cluster with two managers loses its quorum if either fails; plan to add \
+             a third",
+        );
+    }
+
     let flag = if role == NodeRole::Manager { " --role manager" } else { "" };
     output::lines(&format!(
         "\

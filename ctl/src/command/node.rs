@@ -4,6 +4,7 @@ mod add;
 mod check;
 mod drain;
 mod impact;
+mod managers;
 mod pretty;
 mod reclaim;
 
@@ -21,6 +22,7 @@ use shoal_proto::v1::{
 };
 use tonic::Status;
 
+use self::managers::Managers;
 use super::tasks::{self, TaskListing};
 use super::usage::UsageArgs;
 use super::{ListArgs, inspect};
@@ -215,18 +217,29 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
                     Role::Manager => NodeRole::Manager.into(),
                 }),
             };
-            impact::update(client, request, update.force).await?;
+            let managers = match update.role {
+                Some(_) => Some(Managers::load(client).await?),
+                None => None,
+            };
+
+            let updated = impact::update(client, request, update.force).await?;
             output::line(update.node)?;
+            if let Some(mut managers) = managers {
+                managers.record(&updated);
+                managers.warn_if_two();
+            }
             Ok(ExitCode::SUCCESS)
         }
         Command::Reclaim(args) => reclaim::run(client, args).await,
         Command::Promote { nodes } => set_role(client, nodes, NodeRole::Manager, false).await,
         Command::Demote { nodes, force } => set_role(client, nodes, NodeRole::Worker, force).await,
         Command::Rm { nodes, force } => {
+            let managers = Managers::load(client).await?;
             let mut outcome = Batch::new();
             for node in nodes {
                 outcome.add(impact::remove(client, &node, force).await, |()| node.clone())?;
             }
+            managers.warn_if_changed_to_two(client).await;
             Ok(outcome.code)
         }
     }
@@ -275,12 +288,15 @@ async fn set_role(
     role: NodeRole,
     force: bool,
 ) -> anyhow::Result<ExitCode> {
+    let mut managers = Managers::load(client).await?;
     for node in nodes {
         let role = Some(role.into());
         let request = UpdateNodeRequest { node: node.clone(), role, ..Default::default() };
-        impact::update(client, request, force).await?;
+        managers.record(&impact::update(client, request, force).await?);
         output::line(node)?;
     }
+
+    managers.warn_if_two();
     Ok(ExitCode::SUCCESS)
 }
 

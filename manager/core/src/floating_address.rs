@@ -13,7 +13,7 @@ use shoal_proto::v1::{
 };
 
 pub use assign::{Contact, WebhookCall, is_moving, reconcile, webhook_calls};
-pub use status::{status, statuses};
+pub use status::{status, status_notes, statuses};
 pub use update::{AddressError, owner, parse, update};
 
 use crate::ingress;

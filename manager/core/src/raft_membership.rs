@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use shoal_proto::v1::NodeRole;
+use shoal_proto::v1::{NodeRole, NodeState};
 
-use crate::store::Store;
+use crate::store::{Node, Store};
 
 /// Maximum number of managers. More would slow down commits with no practical gain in safety.
 pub const MAX_MANAGERS: usize = 7;
@@ -40,6 +40,22 @@ pub enum Step {
 pub fn desired_members(store: &Store) -> BTreeSet<u64> {
     let managers = store.nodes().filter(|node| node.spec.role() == NodeRole::Manager);
     managers.filter_map(|node| node.raft_id.map(|id| id.get())).collect()
+}
+
+/// Returns whether the managers would lose their quorum if `node` failed now.
+pub(crate) fn quorum_depends_on(store: &Store, node: &Node) -> bool {
+    let managers = || store.nodes().filter(|manager| manager.raft_id.is_some());
+    let survivors = managers()
+        .filter(|manager| manager.id != node.id && manager.status.state() != NodeState::Down);
+    node.raft_id.is_some() && survivors.count() <= managers().count() / 2
+}
+
+/// Warns if the cluster has two managers, which look redundant but are not.
+#[must_use]
+pub fn status_notes(store: &Store) -> Vec<String> {
+    let note = "the cluster has two managers, and loses its quorum if either fails; add a third, \
+                which can be small and drained, or demote one";
+    Vec::from_iter((desired_members(store).len() == 2).then(|| note.to_owned()))
 }
 
 /// Returns the next membership change, or `None` if the group has converged or is waiting for a

@@ -224,6 +224,8 @@ fn status(store: &Store, unreachable: &BTreeSet<u64>) -> GetClusterStatusRespons
             .sum(),
         notes: [
             shoal_core::recovery::drill_notes(store),
+            shoal_core::raft_membership::status_notes(store),
+            shoal_core::floating_address::status_notes(store),
             shoal_core::edge::port_warnings(store, store.services()),
             shoal_core::ingress::maintenance::notes(store),
             shoal_core::git_source::status_notes(store),

@@ -20,6 +20,9 @@ fn holder(cluster: &TestCluster) -> usize {
     until("one node has the addresses", holders, |[v4, v6]| v4.len() == 1 && v4 == v6)[0][0]
 }
 
+/// The status has this note while the only manager holds an address, and the worker is healthy.
+const QUORUM_NOTE: &str = "cannot move if m1 fails";
+
 fn expect_status(agent: &Agent, expected: &str) {
     until(expected, || agent.ctl(&["status"]).stdout, |text| text.contains(expected));
 }
@@ -91,7 +94,8 @@ fn address_leaves_a_hung_proxy_and_a_host_that_shuts_down() {
         expect_served(&client);
         let _ = node.host.run("kill", &["-CONT", &proxy]);
     }
-    expect_status(manager, "on m1 (standby: w1)");
+    expect_status(manager, "on m1 (no standby node)");
+    expect_status(manager, QUORUM_NOTE);
 
     // The webhook is down at first.
     let token = manager.file("token", "s3cret");
@@ -117,7 +121,8 @@ fn address_leaves_a_hung_proxy_and_a_host_that_shuts_down() {
     let _ = manager.host.run("kill", &["-CONT", &proxy]);
     let receiver = HttpReceiver::default();
     receiver.listen(&manager.host, 9000);
-    expect_status(manager, "on m1 (standby: w1)");
+    expect_status(manager, "on m1 (no standby node)");
+    expect_status(manager, QUORUM_NOTE);
 
     // The only manager completes the move before it stops.
     cluster.managers[0].kill("-PWR");

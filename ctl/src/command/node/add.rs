@@ -13,6 +13,7 @@ use shoal_rpc::client::SshTarget;
 use tonic::Code;
 
 use super::Role;
+use super::managers::Managers;
 use crate::client::Client;
 use crate::command::provision::{Installer, Script, Shell};
 use crate::ui::output;
@@ -52,9 +53,12 @@ pub(super) async fn run(client: &mut Client, args: Add) -> anyhow::Result<ExitCo
         "--name and --advertise apply to one host; add each host with its own command"
     );
     let installer = Installer::find(args.package.as_deref())?;
+    let managers = Managers::load(client).await?;
     for target in &args.targets {
         add_host(client, &args, target, &installer).await?;
     }
+
+    managers.warn_if_changed_to_two(client).await;
     Ok(ExitCode::SUCCESS)
 }
 

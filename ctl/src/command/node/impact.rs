@@ -2,7 +2,7 @@
 
 use shoal_proto::StatusExt;
 use shoal_proto::v1::{
-    ErrorReason, GetNodeImpactRequest, ListServicesRequest, NodeImpact, RemoveNodeRequest,
+    ErrorReason, GetNodeImpactRequest, ListServicesRequest, Node, NodeImpact, RemoveNodeRequest,
     UpdateNodeRequest,
 };
 use tonic::Status;
@@ -54,13 +54,13 @@ pub(super) async fn confirm_drain(
     Ok(true)
 }
 
-/// Updates a node. Requires consent if a demotion ends the protection of mirrored volumes.
+/// Updates a node, and returns it. Requires consent if a demotion ends the protection of mirrored volumes.
 pub(super) async fn update(
     client: &mut Client,
     request: UpdateNodeRequest,
     force: bool,
-) -> anyhow::Result<()> {
-    match client.control.update_node(request.clone()).await {
+) -> anyhow::Result<Node> {
+    let response = match client.control.update_node(request.clone()).await {
         Err(status) if status.reason() == ErrorReason::DataAtRisk => {
             output::note(format!("warning: {}", status.message()));
             accept(&format!("update node {}", request.node), force)?;
@@ -68,7 +68,7 @@ pub(super) async fn update(
         }
         updated => updated?,
     };
-    Ok(())
+    Ok(response.into_inner().node.unwrap_or_default())
 }
 
 /// Removes a node after printing the consequences. Requires consent if data becomes unreachable.

@@ -1,10 +1,13 @@
 //! Describes the floating addresses for operators.
 
+use std::collections::BTreeSet;
+
 use shoal_proto::v1::{AddressState, FloatingAddress, FloatingAddressStatus};
 
 use super::assign::{Fitness, awaits_reports, candidates, fitness};
 use super::{all, holder, holder_state, report, webhook};
 use crate::edge;
+use crate::raft_membership::quorum_depends_on;
 use crate::store::{Node, Store};
 
 /// Maximum number of standby nodes that a status names.
@@ -20,13 +23,13 @@ pub fn statuses(store: &Store) -> Vec<FloatingAddressStatus> {
 #[must_use]
 pub fn status(store: &Store, address: &FloatingAddress) -> FloatingAddressStatus {
     let node = holder(store, address);
-    let standby = candidates(store, address).filter(|other| {
-        node.is_none_or(|node| node.id != other.id)
-            && fitness(store, other, address) == Fitness::Healthy
-    });
-    let mut standby_nodes: Vec<String> = standby.map(|node| node.spec.name.clone()).collect();
+
+    // Only a leader moves an address.
+    let can_fail_over = node.is_none_or(|node| !quorum_depends_on(store, node));
+    let mut standby_nodes = if can_fail_over { successors(store, address) } else { Vec::new() };
     standby_nodes.sort();
     standby_nodes.truncate(MAX_NAMES);
+
     let usable = node.filter(|node| {
         edge::includes(store, node) && fitness(store, node, address) != Fitness::Unusable
     });
@@ -42,6 +45,32 @@ pub fn status(store: &Store, address: &FloatingAddress) -> FloatingAddressStatus
         moves: address.moves,
         standby_nodes,
     }
+}
+
+/// Explains why addresses have no standby although other nodes could hold them.
+#[must_use]
+pub fn status_notes(store: &Store) -> Vec<String> {
+    let movable = all(store).iter().filter(|address| !successors(store, address).is_empty());
+    let holders = movable.filter_map(|address| holder(store, address));
+    let essential = holders.filter(|node| quorum_depends_on(store, node));
+    let names: BTreeSet<&str> = essential.map(|node| node.spec.name.as_str()).collect();
+
+    let note = |name| {
+        format!(
+            "a floating address cannot move if {name} fails, because the managers would lose \
+             their quorum; a failover needs three working managers"
+        )
+    };
+    names.into_iter().map(note).collect()
+}
+
+/// Returns the names of the healthy nodes that could hold the address instead of its holder.
+fn successors(store: &Store, address: &FloatingAddress) -> Vec<String> {
+    let holder = holder(store, address).map(|node| node.id);
+    candidates(store, address)
+        .filter(|node| Some(node.id) != holder && fitness(store, node, address) == Fitness::Healthy)
+        .map(|node| node.spec.name.clone())
+        .collect()
 }
 
 fn error(store: &Store, address: &FloatingAddress, holder: Option<&Node>) -> Option<String> {

@@ -1,14 +1,16 @@
 //! Tests for the assignment of floating addresses.
 
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use shoal_proto::v1::{
-    ClusterRecovery, FloatingAddressUpdate, NodeAvailability, NodeCondition, NodeState,
+    ClusterRecovery, FloatingAddressUpdate, NodeAvailability, NodeCondition, NodeRole, NodeState,
     RecoveryMode, UnschedulableReason,
 };
 
 use super::*;
 use crate::clock_random::Context;
+use crate::raft_membership;
 use crate::store::Key;
 use crate::testing::{Cluster, edge_cluster, network, node};
 
@@ -90,6 +92,35 @@ fn address_leaves_an_impaired_node_for_a_healthier_one_and_does_not_return() {
         edit(&mut cluster, 1, fault);
         edit(&mut cluster, 3, fault);
         assert_eq!(step(&mut cluster, 0), "node-3", "no other node is better");
+    }
+}
+
+#[test]
+fn address_has_no_standby_if_the_quorum_depends_on_its_holder() {
+    let cases: [(&[u64], Option<u128>, &[&str]); 6] = [
+        (&[1], None, &[]),
+        (&[2], None, &["node-2", "node-3"]),
+        (&[1, 2], None, &[]),
+        (&[2, 3], None, &["node-2", "node-3"]),
+        (&[1, 2, 3], None, &["node-2", "node-3"]),
+        (&[1, 2, 3], Some(3), &[]),
+    ];
+    for (managers, down, expected) in cases {
+        let mut cluster = cluster();
+        for &number in managers {
+            edit(&mut cluster, number.into(), |node| {
+                node.spec.set_role(NodeRole::Manager);
+                node.raft_id = NonZeroU64::new(number);
+            });
+        }
+        if let Some(number) = down {
+            edit(&mut cluster, number, |node| node.status.set_state(NodeState::Down));
+        }
+
+        let store = &cluster.store;
+        assert_eq!(statuses(store)[0].standby_nodes, expected, "{managers:?}, down: {down:?}");
+        assert_eq!(status_notes(store).len(), usize::from(expected.is_empty()));
+        assert_eq!(raft_membership::status_notes(store).len(), usize::from(managers.len() == 2));
     }
 }
 
