@@ -4,8 +4,8 @@
 cd "$(dirname "$0")/.."
 . scripts/common.sh
 
-# Release 0.1.0. See "The first change after a release" in docs/internals/changing-formats.md.
-previous_release=35a586adf14f6d68b61b33bced38220ca22865a4
+# Release 0.2.0. See "The first change after a release" in docs/internals/changing-formats.md.
+previous_release=66799ecc5d9ac6a520b86cb027a0499960a3f164
 
 if [ -n "${FROM:-}" ] && [ -f "$FROM/agent" ] && [ -f "$FROM/ctl" ]; then
     old=$(realpath "$FROM")

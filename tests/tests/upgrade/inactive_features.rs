@@ -1,9 +1,9 @@
-//! The features of protocol version 10 in a cluster that still has nodes of version 9.
+//! The features of protocol version 11 in a cluster that still has nodes of version 10.
 
-use shoal_tests::{Agent, serial_guard, until};
+use shoal_tests::{Agent, serial_guard};
 
 use super::mixed_cluster::Release::{New, Old};
-use super::mixed_cluster::{MixedCluster, skip_unless_0_1};
+use super::mixed_cluster::{MixedCluster, skip_unless_from};
 use crate::public_api::sessions::Browser;
 
 /// The stages of an upgrade, as inactive_features.txt names them.
@@ -19,7 +19,7 @@ const DEPLOY: &str = r#"deploy() {
 #[ignore = "make test-upgrade"]
 fn every_feature_works_or_asks_for_an_upgrade() {
     let _turn = serial_guard();
-    if skip_unless_0_1() {
+    if skip_unless_from(&["0.2"]) {
         return;
     }
     let mut cluster = MixedCluster::start(3, 1);
@@ -30,54 +30,34 @@ fn every_feature_works_or_asks_for_an_upgrade() {
     Old.must(node, "stack deploy -f app.yml app");
     let client = cluster.nodes.switch.host(9);
     let token = node.create_token("ann", &["--role", "viewer"]);
-    let old_cookie = Browser::log_in(&client, node, &token).unwrap();
+    let session = Browser::log_in(&client, node, &token).unwrap();
     check_commands(node, "nothing");
 
     cluster.upgrade(1);
     let node = cluster.agent(1);
-    old_cookie.expect_rejected(node);
-    let session = Browser::log_in(&client, node, &token).unwrap();
     session.expect_accepted(node);
     assert_eq!(session.log_out(node), "204");
     session.expect_rejected(node);
     for leader in [0, 1] {
         cluster.elect(leader);
         check_commands(cluster.agent(1), "agent");
-        check_docker_networks(cluster.agent(1));
         check_rollbacks_and_moves(cluster.agent(1));
     }
 
     cluster.upgrade(0);
     cluster.upgrade(2);
     let node = cluster.agent(1);
-    New.must(node, "exec app_web touch /data/saved");
     check_commands(node, "managers");
-    let create = "service create -d --name kept --constraint node.hostname==w1";
-    New.must(node, &format!("{create} --log-opt retention-time=1d busybox sleep 1000"));
-    until_task(node, "needs an upgrade");
+    New.must(node, "exec app_web touch /data/saved");
+    New.must(node, "stack backup app");
     New.must(node, "exec app_web rm /data/saved");
 
     cluster.upgrade(3);
     let node = cluster.agent(1);
-    until_task(node, "running");
     // The old worker has written this backup's snapshot.
     New.must(node, "stack restore --force app");
     New.must(node, "exec app_web ls /data/saved");
     check_commands(node, "nodes");
-
-    let mut late = cluster.nodes.joining(8, "late", "worker", &[]);
-    Old.install(&mut late);
-    late.spawn_again();
-    until("the join is refused", || late.log(), |log| log.contains("blocks cloud metadata"));
-}
-
-/// A node requests its local networks itself, and the leader does not check nodes for new fields.
-fn check_docker_networks(node: &Agent) {
-    let (docker, option) = (node.docker(), "com.docker.network.bridge.enable_icc=false");
-    docker.must_fail(&["network", "create", "-o", option, "own"], "upgrade Shoal");
-    docker.must(&["network", "create", "own"]);
-    docker.must(&["run", "--rm", "--network", "own", "busybox", "true"]);
-    docker.must(&["network", "rm", "own"]);
 }
 
 /// Rolls back a rotated secret, and moves a volume to a new node and back to an old node.
@@ -100,12 +80,6 @@ fn check_rollbacks_and_moves(node: &Agent) {
     }
     New.must(node, "exec bank_db ls /data/saved");
     New.must(node, "stack rm --force --volumes bank");
-}
-
-fn until_task(node: &Agent, expected: &str) {
-    let list =
-        || New.must(node, "service ps --no-trunc --format '{{.CurrentState}} {{.Error}}' kept");
-    until(expected, list, |tasks| tasks.to_lowercase().contains(expected));
 }
 
 /// Runs the commands that become available at `stage`, those that are not available yet, and those

@@ -52,12 +52,17 @@ impl Release {
     }
 }
 
-/// Reports the test as skipped, and returns `true`, if `FROM` names a release other than 0.1.
-pub(super) fn skip_unless_0_1() -> bool {
+/// Returns whether `FROM` names a minor release, such as `0.2`.
+pub(super) fn is_from(release: &str) -> bool {
     let version = Output::of(Command::new(Release::Old.binary("agent")).arg("--version"));
-    let is_other = !version.stdout.starts_with("agent 0.1.");
+    version.stdout.starts_with(&format!("agent {release}."))
+}
+
+/// Reports the test as skipped, and returns `true`, if `FROM` names none of these minor releases.
+pub(super) fn skip_unless_from(releases: &[&str]) -> bool {
+    let is_other = !releases.iter().any(|release| is_from(release));
     if is_other {
-        shoal_prereq::skip("the old release is not 0.1");
+        shoal_prereq::skip(&format!("the old release is not {}", releases.join(" or ")));
     }
     is_other
 }

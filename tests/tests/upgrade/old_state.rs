@@ -5,7 +5,7 @@ use std::fs;
 use shoal_tests::{Agent, Host, serial_guard, until};
 
 use super::mixed_cluster::Release::{New, Old};
-use super::mixed_cluster::{MixedCluster, skip_unless_0_1};
+use super::mixed_cluster::{MixedCluster, is_from, skip_unless_from};
 
 /// Deploys the stack `local` as an admin on the node.
 const DEPLOY_LOCAL: &str = "stack deploy -f local/compose.yml local";
@@ -38,12 +38,13 @@ fn expect_output(agent: &Agent, line: &str, expected: &str) {
 #[ignore = "make test-upgrade"]
 fn stacks_tokens_and_contexts_keep_working() {
     let _turn = serial_guard();
-    if skip_unless_0_1() {
+    if skip_unless_from(&["0.2"]) {
         return;
     }
     let mut cluster = MixedCluster::start(1, 1);
     let node = cluster.agent(0);
-    let grants = "--grant image=busybox --grant backup=$PWD/backups";
+    let grants = "--grant image=busybox --grant backup=$PWD/backups --grant 'domain=*' \
+                  --grant port=1024-65535";
     Old.must(node, &format!("token create ci -q --role deployer --stack remote {grants} >token"));
     Old.must(node, &format!("context create ci {} --token-stdin <token", node.api_url()));
     for level in [1, 2] {
@@ -65,17 +66,10 @@ fn stacks_tokens_and_contexts_keep_working() {
     let node = cluster.agent(0);
     New.must(node, DEPLOY_LOCAL);
     Old.must(node, DEPLOY_REMOTE);
+    New.must(node, DEPLOY_REMOTE);
     assert_eq!(tasks(node), before);
 
-    // Release 0.1 did not record which version of a writable file it had copied.
-    let stopped = New.ctl(node, DEPLOY_REMOTE);
-    assert!(stopped.stderr.contains("no earlier deploy has recorded"), "{stopped:?}");
-    New.must(node, &format!("{DEPLOY_REMOTE} --keep-file notes"));
-    let replaced = tasks(node).into_iter().filter(|task| !before.contains(task));
-    assert_eq!(Vec::from_iter(replaced.map(|(.., name)| name)), ["remote_editor.1"]);
     Old.must(node, "-c ci service update --env A=1 remote_editor");
-
-    // The token has no grants for ports and domains, because it did not need any.
     write_project(node, "remote", 8082, 3);
     New.must(node, DEPLOY_REMOTE);
     assert_eq!(New.ctl(node, "-c ci stack rm local").code, 1);
@@ -91,7 +85,8 @@ fn stacks_tokens_and_contexts_keep_working() {
 #[ignore = "make test-upgrade"]
 fn snapshots_and_cluster_backups_can_be_restored() {
     let _turn = serial_guard();
-    if skip_unless_0_1() {
+    // A single node may skip a release.
+    if skip_unless_from(&["0.1", "0.2"]) {
         return;
     }
     let mut cluster = MixedCluster::start(1, 0);
@@ -112,11 +107,13 @@ fn snapshots_and_cluster_backups_can_be_restored() {
     New.must(node, &write("new"));
     New.must(node, "volume restore --force local_data");
     expect_output(node, "exec local_db cat /data/file", "old\n");
-    // The policy keeps one snapshot, but retention does not apply to those of release 0.1.
     New.must(node, &write("new"));
     New.must(node, "volume backup local_data");
-    New.must(node, &format!("volume restore --force local_data {snapshot}"));
-    expect_output(node, "exec local_db cat /data/file", "old\n");
+    // The policy keeps one snapshot, but retention does not apply to those of release 0.1.
+    if is_from("0.1") {
+        New.must(node, &format!("volume restore --force local_data {snapshot}"));
+        expect_output(node, "exec local_db cat /data/file", "old\n");
+    }
     New.must(node, "backup check");
 
     let mut spare = Agent::on(Host::new(), &["--name", "spare"]);
@@ -124,7 +121,7 @@ fn snapshots_and_cluster_backups_can_be_restored() {
     let dir = node.dir().display();
     New.must(&spare, &format!("cluster restore {dir}/cluster.backup"));
     New.must(&spare, &format!("load -i {dir}/images.tar"));
-    // The dump has no load command, and release 0.1 could not back up the project's directories.
+    // The dump has no load command, and the project's directories have no backup.
     let resumed = New.ctl(&spare, "cluster resume");
     assert!(resumed.code == 1 && resumed.stderr.contains("local_dumped"), "{resumed:?}");
     expect_output(&spare, "volume cat local_data file", "new\n");

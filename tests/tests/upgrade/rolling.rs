@@ -140,7 +140,7 @@ fn check_every_manager(cluster: &TestCluster, revision: usize) {
     for (number, manager) in cluster.managers.iter().enumerate() {
         for ctl in [Old, New] {
             ctl.must(manager, &format!("node update --label-add {ctl:?}={revision}.{number} w1"));
-            // A node of release 0.1 reconnects if a busy leader takes a second to answer a ping.
+            // A node may still be reconnecting.
             let logs = || ctl.ctl(manager, "service logs --tail 1 shop_client");
             until("all nodes send logs", logs, |logs| {
                 logs.code == 0 && logs.stdout.lines().count() == 5

@@ -111,7 +111,7 @@ fn older_cluster_state_is_activated_and_newer_state_is_refused() {
     };
     let output = Output::of(&mut restoring(PROTOCOL_VERSION + 1).command());
     assert!(output.code == 1 && output.stderr.contains("upgrade Shoal"), "{output:?}");
-    let mut agent = restoring(PROTOCOL_VERSION - 1);
+    let mut agent = restoring(OLDEST_DATA_VERSION);
     agent.restart();
     check_cluster_state(&agent);
     // Removing the stack at the end would wait for the node in the backup.

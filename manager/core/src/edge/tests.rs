@@ -74,6 +74,11 @@ fn constraints_must_be_unforgeable_and_match_a_ready_node() {
 #[test]
 fn old_nodes_and_edge_constraints_exclude_each_other() {
     let mut cluster = cluster(LABELED, 1);
+    // A later cluster refuses a node of protocol version 9 in any case.
+    let mut record = edge_cluster(&[LABELED]);
+    record.state.protocol = 10;
+    cluster.put(record);
+
     let joins = [9, 10].map(|found| check_node(&cluster.store, found, NodeRole::Worker));
     assert_eq!(joins, [Err(VersionError::IgnoresEdgeNodes), Ok(())]);
     edit(&mut cluster, 2, |node| node.description.protocol = 9);

@@ -81,6 +81,19 @@ pub(super) fn warnings(cluster: &Snapshot) -> Vec<String> {
             fenced.join(", ")
         ));
     }
+    let has_unchecked_mirrors = !cluster.status.mirrors.is_empty()
+        && cluster
+            .nodes
+            .iter()
+            .any(|node| !Feature::MirrorChecks.is_in(node.description().protocol));
+    if has_unchecked_mirrors {
+        warnings.push(
+            "in release 0.2, the standby of a protected volume can lack writes; back up each \
+             mirrored volume first, and do not move it or reboot its primary until \"ctl volume \
+             ls\" shows the result of its verification"
+                .to_owned(),
+        );
+    }
     if cluster.nodes.iter().any(|node| node.description().protocol < PROTOCOL_VERSION) {
         warnings.push(format!(
             "an upgraded node cannot return to its old version; read the release notes of {VERSION} first"

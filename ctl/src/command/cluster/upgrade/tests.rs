@@ -66,6 +66,19 @@ fn downgrades_and_skipped_releases_are_refused() {
 }
 
 #[test]
+fn mirrors_of_release_0_2_cause_a_warning() {
+    for (protocol, has_mirror, expected) in
+        [(10, true, true), (10, false, false), (11, true, false)]
+    {
+        let mut cluster = Snapshot { nodes: vec![node("m1", "", protocol)], ..Default::default() };
+        cluster.status.mirrors.extend(has_mirror.then(Default::default));
+
+        let warnings = plan::warnings(&cluster);
+        assert_eq!(warnings.concat().contains("mirrored volume"), expected, "{warnings:?}");
+    }
+}
+
+#[test]
 fn only_problems_from_before_the_start_are_tolerated() {
     let (mut cluster, mut expected) = (cluster(), Expectation::default());
     cluster.services[0] = service("web", 0);

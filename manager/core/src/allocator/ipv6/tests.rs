@@ -153,6 +153,11 @@ fn replacing_a_task_keeps_the_lease_and_the_network() {
 #[test]
 fn leases_and_outdated_nodes_exclude_each_other() {
     let mut cluster = cluster(|_| {});
+    // A later cluster refuses a node of protocol version 9 in any case.
+    let mut record = edge_cluster(&[]);
+    record.state.protocol = 10;
+    cluster.put(record);
+
     assert!(upgrade::check_node(&cluster.store, 9, NodeRole::Worker).is_ok());
     attach(&mut cluster, 1, "", "fd00::100").unwrap();
     assert!(upgrade::check_node(&cluster.store, 9, NodeRole::Worker).is_err());
