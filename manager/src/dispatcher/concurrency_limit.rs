@@ -18,9 +18,10 @@ use crate::throttle::Throttle;
 
 /// Maximum number of concurrent calls. Further calls wait without being read.
 const MAX_CONCURRENT_CALLS: usize = 16;
-/// Maximum size of a message in bytes: encoded, which is tonic's default, and decoded.
+/// Maximum size of a message in bytes: encoded, which is tonic's default, and decoded. The decoded
+/// size must cover a node with ten thousand volumes, each of which embeds a mirror's record.
 const MAX_MESSAGE_BYTES: u32 = 4 << 20;
-const MAX_DECODED_BYTES: u32 = 24 << 20;
+const MAX_DECODED_BYTES: u32 = 32 << 20;
 /// Memory budget in bytes per node and kind of [`Traffic`].
 const MAX_RESERVED_BYTES: usize = 32 << 20;
 /// Path and concurrency limit of PublishLogs, which has one long-lived call per log reader. Matches
