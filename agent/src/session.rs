@@ -50,6 +50,8 @@ const MAX_REDIRECTS: usize = 3;
 /// Number of queued outbound messages.
 const BACKLOG: usize = 16;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a new session waits for the disk before it reports the volumes that it knows.
+const RESCAN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The reason that a session closed without an error.
 enum SessionEnd {
@@ -213,7 +215,8 @@ async fn run_session(
     };
     let channel = connection.channel.clone();
     let mut client = DispatcherClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE);
-    let mut volumes = node.volumes.inventory();
+    rescan_volumes(node).await;
+    let mut volumes = node.volumes.last_inventory();
     let mut unschedulable_reason = node.unschedulable_reason.subscribe();
     let mut announcement = managers.announcement();
     let mut warnings = node.warnings.subscribe();
@@ -357,6 +360,13 @@ async fn run_session(
             node.lease.acknowledge(number);
         }
     }
+}
+
+/// Updates the inventory of volumes. A node whose disk has stalled needs its session to report that.
+async fn rescan_volumes(node: &Node) {
+    let node = node.clone();
+    let rescan = shoal_spawn::blocking(move || drop(node.volumes.inventory()));
+    let _ = tokio::time::timeout(RESCAN_TIMEOUT, rescan).await;
 }
 
 fn count(counters: &SessionCounters, assignments: &Assignments) {

@@ -7,6 +7,7 @@
 mod holders;
 mod layout;
 mod supervisor;
+mod watchers;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -142,14 +143,20 @@ impl Mirrors {
     }
 
     /// Returns whether the managers have yet to switch a volume away from this node, or to exclude
-    /// its standby here. Stopping the device earlier would cause a failover or pause the primary.
+    /// its standby here and to see it sealed. Stopping the device earlier would cause a failover,
+    /// pause the primary, or cost a comparison of all blocks.
     #[must_use]
     pub fn is_paired(&self) -> bool {
-        let table = self.table.lock();
-        table.entries.values().any(|entry| {
-            let is_paired = |mirror: &VolumeMirror| mirror.state() != MirrorState::Standalone;
-            matches!(&entry.goal, Goal::Run(record) if record.mirror.iter().any(is_paired))
-        })
+        let own = self.node.id.to_string();
+        let is_paired = |mirror: &VolumeMirror| {
+            let own_standby = mirror.standby.as_ref().filter(|standby| standby.node_id == own);
+            mirror.state() != MirrorState::Standalone
+                || own_standby.is_some_and(|standby| standby.sealing)
+        };
+
+        self.table.lock().entries.values().any(
+            |entry| matches!(&entry.goal, Goal::Run(record) if record.mirror.iter().any(is_paired)),
+        )
     }
 
     /// Returns whether this node is the primary of a mirror in `state` whose standby is up.

@@ -56,6 +56,8 @@ pub struct Volumes {
     dir: PathBuf,
     /// The named volumes and written host paths, as reported to the managers.
     inventory: watch::Sender<BTreeMap<String, VolumeCopy>>,
+    /// Held while an entry of the inventory is read from the disk and updated.
+    reporting: Mutex<()>,
     records: watch::Sender<Records>,
     /// Held while a volume is created or removed.
     changing: Mutex<()>,
@@ -157,6 +159,7 @@ impl Volumes {
             dir_holders: VolumeRefs::open(&dir, "dir-holders")?,
             dir,
             inventory: watch::Sender::default(),
+            reporting: Mutex::default(),
             records: watch::Sender::default(),
             changing: Mutex::default(),
             swapping: Mutex::default(),

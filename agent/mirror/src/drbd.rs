@@ -5,33 +5,49 @@
 //! filesystem. Observing a device starts no process, and is cheap enough to poll.
 
 mod command;
+mod direct_io;
+mod distribution;
 mod error;
 mod filesystem;
+mod fsck;
 mod host;
 mod loop_device;
+mod metadata;
 mod next_kernel;
 mod offline;
+mod position;
+mod recheck;
 mod resource;
+mod scan;
 mod sector_file;
+mod stall;
 mod status;
 mod storage;
+mod upkeep;
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use shoal_proto::v1::MirrorReport;
+use shoal_proto::stable_hash;
+use shoal_proto::v1::{MirrorPosition, MirrorReport, MirrorVerificationReport};
 
 use crate::{Contents, Driver, Link, Promotion, SavedState};
 pub use error::Error;
+use error::at;
 use filesystem::Filesystem;
 pub use filesystem::{DRBD_MAJOR, data_dir, is_mounted, mount_point};
 pub use host::missing_capability;
-pub use next_kernel::check_next_kernel;
+pub use next_kernel::NextKernel;
+use position::{Position, PositionFile};
+use recheck::Recheck;
 use resource::Resource;
+use scan::Scan;
 use sector_file::SectorFile;
+pub use stall::StallDetector;
 pub use status::FILE as STATUS_FILE;
 use storage::Storage;
+use upkeep::Upkeep;
 
 /// How long killed processes may take to release the filesystem.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -45,6 +61,12 @@ pub struct Drbd {
     state: SectorFile<SavedState>,
     /// The size in bytes at which the copy was created, or to which it has completely grown.
     size: SectorFile<u64>,
+    position: PositionFile,
+    upkeep: Upkeep,
+    scan: Option<Scan>,
+    recheck: Option<Recheck>,
+    /// Whether an attachment was refused before it began. See [`Self::describe_offline`].
+    is_offline: bool,
     kill_users: Box<dyn FnMut() -> io::Result<()> + Send>,
 }
 
@@ -65,6 +87,11 @@ impl Drbd {
             storage: Storage::new(dir),
             state: SectorFile::new(dir.join("state")),
             size: SectorFile::new(dir.join("size")),
+            position: PositionFile::new(dir),
+            upkeep: Upkeep::new(dir),
+            scan: None,
+            recheck: None,
+            is_offline: false,
             kill_users: Box::new(kill_users),
         }
     }
@@ -76,29 +103,86 @@ impl Drbd {
         self.storage.is_consistent()
     }
 
+    /// Grows the mounted filesystem if an earlier attempt has failed, at most every few minutes. Call
+    /// this regularly while the device is mounted and not suspended.
+    pub fn retry_growth(&mut self) {
+        if self.upkeep.is_growth_due()
+            && let Ok(filesystem) = self.filesystem()
+        {
+            self.upkeep.grow(&filesystem);
+        }
+    }
+
     fn filesystem(&mut self) -> Result<Filesystem, Error> {
         Ok(Filesystem::new(&self.dir, self.resource.minor()?))
     }
 
+    fn attach_as(&mut self, id: &str) -> Result<(), Error> {
+        let attached = self.storage.open().and_then(|disks| self.resource.create(id, &disks));
+        if attached.is_err() {
+            // The next attempt also cleans up, and the caller needs the original error.
+            let _ = self.tear_down();
+        }
+        attached
+    }
+
     /// Unmounts the filesystem and takes the secondary role, as soon as the users have exited.
     fn release(&mut self) -> Result<(), Error> {
-        let (filesystem, deadline) = (self.filesystem()?, Instant::now() + RELEASE_TIMEOUT);
-        loop {
-            let result = filesystem.unmount().and_then(|()| {
-                self.resource.demote().or_else(|_| {
-                    filesystem.unmount_in_other_namespaces()?;
-                    self.resource.demote()
-                })
-            });
-            match result {
-                Err(Error::Command { .. }) if Instant::now() < deadline => {
-                    std::thread::sleep(RELEASE_INTERVAL);
-                }
-                Err(cause @ Error::Command { .. }) => {
-                    return Err(Error::InUse { device: filesystem.device(), cause: cause.into() });
-                }
-                result => return result,
+        unmount(&self.filesystem()?, || self.resource.demote())
+    }
+
+    /// Unblocks the users of a suspended device without letting further writes reach either disk.
+    fn abandon_writes(&mut self) -> Result<(), Error> {
+        self.resource.disconnect()?;
+        if self.resource.status()?.is_some_and(|device| device.is_attached()) {
+            self.ensure_disk_is_idle()?;
+            self.resource.force_detach()?;
+        }
+        self.resource.resume()
+    }
+
+    /// Fails unless the disk has completed all requests of the suspended device.
+    fn ensure_disk_is_idle(&mut self) -> Result<(), Error> {
+        if status::activity(self.resource.minor()?)?.local_requests == 0 {
+            return Ok(());
+        }
+
+        // DRBD also counts writes that it holds back until it resumes. The loop devices may not count
+        // flushes, of which a write can have one before and one after its data.
+        let devices = loop_device::find(&self.dir)?;
+        for _ in 0..2 {
+            std::thread::sleep(RELEASE_INTERVAL);
+            if loop_device::requests(&devices).in_flight > 0 {
+                return Err(Error::DiskBusy);
             }
+            devices.iter().try_for_each(|device| loop_device::await_flushes(device))?;
+        }
+        Ok(())
+    }
+}
+
+/// Unmounts the filesystem as soon as its users have exited. `finish` must fail while another mount
+/// namespace still has it.
+fn unmount(
+    filesystem: &Filesystem,
+    mut finish: impl FnMut() -> Result<(), Error>,
+) -> Result<(), Error> {
+    let deadline = Instant::now() + RELEASE_TIMEOUT;
+    loop {
+        let result = filesystem.unmount().and_then(|()| {
+            finish().or_else(|_| {
+                filesystem.unmount_in_other_namespaces()?;
+                finish()
+            })
+        });
+        match result {
+            Err(Error::Command { .. }) if Instant::now() < deadline => {
+                std::thread::sleep(RELEASE_INTERVAL);
+            }
+            Err(cause @ Error::Command { .. }) => {
+                return Err(Error::InUse { device: filesystem.device(), cause: cause.into() });
+            }
+            result => return result,
         }
     }
 }
@@ -117,10 +201,17 @@ impl Driver for Drbd {
 
     fn observe(&mut self) -> Result<Option<MirrorReport>, Error> {
         let Some(mut report) = self.resource.status()? else { return Ok(None) };
+        if !report.is_up_to_date() || !report.has_current_peer() {
+            self.scan = None;
+            self.recheck = None;
+        }
+
         // The device's state matters most when the host's disk has failed.
         report.size_bytes = self.size.read().unwrap_or_default();
         if report.primary {
+            let filesystem = self.filesystem()?;
             report.mounted = is_mounted(&self.dir);
+            report.filesystem_problem = self.upkeep.problem(&filesystem);
             // A former standby may have more storage than the device uses.
             report.size_bytes = report.size_bytes.min(status::size_bytes(self.resource.minor()?)?);
         }
@@ -130,17 +221,14 @@ impl Driver for Drbd {
     fn create(&mut self, size_bytes: u64, contents: Contents) -> Result<(), Error> {
         host::load_module()?;
         self.storage.create(size_bytes, contents)?;
+        self.position.reset()?;
         self.size.write(&size_bytes)
     }
 
     fn attach(&mut self) -> Result<(), Error> {
-        host::load_module()?;
-        let attached = self.storage.open().and_then(|disks| self.resource.create(&disks));
-        if attached.is_err() {
-            // The next attempt also cleans up, and the caller needs the original error.
-            let _ = self.tear_down();
-        }
-        attached
+        self.prepare_attachment()?;
+        self.position.allocate();
+        self.attach_as(&resource::new_attachment_id()?)
     }
 
     fn connect(&mut self, link: &Link<'_>) -> Result<(), Error> {
@@ -149,6 +237,57 @@ impl Driver for Drbd {
 
     fn disconnect(&mut self) -> Result<(), Error> {
         self.resource.disconnect()
+    }
+
+    fn mark_all_blocks(&mut self) -> Result<(), Error> {
+        self.resource.mark_all_blocks()
+    }
+
+    fn flush(&mut self) -> Result<(), Error> {
+        self.storage.flush()
+    }
+
+    fn save_position(&mut self, epoch: u64, transferred_kib: u64) -> Result<(), Error> {
+        self.position.save(Position { epoch, transferred_kib }, Instant::now())
+    }
+
+    fn position(&mut self) -> Result<MirrorPosition, Error> {
+        let saved = self.position.read()?;
+        let path = self.storage.metadata();
+        let (generation, base_generation) = metadata::generations(path).map_err(at(path))?;
+        Ok(MirrorPosition {
+            generation,
+            base_generation,
+            epoch: saved.position.epoch,
+            transferred_kib: saved.position.transferred_kib,
+            saved_at_seconds: saved.saved_at_seconds,
+        })
+    }
+
+    fn verify(&mut self, run: u32) -> Result<MirrorVerificationReport, Error> {
+        let minor = self.resource.minor()?;
+        let (activity, size_bytes) = (status::activity(minor)?, status::size_bytes(minor)?);
+        self.scan.take_if(|scan| scan.report().run != run);
+        let scan = self.scan.get_or_insert_with(|| Scan::new(run));
+
+        let start = || self.resource.start_verification();
+        let marked_blocks = || metadata::marked_blocks(self.storage.metadata(), size_bytes).ok();
+        scan.advance(&activity, Instant::now(), start, marked_blocks)?;
+        Ok(scan.report().clone())
+    }
+
+    fn recheck(&mut self, run: u32, blocks: &[u64]) -> Result<MirrorVerificationReport, Error> {
+        let device = self.resource.status()?.ok_or(Error::NoDevice)?;
+        let (size_bytes, now) = (self.storage.size_bytes()?, Instant::now());
+        self.recheck.take_if(|recheck| recheck.report().run != run);
+        let recheck =
+            self.recheck.get_or_insert_with(|| Recheck::new(run, blocks, size_bytes, now));
+
+        let read = |block| direct_io::read_blocks(self.storage.data(), block, 1).ok();
+        recheck
+            .advance(now, stable_hash(&device.attachment_id), |block| read(block).map(stable_hash));
+        let percent = if device.primary { 100 } else { 0 };
+        Ok(MirrorVerificationReport { percent, ..recheck.report().clone() })
     }
 
     fn resume(&mut self) -> Result<(), Error> {
@@ -165,12 +304,16 @@ impl Driver for Drbd {
 
     fn mount(&mut self) -> Result<(), Error> {
         let filesystem = self.filesystem()?;
-        filesystem.mount()?;
-        // The previous primary may have grown only the device.
-        if let Err(error) = filesystem.grow() {
-            tracing::warn!(dir = %self.dir.display(), %error, "cannot grow a mirror's filesystem");
+        self.upkeep.mount(&filesystem, self.storage.data())
+    }
+
+    fn repair_filesystem(&mut self) -> Result<(), Error> {
+        let filesystem = self.filesystem()?;
+        if filesystem.is_in_use() {
+            (self.kill_users)().map_err(Error::Kill)?;
+            unmount(&filesystem, || filesystem.ensure_unused())?;
         }
-        Ok(())
+        self.upkeep.repair(&filesystem)
     }
 
     fn has_space(&mut self, extra_bytes: u64) -> bool {
@@ -181,13 +324,32 @@ impl Driver for Drbd {
         let is_primary = self.resource.status()?.is_some_and(|device| device.primary);
         self.storage.grow(size_bytes)?;
         self.resource.resize(is_primary)?;
-        if is_primary {
-            self.filesystem()?.grow()?;
+        // Otherwise the next mount grows the filesystem.
+        if is_primary && is_mounted(&self.dir) {
+            let filesystem = self.filesystem()?;
+            self.upkeep.grow(&filesystem);
         }
         self.size.write(&size_bytes)
     }
 
+    fn match_primary_size(&mut self, size_bytes: u64) -> Result<(), Error> {
+        // The storage is smaller only if the record was restored. The handshake then decides.
+        let is_smaller = status::size_bytes(self.resource.minor()?)? < size_bytes;
+        if !is_smaller || self.size.read()? < size_bytes {
+            return Ok(());
+        }
+
+        // DRBD refuses `resize --assume-clean` once it has tried to reconnect, as every excluded
+        // standby has. The disk loses no write in these steps, so it keeps its attachment ID.
+        let device = self.resource.status()?.filter(MirrorReport::is_attached);
+        let id = device.ok_or(Error::NoDevice)?.attachment_id;
+        self.tear_down()?;
+        self.storage.set_device_size(size_bytes)?;
+        self.attach_as(&id)
+    }
+
     fn demote(&mut self) -> Result<(), Error> {
+        self.upkeep.reset();
         (self.kill_users)().map_err(Error::Kill)?;
         self.release()
     }
@@ -196,7 +358,7 @@ impl Driver for Drbd {
         if let Some(device) = self.resource.status()?.filter(|device| device.primary) {
             match self.demote() {
                 Err(Error::Suspended) => {
-                    self.resource.abandon_writes()?;
+                    self.abandon_writes()?;
                     self.release()?;
                 }
                 Err(error) if !device.is_attached() => {

@@ -52,6 +52,14 @@ fn validate(dir: &Path) -> io::Result<()> {
         )))
     };
     let data = data_dir(dir);
+    let rescued = mount_point(dir).join("lost+found");
+    let is_missing = fs::symlink_metadata(&data).is_err();
+    if is_missing && fs::symlink_metadata(&rescued).is_ok_and(|found| found.is_dir()) {
+        return Err(io::Error::other(format!(
+            "the mirror has lost the directory {data:?}; create it, and move in the files that a \
+             repair has put into {rescued:?}"
+        )));
+    }
     if !fs::symlink_metadata(&data).is_ok_and(|found| found.is_dir()) {
         return invalid(&data, "a directory");
     }

@@ -1,11 +1,13 @@
 //! Brings one device to its goal, and publishes its state to the volume store and the managers.
 
+mod offline;
+
 use std::collections::BTreeSet;
 use std::fs::DirEntry;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use shoal_mirror::drbd::{Drbd, mount_point};
@@ -13,9 +15,10 @@ use shoal_mirror::{Assignment, Driver, reconcile};
 use shoal_proto::v1::{ClusterVolume, MirrorReport};
 use shoal_runtime::Runtime;
 use shoal_spawn::sync::Modify as _;
+use tokio_util::task::AbortOnDropHandle;
 
-use super::holders;
 use super::layout::LayoutCheck;
+use super::{holders, watchers};
 use crate::node::{Node, disk};
 use crate::volume::mirrored::{DeviceState, Goal};
 
@@ -23,6 +26,8 @@ use crate::volume::mirrored::{DeviceState, Goal};
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Delay after an error. It is short because a primary may be suspended meanwhile.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a standby that is being deleted waits for its primary to unmount and disconnect.
+const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct Supervisor {
     node: Node,
@@ -32,6 +37,14 @@ pub(super) struct Supervisor {
     is_nearly_full: bool,
     /// Name of the volume while the device has a role. Afterwards it may name other data.
     volume: Arc<Mutex<String>>,
+    disk_watcher: Option<AbortOnDropHandle<()>>,
+    teardown: Option<Teardown>,
+}
+
+/// The pursuit of a goal that stops the device.
+struct Teardown {
+    began: Instant,
+    _watcher: AbortOnDropHandle<()>,
 }
 
 impl Supervisor {
@@ -51,6 +64,8 @@ impl Supervisor {
             layout: LayoutCheck::Due,
             is_nearly_full: false,
             volume,
+            disk_watcher: None,
+            teardown: None,
         }
     }
 
@@ -64,6 +79,12 @@ impl Supervisor {
         {
             self.layout = LayoutCheck::Due;
         }
+
+        self.update_watchers(goal);
+        if *goal == Goal::Delete && self.awaits_primary() {
+            return Some(POLL_INTERVAL);
+        }
+
         let result = match goal {
             Goal::Run(record) => self.follow(record),
             Goal::Read => self.read(),
@@ -91,12 +112,40 @@ impl Supervisor {
         delay
     }
 
+    fn update_watchers(&mut self, goal: &Goal) {
+        if !matches!(goal, Goal::Run(_)) {
+            self.disk_watcher = None;
+        }
+
+        if matches!(goal, Goal::Stop | Goal::Delete) {
+            self.teardown.get_or_insert_with(|| Teardown {
+                began: Instant::now(),
+                _watcher: watchers::watch_teardown(self.id.clone()),
+            });
+        } else {
+            self.teardown = None;
+        }
+    }
+
+    /// Returns whether this is a standby whose primary may still be unmounting. Disconnecting would
+    /// suspend that primary, which would then have to abandon its writes.
+    fn awaits_primary(&mut self) -> bool {
+        let is_early = |teardown: &Teardown| teardown.began.elapsed() < DISCONNECT_TIMEOUT;
+        let is_standby = |device: MirrorReport| device.is_connected() && !device.primary;
+        self.teardown.as_ref().is_some_and(is_early)
+            && self.driver.observe().ok().flatten().is_some_and(is_standby)
+    }
+
     fn follow(&mut self, record: &ClusterVolume) -> io::Result<DeviceState> {
-        self.driver.unmount_offline().map_err(io::Error::other)?;
+        self.release_offline(record)?;
         let own = self.node.id.to_string();
         let mut assignment = Assignment::new(record, &own).ok_or(ErrorKind::InvalidInput)?;
         assignment.addresses = self.addresses(&assignment);
         let mut report = reconcile(&assignment, &mut self.driver);
+        if self.driver.describe_offline(&mut report) {
+            return self.follow_offline(record, &report);
+        }
+
         if !report.mounted {
             self.layout = LayoutCheck::Due;
         } else if !report.suspended
@@ -104,16 +153,25 @@ impl Supervisor {
         {
             (report.mounted, report.error) = (false, error.to_string());
         }
+
         // The managers do not know a staged device as a mirror yet.
         if !record.id.is_empty() {
-            self.report(&record.name, &report);
+            self.report(&record.name, report.clone());
         }
+        if report.is_attached() && self.disk_watcher.is_none() {
+            self.disk_watcher = Some(watchers::watch_disk(self.node.clone(), self.id.clone()));
+        }
+        if report.mounted && !report.suspended {
+            self.driver.retry_growth();
+        }
+
         Ok(DeviceState {
             is_mounted: matches!(self.layout, LayoutCheck::Passed)
                 && record.node_id == own
                 && !assignment.mirror.demoting,
             is_suspended: report.suspended,
             has_role: true,
+            is_offline: false,
             error: report.error,
         })
     }
@@ -140,7 +198,7 @@ impl Supervisor {
     fn delete(&mut self) -> io::Result<()> {
         stop(&mut self.driver)?;
         // The driver caches its files, and the device may be assigned again.
-        *self = Self::new(self.node.clone(), &self.id);
+        *self = Self { teardown: self.teardown.take(), ..Self::new(self.node.clone(), &self.id) };
         match shoal_files::remove_tree(&self.node.volumes.device_dir(&self.id)) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             removed => removed,
@@ -157,12 +215,16 @@ impl Supervisor {
         self.node.network.guards_mirror(port, peer).then_some((local.into(), peer.into()))
     }
 
-    fn report(&self, volume: &str, report: &MirrorReport) {
-        let reports = &self.node.volumes.devices.reports;
-        if reports.borrow().get(&self.id) == Some(report) {
+    fn report(&self, volume: &str, mut report: MirrorReport) {
+        let has_changed = self.node.volumes.devices.reports.modify_if(|reports| {
+            // That field belongs to the disk's watcher.
+            report.stalled = reports.get(&self.id).is_some_and(|published| published.stalled);
+            reports.insert(self.id.clone(), report.clone()).as_ref() != Some(&report)
+        });
+        if !has_changed {
             return;
         }
-        reports.modify(|all| drop(all.insert(self.id.clone(), report.clone())));
+
         tracing::info!(
             volume,
             epoch = report.epoch,

@@ -76,6 +76,11 @@ impl Volumes {
         if let Err(error) = self.rescan() {
             tracing::warn!(%error, "cannot list the volumes");
         }
+        self.last_inventory()
+    }
+
+    /// Subscribes to the copies on this node without accessing the disk.
+    pub fn last_inventory(&self) -> watch::Receiver<BTreeMap<String, VolumeCopy>> {
         self.inventory.subscribe()
     }
 
@@ -89,8 +94,8 @@ impl Volumes {
         Ok(())
     }
 
-    /// Updates the inventory entry for `name`. Reads the disk under the channel's lock, so that the
-    /// last of several concurrent updates is correct.
+    /// Updates the inventory entry for `name`. Reads the disk under a lock, so that the last of
+    /// several concurrent updates is correct. A stalled disk does not block the inventory's readers.
     pub(super) fn report(&self, name: &str) {
         // A service may mount an anonymous volume by name, which gives it an identity.
         if is_anonymous(name)
@@ -99,7 +104,10 @@ impl Volumes {
         {
             return;
         }
-        self.inventory.modify_if(|inventory| match self.read_copy(name) {
+
+        let _reporting = self.reporting.lock();
+        let copy = self.read_copy(name);
+        self.inventory.modify_if(|inventory| match copy {
             Some(copy) => inventory.insert(name.to_owned(), copy.clone()) != Some(copy),
             None => inventory.remove(name).is_some(),
         });

@@ -7,7 +7,7 @@ use std::ffi::OsStr;
 use std::fs::{File, TryLockError};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
+use std::process::{Child, Command, Output, Stdio};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
@@ -58,9 +58,8 @@ impl Runner {
         let deadline = Instant::now() + self.timeout;
         let lock = self.lock(program, deadline)?;
         self.check(program, deadline)?;
-        let mut command = Command::new(find_program(program).unwrap_or_else(|| program.into()));
-        command.args(before).args(path).args(after).env("LC_ALL", "C");
-        command.stdin(lock.map_or_else(Stdio::null, Stdio::from));
+        let mut command = command(program, lock);
+        command.args(before).args(path).args(after);
         let (sender, receiver) = mpsc::channel();
         // The thread reaps the process even if nothing waits for the result anymore.
         let wait = move || {
@@ -75,6 +74,24 @@ impl Runner {
                 Err(_) => self.check(program, deadline)?,
             }
         }
+    }
+
+    /// Starts `program` without waiting for it. Its output goes to the files that `open_log` returns.
+    /// Returns `None` if the previous command is still running.
+    pub(super) fn spawn(
+        &self,
+        program: &'static str,
+        args: &[&str],
+        open_log: impl Fn() -> Option<File>,
+    ) -> Result<Option<Child>, Error> {
+        let lock = match self.lock(program, Instant::now()) {
+            Err(Error::Timeout(_)) => return Ok(None),
+            lock => lock?,
+        };
+
+        let log = || open_log().map_or_else(Stdio::null, Stdio::from);
+        let child = command(program, lock).args(args).stdout(log()).stderr(log()).spawn();
+        child.map(Some).map_err(at(program))
     }
 
     /// Waits until the previous command has exited. Returns `None` if the lock file is unusable,
@@ -96,6 +113,12 @@ impl Runner {
         self.minor.map_or(Ok(()), status::ensure_running)?;
         if Instant::now() < deadline { Ok(()) } else { Err(Error::Timeout(program)) }
     }
+}
+
+fn command(program: &'static str, lock: Option<File>) -> Command {
+    let mut command = Command::new(find_program(program).unwrap_or_else(|| program.into()));
+    command.env("LC_ALL", "C").stdin(lock.map_or_else(Stdio::null, Stdio::from));
+    command
 }
 
 fn result(program: &'static str, output: &Output) -> Result<String, Error> {

@@ -32,6 +32,21 @@ pub enum Error {
     /// The filesystem cannot be used until the device resumes.
     #[error("the device is suspended because it has lost its peer")]
     Suspended,
+    /// The device cannot be removed safely before its disk has completed all requests.
+    #[error("the node's disk has not completed its requests; check the disk and the kernel log")]
+    DiskBusy,
+    /// e2fsck is still running.
+    #[error("the filesystem is being checked")]
+    Checking,
+    /// The filesystem has errors whose repair may lose data.
+    #[error("the filesystem needs a repair; run \"ctl volume verify --repair-filesystem\"")]
+    NeedsRepair,
+    /// e2fsck has failed. Holds the path of its log.
+    #[error("e2fsck cannot repair the filesystem; see {} on the node", .0.display())]
+    CheckFailed(PathBuf),
+    /// The copy has readers that do not go through DRBD.
+    #[error("the copy is being read without DRBD, and starts when that export or operation ends")]
+    MountedOffline,
     /// The kernel has no device for the copy.
     #[error("the DRBD device does not exist")]
     NoDevice,

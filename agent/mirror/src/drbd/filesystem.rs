@@ -1,16 +1,24 @@
 //! The ext4 filesystem on a primary's device.
 
-use std::fs::{self, Permissions};
+use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
+use std::process::Child;
 
 use super::command::Runner;
+use super::direct_io::{field, read_blocks};
 use super::error::{Error, at};
 
 /// The major number of DRBD's block devices.
 pub const DRBD_MAJOR: u32 = 147;
 /// The volume is a subdirectory, because `initdb` and others refuse a directory with `lost+found`.
 const DATA_DIR: &str = "_data";
+/// Where e2fsck puts the files whose directory was lost.
+const LOST_AND_FOUND: &str = "lost+found";
+/// Offsets of `s_state` and `s_error_count`, which are in ext4's little-endian superblock.
+const STATE_OFFSET: usize = 1024 + 0x3A;
+const ERROR_COUNT_OFFSET: usize = 1024 + 0x194;
+const ERROR_STATE: u16 = 2;
 const FORMAT_OPTIONS: [&str; 8] = [
     "-qF",
     // The defaults for a small filesystem would not suit it once it has grown.
@@ -44,6 +52,15 @@ pub fn is_mounted(dir: &Path) -> bool {
     fs::metadata(mount_point(dir)).is_ok_and(|root| rustix::fs::major(root.dev()) == DRBD_MAJOR)
 }
 
+/// Returns whether the superblock in the file `image` records errors. Unlike the device, the file
+/// can be read during a suspension.
+pub(super) fn records_errors(image: &Path) -> bool {
+    read_blocks(image, 0, 1).is_ok_and(|block| {
+        u16::from_le_bytes(field(&block, STATE_OFFSET)) & ERROR_STATE != 0
+            || u32::from_le_bytes(field(&block, ERROR_COUNT_OFFSET)) != 0
+    })
+}
+
 /// Each operation fails if the device becomes suspended, and may then still complete later.
 pub(super) struct Filesystem {
     runner: Runner,
@@ -58,6 +75,49 @@ impl Filesystem {
 
     pub(super) fn device(&self) -> String {
         format!("/dev/drbd{}", self.minor)
+    }
+
+    /// Returns whether the filesystem is mounted in any mount namespace.
+    pub(super) fn is_in_use(&self) -> bool {
+        self.sysfs_dir().exists()
+    }
+
+    pub(super) fn ensure_unused(&self) -> Result<(), Error> {
+        if self.is_in_use() {
+            let message = "the filesystem is still mounted elsewhere".to_owned();
+            return Err(Error::Command { program: "umount", message });
+        }
+        Ok(())
+    }
+
+    /// Returns whether the mounted filesystem has had errors since its last check.
+    pub(super) fn has_errors(&self) -> bool {
+        let count = fs::read_to_string(self.sysfs_dir().join("errors_count"));
+        count.is_ok_and(|count| count.trim() != "0")
+    }
+
+    /// Starts `program` on the device. See [`Runner::spawn`].
+    pub(super) fn spawn(
+        &self,
+        program: &'static str,
+        options: &str,
+        open_log: impl Fn() -> Option<File>,
+    ) -> Result<Option<Child>, Error> {
+        self.runner.spawn(program, &[options, &self.device()], open_log)
+    }
+
+    /// Creates the data directory if a repair has removed it. If the repair has rescued any files,
+    /// that is left to an operator, because an empty volume would hide them.
+    pub(super) fn restore_data_dir(&self) -> Result<(), Error> {
+        let root = mount_point(&self.dir);
+        let list = |dir: &Path| self.runner.run_with_path("ls", &["-A"], Some(dir), &[]);
+        let rescued = root.join(LOST_AND_FOUND);
+        if !list(&rescued)?.is_empty() {
+            tracing::warn!(dir = %rescued.display(), "a repair has rescued files of a mirror");
+        } else if !list(&root)?.lines().any(|name| name == DATA_DIR) {
+            self.runner.run_with_path("mkdir", &["-m755"], Some(&data_dir(&self.dir)), &[])?;
+        }
+        Ok(())
     }
 
     /// Creates a filesystem with an empty data directory.
@@ -101,6 +161,10 @@ impl Filesystem {
         self.create_mount_point()?;
         self.run_on_mount_point("rmdir", &[])?;
         self.create_mount_point()
+    }
+
+    fn sysfs_dir(&self) -> PathBuf {
+        format!("/sys/fs/ext4/drbd{}", self.minor).into()
     }
 
     fn create_mount_point(&self) -> Result<(), Error> {

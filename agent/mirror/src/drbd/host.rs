@@ -7,22 +7,24 @@ use shoal_proto::v1::Finding;
 use shoal_proto::v1::HostCheck::{Kernel, Programs};
 
 use super::command::{Runner, find_program};
+use super::distribution::Distribution;
 use super::error::{Error, at};
 use super::status;
 
 /// The required programs, with their Debian packages.
-const PROGRAMS: [(&str, &str); 7] = [
+const PROGRAMS: [(&str, &str); 8] = [
     ("drbdsetup", "drbd-utils"),
     ("drbdmeta", "drbd-utils"),
     ("mkfs.ext4", "e2fsprogs"),
     ("resize2fs", "e2fsprogs"),
+    ("e2fsck", "e2fsprogs"),
     ("modprobe", "kmod"),
     ("losetup", "mount"),
     ("mount", "mount"),
 ];
-/// Names metapackages, because the package for one release does not follow kernel upgrades.
-pub(super) const INSTALL_MODULE: &str = "install the kernel's extra modules (Ubuntu: \
-    linux-image-extra-virtual, or linux-modules-extra-aws, -azure or -gcp)";
+/// The fix for a module of another version, which takes precedence over the kernel's own module.
+pub(super) const REMOVE_OTHER_VERSION: &str = "remove the package drbd-dkms, kmod-drbd or \
+    kmod-drbd9x, or use a kernel that includes DRBD 8.4";
 /// The program that DRBD runs on events of any resource. The default, drbdadm, fails for resources
 /// that are not in its configuration, which aborts each resync.
 const HELPER_PARAMETER: &str = "/sys/module/drbd/parameters/usermode_helper";
@@ -32,9 +34,23 @@ const INITIAL_NAMESPACE_SYSCTL: &str = "/proc/sys/net/core/netdev_max_backlog";
 /// Returns why the host cannot hold a copy of a mirror, or `None` if it can. Loads no module.
 #[must_use]
 pub fn missing_capability() -> Option<Finding> {
-    missing_programs(|name| find_program(name).is_some())
-        .or_else(|| unsupported_version(module_version().as_deref()))
+    let distribution = Distribution::of_host();
+    missing_programs(distribution, |name| find_program(name).is_some())
+        .or_else(|| unsupported_version(distribution, module_version().as_deref()))
         .or_else(unsupported_environment)
+}
+
+/// Returns whether the kernel may have a device that an agent has created. That needs no program,
+/// so that a copy stays readable on a host that has lost its tools or has DRBD 9.
+pub(super) fn may_have_devices() -> bool {
+    let is_usable = loaded_version().is_some_and(|version| is_supported(&version))
+        && find_program("drbdsetup").is_some();
+    is_usable || !status::all().is_ok_and(|devices| devices.is_empty())
+}
+
+/// Returns whether the driver can use the module with this version.
+pub(super) fn is_supported(version: &str) -> bool {
+    version.starts_with("8.4.")
 }
 
 /// Loads the module, with a helper that leaves every decision to the agent.
@@ -56,39 +72,38 @@ pub(super) fn load_module() -> Result<(), Error> {
     Ok(())
 }
 
-fn missing_programs(is_installed: impl Fn(&str) -> bool) -> Option<Finding> {
+fn missing_programs(
+    distribution: Distribution,
+    is_installed: impl Fn(&str) -> bool,
+) -> Option<Finding> {
     let missing = PROGRAMS.into_iter().filter(|(name, _)| !is_installed(name));
     let (names, mut packages): (Vec<_>, Vec<_>) = missing.unzip();
     packages.dedup();
     Some(Programs.note(
         format!("{} is not installed, which mirrored volumes need", names.first()?),
-        format!(
-            "run \"apt install --no-install-recommends {}\", and then \"ctl node check\"",
-            packages.join(" ")
-        ),
+        format!("{}, and then \"ctl node check\"", distribution.install_packages(&packages)),
     ))
 }
 
 /// Returns the version of the loaded module, or else of the module that would be loaded.
 fn module_version() -> Option<String> {
-    match fs::read_to_string(status::FILE) {
-        Ok(text) => text.split_whitespace().nth(1).map(str::to_owned),
-        Err(_) => Runner::HOST.run("modinfo", &["-F", "version", "drbd"]).ok(),
-    }
+    loaded_version().or_else(|| Runner::HOST.run("modinfo", &["-F", "version", "drbd"]).ok())
 }
 
-fn unsupported_version(version: Option<&str>) -> Option<Finding> {
+fn loaded_version() -> Option<String> {
+    fs::read_to_string(status::FILE).ok()?.split_whitespace().nth(1).map(str::to_owned)
+}
+
+fn unsupported_version(distribution: Distribution, version: Option<&str>) -> Option<Finding> {
     match version {
-        Some(version) if version.starts_with("8.4.") => None,
+        Some(version) if is_supported(version) => None,
         Some(version) => Some(Kernel.note(
             format!("the drbd module has version {version:?}, but mirrored volumes need 8.4"),
-            "remove the package drbd-dkms or kmod-drbd, or use a kernel that includes DRBD 8.4",
+            REMOVE_OTHER_VERSION,
         )),
         None => Some(Kernel.note(
             "the kernel has no drbd module, which mirrored volumes need",
-            format!(
-                "{INSTALL_MODULE}, and boot that kernel; RHEL and its rebuilds do not include DRBD"
-            ),
+            distribution.install_module(),
         )),
     }
 }
@@ -122,16 +137,23 @@ mod tests {
 
     #[test]
     fn one_command_installs_all_missing_programs() {
-        assert_eq!(missing_programs(|_| true), None);
-        let finding = missing_programs(|name| !name.starts_with("drbd") && name != "modprobe");
-        assert!(finding.unwrap().fix.contains("recommends drbd-utils kmod\""));
+        assert_eq!(missing_programs(Distribution::Debian, |_| true), None);
+
+        let is_installed = |name: &str| !name.starts_with("drbd") && name != "modprobe";
+        for (distribution, command) in [
+            (Distribution::Debian, "recommends drbd-utils kmod\""),
+            (Distribution::EnterpriseLinux, "dnf install drbd84-utils kmod\""),
+        ] {
+            let fix = missing_programs(distribution, is_installed).unwrap().fix;
+            assert!(fix.contains(command), "{fix}");
+        }
     }
 
     #[test]
     fn untested_module_versions_are_refused() {
-        assert_eq!(unsupported_version(Some("8.4.11")), None);
+        assert_eq!(unsupported_version(Distribution::Other, Some("8.4.11")), None);
         for version in [None, Some(""), Some("8.3.16"), Some("9.2.8")] {
-            assert!(unsupported_version(version).is_some(), "{version:?}");
+            assert!(unsupported_version(Distribution::Other, version).is_some(), "{version:?}");
         }
     }
 }

@@ -22,18 +22,21 @@ const MINOR_COUNT: u32 = 50_000;
 const RANDOM_UUID: &str = "/proc/sys/kernel/random/uuid";
 /// Suspends a primary that loses its peer.
 const FENCING: &str = "--fencing=resource-and-stonith";
-const DISK_OPTIONS: [&str; 7] = [
-    FENCING,
-    "--on-io-error=detach",
-    // A resync adapts to the link, and slows to the minimum while the volume is in use. With
-    // DRBD's minimum of 250 KiB/s, a busy volume would stay unprotected for hours.
+const DISK_OPTIONS: [&str; 2] = [FENCING, "--on-io-error=detach"];
+const RESYNC_OPTIONS: [&str; 5] = [
+    // A resync adapts to the link, and yields to the volume's users only above the minimum rate.
+    // With a low minimum, comparing all blocks of a busy volume would take days.
     "--resync-rate=2M",
-    "--c-min-rate=1M",
+    "--c-min-rate=40M",
     "--c-max-rate=400M",
     // Writes queue behind the resync, so limit its data in flight to 0.2 s of the link's rate.
     "--c-fill-target=0",
     "--c-delay-target=2",
 ];
+/// A verification is not urgent. These limits last until the next `connect`.
+const VERIFICATION_OPTIONS: [&str; 2] = ["--c-min-rate=4M", "--c-max-rate=20M"];
+/// DRBD refuses a peer with other algorithms, so nodes of all releases must agree on them.
+const CHECKSUM_OPTIONS: [&str; 2] = ["--csums-alg=sha256", "--verify-alg=sha256"];
 const NET_OPTIONS: [&str; 7] = [
     "--protocol=C",
     "--cram-hmac-alg=sha256",
@@ -90,10 +93,9 @@ impl Resource {
         self.attachment()?.and_then(|attachment| attachment.minor).ok_or(Error::NoDevice)
     }
 
-    /// Creates the resource as a disconnected secondary on `disks`.
-    pub(super) fn create(&mut self, disks: &Disks) -> Result<(), Error> {
-        let id = std::fs::read_to_string(RANDOM_UUID).map_err(at(RANDOM_UUID))?;
-        let name = format!("{}{}", self.prefix, id.trim());
+    /// Creates the resource as a disconnected secondary on `disks`, with the attachment ID `id`.
+    pub(super) fn create(&mut self, id: &str, disks: &Disks) -> Result<(), Error> {
+        let name = format!("{}{id}", self.prefix);
         let (used, mut minor) = (status::all()?, self.preferred_minor);
         while used.contains_key(&minor) {
             minor += 1;
@@ -102,7 +104,7 @@ impl Resource {
         self.run(&["new-resource", &name])?;
         self.run(&["new-minor", &name, &minor.to_string(), "0"])?;
         let disks = [disks.data.as_str(), disks.metadata.as_str(), "flexible"];
-        self.run_on_minor("attach", &[&disks[..], &DISK_OPTIONS[..]].concat())
+        self.run_on_minor("attach", &[&disks[..], &DISK_OPTIONS, &RESYNC_OPTIONS].concat())
     }
 
     /// Removes the resource, if it exists. It must not be in use.
@@ -118,7 +120,8 @@ impl Resource {
     }
 
     pub(super) fn connect(&mut self, link: &Link<'_>) -> Result<(), Error> {
-        self.run_on_minor("disk-options", &[FENCING])?;
+        self.run_on_minor("disk-options", &[&[FENCING][..], &RESYNC_OPTIONS].concat())?;
+
         let own = [
             self.name()?,
             format_address(link.local),
@@ -132,6 +135,9 @@ impl Resource {
         let mut args = vec!["connect"];
         args.extend(own.iter().map(String::as_str));
         args.extend(NET_OPTIONS);
+        if link.has_checksums {
+            args.extend(CHECKSUM_OPTIONS);
+        }
         self.run(&args).map(drop)
     }
 
@@ -159,13 +165,22 @@ impl Resource {
         self.run_on_minor("resume-io", &[])
     }
 
-    /// Unblocks the users of a suspended device without letting further writes reach either disk.
-    pub(super) fn abandon_writes(&mut self) -> Result<(), Error> {
-        self.disconnect()?;
-        if self.status()?.is_some_and(|device| device.is_attached()) {
-            self.run_on_minor("detach", &["--force=yes"])?;
-        }
-        self.resume()
+    /// Marks every block of a standalone primary as out of sync, whatever it knows about its peer.
+    pub(super) fn mark_all_blocks(&mut self) -> Result<(), Error> {
+        self.run_on_minor("invalidate-remote", &[])
+    }
+
+    /// Starts a throttled verification of all blocks.
+    pub(super) fn start_verification(&mut self) -> Result<(), Error> {
+        self.run_on_minor("disk-options", &VERIFICATION_OPTIONS)?;
+        // By default, DRBD continues where an interrupted verification has stopped.
+        self.run_on_minor("verify", &["--start=0"])
+    }
+
+    /// Detaches the disk of a suspended device. The kernel panics if the disk completes a request
+    /// after this.
+    pub(super) fn force_detach(&mut self) -> Result<(), Error> {
+        self.run_on_minor("detach", &["--force=yes"])
     }
 
     pub(super) fn promote(&mut self, promotion: Promotion) -> Result<(), Error> {
@@ -188,8 +203,17 @@ impl Resource {
     /// Makes a disconnected device notice its larger disks. A secondary keeps its size until it
     /// connects, because DRBD would refuse a primary that has failed to grow.
     pub(super) fn resize(&mut self, is_primary: bool) -> Result<(), Error> {
-        let options: &[&str] = if is_primary { &["--assume-peer-has-space=yes"] } else { &[] };
-        self.run_on_minor("resize", options)
+        const FORCE: &str = "--assume-peer-has-space=yes";
+        if !is_primary {
+            return self.run_on_minor("resize", &[]);
+        }
+
+        // DRBD accepts the option only if its last attempt to connect has reached the peer. Without
+        // it, the next resync also compares the new blocks.
+        match self.run_on_minor("resize", &[FORCE, "--assume-clean=yes"]) {
+            Err(Error::Command { .. }) => self.run_on_minor("resize", &[FORCE]),
+            resized => resized,
+        }
     }
 
     fn is_standalone(&mut self) -> Result<bool, Error> {
@@ -204,8 +228,8 @@ impl Resource {
     fn attachment(&mut self) -> Result<Option<Attachment>, Error> {
         if !self.is_known {
             self.attachment = None;
-            // Otherwise drbdsetup would load the module.
-            if Path::new(status::FILE).exists() {
+            // Otherwise drbdsetup would load the module, or fail.
+            if super::host::may_have_devices() {
                 let events = self.run(&["events2", "--now", "all"])?;
                 self.attachment = parse_attachment(&events, &self.prefix);
             }
@@ -224,6 +248,10 @@ impl Resource {
         self.is_known &= result.is_ok();
         result
     }
+}
+
+pub(super) fn new_attachment_id() -> Result<String, Error> {
+    Ok(std::fs::read_to_string(RANDOM_UUID).map_err(at(RANDOM_UUID))?.trim().to_owned())
 }
 
 fn format_address(address: SocketAddr) -> String {

@@ -13,6 +13,42 @@ pub const FILE: &str = "/proc/drbd";
 /// The unit in which the kernel counts the size of any block device.
 pub(super) const SECTOR_BYTES: u64 = 512;
 
+/// The relation between a device's disk and its peer's.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Replication {
+    /// The peer is not connected, or one of the disks is not up to date.
+    #[default]
+    OutOfSync,
+    InSync,
+    /// In sync, with a running verification.
+    Verifying,
+}
+
+/// The details of a device's state that are not reported to the leader.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Activity {
+    pub(super) replication: Replication,
+    pub(super) is_suspended: bool,
+    pub(super) verified_percent: u32,
+    /// Size of the blocks that are marked in the bitmap.
+    pub(super) out_of_sync_kib: u64,
+    /// Requests for the local disk, including writes that wait for DRBD's activity log.
+    pub(super) local_requests: u64,
+    /// Requests that the peer has not answered.
+    pub(super) peer_requests: u64,
+}
+
+impl Activity {
+    /// Returns whether there are local requests, and the peer cannot be what holds them up.
+    pub(super) fn waits_only_for_disk(&self) -> bool {
+        self.local_requests > 0 && self.peer_requests == 0 && !self.is_suspended
+    }
+}
+
+pub(super) fn activity(minor: u32) -> Result<Activity, Error> {
+    parse_activity(&fs::read_to_string(FILE).map_err(at(FILE))?, minor).ok_or(Error::NoDevice)
+}
+
 /// Returns the state of every DRBD device on the host, by minor number.
 pub(super) fn all() -> Result<BTreeMap<u32, MirrorReport>, Error> {
     match fs::read_to_string(FILE) {
@@ -49,14 +85,49 @@ fn parse(text: &str) -> BTreeMap<u32, MirrorReport> {
         if let Some((minor, state)) = line.split_once(": cs:") {
             let device = parse_state(state).unwrap_or_else(unconfigured);
             devices.extend(minor.trim().parse().ok().map(|minor| (minor, device)));
-        } else if let Some((_, progress)) = line.split_once("sync'ed:")
-            && let Some((_, device)) = devices.last_mut()
-        {
-            let percent = progress.split('.').next().unwrap_or_default();
-            device.resync_percent = percent.trim().parse().ok();
+        } else if let Some((_, device)) = devices.last_mut() {
+            device.resync_percent = device.resync_percent.or(percent(line, "sync'ed:"));
+            // What one copy has sent, the other has received. `connect` resets both counters.
+            device.transferred_kib += counter(line, "ns:") + counter(line, "nr:");
         }
     }
     devices.into_iter().collect()
+}
+
+fn parse_activity(text: &str, minor: u32) -> Option<Activity> {
+    let mut lines = text.lines();
+    let state = lines.find_map(|line| {
+        let (number, state) = line.split_once(": cs:")?;
+        (number.trim().parse() == Ok(minor)).then_some(state)
+    })?;
+    let details = lines.take_while(|line| !line.contains(": cs:")).collect::<Vec<_>>().join(" ");
+
+    let device = parse_state(state).unwrap_or_else(unconfigured);
+    let replication = match state.split_whitespace().next()? {
+        _ if !device.is_up_to_date() || !device.has_current_peer() => Replication::OutOfSync,
+        "Connected" => Replication::InSync,
+        "VerifyS" | "VerifyT" => Replication::Verifying,
+        _ => Replication::OutOfSync,
+    };
+    Some(Activity {
+        replication,
+        is_suspended: device.suspended,
+        verified_percent: percent(&details, "verified:").unwrap_or_default(),
+        out_of_sync_kib: counter(&details, "oos:"),
+        local_requests: counter(&details, "lo:"),
+        peer_requests: counter(&details, "pe:"),
+    })
+}
+
+/// Returns the number after `label`, or zero.
+fn counter(text: &str, label: &str) -> u64 {
+    let number = text.split_whitespace().find_map(|word| word.strip_prefix(label));
+    number.and_then(|number| number.parse().ok()).unwrap_or_default()
+}
+
+/// Returns the whole part of the percentage after `label`.
+fn percent(text: &str, label: &str) -> Option<u32> {
+    text.split_once(label)?.1.split('.').next()?.trim().parse().ok()
 }
 
 fn parse_state(state: &str) -> Option<MirrorReport> {
@@ -126,5 +197,26 @@ srcversion: 38031647EEF756E2E7AF5CF
         assert_eq!(devices[&91], MirrorReport { primary: true, suspended: true, ..unconfigured() });
         assert_eq!(devices[&92].connection(), MirrorConnection::Connecting);
         assert_eq!(devices[&92].peer_disk(), MirrorDisk::Unspecified);
+        assert_eq!(target.transferred_kib, 108_624);
+    }
+
+    #[test]
+    fn parses_the_activity_of_one_device() {
+        let text = " 9: cs:Connected ro:Primary/Secondary ds:UpToDate/UpToDate C r-----
+    ns:8 nr:0 dw:8 dr:0 al:1 bm:0 lo:1 pe:0 ua:0 ap:1 ep:1 wo:f oos:0
+90: cs:VerifyS ro:Primary/Secondary ds:UpToDate/UpToDate C r-----
+    ns:8 nr:0 dw:8 dr:9000 al:1 bm:0 lo:2 pe:51 ua:0 ap:0 ep:1 wo:f oos:12
+\t[=======>............] verified: 41.2% (38912/65536)K
+91: cs:Connected ro:Primary/Secondary ds:UpToDate/Diskless C r-----
+";
+        let [flushing, verifying, aborted] =
+            [9, 90, 91].map(|minor| parse_activity(text, minor).unwrap());
+
+        assert_eq!((flushing.replication, flushing.verified_percent), (Replication::InSync, 0));
+        assert_eq!(verifying.replication, Replication::Verifying);
+        assert_eq!((verifying.verified_percent, verifying.out_of_sync_kib), (41, 12));
+        assert!(flushing.waits_only_for_disk() && !verifying.waits_only_for_disk());
+        assert_eq!(aborted.replication, Replication::OutOfSync);
+        assert_eq!(parse_activity(text, 1), None);
     }
 }

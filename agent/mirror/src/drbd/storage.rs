@@ -7,6 +7,8 @@ use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FallocateFlags, IFlags};
+use shoal_proto::v1::MirrorDisk;
+use shoal_proto::volume::mirror::BLOCK_BYTES;
 
 use super::command::Runner;
 use super::error::{Error, at};
@@ -15,8 +17,6 @@ use super::{filesystem, loop_device};
 use crate::Contents;
 
 const MIB: u64 = 1 << 20;
-/// DRBD's bitmap has one bit for each block of this size.
-const BLOCK_BYTES: u64 = 4096;
 /// The generation of a device that is all zeros, with the flags "consistent" and "was up to date".
 /// Nodes of all releases must agree on it.
 const ZEROS_GENERATION: &str = "53686F616C000010:0:0:0:1:1";
@@ -26,6 +26,7 @@ const SIZE_OFFSET: u64 = 0;
 const FLAGS_OFFSET: u64 = 56;
 const CONSISTENT_FLAG: u32 = 1;
 const FULL_SYNC_FLAG: u32 = 1 << 3;
+const WAS_UP_TO_DATE_FLAG: u32 = 1 << 4;
 const EXT4_MAGIC_OFFSET: u64 = 1080;
 const EXT4_MAGIC: [u8; 2] = [0x53, 0xEF];
 
@@ -50,6 +51,30 @@ impl Storage {
             data: dir.join("data.img"),
             metadata: dir.join("metadata.img"),
         }
+    }
+
+    pub(super) fn data(&self) -> &Path {
+        &self.data
+    }
+
+    pub(super) fn metadata(&self) -> &Path {
+        &self.metadata
+    }
+
+    /// Returns the size of the largest device that the files can hold.
+    pub(super) fn size_bytes(&self) -> Result<u64, Error> {
+        Ok(fs::metadata(&self.data).map_err(at(&self.data))?.len())
+    }
+
+    /// Makes the loop device's completed writes durable, and the extents that they have filled.
+    pub(super) fn flush(&self) -> Result<(), Error> {
+        sync(&self.data).map_err(at(&self.data))
+    }
+
+    /// Sets the size at which DRBD attaches the closed copy. It marks no blocks for a resync then.
+    pub(super) fn set_device_size(&self, size_bytes: u64) -> Result<(), Error> {
+        let sectors = size_bytes.next_multiple_of(BLOCK_BYTES) / SECTOR_BYTES;
+        self.write_superblock(SIZE_OFFSET, &sectors.to_be_bytes())
     }
 
     /// Durably creates the copy's directory. That includes the mount point, because the disk may be
@@ -90,8 +115,7 @@ impl Storage {
             self.drbdmeta(&["set-gi", ZEROS_GENERATION])?;
             // drbdmeta leaves the size at zero. DRBD would treat the first attachment as growth, and
             // mark every block for the resync.
-            let sectors = size_bytes.next_multiple_of(BLOCK_BYTES) / SECTOR_BYTES;
-            self.write_superblock(SIZE_OFFSET, &sectors.to_be_bytes())?;
+            self.set_device_size(size_bytes)?;
         }
         sync(&self.metadata).and_then(|()| sync(&self.dir)).map_err(at(&self.metadata))
     }
@@ -135,6 +159,16 @@ impl Storage {
         let flags = read_at(&self.metadata, FLAGS_OFFSET).map_or(0, u32::from_be_bytes);
         // To DRBD, a standby that has never connected is a consistent copy of an empty device.
         flags & CONSISTENT_FLAG != 0 && read_at(&self.data, EXT4_MAGIC_OFFSET) == Some(EXT4_MAGIC)
+    }
+
+    /// Returns the state that the metadata of a closed copy records.
+    pub(super) fn stored_disk(&self) -> MirrorDisk {
+        match read_at(&self.metadata, FLAGS_OFFSET).map(u32::from_be_bytes) {
+            None => MirrorDisk::Diskless,
+            Some(_) if !self.is_consistent() => MirrorDisk::Inconsistent,
+            Some(flags) if flags & WAS_UP_TO_DATE_FLAG == 0 => MirrorDisk::Outdated,
+            Some(_) => MirrorDisk::Consistent,
+        }
     }
 
     /// Returns whether `extra_bytes` can be allocated without using the disk's reserve.

@@ -29,7 +29,8 @@ pub(super) fn awaited(
 }
 
 /// Returns a restart that does not count, if `last` has failed during an outage in its stack. Files
-/// for Swarm declare no dependencies.
+/// for Swarm declare no dependencies. A task that was killed for the repair of its volume's
+/// filesystem restarts whatever its policy, as it would after a failover.
 pub(super) fn retry(
     store: &Store,
     service: &Service,
@@ -38,12 +39,18 @@ pub(super) fn retry(
 ) -> Option<Decision> {
     let stack = store.stack(service.stack?)?;
     let ended = system_time(last.status.since.as_ref()?);
-    let is_excused = last.state() == TaskState::Failed
-        && last.spec.restart.unwrap_or_default().condition() != RestartCondition::None
-        && abs_diff(now, ended) < MAX_OUTAGE
+    if last.state() != TaskState::Failed || abs_diff(now, ended) >= MAX_OUTAGE {
+        return None;
+    }
+
+    let is_repairing = store
+        .service_volumes(&service.spec.name)
+        .any(|volume| volume.mirror.as_ref().is_some_and(|mirror| mirror.filesystem_repair != 0));
+    let is_excused = last.spec.restart.unwrap_or_default().condition() != RestartCondition::None
         && stack.spec.volumes.iter().any(|volume| volume.mirror_bytes > 0)
         && store.stack_services(stack.id).any(|other| deadline(store, other, now).is_some());
-    is_excused.then(|| Decision::Restart { failures: 0, at: Some(now + RETRY_INTERVAL) })
+    (is_repairing || is_excused)
+        .then(|| Decision::Restart { failures: 0, at: Some(now + RETRY_INTERVAL) })
 }
 
 /// Returns when to stop waiting for `service`, if it uses a mirror and is replacing a task that

@@ -1,0 +1,107 @@
+//! The note of how far a copy has got, which outlasts a power cut.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use serde::{Deserialize, Serialize};
+
+use super::error::Error;
+use super::sector_file::SectorFile;
+
+/// Shortest time between two writes within one epoch.
+const SAVE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// See `MirrorPosition`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Position {
+    pub(super) epoch: u64,
+    pub(super) transferred_kib: u64,
+}
+
+/// The contents of the file.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub(super) struct SavedPosition {
+    #[serde(flatten)]
+    pub(super) position: Position,
+    /// Seconds since the Unix epoch.
+    #[serde(default)]
+    pub(super) saved_at_seconds: u64,
+}
+
+pub(super) struct PositionFile {
+    path: PathBuf,
+    file: SectorFile<SavedPosition>,
+    saved_at: Option<Instant>,
+}
+
+impl PositionFile {
+    pub(super) fn new(dir: &Path) -> Self {
+        let path = dir.join("position");
+        Self { file: SectorFile::new(path.clone()), path, saved_at: None }
+    }
+
+    pub(super) fn read(&mut self) -> Result<SavedPosition, Error> {
+        self.file.read()
+    }
+
+    pub(super) fn reset(&mut self) -> Result<(), Error> {
+        self.file.write(&SavedPosition::default())
+    }
+
+    /// Creates the file for a copy from release 0.2.0, so that later writes need no disk space.
+    pub(super) fn allocate(&mut self) {
+        if matches!(self.path.try_exists(), Ok(false)) {
+            // The copy is usable without the file, and `save` tries again.
+            let _ = self.reset();
+        }
+    }
+
+    /// Writes a changed position, unless the last write was in the same epoch and is very recent.
+    pub(super) fn save(&mut self, position: Position, now: Instant) -> Result<(), Error> {
+        let saved = self.file.read().ok().map(|saved| saved.position);
+        let is_same_epoch = saved.is_some_and(|saved| saved.epoch == position.epoch);
+        let is_recent = self.saved_at.is_some_and(|saved_at| now < saved_at + SAVE_INTERVAL);
+        if saved == Some(position) || (is_same_epoch && is_recent) {
+            return Ok(());
+        }
+
+        self.saved_at = Some(now);
+        let wall_clock = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        match self.file.write(&SavedPosition { position, saved_at_seconds: wall_clock.as_secs() }) {
+            // Without the file the copy counts as the older one, which is no reason to stop it.
+            Err(Error::Io { source, .. })
+                if source.kind() == ErrorKind::StorageFull && !self.path.exists() =>
+            {
+                Ok(())
+            }
+            written => written,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn saves_a_new_epoch_at_once_and_progress_once_per_second() {
+        let (dir, start) = (tempfile::tempdir().unwrap(), Instant::now());
+        let mut file = PositionFile::new(dir.path());
+
+        for (millis, epoch, transferred_kib, expected_kib) in [
+            (0, 1, 10, 10),
+            (500, 1, 20, 10),
+            (1000, 1, 20, 20),
+            (1100, 2, 30, 30),
+            // An unchanged position is not written, and so does not delay the next change.
+            (2500, 2, 30, 30),
+            (2600, 2, 40, 40),
+        ] {
+            let now = start + Duration::from_millis(millis);
+            file.save(Position { epoch, transferred_kib }, now).unwrap();
+            let saved = PositionFile::new(dir.path()).read().unwrap().position;
+            assert_eq!(saved, Position { epoch, transferred_kib: expected_kib }, "at {millis} ms");
+        }
+    }
+}
