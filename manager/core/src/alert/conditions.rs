@@ -20,8 +20,9 @@ use shoal_proto::api::time::{abs_diff, system_time, timestamp};
 use shoal_proto::v1::AlertCondition::{
     self, AddressDown, BackupDamaged, CertificateFailed, CrashLoop, DiskFull, DiskNearlyFull,
     EdgeDown, HostError, HostWarning, IngressFailed, LogShippingFailed, ManagerUnreachable,
-    MirrorDegraded, MirrorWaiting, NetworkPathBroken, NodeDown, QuorumLost, RouteFailing,
-    ServiceDown, ServiceUnhealthy, ServiceUnschedulable, VolumeOperationSlow,
+    MirrorDegraded, MirrorDifferent, MirrorFilesystem, MirrorWaiting, NetworkPathBroken, NodeDown,
+    QuorumLost, RouteFailing, ServiceDown, ServiceUnhealthy, ServiceUnschedulable,
+    VolumeOperationSlow,
 };
 use shoal_proto::v1::{AlertSeverity, AlertSubject, NodeAvailability, NodeCondition, NodeState};
 use shoal_proto::{AlertId, Feature, Timestamp};
@@ -48,8 +49,8 @@ fn severity(condition: AlertCondition) -> AlertSeverity {
     match condition {
         QuorumLost | NodeDown | CrashLoop | ServiceUnhealthy | ServiceUnschedulable
         | IngressFailed | NetworkPathBroken | RouteFailing | ServiceDown | DiskFull
-        | BackupDamaged | EdgeDown | AddressDown | HostError | MirrorWaiting
-        | VolumeOperationSlow => AlertSeverity::Critical,
+        | BackupDamaged | EdgeDown | AddressDown | HostError | MirrorWaiting | MirrorDifferent
+        | MirrorFilesystem | VolumeOperationSlow => AlertSeverity::Critical,
         _ => AlertSeverity::Warning,
     }
 }
@@ -201,7 +202,11 @@ impl Scan<'_> {
 
     /// Returns whether all managers can store an alert with this condition.
     fn supports(&self, condition: AlertCondition) -> bool {
-        condition < RouteFailing || Feature::OutcomeAlerts.is_in(cluster_protocol(self.store))
+        let protocol = cluster_protocol(self.store);
+        match condition {
+            MirrorDifferent | MirrorFilesystem => Feature::MirrorChecks.is_in(protocol),
+            _ => condition < RouteFailing || Feature::OutcomeAlerts.is_in(protocol),
+        }
     }
 
     /// Reports a failure whose cause may involve the output of a command in a container.

@@ -1,5 +1,7 @@
 //! Chooses an alert's next step from the state that caused the problem, never from an error's text.
 
+pub(super) mod mirror;
+
 use shoal_proto::v1::{
     Health, NodeAvailability, NodeState, TaskActivity, TaskState, VolumeOperation,
     VolumeOperationKind,
@@ -210,18 +212,6 @@ fn unavailable_data(store: &Store, error: &Unavailable) -> Option<String> {
 /// Lists the ways to replace a volume's data, starting with its backup.
 fn lost_data(store: &Store, volume: &Volume) -> String {
     format!("If the data is lost, {}.", advice::choices(store, volume, '`'))
-}
-
-/// Returns the next step for a mirrored volume that has no usable copy.
-pub(super) fn waiting_mirror(store: &Store, volume: &Volume) -> String {
-    match volume.standby() {
-        Some(_) => format!(
-            "Bring both of its nodes back. If one is permanently lost, choose the other with `ctl \
-             volume adopt {} --node NODE`, which loses the writes that it has missed.",
-            volume.name
-        ),
-        None => format!("Bring its node back, or repair its disk. {}", lost_data(store, volume)),
-    }
 }
 
 /// Names what a volume operation depends on.

@@ -1,16 +1,18 @@
 //! Summarizes a volume's protection for operators.
 
+mod integrity;
+
 use std::sync::Arc;
 
-use shoal_proto::ByteSize;
 use shoal_proto::v1::VolumeProtection as Protection;
 use shoal_proto::v1::{MirrorReport, MirrorState, MirrorStatus, NodeState, VolumeState};
+use shoal_proto::{ByteSize, Feature};
 
 use super::control::Group;
 use super::pair::Pair;
 use super::placement::{failover_refusal, obstacle, standby_refusal};
 use super::ports::free_ports;
-use crate::store::{Store, Volume};
+use crate::store::{Node, Store, Volume};
 use crate::volume::device::{incapability, wait_reason};
 use crate::volume::node_names;
 
@@ -28,20 +30,39 @@ pub fn status(store: &Store, volume: &Volume) -> Option<MirrorStatus> {
         let (protection, message) = (Protection::Unprotected.into(), without_device(store, volume));
         return Some(MirrorStatus { protection, message, ..MirrorStatus::default() });
     };
-    let (protection, message) = outage(store, &pair).unwrap_or_else(|| protection(store, &pair));
-    let is_growing = volume.mirror_bytes > pair.mirror.size_bytes && pair.primary.is_ready();
-    let growth = pair.growth_blocker().filter(|_| is_growing).map(|node| {
-        format!("growing to {} needs more free disk space on {node}", ByteSize(volume.mirror_bytes))
-    });
-    let parts: Vec<String> =
-        [message].into_iter().chain(growth).filter(|one| !one.is_empty()).collect();
-    let progress = pair.primary.last.and_then(|report| report.resync_percent);
+
+    let (protection, message) = outage(store, &pair).unwrap_or_else(|| in_service(store, &pair));
+    let resync_percent = pair.primary.last.and_then(|report| report.resync_percent);
     Some(MirrorStatus {
         protection: protection.into(),
-        message: parts.join("; "),
-        resync_percent: progress.filter(|_| protection == Protection::Syncing),
-        ..MirrorStatus::default()
+        message: join([Some(message), growth(&pair)]),
+        resync_percent: resync_percent.filter(|_| protection == Protection::Syncing),
+        verification_percent: integrity::verification_percent(&pair),
+        filesystem_problem: integrity::filesystem_problem(&pair).unwrap_or_default(),
     })
+}
+
+fn join(parts: impl IntoIterator<Item = Option<String>>) -> String {
+    let parts: Vec<String> = parts.into_iter().flatten().filter(|part| !part.is_empty()).collect();
+    parts.join("; ")
+}
+
+/// Describes what keeps the volume from growing to the size that it asks for.
+fn growth(pair: &Pair<'_>) -> Option<String> {
+    if pair.volume.mirror_bytes <= pair.mirror.size_bytes || !pair.primary.is_ready() {
+        return None;
+    }
+    let size = ByteSize(pair.volume.mirror_bytes);
+    if let Some(name) = pair.node_without_space() {
+        return Some(format!("growing to {size} needs more free disk space on {name}"));
+    }
+
+    // An older agent gives no response if the size does not fit.
+    let name = pair.growth_blocker()?;
+    let mut nodes = pair.primary.node.into_iter().chain(pair.standby.node);
+    let blocker = nodes.find(|node| node.spec.name == name)?;
+    let is_old = !Feature::MirrorChecks.is_in(blocker.description.protocol);
+    is_old.then(|| format!("growing to {size} waits for {name} to confirm that it has the space"))
 }
 
 fn without_device(store: &Store, volume: &Volume) -> String {
@@ -71,11 +92,13 @@ fn outage(store: &Store, pair: &Pair<'_>) -> Option<(Protection, String)> {
     let is_starting = pair.primary.is_ready()
         && pair.primary.last.is_none_or(|report| {
             report.error.is_empty()
+                && !report.reverted
                 && (state == MirrorState::Standalone || report.primary || report.is_connected())
         });
     let protection = match state {
         _ if pair.mirror.restored => Protection::Waiting,
         MirrorState::FailingOver => Protection::FailingOver,
+        _ if pair.is_stalled() => Protection::Waiting,
         MirrorState::Switching => Protection::Switching,
         _ if is_running || is_starting => return None,
         _ => Protection::Waiting,
@@ -83,74 +106,136 @@ fn outage(store: &Store, pair: &Pair<'_>) -> Option<(Protection, String)> {
     Some((protection, reason))
 }
 
+/// Describes a mirror whose primary serves its users, or is about to.
+fn in_service(store: &Store, pair: &Pair<'_>) -> (Protection, String) {
+    let (protection, message) = match integrity::disk_problem(pair) {
+        Some(problem) => (Protection::Degraded, problem),
+        None => protection(store, pair),
+    };
+    let is_repairing = pair.mirror.filesystem_repair != 0;
+    let repair = is_repairing.then(|| "the filesystem is being repaired".to_owned());
+    (protection, join([Some(message), integrity::difference(store, pair), repair]))
+}
+
 fn protection(store: &Store, pair: &Pair<'_>) -> (Protection, String) {
     let members = Group::members(store, &Arc::new(pair.volume.clone()));
-    let (mirror, name) = (pair.mirror, pair.standby_name());
-    let was_protected = mirror.degraded_at.is_some() || mirror.state() == MirrorState::Protected;
-    let lacking = if was_protected { Protection::Degraded } else { Protection::Unprotected };
     if let Some(reason) = super::image_volumes::refusal(store, &members) {
         return (Protection::Unprotected, reason);
     }
     let Some(standby) = pair.standby.node else {
-        return (
-            lacking,
-            obstacle(store).unwrap_or_else(|| without_standby(store, pair, &members)),
-        );
+        let reason = obstacle(store).unwrap_or_else(|| without_standby(store, pair, &members));
+        return (lacking_protection(pair), reason);
     };
-    if !pair.standby.is_ready() {
-        return (
-            lacking,
-            format!(
-                "the standby {name} is down; bring it back, or it is replaced after 30 minutes if \
-                 another node is suitable"
-            ),
-        );
-    }
-    for (side, name) in [(pair.standby, name), (pair.primary, pair.volume.node_name.as_str())] {
-        if let Some(error) = side.error().filter(|_| !pair.is_protected()) {
-            return (lacking, format!("the copy on {name} has failed: {error}"));
-        }
-    }
-    let is_connected = pair.standby.seems(MirrorReport::is_connected);
-    match mirror.state() {
-        _ if pair.is_protected() => {}
-        _ if pair.failures() > 0 && !is_connected => {
-            return (
-                lacking,
-                format!(
-                    "the resync to {name} failed and is retried; check its disk, and the network \
-                     between the nodes with \"ctl node check\""
-                ),
-            );
-        }
-        MirrorState::Standalone | MirrorState::Syncing if was_protected && !is_connected => {
-            return (lacking, mirror.reason.clone());
-        }
-        MirrorState::Standalone | MirrorState::Syncing => {
-            return (Protection::Syncing, format!("the standby {name} is catching up"));
-        }
-        _ => return (lacking, format!("the standby {name} lost its connection or its disk")),
+
+    if !pair.is_protected() {
+        return unusable_standby(store, pair, &members, standby);
     }
     if pair.primary.seems(|report| !report.is_attached()) {
-        return (lacking, format!("the disk of {} has failed", pair.volume.node_name));
+        return (Protection::Degraded, format!("the disk of {} has failed", pair.volume.node_name));
     }
     if let Some(reason) = obstacle(store) {
         return (Protection::Unprotected, reason);
     }
-    for member in &members {
-        let protection = match Pair::new(store, member) {
-            Some(other) if other.is_protected() && member.standby() == Some(standby.id) => continue,
-            Some(other) if other.mirror.state() == MirrorState::Syncing => Protection::Syncing,
-            Some(other) if other.mirror.degraded_at.is_some() => Protection::Degraded,
-            _ => Protection::Unprotected,
-        };
-        return (protection, format!("it is used together with {member}, which is not protected"));
+    if let Some(unprotected) = unprotected_member(store, &members, standby) {
+        return unprotected;
     }
+
     let refusal = failover_refusal(store, &members, standby).or_else(|| quorum_risk(store, pair));
     match refusal {
         Some(refusal) => (Protection::Degraded, refusal),
-        None => (Protection::Protected, String::new()),
+        None => {
+            let notes = [reported_error(pair, "reports"), integrity::never_compared(pair)];
+            (Protection::Protected, join(notes))
+        }
     }
+}
+
+/// Returns the state of a volume without a usable standby, which depends on whether it had one.
+fn lacking_protection(pair: &Pair<'_>) -> Protection {
+    let was_protected = pair.mirror.degraded_at.is_some()
+        || pair.mirror.state() == MirrorState::Protected
+        || pair.differs();
+    if was_protected { Protection::Degraded } else { Protection::Unprotected }
+}
+
+/// Quotes the error of the standby or the primary after `verb`.
+fn reported_error(pair: &Pair<'_>, verb: &str) -> Option<String> {
+    let sides = [(pair.standby, pair.standby_name()), (pair.primary, &*pair.volume.node_name)];
+    sides
+        .into_iter()
+        .find_map(|(side, name)| Some(format!("the copy on {name} {verb}: {}", side.error()?)))
+}
+
+/// Describes why the copy on `standby` could not take over.
+fn unusable_standby(
+    store: &Store,
+    pair: &Pair<'_>,
+    members: &[Arc<Volume>],
+    standby: &Node,
+) -> (Protection, String) {
+    let (mirror, name, lacking) = (pair.mirror, pair.standby_name(), lacking_protection(pair));
+    if !pair.standby.is_ready() {
+        let reason = format!(
+            "the standby {name} is down; bring it back, or it is replaced after 30 minutes if \
+             another node is suitable"
+        );
+        return (lacking, reason);
+    }
+    if let Some(error) = reported_error(pair, "has failed") {
+        return (lacking, error);
+    }
+
+    let is_connected = pair.standby.seems(MirrorReport::is_connected);
+    let is_resync_due = matches!(mirror.state(), MirrorState::Standalone | MirrorState::Syncing);
+    let is_comparing = mirror.standby.as_ref().is_some_and(|standby| standby.comparing);
+    if is_connected && !is_resync_due && pair.differs() {
+        // The difference is described separately. A chosen standby must be able to take over.
+        let is_chosen = pair.trusts(pair.standby);
+        let refusal = failover_refusal(store, members, standby).filter(|_| is_chosen);
+        (lacking, refusal.unwrap_or_default())
+    } else if is_connected && !is_resync_due && pair.is_standby_unproven() {
+        (Protection::Syncing, format!("the standby {name} is being verified after the upgrade"))
+    } else if !is_connected && pair.failures() > 0 {
+        let reason = format!(
+            "the resync to {name} failed and is retried; check its disk, and the network between \
+             the nodes with \"ctl node check\""
+        );
+        (lacking, reason)
+    } else if !is_resync_due {
+        (lacking, format!("the standby {name} lost its connection or its disk"))
+    } else if !is_connected && lacking == Protection::Degraded {
+        (lacking, mirror.reason.clone())
+    } else if is_comparing {
+        let reason = format!(
+            "the standby {name} is catching up: every block is being compared, and there is no \
+             usable second copy until that ends"
+        );
+        (Protection::Syncing, reason)
+    } else {
+        (Protection::Syncing, format!("the standby {name} is catching up"))
+    }
+}
+
+/// Describes a volume of the group that `standby` could not take over.
+fn unprotected_member(
+    store: &Store,
+    members: &[Arc<Volume>],
+    standby: &Node,
+) -> Option<(Protection, String)> {
+    members.iter().find_map(|member| {
+        let protection = match Pair::new(store, member) {
+            Some(other) if other.is_stalled() => Protection::Degraded,
+            Some(other) if other.is_protected() && member.standby() == Some(standby.id) => {
+                return None;
+            }
+            Some(other) if other.mirror.state() == MirrorState::Syncing => Protection::Syncing,
+            Some(other) if other.mirror.degraded_at.is_some() || other.differs() => {
+                Protection::Degraded
+            }
+            _ => Protection::Unprotected,
+        };
+        Some((protection, format!("it is used together with {member}, which is not protected")))
+    })
 }
 
 /// Describes the failed managers, if the quorum would be lost with the primary or the standby.
@@ -189,3 +274,6 @@ fn without_standby(store: &Store, pair: &Pair<'_>, members: &[Arc<Volume>]) -> S
     }
     format!("no node can be the standby: {}", refusals.join("; "))
 }
+
+#[cfg(test)]
+mod tests;

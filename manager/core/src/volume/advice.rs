@@ -43,7 +43,7 @@ pub(crate) fn choices(store: &Store, volume: &Volume, quote: char) -> String {
     let members = [volume.node, volume.standby()].into_iter().filter_map(|id| {
         let node = store.node(id?).filter(|node| node.status.state() == NodeState::Ready)?;
         let mirror = volume.mirror.as_ref()?;
-        let report = node.status.mirrors.get(&mirror.id)?;
+        let report = node.status.mirrors.get(&mirror.id).filter(|report| !report.stalled)?;
         let is_usable =
             (report.is_attached() || mirror.restored) && report.disk() != MirrorDisk::Inconsistent;
         let adopt = command("adopt", &format!(" --node {}", node.shell_safe_name()));

@@ -1,15 +1,17 @@
 //! Decides whether a new copy starts on a replicated block device, and whether tasks can use it.
 
-use shoal_proto::v1::{MirrorState, NodeState, VolumeMirror, VolumeState};
-use shoal_proto::{Feature, VolumeId};
+use shoal_proto::v1::{MirrorReport, MirrorState, NodeState, VolumeMirror, VolumeState};
+use shoal_proto::{Feature, NodeId, VolumeId};
 
-use super::advice;
+use super::{advice, offline};
 use crate::clock_random::Context;
 use crate::store::{Node, Store, Volume};
 use crate::upgrade::cluster_protocol;
 
 /// Highest epoch that a node may claim to have seen. It leaves room for all later transitions.
 pub(crate) const MAX_EPOCH: u64 = u64::MAX / 2;
+/// The remedy for a copy on a node that was removed.
+const REJOIN: &str = "rejoin that host and run \"ctl node reclaim NODE\"";
 
 /// Returns why `node` cannot hold a copy of a mirror.
 #[must_use]
@@ -40,47 +42,177 @@ pub fn new_device(
     })
 }
 
+impl Volume {
+    /// Returns the last report of `node` about the volume's mirror, even if that node is down.
+    pub(crate) fn mirror_report<'a>(
+        &self,
+        store: &'a Store,
+        node: Option<NodeId>,
+    ) -> Option<&'a MirrorReport> {
+        store.node(node?)?.status.mirrors.get(&self.mirror.as_ref()?.id)
+    }
+}
+
+/// What keeps a mirror from serving, and how an operator can end that without choosing a copy.
+struct Outage {
+    cause: String,
+    remedy: Option<String>,
+}
+
+impl Outage {
+    fn new(cause: String, remedy: impl Into<String>) -> Self {
+        Self { cause, remedy: Some(remedy.into()) }
+    }
+
+    fn without_remedy(cause: String) -> Self {
+        Self { cause, remedy: None }
+    }
+}
+
 /// Returns why no task can start on the volume's mirror, and what an operator can do.
 pub(crate) fn wait_reason(store: &Store, volume: &Volume) -> Option<String> {
     let mirror = volume.mirror.as_ref().filter(|_| volume.state == VolumeState::Ready)?;
     let node = volume.node.and_then(|id| store.node(id));
-    let ready = node.filter(|node| node.status.state() == NodeState::Ready);
-    let report = ready.and_then(|node| node.status.mirrors.get(&mirror.id));
-    let primary = &volume.node_name;
-    let standby = mirror.standby.as_ref().map_or("", |standby| &standby.node_name);
-    let problem = match (mirror.state(), report) {
-        _ if mirror.restored => "the cluster was restored, and the current copy is unknown until \
-            the nodes of all copies have connected; start their agents"
-            .to_owned(),
+    let is_ready = node.is_some_and(|node| node.status.state() == NodeState::Ready);
+    let last_report = volume.mirror_report(store, volume.node);
+    // A stalled disk can also stop the agent, so this counts even if the node is down.
+    let is_stalled = last_report.is_some_and(|report| report.stalled);
+
+    let (primary, standby) = (&volume.node_name, standby_name(mirror));
+    let stall = || format!("the disk of {primary} has stalled");
+    let outage = match (mirror.state(), last_report.filter(|_| is_ready)) {
+        _ if mirror.restored => after_restore(store, volume, mirror),
+        (MirrorState::FailingOver, _) if is_stalled => {
+            return Some(format!("failing over from {primary} to {standby}, because {}", stall()));
+        }
         (MirrorState::FailingOver, _) => {
             return Some(format!("failing over from {primary} to {standby}"));
         }
-        (MirrorState::Switching, _) if ready.is_some() => {
+        _ if is_stalled => Outage::new(stall(), "repair it or restart the node"),
+        (MirrorState::Switching, _) if is_ready => {
             return Some(format!("switching from {primary} to {standby}"));
         }
-        _ if node.is_some_and(|node| node.is_shutting_down()) && report.is_none() => {
+        (_, None) if node.is_some_and(|node| node.is_shutting_down()) => {
             return Some(format!("{primary} was shut down, and the volume returns with it"));
         }
-        _ if node.is_none() => format!(
-            "the primary {primary} has left the cluster; rejoin that host and run \"ctl node \
-             reclaim NODE\""
-        ),
-        _ if ready.is_none() => format!("the primary {primary} is down; bring it back"),
-        (_, Some(report)) if report.mounted && !report.suspended => return None,
-        (_, Some(report)) if !report.error.is_empty() => {
-            format!("{primary} cannot use its copy: {}; repair the node", report.error)
+        _ if node.is_none() => {
+            Outage::new(format!("the primary {primary} has left the cluster"), REJOIN)
         }
+        _ if !is_ready => Outage::new(format!("the primary {primary} is down"), "bring it back"),
+        (_, Some(report)) if report.reverted => reverted(store, volume, mirror),
+        (_, Some(report)) if is_repairing(mirror, report) => {
+            let separator = if report.error.is_empty() { "" } else { ": " };
+            let progress = &report.error;
+            return Some(format!("waiting for the repair on {primary}{separator}{progress}"));
+        }
+        (_, Some(report)) if report.mounted && !report.suspended => return None,
+        (_, Some(report)) if needs_repair(mirror, report) => Outage::new(
+            format!("{primary} cannot use its copy: {}", report.filesystem_problem),
+            format!("run \"ctl volume verify {} --repair-filesystem\"", volume.name),
+        ),
+        (_, Some(report)) if !report.error.is_empty() => failed_copy(primary, report),
         (state, Some(report))
             if state != MirrorState::Standalone && !report.primary && !report.is_connected() =>
         {
-            format!(
-                "the copy on {primary} was interrupted and may lack writes that {standby} has; \
-                 reconnect {standby}"
-            )
+            interrupted(store, volume, mirror, report)
         }
         _ => return Some(format!("waiting for {primary} to mount its copy")),
     };
-    Some(format!("{problem}, or {}", advice::choices(store, volume, '"')))
+
+    let remedies = outage.remedy.into_iter().chain(offline::choices(store, volume));
+    let remedy: String = remedies.map(|remedy| remedy + ", or ").collect();
+    Some(format!("{}; {remedy}{}", outage.cause, advice::choices(store, volume, '"')))
+}
+
+fn standby_name(mirror: &VolumeMirror) -> &str {
+    mirror.standby.as_ref().map_or("", |standby| &standby.node_name)
+}
+
+/// Returns whether a requested repair is due or running. A running check is reported as an error
+/// without a filesystem problem.
+fn is_repairing(mirror: &VolumeMirror, report: &MirrorReport) -> bool {
+    let has_failed = !report.error.is_empty() && !report.filesystem_problem.is_empty();
+    mirror.filesystem_repair != 0 && report.primary && !has_failed
+}
+
+/// Returns whether the filesystem cannot be mounted before an operator requests its repair.
+fn needs_repair(mirror: &VolumeMirror, report: &MirrorReport) -> bool {
+    mirror.filesystem_repair == 0 && !report.mounted && !report.filesystem_problem.is_empty()
+}
+
+fn failed_copy(node_name: &str, report: &MirrorReport) -> Outage {
+    Outage::new(format!("{node_name} cannot use its copy: {}", report.error), "repair the node")
+}
+
+/// Describes a record from a cluster backup or a forced quorum, which its nodes must confirm.
+fn after_restore(store: &Store, volume: &Volume, mirror: &VolumeMirror) -> Outage {
+    let members = [(volume.standby(), standby_name(mirror)), (volume.node, &*volume.node_name)];
+    let removed = members.iter().find(|(id, _)| id.is_some_and(|id| store.node(id).is_none()));
+
+    let unknown = "the cluster was restored, and the current copy is unknown";
+    match removed {
+        Some((_, name)) => {
+            Outage::new(format!("{unknown}, because {name} has left the cluster"), REJOIN)
+        }
+        None => Outage::new(
+            format!("{unknown} until the nodes of all copies have connected"),
+            "start their agents",
+        ),
+    }
+}
+
+/// Describes a primary whose disk lacks an epoch that it had saved.
+fn reverted(store: &Store, volume: &Volume, mirror: &VolumeMirror) -> Outage {
+    let cause = format!(
+        "the disk of {} has gone back to an earlier state, as after restoring a snapshot, so its \
+         copy is old",
+        volume.node_name
+    );
+
+    // An excluded standby has missed writes too, and does not take over by itself.
+    let standby = volume.standby().and_then(|id| store.node(id));
+    let is_absent = standby.is_some_and(|node| node.status.state() != NodeState::Ready);
+    match is_absent && mirror.state() != MirrorState::Standalone {
+        true => Outage::new(cause, format!("bring back {}", standby_name(mirror))),
+        false => Outage::without_remedy(cause),
+    }
+}
+
+/// Describes a primary whose disk was attached again, and which cannot start without the standby.
+fn interrupted(
+    store: &Store,
+    volume: &Volume,
+    mirror: &VolumeMirror,
+    report: &MirrorReport,
+) -> Outage {
+    let (primary, standby) = (&volume.node_name, standby_name(mirror));
+    let cause =
+        format!("the copy on {primary} was interrupted and may lack writes that {standby} has");
+    let Some(node) = volume.standby().and_then(|id| store.node(id)) else {
+        return Outage::new(format!("{cause}, but {standby} has left the cluster"), REJOIN);
+    };
+
+    let has_position =
+        |report: &MirrorReport| report.epoch == mirror.epoch && report.position.is_some();
+    match node.status.mirrors.get(&mirror.id) {
+        _ if node.status.state() != NodeState::Ready => {
+            Outage::new(cause, format!("bring back {standby}"))
+        }
+        Some(other) if has_position(report) && has_position(other) => {
+            Outage::without_remedy(format!(
+                "the copies on {primary} and {standby} were interrupted, and neither is known to \
+                 be complete"
+            ))
+        }
+        Some(other) if !other.error.is_empty() => {
+            let failure = failed_copy(standby, other);
+            Outage { cause: format!("{cause}, but {}", failure.cause), ..failure }
+        }
+        _ if mirror.checks_copies => {
+            Outage::new(cause, format!("wait for {standby} to report its copy"))
+        }
+        _ => Outage::new(cause, format!("reconnect {standby}")),
+    }
 }
 
 /// Replaces the device of an unwritten volume whose requested size has changed.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use shoal_proto::VolumeId;
+use shoal_proto::v1::MirrorVerificationResult::Different;
 use shoal_proto::v1::{
     MirrorDisk, MirrorReport, MirrorState, NodeState, VolumeMirror, VolumeState,
 };
@@ -12,8 +13,8 @@ use super::device::MAX_EPOCH;
 use super::diverged_copy::MIN_ADOPTED_EPOCH;
 use super::{VolumeError, copy_id, group};
 use crate::clock_random::Context;
-use crate::lookup;
 use crate::store::{Changes, Node, Store, Volume};
+use crate::{lookup, mirror};
 
 /// Returns whether `node` is the volume's primary or standby.
 pub(super) fn is_member(volume: &Volume, node: &Node) -> bool {
@@ -36,9 +37,32 @@ fn report<'a>(volume: &Volume, node: &'a Node) -> Option<&'a MirrorReport> {
 fn is_serving(store: &Store, volume: &Volume) -> bool {
     let report = volume.node.and_then(|id| report(volume, store.node(id)?));
     volume.mirror.as_ref().is_some_and(|mirror| !mirror.restored)
-        && report.is_some_and(|one| {
-            one.mounted && !one.suspended && (one.is_up_to_date() || one.has_current_peer())
+        && report.is_some_and(|report| {
+            let has_data = report.is_up_to_date() || report.has_current_peer();
+            report.mounted && !report.suspended && !report.stalled && has_data
         })
+}
+
+/// Returns whether adopting the copy on `node` only decides which of two differing copies is right.
+/// Both must have all later writes, so the standby qualifies only while it is in sync.
+pub(crate) fn is_choice(store: &Store, volume: &Volume, node: &Node) -> bool {
+    let Some(device) = volume.mirror.as_ref().filter(|_| is_member(volume, node)) else {
+        return false;
+    };
+    let is_paired = device.state() == MirrorState::Protected && !device.excluding;
+
+    // The choice of the standby can be revised until the switch begins.
+    let awaits_switch = is_paired
+        && device.verification.as_ref().is_some_and(|last| last.result() == Different)
+        && volume.standby().is_some_and(|id| id.to_string() == device.trusted_node_id);
+    let is_open = mirror::awaits_choice(volume) || awaits_switch;
+
+    let is_in_sync = is_paired
+        && report(volume, node).is_some_and(|report| {
+            report.is_up_to_date() && report.is_connected() && !report.stalled
+        });
+    let has_later_writes = volume.node == Some(node.id) || is_in_sync;
+    is_open && has_later_writes && is_serving(store, volume)
 }
 
 /// Returns the device of the copy on `node`. A node cannot claim the device of another volume.
@@ -75,6 +99,9 @@ pub(super) fn adopted(
     };
     if node.status.state() != NodeState::Ready {
         return unusable("the node is down");
+    }
+    if report.is_some_and(|report| report.stalled) {
+        return unusable("its disk has stalled");
     }
     if report.is_some_and(|report| report.disk() == MirrorDisk::Inconsistent)
         || node.copy(&volume.name).is_some_and(|copy| copy.inconsistent)
@@ -113,7 +140,8 @@ fn affected(store: &Store, volume: &Volume, node: &Node) -> Vec<Arc<Volume>> {
 }
 
 /// Makes `node`, which [is a member](is_member), the only primary of `volume` and of the volumes
-/// that are used with it. Returns the record of `volume`.
+/// that are used with it, or records the [choice](is_choice) of its copy. Returns the record of
+/// `volume`.
 pub(super) fn adopt(
     store: &Store,
     mut volume: Volume,
@@ -121,9 +149,20 @@ pub(super) fn adopt(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<Volume, VolumeError> {
-    if volume.node != Some(node.id) && is_serving(store, &volume) {
-        return Err(VolumeError::PrimaryRuns { name: volume.name, node: node.shell_safe_name() });
+    if is_choice(store, &volume, node) {
+        mirror::trust(&mut volume, node);
+        changes.update(context, volume.clone());
+        return Ok(volume);
     }
+    if volume.node != Some(node.id) && is_serving(store, &volume) {
+        let (name, node) = (volume.name.clone(), node.shell_safe_name());
+        let reason = "it is not in sync with the primary, and may lack its later writes";
+        return Err(match mirror::awaits_choice(&volume) {
+            true => VolumeError::Unusable { name, node, reason },
+            false => VolumeError::PrimaryRuns { name, node },
+        });
+    }
+
     for old in affected(store, &volume, node) {
         let mut new = old.idle(store)?;
         let mirror = adopted(store, &old, node, context)?;
@@ -138,7 +177,8 @@ pub(super) fn adopt(
     Ok(volume)
 }
 
-/// Checks that adopting the copy on `node` gives up no mirror, which needs the operator's consent.
+/// Checks that adopting the copy on `node` gives up no data of a mirror, which needs the operator's
+/// consent.
 ///
 /// # Errors
 ///
@@ -149,18 +189,28 @@ pub fn check_adoption(store: &Store, text: &str, node: &Node) -> Result<(), Volu
     let Some(mirror) = volume.mirror.as_ref().filter(|_| has_data) else {
         return Ok(());
     };
+    let is_primary = volume.node == Some(node.id);
+    let other = match is_primary {
+        true => mirror.standby.as_ref().map(|standby| standby.node_name.as_str()),
+        false => Some(volume.node_name.as_str()),
+    };
+    if is_choice(store, volume, node) {
+        return Err(VolumeError::Loss(describe_choice(volume, node, other)));
+    }
+
     let names: Vec<String> = match is_member(volume, node) {
-        true => affected(store, volume, node).iter().map(|one| one.name.clone()).collect(),
+        true => affected(store, volume, node).iter().map(|member| member.name.clone()).collect(),
         false => vec![volume.name.clone()],
     };
-    let is_primary = volume.node == Some(node.id);
-    let other = match &mirror.standby {
-        _ if names.is_empty() => return Ok(()),
-        _ if !is_primary => &volume.node_name,
-        Some(standby) => &standby.node_name,
-        None => return Ok(()),
-    };
+    let is_reverted = report(volume, node).is_some_and(|report| report.reverted);
+    if names.is_empty() || (other.is_none() && !is_reverted) {
+        return Ok(());
+    }
+
     let lack = match mirror.degraded_at.filter(|_| !is_primary && !mirror.restored) {
+        _ if is_reverted => "is known to be old: its disk has gone back to an earlier state, as \
+            after restoring a snapshot, and may lack writes"
+            .to_owned(),
         _ if !is_member(volume, node) => "is stale, and lacks the later writes".to_owned(),
         Some(mut at) => {
             at.nanos = 0;
@@ -168,12 +218,27 @@ pub fn check_adoption(store: &Store, text: &str, node: &Node) -> Result<(), Volu
         }
         None => "may lack acknowledged writes".to_owned(),
     };
-    Err(VolumeError::Loss(format!(
-        "the copy of {} on {} {lack} that {other} has; the copy on {other} is kept as a stale \
-         copy, and must not be serving clients now",
-        names.join(", "),
-        node.spec.name
-    )))
+    let loss = format!("the copy of {} on {} {lack}", names.join(", "), node.spec.name);
+    Err(VolumeError::Loss(match other {
+        Some(other) => format!(
+            "{loss} that {other} has; the copy on {other} is kept as a stale copy, and must not be \
+             serving clients now"
+        ),
+        None => loss,
+    }))
+}
+
+/// Describes what choosing the copy on `node` does to the differing copy on `other`.
+fn describe_choice(volume: &Volume, node: &Node, other: Option<&str>) -> String {
+    let (name, chosen, other) = (&volume.name, &node.spec.name, other.unwrap_or("the standby"));
+    let restart = match volume.node == Some(node.id) {
+        true => String::new(),
+        false => format!(", and the services restart on {chosen}"),
+    };
+    format!(
+        "the copies of {name} differ; the differing blocks on {other} are overwritten with those \
+         on {chosen}{restart}"
+    )
 }
 
 /// Drops the mirror of a deleted volume once the standby has deleted its copy too. Adds the mirror
@@ -198,3 +263,6 @@ pub(super) fn observe(store: &Store, volume: &mut Volume) {
         });
     }
 }
+
+#[cfg(test)]
+mod tests;

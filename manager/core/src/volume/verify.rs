@@ -33,6 +33,12 @@ pub enum VerifyRefusal {
     /// The named node would stop the services whenever it returns.
     #[error("its primary {0} is down or was removed; see \"ctl status\"")]
     PrimaryDown(String),
+    /// The repair's writes would reach the standby, which may have the only intact copy.
+    #[error(
+        "the standby may have an intact copy, which the repair would change too; first compare the \
+         copies with \"ctl volume verify\", and choose a copy if they differ"
+    )]
+    StandbyMayBeIntact,
 }
 
 /// Requests a verification of the volume that `text` names, and returns its record.
@@ -94,6 +100,9 @@ fn check_verification(store: &Store, volume: &Volume) -> Result<(), VerifyRefusa
 
 fn check_repair(store: &Store, volume: &Volume) -> Result<(), VerifyRefusal> {
     check_mirror(store, volume)?;
+    if mirror::may_have_better_standby(store, volume) {
+        return Err(VerifyRefusal::StandbyMayBeIntact);
+    }
 
     match volume.node.and_then(|id| store.node(id)) {
         Some(primary) if primary.status.state() == NodeState::Ready => Ok(()),
@@ -103,6 +112,10 @@ fn check_repair(store: &Store, volume: &Volume) -> Result<(), VerifyRefusal> {
 
 /// Checks that the volume has a mirror, and that the managers and its primary know the requests.
 fn check_mirror(store: &Store, volume: &Volume) -> Result<(), VerifyRefusal> {
+    if !Feature::MirrorChecks.is_in(cluster_protocol(store)) {
+        return Err(VerifyRefusal::OldCluster);
+    }
+
     let mirror = volume.mirror.as_ref().ok_or(VerifyRefusal::NoMirror)?;
     if volume.state != VolumeState::Ready {
         return Err(VerifyRefusal::NotInUse);
@@ -111,9 +124,6 @@ fn check_mirror(store: &Store, volume: &Volume) -> Result<(), VerifyRefusal> {
         return Err(VerifyRefusal::Restored);
     }
 
-    if !Feature::MirrorChecks.is_in(cluster_protocol(store)) {
-        return Err(VerifyRefusal::OldCluster);
-    }
     volume.node.and_then(|id| store.node(id)).map_or(Ok(()), |primary| check_protocol(primary))
 }
 
@@ -121,5 +131,93 @@ fn check_protocol(node: &Node) -> Result<(), VerifyRefusal> {
     match Feature::MirrorChecks.is_in(node.description.protocol) {
         true => Ok(()),
         false => Err(VerifyRefusal::OldNode(node.spec.name.clone())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::VerifyRefusal::{
+        NoMirror, NoStandby, NotInUse, OldCluster, OldNode, PrimaryDown, Restored,
+    };
+    use super::*;
+    use crate::mirror::fixture::{Edit, MirrorFixture, PRIMARY, STANDBY};
+
+    fn request(edit: Edit, is_repair: bool) -> Result<Volume, VolumeError> {
+        let action = if is_repair { repair_filesystem } else { verify };
+        let mut cluster = MirrorFixture::new(edit).cluster();
+        cluster.commit(|store, context, changes| action(store, "data", context, changes))?;
+        Ok((**cluster.store.volume_by_name("data").unwrap()).clone())
+    }
+
+    fn refusal(edit: Edit, is_repair: bool) -> Option<VerifyRefusal> {
+        match request(edit, is_repair).err()? {
+            VolumeError::Unverifiable { reason, .. } | VolumeError::Unrepairable { reason, .. } => {
+                Some(reason)
+            }
+            other => panic!("{other}"),
+        }
+    }
+
+    #[test]
+    fn both_requests_need_a_mirror_that_understands_them() {
+        let cases: [(VerifyRefusal, Edit); 5] = [
+            (NoMirror, |fixture| fixture.volume.mirror = None),
+            (NotInUse, |fixture| fixture.volume.state = VolumeState::Removed),
+            (Restored, |fixture| fixture.mirror().restored = true),
+            (OldCluster, |fixture| fixture.protocol = 10),
+            (OldNode("node-1".into()), |fixture| fixture.node(PRIMARY).description.protocol = 10),
+        ];
+        for (expected, edit) in cases {
+            assert_eq!(refusal(edit, false), Some(expected.clone()));
+            assert_eq!(refusal(edit, true), Some(expected));
+        }
+    }
+
+    #[test]
+    fn only_a_verification_needs_the_standby() {
+        let cases: [(VerifyRefusal, Edit); 3] = [
+            (NoStandby, |fixture| fixture.mirror().standby = None),
+            (NoStandby, |fixture| fixture.remove_node(STANDBY)),
+            (OldNode("node-2".into()), |fixture| fixture.node(STANDBY).description.protocol = 10),
+        ];
+        for (expected, edit) in cases {
+            assert_eq!(refusal(edit, false), Some(expected));
+
+            let mirror = request(edit, true).unwrap().mirror.unwrap();
+            assert!(mirror.filesystem_repair != 0 && !mirror.verification.unwrap().requested);
+        }
+    }
+
+    #[test]
+    fn repair_is_not_left_for_a_primary_that_is_down() {
+        let refused = refusal(|fixture| fixture.stop_node(PRIMARY), true);
+        assert_eq!(refused, Some(PrimaryDown("node-1".into())));
+    }
+
+    #[test]
+    fn repair_waits_until_the_primary_is_known_to_have_the_better_copy() {
+        let refused = refusal(|fixture| fixture.mirror().trusted_node_id.clear(), true);
+        assert_eq!(refused, Some(VerifyRefusal::StandbyMayBeIntact));
+    }
+
+    #[test]
+    fn protected_volume_is_verified_after_either_request() {
+        for is_repair in [false, true] {
+            let mirror = request(|_| {}, is_repair).unwrap().mirror.unwrap();
+            assert_eq!(mirror.filesystem_repair != 0, is_repair);
+            assert!(mirror.verification.unwrap().requested);
+        }
+    }
+
+    #[test]
+    fn only_a_verification_allows_resyncs_from_an_unreadable_primary() {
+        let edit: Edit = |fixture| {
+            fixture.mirror().primary_unreadable = true;
+            fixture.mirror().standby = None;
+        };
+        for is_repair in [false, true] {
+            let mirror = request(edit, is_repair).unwrap().mirror.unwrap();
+            assert_eq!(mirror.primary_unreadable, is_repair);
+        }
     }
 }

@@ -1,0 +1,97 @@
+//! Describes failing disks, differing copies, verifications and damaged filesystems.
+
+use shoal_proto::ByteSize;
+use shoal_proto::v1::MirrorVerification;
+
+use crate::mirror::pair::Pair;
+use crate::store::Store;
+use crate::volume::is_choice;
+
+/// Describes a disk that fails or has stalled, although the primary still serves.
+pub(super) fn disk_problem(pair: &Pair<'_>) -> Option<String> {
+    let (name, primary) = (&pair.volume.name, &pair.volume.node_name);
+    if pair.mirror.primary_unreadable {
+        Some(format!(
+            "the disk of the primary {primary} failed during a resync, which is not retried; copy \
+             the files to another node with \"ctl volume move {name} --to NODE\", or try again \
+             with \"ctl volume verify {name}\""
+        ))
+    } else if pair.primary.seems(|report| report.primary && !report.is_attached()) {
+        Some(format!("the disk of {primary} has failed"))
+    } else if pair.standby.seems(|report| report.stalled) {
+        Some(format!("the disk of the standby {} has stalled", pair.standby_name()))
+    } else {
+        None
+    }
+}
+
+/// Describes a difference between the copies that is not repaired yet, and what happens next.
+pub(super) fn difference(store: &Store, pair: &Pair<'_>) -> Option<String> {
+    let verification = pair.mirror.verification.as_ref().filter(|_| pair.differs())?;
+    let (primary, standby) = (&pair.volume.node_name, pair.standby_name());
+    let found = format!("the copies differ in {}", ByteSize(verification.differing_bytes));
+
+    Some(if pair.trusts(pair.primary) {
+        format!("{found}, and the standby is repaired from {primary}")
+    } else if pair.trusts(pair.standby) {
+        format!("{found}, and are repaired from {standby} once the volume has switched to it")
+    } else {
+        format!("{found}, and neither is known to be right; {}", choice(store, pair))
+    })
+}
+
+/// Warns about copies that release 0.2 admitted without comparing them.
+pub(super) fn never_compared(pair: &Pair<'_>) -> Option<String> {
+    if !pair.can_check_copies() {
+        Some("the copies cannot be compared until the upgrade is complete".to_owned())
+    } else if pair.is_unverified() {
+        Some("the volume does not move before its first verification has finished".to_owned())
+    } else {
+        None
+    }
+}
+
+/// Lists the commands that choose between differing copies.
+fn choice(store: &Store, pair: &Pair<'_>) -> String {
+    let name = &pair.volume.name;
+    let standby = pair.standby.node.filter(|node| is_choice(store, pair.volume, node));
+    let nodes = pair.primary.node.into_iter().chain(standby);
+    let commands: Vec<String> = nodes
+        .map(|node| format!("\"ctl volume adopt {name} --node {}\"", node.shell_safe_name()))
+        .collect();
+    format!("check the data, and choose the copy to keep with {}", commands.join(" or "))
+}
+
+/// Returns the progress of a verification, unless something keeps it from advancing.
+pub(super) fn verification_percent(pair: &Pair<'_>) -> Option<u32> {
+    let verification = pair.mirror.verification.as_ref().filter(|last| last.running)?;
+    let is_working = [pair.primary, pair.standby]
+        .iter()
+        .all(|side| side.confirms(|report| !report.stalled && report.error.is_empty()));
+    (is_working && pair.is_connected()).then(|| scanned_percent(pair, verification))
+}
+
+fn scanned_percent(pair: &Pair<'_>, verification: &MirrorVerification) -> u32 {
+    if !verification.suspect_blocks.is_empty() {
+        return 100;
+    }
+    let report = pair.primary.current.and_then(|report| report.verification.as_ref());
+    report.filter(|report| report.run == verification.run).map_or(0, |report| report.percent)
+}
+
+/// Describes what is wrong with the filesystem, and how to repair it.
+pub(super) fn filesystem_problem(pair: &Pair<'_>) -> Option<String> {
+    let problem = &pair.primary.last?.filesystem_problem;
+    if problem.is_empty() {
+        return None;
+    }
+
+    Some(match pair.mirror.filesystem_repair {
+        0 => format!(
+            "{problem}; run \"ctl volume verify {} --repair-filesystem\", which stops the services \
+             and may discard damaged files",
+            pair.volume.name
+        ),
+        _ => problem.clone(),
+    })
+}
