@@ -5,7 +5,7 @@ use std::fmt;
 
 use shoal_core::orchestrator::counts;
 use shoal_core::store::{Service, Store};
-use shoal_proto::v1::{NodeState, VolumeProtection};
+use shoal_proto::v1::{MirrorVerificationResult, NodeState, VolumeProtection};
 
 use super::page::Page;
 use super::task_events::TaskEvents;
@@ -22,6 +22,7 @@ pub(super) fn write(page: &mut Page<'_>, store: &Store, events: &TaskEvents) -> 
     page.metric("shoal_scheduler_latency_seconds", help, &events.scheduling)?;
     backups(page, store)?;
     mirrors(page, store)?;
+    mirror_verifications(page, store)?;
     let sources = store
         .git_sources()
         .map(|one| ([("stack", one.status.stack.as_str()), ("state", one.state().label())], 1.0));
@@ -77,16 +78,52 @@ fn floating_addresses(page: &mut Page<'_>, store: &Store) -> fmt::Result {
 fn mirrors(page: &mut Page<'_>, store: &Store) -> fmt::Result {
     let all = shoal_core::view::mirrors(store);
     let (mut protected, mut states, mut resyncs) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut verifications, mut filesystems) = (Vec::new(), Vec::new());
     for (name, status) in &all {
         let (volume, state) = (("volume", name.as_str()), status.protection());
         protected.push(([volume], f64::from(state == VolumeProtection::Protected)));
         states.push(([volume, ("state", state.label())], 1.0));
-        resyncs.extend(status.resync_percent.map(|done| ([volume], f64::from(done) / 100.0)));
+        filesystems.push(([volume], f64::from(!status.filesystem_problem.is_empty())));
+
+        let ratio = |percent: u32| ([volume], f64::from(percent) / 100.0);
+        resyncs.extend(status.resync_percent.map(ratio));
+        verifications.extend(status.verification_percent.map(ratio));
     }
+
     let help = "1 if a mirrored volume survives the loss of any one node.";
     page.series("shoal_volume_mirror_protected", help, protected)?;
     page.series("shoal_volume_mirror_state", "1 for the current state of a mirror.", states)?;
-    page.series("shoal_volume_mirror_resync_ratio", "Progress of a running resync.", resyncs)
+    page.series("shoal_volume_mirror_resync_ratio", "Progress of a running resync.", resyncs)?;
+    let help = "Progress of a running verification.";
+    page.series("shoal_volume_mirror_verification_ratio", help, verifications)?;
+    let help = "1 if the filesystem has errors or cannot grow.";
+    page.series("shoal_volume_mirror_filesystem_problem", help, filesystems)
+}
+
+fn mirror_verifications(page: &mut Page<'_>, store: &Store) -> fmt::Result {
+    let (mut results, mut times, mut differences) = (Vec::new(), Vec::new(), Vec::new());
+    for record in store.volumes() {
+        let Some(mirror) = &record.mirror else { continue };
+        let last = mirror.verification.clone().unwrap_or_default();
+        let result = match last.result() {
+            MirrorVerificationResult::Unspecified => "none",
+            MirrorVerificationResult::Equal => "equal",
+            MirrorVerificationResult::Different => "different",
+            MirrorVerificationResult::Repaired => "repaired",
+        };
+
+        let volume = ("volume", record.name.as_str());
+        results.push(([volume, ("result", result)], 1.0));
+        times.push(([volume], last.finished_at.unwrap_or_default().seconds as f64));
+        differences.push(([volume], last.differing_bytes as f64));
+    }
+
+    let help = "1 for the result of the last verification.";
+    page.series("shoal_volume_mirror_verification_result", help, results)?;
+    let help = "End of the last verification, or 0 if there was none.";
+    page.series("shoal_volume_mirror_verification_timestamp_seconds", help, times)?;
+    let help = "Size of the differences that the last verification found.";
+    page.series("shoal_volume_mirror_differing_bytes", help, differences)
 }
 
 fn backups(page: &mut Page<'_>, store: &Store) -> fmt::Result {

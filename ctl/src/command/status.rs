@@ -1,15 +1,17 @@
 //! `ctl status`: cluster health and the active alerts.
 
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use clap::Args;
 use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::v1::alerts_client::AlertsClient;
 use shoal_proto::v1::{
-    ClusterVersions, GetClusterStatusRequest, GetClusterStatusResponse, HealthCount,
+    ClusterVersions, GetClusterStatusRequest, GetClusterStatusResponse, HealthCount, MirrorStatus,
     VolumeProtection,
 };
 
+use super::volume::records;
 use crate::client::Client;
 use crate::ui::{output, time};
 
@@ -43,6 +45,30 @@ fn describe_versions(versions: &ClusterVersions) -> String {
         [] => text,
         names => format!("{text}; upgrade {} to activate new features", names.join(", ")),
     }
+}
+
+fn print_mirrors(mirrors: &BTreeMap<String, MirrorStatus>, outdated: &str) -> anyhow::Result<()> {
+    let states = mirrors.values().map(MirrorStatus::protection);
+    let protected = states.filter(|state| *state == VolumeProtection::Protected).count();
+    let damaged = mirrors.values().filter(|mirror| !mirror.filesystem_problem.is_empty());
+    let damaged = match damaged.count() {
+        0 => String::new(),
+        count => format!(", {count} with a filesystem problem"),
+    };
+    let total = mirrors.len();
+    output::line(format!("Mirrors:   {protected}/{total} protected{damaged}{outdated}"))?;
+
+    for (name, mirror) in mirrors {
+        let remarks = [
+            (!mirror.message.is_empty()).then(|| format!("{name} is {mirror}")),
+            records::describe_filesystem(name, mirror),
+            mirror.verification_percent.map(|done| format!("{name} is being verified ({done}%)")),
+        ];
+        for remark in remarks.into_iter().flatten() {
+            output::line(format!("           {remark}"))?;
+        }
+    }
+    Ok(())
 }
 
 async fn print(client: &Client, status: &GetClusterStatusResponse) -> anyhow::Result<()> {
@@ -79,13 +105,7 @@ async fn print(client: &Client, status: &GetClusterStatusResponse) -> anyhow::Re
     };
     output::line(format!("Services:  {} healthy{stopped}{outdated}", ratio(status.services)))?;
     if !status.mirrors.is_empty() {
-        let states = status.mirrors.values().map(|mirror| mirror.protection());
-        let protected = states.filter(|state| *state == VolumeProtection::Protected).count();
-        let total = status.mirrors.len();
-        output::line(format!("Mirrors:   {protected}/{total} protected{outdated}"))?;
-        for (name, mirror) in status.mirrors.iter().filter(|(_, one)| !one.message.is_empty()) {
-            output::line(format!("           {name} is {mirror}"))?;
-        }
+        print_mirrors(&status.mirrors, outdated)?;
     }
     if !status.leader.is_empty() {
         super::stack::print_git_status(client).await?;

@@ -10,6 +10,7 @@ pub(super) mod records;
 mod recover;
 pub(super) mod relocate;
 mod remove;
+mod verify;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -20,7 +21,9 @@ use shoal_docker::filter::volume::{dependents, matcher, parse as filter};
 use shoal_docker::filter::{Filter, FilterError, parse_bool};
 use shoal_docker::object;
 use shoal_proto::ByteSize;
-use shoal_proto::v1::{CreateVolumeRequest, ListVolumesRequest, PruneVolumesRequest, Volume};
+use shoal_proto::v1::{
+    ClusterVolume, CreateVolumeRequest, ListVolumesRequest, PruneVolumesRequest, Volume,
+};
 use tonic::Status;
 
 use super::container::options::pairs;
@@ -80,6 +83,8 @@ pub(crate) enum Command {
     Prune(Prune),
     /// Move a volume and its services to another node
     Move(relocate::Move),
+    /// Compare the two copies of a mirrored volume, or repair its filesystem
+    Verify(verify::Verify),
     /// List a directory in a volume
     Files(browse::Files),
     /// Print or download a file in a volume
@@ -204,6 +209,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
             }
         },
         Command::Move(args) => relocate::run(client, args).await,
+        Command::Verify(args) => verify::run(client, args).await,
         Command::Files(args) => browse::files(client, args).await,
         Command::Cat(args) => browse::cat(client, args).await,
         Command::Export(args) => archive::export(client, args).await,
@@ -222,8 +228,7 @@ async fn ls(client: &mut Client, args: &Ls) -> anyhow::Result<ExitCode> {
         false => Vec::new(),
     };
     let mirror = |volume: &Volume| {
-        let record = mirrored.iter().find(|record| record.name == volume.name && !volume.stale);
-        record.and_then(records::protection)
+        mirrored.iter().find(|record| record.name == volume.name && !volume.stale)
     };
     let rows: Vec<Row> = volumes.iter().map(|volume| row(volume, mirror(volume))).collect();
     let has_mirror = volumes.iter().any(|volume| mirror(volume).is_some());
@@ -248,14 +253,15 @@ const TABLE: Table<'_> = Table {
         ("Size", "SIZE"),
         ("Labels", "LABELS"),
         ("Mirror", "MIRROR"),
+        ("Verified", "VERIFIED"),
     ],
     shown: &["Driver", "Name"],
 };
 
 /// The table for a listing that has a mirrored volume.
-const MIRROR_TABLE: Table<'_> = Table { shown: &["Driver", "Name", "Mirror"], ..TABLE };
+const MIRROR_TABLE: Table<'_> = Table { shown: &["Driver", "Name", "Mirror", "Verified"], ..TABLE };
 
-fn row(volume: &Volume, mirror: Option<String>) -> Row {
+fn row(volume: &Volume, record: Option<&ClusterVolume>) -> Row {
     let fields = object! {
         "Driver": &volume.driver,
         "Name": &volume.name,
@@ -264,7 +270,8 @@ fn row(volume: &Volume, mirror: Option<String>) -> Row {
         "Links": volume.used_by.len().to_string(),
         // As in Docker, only `system df` computes sizes.
         "Size": "N/A",
-        "Mirror": mirror.unwrap_or_default(),
+        "Mirror": record.and_then(records::protection).unwrap_or_default(),
+        "Verified": record.and_then(records::last_verification).unwrap_or_default(),
         "Labels": labels(&volume.labels),
         "Label": label(&volume.labels),
     };

@@ -26,6 +26,7 @@ const TABLE: Table<'_> = Table {
         ("Users", "USED BY"),
         ("LastBackup", "LAST BACKUP"),
         ("Mirror", "MIRROR"),
+        ("Verified", "VERIFIED"),
         ("Driver", "DRIVER"),
         ("Mountpoint", "MOUNTPOINT"),
         ("Labels", "LABELS"),
@@ -34,8 +35,10 @@ const TABLE: Table<'_> = Table {
 };
 
 /// The table for a listing that has a mirrored volume.
-const MIRROR_TABLE: Table<'_> =
-    Table { shown: &["Name", "Node", "Status", "Mirror", "Size", "Users", "LastBackup"], ..TABLE };
+const MIRROR_TABLE: Table<'_> = Table {
+    shown: &["Name", "Node", "Status", "Mirror", "Verified", "Size", "Users", "LastBackup"],
+    ..TABLE
+};
 
 /// The volumes of one node.
 struct NodeVolumes {
@@ -186,6 +189,7 @@ fn row(entry: &Entry<'_>) -> Row {
         "Node": &entry.node,
         "Status": entry.status,
         "Mirror": entry.record.and_then(records::protection).unwrap_or_default(),
+        "Verified": entry.record.and_then(records::last_verification).unwrap_or_default(),
         "Size": if is_measured { ByteSize(volume.size).to_string() } else { "N/A".to_owned() },
         "Users": users(volume),
         "LastBackup": last_backup.map(backup::summary).unwrap_or_default(),

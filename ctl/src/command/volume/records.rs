@@ -2,10 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use shoal_proto::v1::{ClusterVolume, ListClusterVolumesRequest, MirrorStandby};
+use shoal_proto::v1::{
+    ClusterVolume, ListClusterVolumesRequest, MirrorStandby, MirrorStatus, MirrorVerification,
+    MirrorVerificationResult,
+};
 use tonic::Status;
 
 use crate::client::Client;
+use crate::ui::time;
 
 pub(crate) async fn list(client: &mut Client) -> Result<Vec<ClusterVolume>, Status> {
     client.list(ListClusterVolumesRequest::default()).await
@@ -40,16 +44,62 @@ pub(crate) fn standby(record: &ClusterVolume) -> Option<&MirrorStandby> {
     record.mirror.as_ref()?.standby.as_ref()
 }
 
-/// Returns the state of the volume's mirror, such as `syncing (40%)`.
-pub(crate) fn protection(record: &ClusterVolume) -> Option<String> {
-    Some(record.mirror_status.as_ref()?.summary())
+pub(crate) fn verification(record: &ClusterVolume) -> Option<&MirrorVerification> {
+    record.mirror.as_ref()?.verification.as_ref()
 }
 
-/// Describes the volume's mirror and its nodes in one line.
+/// Returns the names of the nodes from which and on which a difference is being repaired.
+pub(crate) fn repair_nodes(record: &ClusterVolume) -> Option<(&str, &str)> {
+    verification(record).filter(|last| last.result() == MirrorVerificationResult::Different)?;
+    let (primary, standby) = (record.node_name.as_str(), standby(record)?.node_name.as_str());
+    match record.mirror.as_ref()?.trusted_node_id.as_str() {
+        "" => None,
+        trusted if trusted == record.node_id => Some((primary, standby)),
+        _ => Some((standby, primary)),
+    }
+}
+
+/// Returns the state of the volume's mirror, such as `syncing (40%)`.
+pub(crate) fn protection(record: &ClusterVolume) -> Option<String> {
+    let status = record.mirror_status.as_ref()?;
+    let problem = if status.filesystem_problem.is_empty() { "" } else { ", filesystem problem" };
+    Some(format!("{}{problem}", status.summary()))
+}
+
+/// Returns the last result of a mirror's verification, such as `equal, 2 days ago`, and the
+/// progress of a running verification.
+pub(crate) fn last_verification(record: &ClusterVolume) -> Option<String> {
+    let last = record.mirror.as_ref()?.verification.clone().unwrap_or_default();
+    let ago = time::ago(last.finished_at.as_ref()).to_lowercase();
+    let result = match last.result() {
+        MirrorVerificationResult::Unspecified => "never".to_owned(),
+        MirrorVerificationResult::Equal => format!("equal, {ago}"),
+        MirrorVerificationResult::Different => format!("different, {ago}"),
+        MirrorVerificationResult::Repaired => format!("repaired, {ago}"),
+    };
+
+    Some(match record.mirror_status.as_ref()?.verification_percent {
+        Some(percent) => format!("{result} (running: {percent}%)"),
+        None => result,
+    })
+}
+
+/// Returns a sentence about the filesystem of the volume `name`, if it has a problem.
+pub(crate) fn describe_filesystem(name: &str, status: &MirrorStatus) -> Option<String> {
+    let problem = &status.filesystem_problem;
+    (!problem.is_empty()).then(|| format!("{name} needs a repair: {problem}"))
+}
+
+/// Describes the volume's mirror, its nodes and its last verification.
 pub(crate) fn describe_mirror(record: &ClusterVolume) -> Option<String> {
     let (name, node, status) = (&record.name, &record.node_name, record.mirror_status.as_ref()?);
     let standby = standby(record).map_or("none", |standby| &standby.node_name);
-    Some(format!("Volume {name} (primary: {node}, standby: {standby}) is {status}."))
+
+    let mut lines =
+        vec![format!("Volume {name} (primary: {node}, standby: {standby}) is {status}.")];
+    lines.extend(describe_filesystem(name, status).map(|problem| format!("Volume {problem}.")));
+    lines.extend(last_verification(record).map(|last| format!("Last verification: {last}.")));
+    Some(lines.join("\n"))
 }
 
 /// Formats a record as `volume shop_data on n1, used by shop_db`.

@@ -1,5 +1,5 @@
 //! Implements `ctl volume adopt` and `ctl volume reset`, which let tasks start on other data than
-//! they last used. Neither deletes anything.
+//! they last used. Neither deletes a copy.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -21,6 +21,8 @@ use crate::ui::output;
 #[command(
     after_help = "No data is copied or deleted. Running tasks restart on the adopted copy. For a mirrored \
     volume, the command first says what happens to the other copy.\n\n\
+    The exception is a mirror whose copies differ: the differing blocks of the other copy are \
+    overwritten, and tasks restart only if you choose the standby.\n\n\
     Examples:\n  ctl volume adopt shop_data --node node-2\n  ctl volume adopt /srv/db --node node-2"
 )]
 pub(crate) struct Adopt {
@@ -29,7 +31,7 @@ pub(crate) struct Adopt {
     /// Node whose copy to use
     #[arg(long)]
     node: String,
-    /// Do not prompt if the copy of a mirrored volume may lack writes
+    /// Do not prompt if the copy of a mirrored volume may lack writes, or overwrites the other copy
     #[arg(short, long)]
     force: bool,
 }
@@ -64,7 +66,24 @@ pub(super) async fn adopt(client: &mut Client, args: Adopt) -> anyhow::Result<Ex
         adopted => adopted?,
     }
     .into_inner();
-    report(&record, &format!("the copy on {}", record.node_name))
+
+    match records::repair_nodes(&record) {
+        Some((source, target)) => report_choice(&record, source, target),
+        None => report(&record, &format!("the copy on {}", record.node_name)),
+    }
+}
+
+/// Reports that the differing copy on the node `target` is repaired from the node `source`.
+fn report_choice(record: &ClusterVolume, source: &str, target: &str) -> anyhow::Result<ExitCode> {
+    let services = records::services(record);
+    if source != record.node_name && !services.is_empty() {
+        output::note(format!("{} will restart on {source}.", services.join(", ")));
+    }
+    output::note(format!(
+        "The copy on {target} will be repaired from {source}; follow that with \"ctl status\"."
+    ));
+    output::line(&record.name)?;
+    Ok(ExitCode::SUCCESS)
 }
 
 pub(super) async fn reset(client: &mut Client, args: Reset) -> anyhow::Result<ExitCode> {
