@@ -99,6 +99,7 @@ const COMMANDS: [pattern: string, view: (name?: string) => View, button?: string
   ["volume (?:inspect|snapshots) NAME", volume("page")],
   ["volume backup NAME", volume("page"), "Back up"],
   ["volume move NAME(?: --to \\S+)?", volume("page"), "Move"],
+  ["volume verify NAME", volume("page"), "Verify"],
   ["volume restore NAME", volume("page"), "Restore"],
   ["volume rm NAME", volume("page"), "Delete"],
   ["volume reset NAME", volume("page"), "Start empty"],

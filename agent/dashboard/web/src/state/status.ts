@@ -9,6 +9,7 @@ import {
   Health,
   ManualState,
   type MirrorStatus,
+  MirrorVerificationResult,
   type Node,
   NodeAvailability,
   NodeCondition,
@@ -243,6 +244,21 @@ export function protectionStatus({ protection, resyncPercent }: MirrorStatus): S
   return status(PROTECTION_TONES[protection] ?? "busy", label);
 }
 
+const VERIFICATION_TONES: Partial<Record<MirrorVerificationResult, Status["tone"]>> = {
+  [MirrorVerificationResult.EQUAL]: "good",
+  [MirrorVerificationResult.DIFFERENT]: "bad",
+  [MirrorVerificationResult.REPAIRED]: "warning",
+};
+
+/** Returns the result of the last comparison of a mirror's copies. */
+export function verificationStatus({ mirror }: ClusterVolume): Status {
+  const result = mirror?.verification?.result ?? MirrorVerificationResult.UNSPECIFIED;
+  const tone = VERIFICATION_TONES[result];
+  return tone
+    ? status(tone, sentenceCase(MirrorVerificationResult[result]))
+    : status("neutral", "Never");
+}
+
 export function volumeStatus(volume: ClusterVolume): Status {
   const operation = runningOperation(volume);
   if (operation)
@@ -254,5 +270,6 @@ export function volumeStatus(volume: ClusterVolume): Status {
     return status("bad", "Unreachable");
   if (volume.mirrorStatus?.protection === VolumeProtection.WAITING)
     return status("bad", "Unavailable");
+  if (volume.mirrorStatus?.filesystemProblem) return status("bad", "Filesystem problem");
   return volume.backup?.error ? status("warning", "Backup failed") : status("good", "Ready");
 }

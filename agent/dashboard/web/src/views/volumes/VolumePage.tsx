@@ -1,4 +1,10 @@
-import { ArchiveIcon, ArrowRightLeftIcon, FolderOpenIcon, Trash2Icon } from "lucide-preact";
+import {
+  ArchiveIcon,
+  ArrowRightLeftIcon,
+  FolderOpenIcon,
+  ShieldCheckIcon,
+  Trash2Icon,
+} from "lucide-preact";
 import { Link } from "wouter-preact";
 import {
   type BackupPolicy,
@@ -35,6 +41,7 @@ import {
 import { DeleteDialog, RemoveRecordDialog, ResetDialog, recordOf } from "./deletion";
 import { BackUpDialog, MoveVolumeDialog } from "./dialogs";
 import { Snapshots } from "./Snapshots";
+import { LastVerification, VerificationNotice, VerifyDialog } from "./verification";
 
 const PHASES: Partial<Record<VolumePhase, string>> = {
   [VolumePhase.ONLINE]: "Copying data while the services run.",
@@ -119,6 +126,11 @@ function VolumeDetails({ volume }: { volume: ClusterVolume }) {
           Move
         </DialogButton>
       )}
+      {isAdmin() && (volume.mirror?.standby || volume.mirror?.primaryUnreadable) && (
+        <DialogButton icon={ShieldCheckIcon} dialog={<VerifyDialog volume={volume} />}>
+          Verify
+        </DialogButton>
+      )}
       <VolumeBackupButton volume={volume} />
       {(policy ? canManage(stack) : isAdmin()) && (
         <DialogButton
@@ -152,6 +164,7 @@ function VolumeDetails({ volume }: { volume: ClusterVolume }) {
           {protectionStatus(volume.mirrorStatus).label}: {volume.mirrorStatus.message}
         </Notice>
       )}
+      <VerificationNotice volume={volume} />
       <Properties>
         <Property name={volume.storage?.shared ? "Backed up by" : "Node"}>
           <NodeLink id={volume.nodeId} />
@@ -219,6 +232,7 @@ function MirrorProperties({ volume }: { volume: ClusterVolume }) {
         {mirror?.standby && <NodeLink id={mirror.standby.nodeId} />}
       </Property>
       <Property name="Mirror size">{formatBytes(mirror?.sizeBytes ?? mirrorBytes)}</Property>
+      <Property name="Last verification">{mirror && <LastVerification volume={volume} />}</Property>
     </>
   );
 }

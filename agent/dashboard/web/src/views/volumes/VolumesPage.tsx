@@ -13,6 +13,7 @@ import { type Column, Table } from "@/ui/Table";
 import { NodeLink, ServiceLinks, Time } from "@/ui/text";
 import { BackupGaps, useBackupCoverage } from "./BackupCoverage";
 import { CopyTable, keyOf, sizeColumn, useCopies } from "./copies";
+import { LastVerification } from "./verification";
 
 const COLUMNS: Column<ClusterVolume>[] = [
   {
@@ -26,10 +27,13 @@ const COLUMNS: Column<ClusterVolume>[] = [
   { title: "Last backup", cell: ({ backup }) => <Time value={backup?.succeededAt} /> },
 ];
 
-const MIRROR_COLUMN: Column<ClusterVolume> = {
-  title: "Mirror",
-  cell: ({ mirrorStatus }) => mirrorStatus && <Badge {...protectionStatus(mirrorStatus)} />,
-};
+const MIRROR_COLUMNS: Column<ClusterVolume>[] = [
+  {
+    title: "Mirror",
+    cell: ({ mirrorStatus }) => mirrorStatus && <Badge {...protectionStatus(mirrorStatus)} />,
+  },
+  { title: "Verified", cell: (volume) => volume.mirror && <LastVerification volume={volume} /> },
+];
 
 export function VolumesPage() {
   const coverage = useBackupCoverage();
@@ -58,7 +62,7 @@ export function VolumesPage() {
       <Card>
         <Table
           rows={cluster.volumes.list}
-          columns={hasMirror ? columns.toSpliced(2, 0, MIRROR_COLUMN) : columns}
+          columns={hasMirror ? columns.toSpliced(2, 0, ...MIRROR_COLUMNS) : columns}
           rowKey={({ id }) => id}
           searchText={({ name, nodeName }) => `${name} ${nodeName}`}
           empty={empty}
