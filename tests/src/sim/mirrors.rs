@@ -1,11 +1,13 @@
 //! Simulates mirrored volumes (decision 0123). The product's store, control loops and node protocol
 //! run against a model of DRBD, while a container writes continuously.
 //!
-//! Every step checks that a serving copy has every acknowledged write, and that a replaced primary
-//! neither acknowledges writes nor serves reads. A failure prints the history of the run.
+//! Every step checks that a serving copy has every acknowledged write, that the standby of a
+//! protected volume has them durably, and that a replaced primary neither acknowledges writes nor
+//! serves reads. A failure prints the history of the run.
 
 mod agent;
 pub mod availability;
+pub mod disks;
 mod drbd;
 pub mod hazards;
 mod ledger;
@@ -13,14 +15,16 @@ mod managers;
 mod operator;
 pub mod random;
 pub mod recovery;
+pub mod returns;
+mod snapshot;
 mod world;
 
 use std::time::Duration;
 
 use shoal_core::mirror;
 use shoal_core::store::{Store, Volume};
-use shoal_proto::NodeId;
-use shoal_proto::v1::{Inventory, VolumeProtection};
+use shoal_proto::v1::{Inventory, MirrorVerificationResult, VolumeMirror, VolumeProtection};
+use shoal_proto::{NodeId, PROTOCOL_VERSION};
 
 use super::{Rng, Time};
 use agent::Agent;
@@ -30,6 +34,8 @@ pub use world::Check;
 use world::{Fault, World};
 
 const HOSTS: usize = 4;
+/// The last protocol version in which no copies are compared.
+const UNCHECKED_PROTOCOL: u32 = 10;
 const TICK: Duration = Duration::from_millis(250);
 /// Time within which a cluster without faults must converge.
 const HEAL_TIMEOUT: Duration = Duration::from_secs(300);
@@ -41,6 +47,8 @@ struct Simulation {
     store: Store,
     leader: Leader,
     has_leader: bool,
+    /// The protocol version of the managers.
+    protocol: u32,
     agents: [Agent; HOSTS],
     resources: Vec<Resource>,
     /// Every inventory that a host has sent.
@@ -62,16 +70,22 @@ fn flags(flags: &[(bool, &str)]) -> String {
     flags.iter().filter(|(is_set, _)| *is_set).map(|(_, name)| *name).collect::<Vec<_>>().join(" ")
 }
 
+fn has_known_difference(volume: &Volume) -> bool {
+    let mut verification = volume.mirror.iter().flat_map(|mirror| &mirror.verification);
+    verification.any(|last| last.result() == MirrorVerificationResult::Different)
+}
+
 impl Simulation {
     /// Returns a cluster whose stack has just been deployed. With an odd seed, it has two volumes.
-    fn deployed(seed: u64, defeated: Option<Check>) -> Self {
+    fn deployed(seed: u64, protocol: u32, defeated: Option<Check>) -> Self {
         let (names, store) = (&["data", "wal"][..=(seed % 2) as usize], Store::default());
         let mut sim = Self {
             world: World::new(seed),
             leader: Leader::new(&store),
             store,
             has_leader: true,
-            agents: std::array::from_fn(Agent::new),
+            protocol,
+            agents: std::array::from_fn(|host| Agent::new(host, protocol)),
             resources: names.iter().copied().map(Resource::new).collect(),
             old_reports: Vec::new(),
             last_transition: Time::ZERO,
@@ -83,8 +97,8 @@ impl Simulation {
         sim
     }
 
-    fn protected(seed: u64, defeated: Option<Check>) -> Self {
-        let mut sim = Self::deployed(seed, defeated);
+    fn protected(seed: u64) -> Self {
+        let mut sim = Self::deployed(seed, PROTOCOL_VERSION, None);
         sim.heal();
         sim
     }
@@ -98,12 +112,42 @@ impl Simulation {
             agent.step(&mut self.resources, &mut self.world);
         }
         self.step_managers();
+
+        self.resources.iter().for_each(|resource| self.check_standby(resource));
         if self.last_transition == self.world.now {
-            let is_open =
-                |one: &Volume| one.is_unwritten() || one.mirror.iter().any(|one| one.restored);
-            let is_together = self.store.volumes().any(|one| is_open(one))
-                || self.store.volumes().all(|one| one.node == self.volume().node);
-            self.world.require(is_together, "the volumes have different primaries");
+            self.check_records();
+        }
+    }
+
+    /// Checks the guarantee of a protected volume. It covers the recorded attachment: no status can
+    /// show the loss of the standby's disk or power before a report has arrived.
+    fn check_standby(&self, resource: &Resource) {
+        let Some(volume) = self.store.volume_by_name(resource.name) else { return };
+        let Some(host) = volume.standby().map(host_of) else { return };
+        if resource.is_durable(host) {
+            return;
+        }
+
+        let mut standby = volume.mirror.iter().flat_map(|mirror| &mirror.standby);
+        let is_recorded = standby.any(|standby| resource.is_attached(host, &standby.attachment_id));
+        self.world.require(
+            !is_recorded || !mirror::is_protected(&self.store, volume),
+            format_args!("the protected standby host-{host} lacks acknowledged writes"),
+        );
+    }
+
+    fn check_records(&self) {
+        let is_open = |volume: &Volume| {
+            volume.is_unwritten() || volume.mirror.iter().any(|mirror| mirror.restored)
+        };
+        let is_together = self.store.volumes().any(|volume| is_open(volume))
+            || self.store.volumes().all(|volume| volume.node == self.volume().node);
+        self.world.require(is_together, "the volumes have different primaries");
+
+        for resource in self.resources.iter().filter(|resource| !resource.has_differed) {
+            let volume = self.store.volume_by_name(resource.name);
+            let is_alarmed = volume.is_some_and(|volume| has_known_difference(volume));
+            self.world.require(!is_alarmed, "a verification found a difference in equal copies");
         }
     }
 
@@ -155,9 +199,9 @@ impl Simulation {
             })
     }
 
-    /// Returns the longest time since a volume has acknowledged a write.
+    /// Returns the longest time since a volume has responded to the service.
     fn pause(&self) -> Duration {
-        let oldest = self.resources.iter().map(|one| one.ledger.last_acknowledgment).min();
+        let oldest = self.resources.iter().map(|resource| resource.ledger.last_response).min();
         self.world.now.saturating_sub(oldest.unwrap_or_default())
     }
 
@@ -173,6 +217,19 @@ impl Simulation {
 
     fn volume(&self) -> &Volume {
         self.store.volume_by_name(self.resources[0].name).expect("the volume should have a record")
+    }
+
+    fn mirror(&self) -> &VolumeMirror {
+        self.volume().mirror.as_ref().expect("the volume should have a mirror")
+    }
+
+    fn has_known_difference(&self) -> bool {
+        has_known_difference(self.volume())
+    }
+
+    /// Returns the number of resyncs that have covered unchanged blocks.
+    fn comparisons(&self) -> u64 {
+        self.resources.iter().map(|resource| resource.comparisons).sum()
     }
 
     fn primary(&self) -> usize {

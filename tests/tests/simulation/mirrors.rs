@@ -1,11 +1,13 @@
 //! The simulation of mirrored volumes. Odd seeds have a group of two volumes.
 
-use shoal_tests::sim::mirrors::{Check, availability, hazards, random, recovery};
+use shoal_tests::sim::mirrors::returns::{self, Loss};
+use shoal_tests::sim::mirrors::{Check, availability, disks, hazards, random, recovery};
 
 use super::run_seeds;
 
 const RANDOM_SEEDS: [&[u64]; 2] = [&[1, 2, 3, 4, 5, 6], &[7, 8, 9, 10, 11, 12]];
 const SCENARIO_SEEDS: [&[u64]; 1] = [&[1, 2]];
+const GROUP_SEED: [&[u64]; 1] = [&[1]];
 
 #[test]
 fn random_faults_lose_no_write_and_heal_1() {
@@ -17,14 +19,13 @@ fn random_faults_lose_no_write_and_heal_2() {
     run_seeds(random::run, &RANDOM_SEEDS, 1);
 }
 
-/// With this seed, the cluster is restored after only the standby has grown.
 #[test]
 fn interrupted_growth_is_completed_after_a_restore() {
-    random::run(578);
+    run_seeds(recovery::restore_during_growth, &SCENARIO_SEEDS, 0);
 }
 
 #[test]
-fn single_fault_pauses_writes_for_at_most_30_seconds() {
+fn single_fault_pauses_writes_within_its_limit() {
     run_seeds(availability::single_faults, &SCENARIO_SEEDS, 0);
 }
 
@@ -76,6 +77,69 @@ fn restored_cluster_finds_the_current_primary_and_size() {
 #[test]
 fn copies_reconnect_with_the_secret_of_a_restored_cluster() {
     run_seeds(recovery::reboot_after_restore, &SCENARIO_SEEDS, 0);
+}
+
+#[test]
+fn copy_that_has_lost_writes_is_compared_before_it_is_used() {
+    run_seeds(returns::every_loss, &SCENARIO_SEEDS, 0);
+}
+
+#[test]
+fn primary_that_is_known_to_be_old_serves_only_after_its_adoption() {
+    run_seeds(returns::reverted_last_copy, &GROUP_SEED, 0);
+}
+
+#[test]
+fn standby_that_may_have_lost_its_resync_does_not_succeed_a_failed_disk() {
+    run_seeds(returns::unflushed_successor, &SCENARIO_SEEDS, 0);
+}
+
+#[test]
+fn mixed_pair_fails_over_and_is_verified_once_after_the_upgrade() {
+    run_seeds(returns::upgrade, &GROUP_SEED, 0);
+}
+
+#[test]
+fn stalled_primary_fails_over_within_60_seconds() {
+    run_seeds(disks::stalled_primary, &GROUP_SEED, 0);
+}
+
+#[test]
+fn bad_sector_kills_the_service_only_once() {
+    run_seeds(disks::bad_sector, &GROUP_SEED, 0);
+}
+
+#[test]
+fn standby_with_a_bad_sector_starts_again_from_nothing() {
+    run_seeds(disks::unreadable_standby, &GROUP_SEED, 0);
+}
+
+#[test]
+fn difference_is_repaired_from_a_trusted_primary() {
+    run_seeds(disks::damaged_standby, &GROUP_SEED, 0);
+}
+
+#[test]
+fn difference_after_a_switch_awaits_the_operators_choice() {
+    run_seeds(disks::difference_after_switch, &GROUP_SEED, 0);
+}
+
+#[test]
+#[should_panic(expected = "lacks acknowledged writes")]
+fn cut_in_a_resync_loses_writes_without_the_comparison() {
+    returns::unchecked_loss(Loss::CutInResync);
+}
+
+#[test]
+#[should_panic(expected = "lacks acknowledged writes")]
+fn reverted_standby_loses_writes_without_the_comparison() {
+    returns::unchecked_loss(Loss::StandbyDisk);
+}
+
+#[test]
+#[should_panic(expected = "lacks acknowledged writes")]
+fn reverted_primary_loses_writes_without_the_positions() {
+    returns::unchecked_loss(Loss::PrimaryDiskInBlackout);
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Tests placement, growth and messages. The simulation tests the protocol under faults.
 
+mod checks;
+
 use std::net::Ipv4Addr;
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -187,6 +189,7 @@ fn volume_grows_only_when_both_nodes_have_the_space() {
     world.serve();
     world.report(3, |_| {});
     world.cluster.put(Volume { mirror_bytes: 2 * SIZE, ..world.volume() });
+    world.report(3, |report| report.growable_bytes = SIZE);
     world.report(PRIMARY, |report| report.growable_bytes = 2 * SIZE);
     world.assert_status(VolumeProtection::Syncing, "more free disk space on node-3");
     assert!(!world.mirror().excluding);

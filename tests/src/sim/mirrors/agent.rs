@@ -1,6 +1,7 @@
 //! A simulated agent. It runs the product's [`reconcile`] for each device, and models the tasks.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,16 +9,19 @@ use shoal_core::store::Task;
 use shoal_mirror::{Assignment, Driver, reconcile};
 use shoal_proto::TaskId;
 use shoal_proto::v1::{
-    ClusterVolume, Inventory, MirrorCapability, MirrorReport, MirrorState, NodeCondition,
-    TaskState, UnschedulableReason, VolumeCopy, VolumeMirror, VolumeState,
+    ClusterVolume, Inventory, MirrorCapability, MirrorPosition, MirrorReport, MirrorState,
+    NodeCondition, TaskState, UnschedulableReason, VolumeCopy, VolumeMirror, VolumeState,
 };
+use shoal_proto::volume::mirror::STALL_TIMEOUT;
 
 use super::drbd::{Resource, overlay_address};
-use super::world::{Fault, World};
+use super::world::{Check, Fault, World};
 use super::{HOSTS, Time, node_id};
 
 /// How often a device is reconciled although neither it nor its record has changed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// How often a connected device is reconciled.
+const CONNECTED_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a host that shuts down waits for its mirrors to be handed over.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -35,9 +39,25 @@ pub(super) struct Status {
     pub(super) tasks: BTreeMap<TaskId, TaskState>,
 }
 
+/// What the agent keeps on the host's disk about its volumes.
+#[derive(Clone)]
+pub(super) struct SavedFiles {
+    records: Vec<ClusterVolume>,
+    copies: BTreeMap<String, VolumeCopy>,
+}
+
+impl fmt::Display for SavedFiles {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mirrors = self.records.iter().flat_map(|record| &record.mirror);
+        write!(formatter, "epochs {:?}", mirrors.map(|mirror| mirror.epoch).collect::<Vec<_>>())
+    }
+}
+
 pub(super) struct Agent {
     host: usize,
     id: String,
+    /// The protocol version that the agent announces. It always runs the present code.
+    pub(super) protocol: u32,
     /// As in the product, these survive a reboot.
     assignments: Assignments,
     pub(super) status: Status,
@@ -47,22 +67,26 @@ pub(super) struct Agent {
     /// Until when a restarted agent has a session, but does not supervise its devices yet.
     starting_until: Time,
     shutdown_deadline: Option<Time>,
+    /// When the disk last completed a request.
+    disk_responded_at: Time,
 }
 
 impl Agent {
-    pub(super) fn new(host: usize) -> Self {
+    pub(super) fn new(host: usize, protocol: u32) -> Self {
         let mut status = Status::default();
         status.inventory.mirror_capability = Some(MirrorCapability::default());
         let (id, assignments) = (node_id(host).to_string(), Assignments::default());
         Self {
             host,
             id,
+            protocol,
             assignments,
             status,
             has_news: true,
             reconcile_at: Time::ZERO,
             starting_until: Time::ZERO,
             shutdown_deadline: None,
+            disk_responded_at: Time::ZERO,
         }
     }
 
@@ -73,6 +97,17 @@ impl Agent {
         self.assignments = assignments;
     }
 
+    pub(super) fn saved_files(&self) -> SavedFiles {
+        let copies = self.status.inventory.volumes.clone();
+        SavedFiles { records: self.assignments.records.clone(), copies }
+    }
+
+    /// Goes back to earlier files. No task from that time starts again.
+    pub(super) fn restore_files(&mut self, files: SavedFiles) {
+        self.assignments = Assignments { records: files.records, tasks: Vec::new() };
+        self.status.inventory.volumes = files.copies;
+    }
+
     pub(super) fn step(&mut self, resources: &mut [Resource], world: &mut World) {
         if world.has(self.host, Fault::PowerCut) || world.has(self.host, Fault::AgentCrash) {
             self.status.inventory.mirrors.clear();
@@ -80,23 +115,43 @@ impl Agent {
             (self.starting_until, self.reconcile_at) =
                 (world.now + world.rng.millis(0, 1500), Time::ZERO);
         }
+        self.watch_disk(world);
         if world.now < self.starting_until {
             return;
         }
+
         let is_due = self.reconcile_at <= world.now;
         if is_due {
             self.reconcile_at = Time::MAX;
         }
         for resource in resources.iter_mut() {
-            if world.has_agent(self.host) && (resource.take_event(self.host) || is_due) {
+            if world.can_reconcile(self.host) && (resource.take_event(self.host) || is_due) {
                 self.supervise(resource, world);
             }
         }
+        if !world.can_reconcile(self.host) {
+            self.reconcile_at = Time::ZERO;
+        }
+
         if world.has_agent(self.host) {
             self.run_tasks(resources, world);
             self.finish_shutdown(resources, world);
-        } else {
-            self.reconcile_at = Time::ZERO;
+        }
+    }
+
+    /// Adds `stalled` to the last reports of the blocked reconciliations.
+    fn watch_disk(&mut self, world: &mut World) {
+        if !world.has(self.host, Fault::Stall) || !world.has_agent(self.host) {
+            self.disk_responded_at = world.now;
+        }
+        if world.now < self.disk_responded_at + STALL_TIMEOUT {
+            return;
+        }
+
+        for report in self.status.inventory.mirrors.values_mut().filter(|report| !report.stalled) {
+            world.log(format_args!("host-{} reports a stalled disk", self.host));
+            report.stalled = true;
+            self.has_news = true;
         }
     }
 
@@ -132,17 +187,24 @@ impl Agent {
             return;
         };
         resource.select(self.host, &assignment.mirror.id);
+        if world.defeated == Some(Check::RecordEpoch) {
+            resource.forget_epochs_after(self.host, assignment.mirror.epoch);
+        }
+
         let peer =
             (0..HOSTS).find(|host| assignment.peer_id() == Some(&node_id(*host).to_string()));
         assignment.addresses =
             peer.map(|peer| (overlay_address(self.host).into(), overlay_address(peer).into()));
         let report = reconcile(&assignment, &mut resource.driver(self.host, world));
-        if !world.has_agent(self.host) {
+        if !world.can_reconcile(self.host) {
             return;
         }
+
         let mirror = assignment.mirror;
-        if !report.error.is_empty() || record.mirror_bytes > mirror.size_bytes {
-            self.reconcile_at = world.now + RETRY_INTERVAL;
+        if resource.is_connected(self.host) {
+            self.reconcile_at = self.reconcile_at.min(world.now + CONNECTED_INTERVAL);
+        } else if !report.error.is_empty() || record.mirror_bytes > mirror.size_bytes {
+            self.reconcile_at = self.reconcile_at.min(world.now + RETRY_INTERVAL);
         }
         if !mirror.restored && report.epoch == mirror.epoch {
             if record.node_id != self.id {
@@ -223,10 +285,19 @@ fn describe(report: &MirrorReport) -> String {
         (report.suspended, "suspended"),
         (report.requests_exclusion, "requests_exclusion"),
         (report.refused, "refused"),
+        (report.reverted, "reverted"),
+        (report.seal != 0 && report.seal + 1 == report.epoch, "sealed"),
     ]);
     let (connection, disk, peer_disk) = (report.connection(), report.disk(), report.peer_disk());
+    let position = report.position.map(|position| {
+        let MirrorPosition { generation, base_generation, epoch, transferred_kib, .. } = position;
+        format!("at {epoch}+{transferred_kib} of {generation:x}/{base_generation:x}")
+    });
+    let position = position.unwrap_or_default();
+
+    let MirrorReport { epoch, transferred_kib, error, .. } = report;
     format!(
-        "{connection:?} {disk:?}/{peer_disk:?} in epoch {} {flags} {}",
-        report.epoch, report.error
+        "{connection:?} {disk:?}/{peer_disk:?} in epoch {epoch}+{transferred_kib} {flags} \
+         {position} {error}"
     )
 }

@@ -3,28 +3,32 @@
 
 use std::time::Duration;
 
+use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::v1::{MirrorDisk, MirrorState};
 
-use super::Simulation;
 use super::world::{Check, Fault};
+use super::{Simulation, UNCHECKED_PROTOCOL};
 
 /// Long enough for every timeout of a failover or an exclusion.
 const SETTLE_TIME: Duration = Duration::from_secs(30);
 
-/// Runs the scenario that depends on `check`.
+/// Runs the scenario that depends on `check`, with current nodes and then with old nodes.
 ///
 /// # Panics
 ///
 /// Panics if an invariant is violated, as it must be if the check `is_defeated`.
 pub fn run(check: Check, is_defeated: bool) {
-    let mut sim = Simulation::protected(0, is_defeated.then_some(check));
-    match check {
-        Check::ReportEpoch => late_admission(&mut sim),
-        Check::RecordEpoch => late_record(&mut sim),
-        Check::Attachment => unreported_disk_failure(&mut sim),
-        Check::FailoverDelay => isolation_during_failover(&mut sim),
+    for protocol in [PROTOCOL_VERSION, UNCHECKED_PROTOCOL] {
+        let mut sim = Simulation::deployed(0, protocol, is_defeated.then_some(check));
+        sim.heal();
+        match check {
+            Check::ReportEpoch => late_admission(&mut sim),
+            Check::RecordEpoch => late_record(&mut sim),
+            Check::Attachment => unreported_disk_failure(&mut sim),
+            Check::FailoverDelay => isolation_during_failover(&mut sim),
+        }
+        sim.heal();
     }
-    sim.heal();
 }
 
 /// The reports that admitted the standby arrive again after it has missed writes.
@@ -38,6 +42,7 @@ fn late_admission(sim: &mut Simulation) {
         sim.ingest(host, inventory);
     }
     sim.expect_outage();
+    sim.agents[standby].has_news = true;
 }
 
 /// A former primary acts on a record from the time when it was allowed to run alone.
@@ -53,16 +58,21 @@ fn late_record(sim: &mut Simulation) {
     sim.run_for(SETTLE_TIME);
 }
 
-/// The standby's disk fails and returns while the managers are away. The connection breaks just as
-/// the resync ends, so the primary continues alone, although the standby is `UpToDate`.
+/// The standby's disk fails and returns while the managers are away. The primary continues alone.
+/// An old standby even becomes `UpToDate`, because the connection breaks just as its resync ends.
 fn unreported_disk_failure(sim: &mut Simulation) {
     let (primary, standby) = sim.roles();
     sim.fail(primary, Fault::AgentCrash);
     sim.fail(primary, Fault::QuorumLoss);
     sim.world.inject(standby, Fault::DiskFailure, Duration::from_secs(5));
-    for disk in [MirrorDisk::Inconsistent, MirrorDisk::UpToDate] {
-        sim.run_until("the resync", |sim| sim.resources[0].disk(standby) == disk);
+    if sim.mirror().checks_copies {
+        sim.run_for(SETTLE_TIME);
+    } else {
+        for disk in [MirrorDisk::Inconsistent, MirrorDisk::UpToDate] {
+            sim.run_until("the resync", |sim| sim.resources[0].disk(standby) == disk);
+        }
     }
+
     sim.fail(primary, Fault::Partition);
     sim.run_for(SETTLE_TIME);
     sim.fail(primary, Fault::PowerCut);

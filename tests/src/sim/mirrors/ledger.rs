@@ -2,8 +2,12 @@
 
 use super::world::World;
 
-/// Number of blocks of a device. The first is the filesystem's superblock.
+/// Number of blocks of a device.
 pub(super) const BLOCKS: usize = 6;
+/// The bit set of all blocks.
+pub(super) const ALL_BLOCKS: u8 = (1 << BLOCKS) - 1;
+/// The filesystem's superblock. It also stands for all data that the service no longer touches.
+pub(super) const COLD_BLOCK: usize = 0;
 
 /// The sequence number of the last write to each block.
 pub(super) type Blocks = [u64; BLOCKS];
@@ -16,12 +20,13 @@ pub(super) struct Write {
 
 #[derive(Default)]
 pub(super) struct Ledger {
-    issued: u64,
+    pub(super) issued: u64,
     acknowledged: Blocks,
     /// The host on which a container has most recently started.
     owner: usize,
     pub(super) starts: u64,
-    pub(super) last_acknowledgment: super::Time,
+    /// When the service last completed a write, or a read while it had nothing to write.
+    pub(super) last_response: super::Time,
 }
 
 impl Ledger {
@@ -37,8 +42,9 @@ impl Ledger {
 
     pub(super) fn acknowledge(&mut self, host: usize, write: Write, world: &World) {
         world.require(host == self.owner, format_args!("host-{host} is a second writer"));
+        self.acknowledged[COLD_BLOCK] = 1;
         self.acknowledged[write.block] = write.sequence;
-        self.last_acknowledgment = world.now;
+        self.last_response = world.now;
     }
 
     /// Gives up the writes that `blocks` lacks.
@@ -50,8 +56,12 @@ impl Ledger {
         world.require(host == self.owner, format_args!("host-{host} serves stale reads"));
     }
 
+    pub(super) fn is_complete(&self, blocks: &Blocks) -> bool {
+        blocks.iter().zip(&self.acknowledged).all(|(has, needs)| has >= needs)
+    }
+
     pub(super) fn check_complete(&self, host: usize, blocks: &Blocks, world: &World) {
-        let is_complete = blocks.iter().zip(&self.acknowledged).all(|(has, needs)| has >= needs);
+        let is_complete = self.is_complete(blocks);
         world.require(is_complete, format_args!("host-{host} lacks acknowledged writes"));
     }
 }

@@ -20,7 +20,7 @@ use shoal_proto::v1::{
 
 use super::agent::{Assignments, Status};
 use super::world::{Check, Fault};
-use super::{HOSTS, Simulation, Time, flags, host_of, node_id};
+use super::{HOSTS, Simulation, Time, flags, has_known_difference, host_of, node_id};
 
 /// The state that is lost when the leader changes.
 pub(super) struct Leader {
@@ -51,6 +51,10 @@ impl Leader {
             reports: Reports::default(),
             sessions: Default::default(),
         }
+    }
+
+    pub(super) fn end_session(&mut self, host: usize) {
+        self.sessions[host] = None;
     }
 }
 
@@ -191,10 +195,11 @@ impl Simulation {
         let (id, agent) = (node_id(host), &mut self.agents[host]);
         agent.has_news = true;
         let Inventory { volumes, unschedulable_reason, .. } = agent.status.inventory.clone();
+        let protocol = agent.protocol;
         self.change(|store, context, changes| {
             let old = store.node(id).expect("the node should exist");
             let registration = Registration {
-                description: NodeDescription { volumes, ..old.description.clone() },
+                description: NodeDescription { volumes, protocol, ..old.description.clone() },
                 unschedulable_reason,
                 ..Registration::default()
             };
@@ -254,6 +259,12 @@ fn describe(volume: &Volume) -> String {
         (mirror.excluding, "excluding"),
         (mirror.demoting, "demoting"),
         (mirror.restored, "restored"),
+        (!mirror.checks_copies, "unchecked"),
+        (mirror.standby.as_ref().is_some_and(|standby| standby.sealing), "sealing"),
+        (mirror.standby.as_ref().is_some_and(|standby| standby.comparing), "comparing"),
+        (mirror.verification.as_ref().is_some_and(|last| last.running), "verifying"),
+        (has_known_difference(volume), "different"),
+        (mirror.primary_unreadable, "unreadable"),
         (volume.running_operation().is_some(), "moving"),
     ]);
     let (name, primary, state) = (&volume.name, &volume.node_name, mirror.state());

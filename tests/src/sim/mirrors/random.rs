@@ -2,46 +2,68 @@
 
 use std::time::Duration;
 
-use shoal_proto::v1::{NodeAvailability, StoreSnapshot};
+use shoal_core::mirror;
+use shoal_core::store::Volume;
+use shoal_proto::v1::{MirrorDisk, MirrorState, NodeAvailability, StoreSnapshot};
+use shoal_proto::{NodeId, PROTOCOL_VERSION};
 
-use super::availability::MAX_FAILOVER;
+use super::availability::{MAX_FAILOVER, MAX_PAUSE};
+use super::snapshot::Snapshot;
 use super::world::Fault;
-use super::{HOSTS, Simulation, TICK};
+use super::{HOSTS, Simulation, TICK, UNCHECKED_PROTOCOL};
 
 /// Number of bursts of faults. The cluster must heal after each.
 const ROUNDS: usize = 3;
 const ROUND_DURATION: Duration = Duration::from_secs(60);
 /// How long faults interrupt the creation of the volumes.
 const CREATION_DURATION: Duration = Duration::from_secs(10);
+/// Number of commands with which the operator may help the cluster to heal.
+const MAX_COMMANDS: usize = 4;
+/// The documented age of a position beyond which a primary counts as restored from a snapshot.
+const MAX_LAG_SECONDS: u64 = 10;
 
-/// Runs the scenario that `seed` determines.
+/// An event that destroys information. A round has only one kind, because a second could destroy the
+/// evidence of the first.
+#[derive(Clone, Copy)]
+enum Accident {
+    ClusterRestore,
+    DiskRevert,
+    SilentDamage,
+}
+
+/// What an accident can bring back.
+struct Archive {
+    backup: StoreSnapshot,
+    snapshots: Vec<Snapshot>,
+}
+
+/// Runs the scenario that `seed` determines. Every fifth cluster is upgraded during its first round.
 ///
 /// # Panics
 ///
-/// Panics if an invariant is violated, or the volumes do not become protected without a command.
+/// Panics if an invariant is violated, or the volumes do not become protected again.
 pub fn run(seed: u64) {
-    let mut sim = Simulation::deployed(seed, None);
+    let is_old = seed.is_multiple_of(5);
+    let protocol = if is_old { UNCHECKED_PROTOCOL } else { PROTOCOL_VERSION };
+    let mut sim = Simulation::deployed(seed, protocol, None);
+    // Old nodes are safe only with disks that lose nothing.
+    sim.world.has_write_cache = !is_old;
+
     sim.world.interruption_rate = sim.world.pick(&[0, 15]);
     sim.run_for(CREATION_DURATION);
     sim.world.repair_all();
     sim.run_until("the first write", |sim| sim.pause().is_zero());
-    let mut backup = sim.store.snapshot();
+
+    let mut archive = Archive { backup: sim.store.snapshot(), snapshots: Vec::new() };
     for _ in 0..ROUNDS {
-        // A low rate lets long transitions finish, and a high rate makes faults overlap.
-        let rate = sim.world.pick(&[1, 2, 4]);
-        sim.world.interruption_rate = sim.world.pick(&[0, 2, 8]);
-        let end = sim.world.now + ROUND_DURATION;
-        while sim.world.now < end {
-            let is_in_transition = sim.world.now <= sim.last_transition + 2 * TICK;
-            if sim.world.rng.chance(if is_in_transition { 4 * rate } else { rate }) {
-                sim.disturb(&mut backup);
-            }
-            sim.step();
-        }
+        sim.run_round(&mut archive);
         (0..HOSTS).for_each(|host| sim.set_availability(host, NodeAvailability::Active));
-        sim.heal();
+        sim.heal_with_operator(&mut archive);
+        sim.finish_upgrade();
     }
+
     // Nothing that the faults have left behind may weaken the guarantee.
+    sim.world.write_rate = 100;
     sim.run_for(2 * ROUND_DURATION);
     sim.heal();
     let (fault, is_primary) = (sim.world.pick(&Fault::ALL), sim.world.rng.chance(70));
@@ -49,24 +71,81 @@ pub fn run(seed: u64) {
 }
 
 impl Simulation {
-    fn disturb(&mut self, backup: &mut StoreSnapshot) {
+    fn run_round(&mut self, archive: &mut Archive) {
+        use Accident::{ClusterRestore, DiskRevert, SilentDamage};
+        // A low rate lets long transitions finish, and a high rate makes faults overlap.
+        let rate = self.world.pick(&[1, 2, 4]);
+        self.world.interruption_rate = self.world.pick(&[0, 2, 8]);
+        // Every write flushes the disks, and replaces a block that a copy may have lost.
+        self.world.write_rate = self.world.pick(&[100, 100, 20, 2]);
+        let mut accident = Some(match self.world.has_write_cache {
+            true => self.world.pick(&[ClusterRestore, DiskRevert, DiskRevert, SilentDamage]),
+            false => ClusterRestore,
+        });
+
+        let end = self.world.now + ROUND_DURATION;
+        while self.world.now < end {
+            let is_in_transition = self.world.now <= self.last_transition + 2 * TICK;
+            if self.world.rng.chance(if is_in_transition { 4 * rate } else { rate }) {
+                self.disturb(&mut accident, archive);
+            }
+            self.step();
+        }
+    }
+
+    fn disturb(&mut self, accident: &mut Option<Accident>, archive: &mut Archive) {
         let any = self.world.rng.below(HOSTS as u64) as usize;
         let (primary, standby) =
             (self.primary(), self.volume().standby().map_or(any, super::host_of));
         let host = self.world.pick(&[primary, primary, standby, standby, any]);
-        match self.world.rng.below(if self.has_leader { 44 } else { 28 }) {
+        archive.snapshots.push(self.snapshot(host));
+
+        match accident {
+            Some(Accident::DiskRevert) if self.revert_any(&archive.snapshots) => *accident = None,
+            Some(Accident::SilentDamage) if self.world.rng.chance(30) => {
+                self.world.log(format_args!("host-{host}: a block is damaged"));
+                self.resources[0].damage(host);
+                self.verify();
+                *accident = None;
+            }
+            _ => {}
+        }
+
+        let may_restore = matches!(accident, Some(Accident::ClusterRestore));
+        match self.world.rng.below(if self.has_leader { 50 } else { 28 }) {
             0..28 => self.world.inject_random(host),
             28..32 => self.move_to(standby),
             32 => self.set_availability(host, NodeAvailability::Drain),
             33 => self.set_availability(host, NodeAvailability::Active),
             34 => self.grow(),
             35..37 => self.move_to(any),
-            37 => *backup = self.store.snapshot(),
-            38 => self.restore(backup.clone()),
-            39 => self.has_leader = false,
-            40..42 => self.agents[host].begin_shutdown(&mut self.world),
+            37 => archive.backup = self.store.snapshot(),
+            38..41 if may_restore => self.restore(archive.backup.clone()),
+            41 => self.has_leader = false,
+            42..44 => self.agents[host].begin_shutdown(&mut self.world),
+            44 if self.mirror().checks_copies => self.verify(),
+            45 if self.mirror().checks_copies => self.repair_filesystems(),
+            46..48 => self.upgrade(host),
             _ => self.repeat_old_report(),
         }
+    }
+
+    /// Boots a host from one of the `snapshots`, unless that must lose writes. Returns whether it did.
+    fn revert_any(&mut self, snapshots: &[Snapshot]) -> bool {
+        let survivable: Vec<_> =
+            snapshots.iter().filter(|snapshot| self.can_survive(snapshot)).collect();
+        if survivable.is_empty() || self.world.rng.chance(50) {
+            return false;
+        }
+
+        let (snapshot, downtime) = (self.world.pick(&survivable), self.world.random_duration());
+        self.boot_from(snapshot, downtime);
+        if self.world.rng.chance(30) {
+            let (primary, standby) = self.roles();
+            self.world.inject(primary, Fault::PowerCut, downtime);
+            self.world.inject(standby, Fault::PowerCut, downtime);
+        }
+        true
     }
 
     /// Delivers a report from an earlier epoch again. The node's present report follows.
@@ -82,5 +161,88 @@ impl Simulation {
         }
         self.ingest(host, inventory);
         self.agents[host].has_news = true;
+    }
+
+    /// Ends all faults. The operator acts only where the protocol asks for that: on differing
+    /// copies, an unreadable primary, and positions that prove neither copy complete.
+    fn heal_with_operator(&mut self, archive: &mut Archive) {
+        self.step();
+        self.world.repair_all();
+        for _ in 0..MAX_COMMANDS {
+            self.run_until("protection", |sim| sim.is_healthy() || sim.needs_operator());
+            if self.is_healthy() {
+                return;
+            }
+
+            let (primary, standby) = self.roles();
+            if self.needs_adoption() {
+                let is_complete =
+                    self.resources.iter().all(|resource| resource.is_durable(primary));
+                self.adopt(if is_complete { primary } else { standby });
+                self.run_for(MAX_PAUSE);
+                *archive = Archive { backup: self.store.snapshot(), snapshots: Vec::new() };
+            } else if self.needs_verification() {
+                self.verify();
+            } else {
+                let has_disk = self.resources[0].disk(primary) == MirrorDisk::UpToDate;
+                self.choose(if has_disk { primary } else { standby });
+            }
+            self.run_for(MAX_PAUSE);
+        }
+        self.heal();
+    }
+
+    fn needs_operator(&self) -> bool {
+        self.needs_adoption() || self.needs_verification() || self.needs_choice()
+    }
+
+    /// Returns whether the leader has stopped at positions that speak against the primary's copy.
+    /// The standby may have continued with an unflushed resync, or the primary's agent was down.
+    fn needs_adoption(&self) -> bool {
+        let is_stuck = self.world.now >= self.last_transition + MAX_FAILOVER;
+        is_stuck && self.store.volumes().any(|volume| self.has_doubtful_positions(volume))
+    }
+
+    fn has_doubtful_positions(&self, volume: &Volume) -> bool {
+        let Some(mirror) = &volume.mirror else { return false };
+        let position =
+            |id: Option<NodeId>| self.store.node(id?)?.status.mirrors.get(&mirror.id)?.position;
+        let Some((primary, standby)) = position(volume.node).zip(position(volume.standby())) else {
+            return false;
+        };
+
+        let is_unflushed = mirror.state() == MirrorState::Syncing && standby.epoch != mirror.epoch;
+        let has_continued = standby.base_generation == primary.generation;
+        let is_lagging = standby.saved_at_seconds > primary.saved_at_seconds + MAX_LAG_SECONDS;
+        is_lagging || (has_continued && is_unflushed)
+    }
+
+    fn needs_choice(&self) -> bool {
+        self.store.volumes().any(|volume| mirror::awaits_choice(volume))
+    }
+
+    fn needs_verification(&self) -> bool {
+        let mut mirrors = self.store.volumes().flat_map(|volume| &volume.mirror);
+        mirrors.any(|mirror| mirror.primary_unreadable) || self.has_hidden_damage()
+    }
+
+    fn has_hidden_damage(&self) -> bool {
+        let (mirror, resource) = (self.mirror(), &self.resources[0]);
+        let is_requested = mirror.verification.as_ref().is_some_and(|last| last.requested);
+        if mirror.state() != MirrorState::Protected || is_requested || self.has_known_difference() {
+            return false;
+        }
+
+        let (primary, standby) = self.roles();
+        resource.cold_block(primary) != resource.cold_block(standby)
+    }
+
+    fn finish_upgrade(&mut self) {
+        (0..HOSTS).for_each(|host| self.upgrade(host));
+        self.run_until("the upgrade", |sim| {
+            let mut mirrors = sim.store.volumes().flat_map(|volume| &volume.mirror);
+            mirrors.all(|mirror| mirror.checks_copies) && sim.is_healthy()
+        });
+        self.world.has_write_cache = true;
     }
 }

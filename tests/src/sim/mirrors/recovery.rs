@@ -11,7 +11,7 @@ use super::world::Fault;
 /// Loses the standby's disk and then the primary. The service waits until the operator adopts the
 /// outdated copy, and no later write is lost when the former primary returns.
 pub fn outdated_standby(seed: u64) {
-    let mut sim = Simulation::protected(seed, None);
+    let mut sim = Simulation::protected(seed);
     let (primary, standby) = sim.roles();
     sim.fail(standby, Fault::DiskFailure);
     let delay = sim.world.random_duration().min(MAX_PAUSE);
@@ -31,7 +31,7 @@ pub fn outdated_standby(seed: u64) {
 /// Removes a dead node during its failover or exclusion. Another node takes its place at once.
 pub fn removed_node(seed: u64) {
     for is_primary in [true, false] {
-        let mut sim = Simulation::protected(seed, None);
+        let mut sim = Simulation::protected(seed);
         let host = if is_primary { sim.roles().0 } else { sim.roles().1 };
         sim.fail(host, Fault::PowerCut);
         let delay = Duration::from_secs(4) + sim.world.rng.millis(0, 15_000);
@@ -44,7 +44,7 @@ pub fn removed_node(seed: u64) {
 
 /// Restores a cluster backup from before a failover and a growth, while the primary reboots.
 pub fn restore_during_reboot(seed: u64) {
-    let mut sim = Simulation::protected(seed, None);
+    let mut sim = Simulation::protected(seed);
     let backup = sim.store.snapshot();
     sim.survive(Fault::PowerCut, true, MAX_FAILOVER);
     sim.grow();
@@ -58,9 +58,23 @@ pub fn restore_during_reboot(seed: u64) {
     sim.world.require(is_current, "the record has its former primary or size");
 }
 
+/// Restores a cluster backup from before a growth that only the standby has carried out.
+pub fn restore_during_growth(seed: u64) {
+    let mut sim = Simulation::protected(seed);
+    let (backup, old_bytes) = (sim.store.snapshot(), sim.mirror().size_bytes);
+    sim.grow();
+    sim.run_until("the growth", |sim| sim.mirror().size_bytes > old_bytes);
+    sim.fail(sim.primary(), Fault::SessionCut);
+    sim.run_for(MAX_PAUSE);
+
+    sim.restore(backup);
+    sim.heal();
+    sim.world.require(sim.mirror().size_bytes > old_bytes, "the record has its former size");
+}
+
 /// Reboots the primary just after a restore, while the standby uses the former port and secret.
 pub fn reboot_after_restore(seed: u64) {
-    let mut sim = Simulation::protected(seed, None);
+    let mut sim = Simulation::protected(seed);
     let backup = sim.store.snapshot();
     sim.survive(Fault::PowerCut, true, MAX_FAILOVER);
     sim.restore(backup);

@@ -19,8 +19,10 @@ pub(super) enum Fault {
     Pause,
     /// The agent is dead. Containers, their watchdogs and DRBD keep running.
     AgentCrash,
-    /// The disk fails all I/O, and later returns with the contents that it had.
+    /// The disk fails all I/O, and later returns with the contents that it had flushed.
     DiskFailure,
+    /// The disk completes no I/O, and reports no error.
+    Stall,
     /// No storage can be allocated.
     FullDisk,
     /// Reports, records and commits take seconds.
@@ -30,7 +32,7 @@ pub(super) enum Fault {
 }
 
 impl Fault {
-    pub(super) const ALL: [Self; 10] = [
+    pub(super) const ALL: [Self; 11] = [
         Self::PowerCut,
         Self::Partition,
         Self::ReplicationCut,
@@ -38,6 +40,7 @@ impl Fault {
         Self::Pause,
         Self::AgentCrash,
         Self::DiskFailure,
+        Self::Stall,
         Self::FullDisk,
         Self::Congestion,
         Self::QuorumLoss,
@@ -63,6 +66,10 @@ pub(super) struct World {
     pub(super) defeated: Option<Check>,
     /// Probability in percent of a fault before each driver call that changes something.
     pub(super) interruption_rate: u64,
+    /// Probability in percent that the service writes in a step.
+    pub(super) write_rate: u64,
+    /// Whether the writes of a resync are volatile until the next flush.
+    pub(super) has_write_cache: bool,
     /// The active faults of each host, as a bit set.
     active: [u16; HOSTS],
     repairs: Vec<(Time, usize, Fault)>,
@@ -76,6 +83,8 @@ impl World {
             rng: Rng(seed),
             defeated: None,
             interruption_rate: 0,
+            write_rate: 100,
+            has_write_cache: true,
             active: [0; HOSTS],
             repairs: Vec::new(),
             history: vec![format!("seed {seed}")],
@@ -141,6 +150,11 @@ impl World {
 
     pub(super) fn has_agent(&self, host: usize) -> bool {
         self.is_running(host) && !self.has(host, Fault::AgentCrash)
+    }
+
+    /// Returns whether the agent is alive, and its reconciliations do not block.
+    pub(super) fn can_reconcile(&self, host: usize) -> bool {
+        self.has_agent(host) && !self.has(host, Fault::Stall)
     }
 
     pub(super) fn can_replicate(&self, host: usize) -> bool {

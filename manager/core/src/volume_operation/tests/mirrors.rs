@@ -178,7 +178,7 @@ fn node_changes_need_consent_only_if_they_stop_services_or_end_protection() {
     assert!(world.run_until(|world| mirrored::state(&world.data()) == MirrorState::Syncing));
     for number in [SOURCE, TARGET] {
         let error = check_drain(&world.0.store, world.host(number)).unwrap_err();
-        assert!(error.to_string().contains("catching up"), "{error}");
+        assert!(error.to_string().contains("is being compared"), "{error}");
     }
     world.edit_node(SOURCE, |node| node.spec.set_availability(NodeAvailability::Drain));
     world.settle();

@@ -1,13 +1,18 @@
 //! The replication connection: handshake, resync and loss of the peer.
 
+use std::time::Duration;
+
 use shoal_proto::v1::MirrorConnection::{self, Connected, Connecting, Standalone};
 use shoal_proto::v1::MirrorDisk::{Consistent, Diskless, Inconsistent, Unspecified, UpToDate};
 use shoal_proto::volume::mirror::{PING_INTERVAL, PING_TIMEOUT};
 
 use super::generations::Extent;
-use super::{Replica, Resource};
-use crate::sim::mirrors::ledger::BLOCKS;
-use crate::sim::mirrors::world::World;
+use super::{BLOCK_KIB, Replica, Resource};
+use crate::sim::mirrors::ledger::{ALL_BLOCKS, COLD_BLOCK};
+use crate::sim::mirrors::world::{Fault, World};
+
+/// How long a primary waits for a peer that responds to pings, but completes no write (`ko-count`).
+const WRITE_TIMEOUT: Duration = Duration::from_secs(18);
 
 /// The result of comparing two copies.
 #[derive(Debug, Clone, Copy)]
@@ -15,6 +20,10 @@ enum Handshake {
     NoResync,
     Resync { source: usize, extent: Extent },
     Refused,
+}
+
+fn has_stall(hosts: [usize; 2], world: &World) -> bool {
+    hosts.iter().any(|host| world.has(*host, Fault::Stall))
 }
 
 impl Resource {
@@ -27,14 +36,26 @@ impl Resource {
             && world.can_replicate(own.peer)
     }
 
+    /// Returns whether the peer is reachable, and neither disk has stalled.
+    pub(super) fn can_transfer(&self, host: usize, world: &World) -> bool {
+        let peer = self.replicas[host].device.peer;
+        self.reaches_peer(host, world) && !has_stall([host, peer], world)
+    }
+
     pub(super) fn step_connection(&mut self, host: usize, world: &mut World) {
         let own = &self.replicas[host].device;
         let (peer, other) = (own.peer, &self.replicas[own.peer].device);
         let has_path = world.can_replicate(host) && world.can_replicate(peer);
         let is_expected = other.connection == Connecting
             && other.peer == host
-            && other.credentials == own.credentials;
+            && other.credentials == own.credentials
+            && !has_stall([host, peer], world);
+        let is_write_overdue = own.pending.is_some()
+            && world.has(peer, Fault::Stall)
+            && world.now >= own.pending_since + WRITE_TIMEOUT;
+
         match own.connection {
+            Connected if is_write_overdue => self.close(host, Connecting, world),
             Connected if self.reaches_peer(host, world) => self.receive_state(host, world),
             // A reachable peer that has closed its socket resets the connection.
             Connected if world.now >= own.timeout_at || has_path && world.rng.chance(50) => {
@@ -82,6 +103,7 @@ impl Resource {
         }
         (device.connection, device.socket) = (next, 0);
         (device.is_sync_source, device.has_event) = (false, true);
+        device.scan = None;
     }
 
     /// Starts a new generation, and completes the pending write without the peer.
@@ -96,6 +118,10 @@ impl Resource {
     fn shake_hands(&mut self, a: usize, b: usize, world: &mut World) {
         let handshake = self.compare(a, b);
         world.log(format_args!("{}: host-{a} meets host-{b}: {handshake:?}", self.name));
+        if !matches!(handshake, Handshake::Refused) {
+            self.agree_on_size(a);
+        }
+
         match handshake {
             Handshake::Refused => {
                 self.close(a, Standalone, world);
@@ -122,9 +148,26 @@ impl Resource {
             if device.disk == Consistent {
                 device.disk = UpToDate;
             }
+            if device.pending.is_some() {
+                device.transferred_kib += BLOCK_KIB;
+                device.pending_since = world.now;
+            }
         }
         self.receive_state(a, world);
         self.receive_state(b, world);
+    }
+
+    /// Grows both devices to the smaller storage. The cold block stands for the new blocks, which
+    /// such a growth marks for a resync.
+    fn agree_on_size(&mut self, host: usize) {
+        let pair = self.pair(host);
+        if pair.iter().all(|replica| replica.device.has_disk()) {
+            let size_bytes = pair[0].storage.size_bytes.min(pair[1].storage.size_bytes);
+            for Replica { storage, .. } in pair {
+                storage.bitmap |= u8::from(storage.device_bytes < size_bytes) << COLD_BLOCK;
+                storage.device_bytes = size_bytes;
+            }
+        }
     }
 
     fn compare(&self, a: usize, b: usize) -> Handshake {
@@ -164,7 +207,7 @@ impl Resource {
         let [source, target] = self.pair(host);
         source.storage.bitmap |= match extent {
             Extent::ChangedBlocks => target.storage.bitmap,
-            Extent::AllBlocks => (1 << BLOCKS) - 1,
+            Extent::AllBlocks => ALL_BLOCKS,
         };
         source.device.is_sync_source = true;
         target.storage.bitmap = source.storage.bitmap;
@@ -175,7 +218,7 @@ impl Resource {
 
     /// Copies one block, or ends the resync on the target. The source notices that a step later.
     pub(super) fn step_resync(&mut self, host: usize, world: &mut World) {
-        if !self.replicas[host].device.is_sync_source || !self.reaches_peer(host, world) {
+        if !self.replicas[host].device.is_sync_source || !self.can_transfer(host, world) {
             return;
         }
         let [source, target] = self.pair(host);
@@ -184,18 +227,52 @@ impl Resource {
         }
         if source.storage.bitmap != 0 {
             let block = source.storage.bitmap.trailing_zeros() as usize;
-            target.storage.blocks[block] = source.storage.blocks[block];
-            source.storage.bitmap &= !(1 << block);
-            target.storage.bitmap = source.storage.bitmap;
-            return;
+            return self.resync_block(host, block, world);
         }
+
         target.storage.generations = source.storage.generations;
         target.storage.generations.retire_bitmap();
         (target.storage.is_consistent, target.storage.has_crashed) = (true, false);
         (target.device.disk, target.device.has_event) = (UpToDate, true);
     }
 
-    fn pair(&mut self, host: usize) -> [&mut Replica; 2] {
+    fn resync_block(&mut self, host: usize, block: usize, world: &World) {
+        let has_checksums = self.replicas[host].device.has_checksums;
+        let is_readable =
+            if has_checksums { self.read_on_both(host, block) } else { self.read(host, block) };
+        if !is_readable {
+            return;
+        }
+        self.comparisons += u64::from(block == COLD_BLOCK);
+
+        let [source, target] = self.pair(host);
+        if !has_checksums || target.storage.blocks[block] != source.storage.blocks[block] {
+            target.storage.blocks[block] = source.storage.blocks[block];
+            source.device.transferred_kib += BLOCK_KIB;
+            target.device.transferred_kib += BLOCK_KIB;
+        }
+        if !world.has_write_cache {
+            target.storage.flush();
+        }
+        source.storage.bitmap &= !(1 << block);
+        target.storage.bitmap = source.storage.bitmap;
+    }
+
+    /// Reads a block for its checksum on both ends. Returns whether both have succeeded.
+    pub(super) fn read_on_both(&mut self, host: usize, block: usize) -> bool {
+        self.read(self.replicas[host].device.peer, block) && self.read(host, block)
+    }
+
+    /// Returns whether the block is readable, and otherwise detaches the disk.
+    fn read(&mut self, host: usize, block: usize) -> bool {
+        let replica = &mut self.replicas[host];
+        if !replica.storage.can_read(block) {
+            replica.detach();
+        }
+        replica.device.has_disk()
+    }
+
+    pub(super) fn pair(&mut self, host: usize) -> [&mut Replica; 2] {
         let peer = self.replicas[host].device.peer;
         self.replicas.get_disjoint_mut([host, peer]).expect("a host should not be its own peer")
     }
@@ -205,10 +282,11 @@ impl Replica {
     /// Returns whether this side ends the handshake before it compares the generations.
     fn refuses(&self, other: &Self) -> bool {
         let (own, theirs) = (&self.device, &other.device);
-        if own.is_primary && theirs.is_primary {
+        let are_both_primary = own.is_primary && theirs.is_primary;
+        if are_both_primary || own.has_checksums != theirs.has_checksums {
             true
         } else if own.has_disk() {
-            let would_shrink = other.storage.size_bytes < self.storage.size_bytes;
+            let would_shrink = other.storage.size_bytes < self.storage.device_bytes;
             self.storage.is_consistent && theirs.has_disk() && would_shrink
         } else {
             own.is_primary && own.exposed_generation != other.storage.generations.current

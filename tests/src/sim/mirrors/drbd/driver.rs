@@ -3,14 +3,22 @@
 
 use std::fmt::Display;
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 use shoal_mirror::{Contents, Driver, Link, Promotion, SavedState};
-use shoal_proto::v1::{MirrorConnection, MirrorDisk, MirrorReport};
+use shoal_proto::v1::{
+    MirrorConnection, MirrorDisk, MirrorPosition, MirrorReport, MirrorVerificationReport,
+};
 
 use super::generations::Generations;
-use super::{Device, Replica, Resource, Storage};
+use super::storage::{Position, Storage};
+use super::{Device, Replica, Resource};
 use crate::sim::mirrors::HOSTS;
+use crate::sim::mirrors::ledger::{ALL_BLOCKS, COLD_BLOCK};
 use crate::sim::mirrors::world::{Check, Fault, World};
+
+/// Shortest time between two saved positions of one epoch.
+const POSITION_INTERVAL: Duration = Duration::from_secs(1);
 
 type Outcome<T = ()> = Result<T, &'static str>;
 
@@ -35,9 +43,9 @@ impl Resource {
 }
 
 impl FakeDriver<'_> {
-    /// Fails once the agent is dead, so that the rest of the reconciliation has no effect.
+    /// Fails once the agent is dead or blocked, so that the rest of the reconciliation has no effect.
     fn ensure_alive(&self) -> Outcome {
-        ensure(self.world.has_agent(self.host), "the agent is dead")
+        ensure(self.world.can_reconcile(self.host), "the agent is dead or blocked")
     }
 
     fn ensure_disk(&self) -> Outcome {
@@ -74,12 +82,18 @@ impl FakeDriver<'_> {
         &mut self.resource.replicas[self.host]
     }
 
+    fn end_suspension(&mut self) {
+        if self.replica().device.suspended_at.take().is_some() {
+            self.replica().device.has_event = true;
+            self.resource.abandon_peer(self.host, self.world);
+        }
+    }
+
     /// Fails where the real driver would give up waiting for blocked I/O.
     fn ensure_responsive(&self) -> Outcome {
         let device = &self.resource.replicas[self.host].device;
         ensure(device.suspended_at.is_none(), "the device is suspended")?;
-        let has_peer = self.resource.reaches_peer(self.host, self.world);
-        ensure(has_peer || !device.is_connected(), "the peer does not respond")
+        ensure(self.resource.is_responsive(self.host, self.world), "the peer does not respond")
     }
 }
 
@@ -92,11 +106,7 @@ impl Driver for FakeDriver<'_> {
         if self.host < HOSTS / 2 {
             self.ensure_disk()?;
         }
-        let mut saved = self.replica().saved.clone();
-        if self.world.defeated == Some(Check::RecordEpoch) {
-            saved.epoch = 0;
-        }
-        Ok(saved)
+        Ok(self.replica().saved.clone())
     }
 
     fn save(&mut self, state: &SavedState) -> Outcome {
@@ -118,7 +128,8 @@ impl Driver for FakeDriver<'_> {
             disk: device.disk.into(),
             peer_disk: device.peer_disk.into(),
             resync_percent: device.is_sync_source.then_some(50),
-            size_bytes: storage.size_bytes,
+            size_bytes: if device.is_primary { storage.device_bytes } else { storage.size_bytes },
+            transferred_kib: device.transferred_kib,
             mounted: device.is_mounted,
             ..MirrorReport::default()
         }))
@@ -131,7 +142,7 @@ impl Driver for FakeDriver<'_> {
         self.replica().storage = Storage::default();
         self.ensure_space()?;
         let storage = &mut self.replica().storage;
-        storage.size_bytes = size_bytes;
+        (storage.size_bytes, storage.device_bytes) = (size_bytes, size_bytes);
         if contents == Contents::Zeros {
             (storage.generations, storage.is_consistent) = (Generations::day_zero(), true);
         }
@@ -163,6 +174,8 @@ impl Driver for FakeDriver<'_> {
         let peer = (0..HOSTS).find(|host| overlay_address(*host) == link.peer.ip());
         device.peer = peer.ok_or("no route to the peer")?;
         device.credentials = (link.peer.port(), link.secret.to_owned());
+        device.has_checksums = link.has_checksums;
+        device.transferred_kib = 0;
         (device.connection, device.has_event) = (MirrorConnection::Connecting, true);
         Ok(())
     }
@@ -173,12 +186,71 @@ impl Driver for FakeDriver<'_> {
         Ok(())
     }
 
+    fn mark_all_blocks(&mut self) -> Outcome {
+        self.begin("mark_all_blocks")?;
+        let Replica { storage, device, .. } = self.replica();
+        ensure(device.has_disk(), "the device has no disk")?;
+        let is_standalone = device.connection == MirrorConnection::Standalone;
+        ensure(device.is_primary && is_standalone, "the device is not a standalone primary")?;
+
+        storage.bitmap = ALL_BLOCKS;
+        device.peer_disk = MirrorDisk::Inconsistent;
+        // DRBD takes an inconsistent peer for a fenced one.
+        self.end_suspension();
+        Ok(())
+    }
+
+    fn flush(&mut self) -> Outcome {
+        self.begin("flush")?;
+        self.ensure_disk()?;
+        self.replica().storage.flush();
+        Ok(())
+    }
+
+    fn save_position(&mut self, epoch: u64, transferred_kib: u64) -> Outcome {
+        self.ensure_alive()?;
+        self.ensure_disk()?;
+        let (saved_at, storage) = (self.world.now, &mut self.replica().storage);
+        let last = storage.position;
+        let is_progress_due = transferred_kib != last.transferred_kib
+            && saved_at >= last.saved_at + POSITION_INTERVAL;
+        if epoch != last.epoch || is_progress_due {
+            let newest_write = storage.newest_write();
+            storage.position = Position { epoch, transferred_kib, saved_at, newest_write };
+        }
+        Ok(())
+    }
+
+    fn position(&mut self) -> Outcome<MirrorPosition> {
+        self.ensure_alive()?;
+        self.ensure_disk()?;
+        let Storage { generations, position, .. } = self.replica().storage;
+        Ok(MirrorPosition {
+            generation: generations.current,
+            base_generation: generations.bitmap,
+            epoch: position.epoch,
+            transferred_kib: position.transferred_kib,
+            saved_at_seconds: position.saved_at.as_secs(),
+        })
+    }
+
+    fn verify(&mut self, run: u32) -> Outcome<MirrorVerificationReport> {
+        self.ensure_alive()?;
+        let device = &self.replica().device;
+        ensure(device.is_connected(), "the device is not connected")?;
+        ensure(device.has_checksums, "the connection has no checksums")?;
+        Ok(self.resource.scan(self.host, run, self.world))
+    }
+
+    fn recheck(&mut self, run: u32, blocks: &[u64]) -> Outcome<MirrorVerificationReport> {
+        self.ensure_alive()?;
+        self.ensure_disk()?;
+        Ok(self.resource.recheck(self.host, run, blocks, self.world))
+    }
+
     fn resume(&mut self) -> Outcome {
         self.begin("resume")?;
-        if self.replica().device.suspended_at.take().is_some() {
-            self.replica().device.has_event = true;
-            self.resource.abandon_peer(self.host, self.world);
-        }
+        self.end_suspension();
         Ok(())
     }
 
@@ -210,26 +282,53 @@ impl Driver for FakeDriver<'_> {
         let Replica { storage, device, .. } = self.replica();
         ensure(device.is_primary && device.has_disk(), "the device is not writable")?;
         storage.blocks.fill(0);
-        storage.blocks[0] = 1;
-        storage.bitmap |= 1;
+        storage.blocks[COLD_BLOCK] = 1;
+        storage.bitmap |= 1 << COLD_BLOCK;
+        storage.flush();
         Ok(())
     }
 
     fn mount(&mut self) -> Outcome {
         self.begin("mount")?;
         self.ensure_responsive()?;
-        ensure(self.resource.visible_blocks(self.host)[0] != 0, "there is no filesystem")?;
+        ensure(self.resource.visible_blocks(self.host)[COLD_BLOCK] != 0, "there is no filesystem")?;
         let device = &mut self.replica().device;
         ensure(device.is_primary && device.has_data(), "the device is not writable")?;
         device.is_mounted = true;
         Ok(())
     }
 
+    fn repair_filesystem(&mut self) -> Outcome {
+        self.begin("repair_filesystem")?;
+        self.resource.stop_container(self.host);
+        self.ensure_responsive()?;
+        let device = &mut self.replica().device;
+        (device.is_mounted, device.has_event) = (false, true);
+        Ok(())
+    }
+
     fn grow(&mut self, size_bytes: u64) -> Outcome {
         self.ensure_space()?;
         self.begin("grow")?;
-        ensure(!self.replica().device.is_connected(), "the device is connected")?;
-        self.replica().storage.size_bytes = size_bytes;
+        let Replica { storage, device, .. } = self.replica();
+        ensure(!device.is_connected(), "the device is connected")?;
+        storage.size_bytes = storage.size_bytes.max(size_bytes);
+        if device.is_primary {
+            storage.device_bytes = storage.size_bytes;
+        }
+        Ok(())
+    }
+
+    fn match_primary_size(&mut self, size_bytes: u64) -> Outcome {
+        self.ensure_alive()?;
+        if self.replica().storage.device_bytes >= size_bytes {
+            return Ok(());
+        }
+
+        self.begin("match_primary_size")?;
+        let Replica { storage, device, .. } = self.replica();
+        ensure(device.has_disk() && !device.is_connected(), "the device cannot be resized")?;
+        storage.device_bytes = storage.size_bytes.min(size_bytes);
         Ok(())
     }
 

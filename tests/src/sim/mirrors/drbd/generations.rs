@@ -8,7 +8,7 @@ const DAY_ZERO: u64 = 1;
 pub(super) struct Generations {
     pub(super) current: u64,
     /// The generation since which the bitmap has tracked changes.
-    bitmap: u64,
+    pub(super) bitmap: u64,
     history: [u64; 2],
 }
 

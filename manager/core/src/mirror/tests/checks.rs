@@ -1,0 +1,300 @@
+//! Tests single decisions of the leader about comparing, choosing and verifying copies.
+
+use std::time::Duration;
+
+use shoal_proto::v1::MirrorState::{Protected, Standalone, Syncing};
+use shoal_proto::v1::MirrorVerificationResult::{Different, Equal, Repaired, Unspecified};
+use shoal_proto::v1::{MirrorDisk, MirrorPosition, MirrorStandby, MirrorVerificationReport};
+use shoal_proto::v1::{MirrorState, VolumeMirror};
+
+use crate::mirror::Mirrors;
+use crate::mirror::fixture::{Edit, MirrorFixture, PRIMARY, STANDBY};
+use crate::store::Volume;
+use crate::testing::Cluster;
+
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+/// The last protocol version in which no copies are compared.
+const UNCHECKED_PROTOCOL: u32 = 10;
+
+/// Returns the record after one pass of the control loop.
+fn next_volume(mut cluster: Cluster) -> Volume {
+    cluster.commit(|store, context, changes| {
+        Mirrors::default().run(store, Duration::ZERO, context, changes)
+    });
+    (**cluster.store.volume_by_name("data").unwrap()).clone()
+}
+
+fn next_mirror(fixture: &MirrorFixture) -> VolumeMirror {
+    next_volume(fixture.cluster()).mirror.unwrap()
+}
+
+fn standby(fixture: &mut MirrorFixture) -> &mut MirrorStandby {
+    fixture.mirror().standby.as_mut().unwrap()
+}
+
+#[test]
+fn resync_compares_every_block_unless_the_standby_proves_a_clean_stop() {
+    // Each row changes a standby that returns with its seal. `None` means that no resync begins.
+    let cases: [(&str, Edit, Option<bool>); 9] = [
+        ("sealed", |_| {}, Some(false)),
+        ("earlier seal", |fixture| fixture.standby.seal = 2, Some(true)),
+        ("no seal offered", |fixture| standby(fixture).seal = 0, Some(true)),
+        (
+            "never sealed",
+            |fixture| (standby(fixture).seal, fixture.standby.seal) = (0, 0),
+            Some(true),
+        ),
+        (
+            "first standby",
+            |fixture| (standby(fixture).seal, standby(fixture).first) = (0, true),
+            Some(false),
+        ),
+        ("repair", |fixture| fixture.differ(Some(PRIMARY)), Some(true)),
+        ("no trusted copy", |fixture| fixture.differ(None), None),
+        ("unreadable primary", |fixture| fixture.mirror().primary_unreadable = true, None),
+        ("stalled standby", |fixture| fixture.standby.stalled = true, None),
+    ];
+
+    for (name, edit, expected) in cases {
+        let mut fixture = MirrorFixture::new(|fixture| fixture.disconnect(Standalone));
+        (standby(&mut fixture).seal, fixture.standby.seal) = (4, 4);
+        edit(&mut fixture);
+
+        let mirror = next_mirror(&fixture);
+        let is_comparing = (mirror.state() == Syncing).then(|| mirror.standby.unwrap().comparing);
+        assert_eq!(is_comparing, expected, "{name}");
+    }
+}
+
+#[test]
+fn standby_from_an_older_release_is_neither_overwritten_nor_promoted() {
+    let mut fixture = MirrorFixture::new(|fixture| {
+        fixture.disconnect(Standalone);
+        fixture.mirror().verification = None;
+    });
+    let returned = next_mirror(&fixture).standby.unwrap();
+    assert!(returned.unproven && !returned.comparing);
+
+    fixture = MirrorFixture::new(|fixture| standby(fixture).unproven = true);
+    assert!(!crate::mirror::is_protected(&fixture.cluster().store, &fixture.volume));
+}
+
+#[test]
+fn volume_keeps_its_roles_while_the_standby_may_have_holes_or_the_better_copy() {
+    let cases: [(&str, Edit, bool); 4] = [
+        ("compared", |_| {}, true),
+        ("never compared", |fixture| fixture.mirror().verification = None, false),
+        ("no trusted copy", |fixture| fixture.differ(None), false),
+        ("chosen standby", |fixture| fixture.differ(Some(STANDBY)), true),
+    ];
+    for (name, edit, expected) in cases {
+        let fixture = MirrorFixture::new(edit);
+        let can_switch = crate::mirror::can_switch(&fixture.cluster().store, &fixture.volume);
+        assert_eq!(can_switch, expected, "{name}");
+    }
+}
+
+#[test]
+fn growth_waits_for_the_choice_of_a_copy() {
+    let mut fixture = MirrorFixture::new(|fixture| {
+        let wanted_bytes = 2 * fixture.volume.mirror_bytes;
+        fixture.volume.mirror_bytes = wanted_bytes;
+        fixture.primary.growable_bytes = wanted_bytes;
+        fixture.standby.growable_bytes = wanted_bytes;
+    });
+    assert!(next_mirror(&fixture).excluding);
+
+    fixture.differ(None);
+    assert!(!next_mirror(&fixture).excluding);
+}
+
+#[test]
+fn standby_whose_disk_keeps_failing_the_comparison_starts_over() {
+    for (failures, disk_failure_epoch, starts_over) in [(2, 4, true), (1, 4, false), (2, 2, false)]
+    {
+        let mut fixture = MirrorFixture::new(|fixture| fixture.disconnect(Standalone));
+        standby(&mut fixture).failures = failures;
+        fixture.standby.disk_failure_epoch = disk_failure_epoch;
+        fixture.standby.set_disk(MirrorDisk::Inconsistent);
+
+        assert_eq!(next_mirror(&fixture).standby_count == 1, starts_over, "{failures} failures");
+    }
+}
+
+#[test]
+fn older_managers_are_given_no_new_fields() {
+    let fixture = MirrorFixture::new(|fixture| {
+        fixture.protocol = UNCHECKED_PROTOCOL;
+        fixture.mirror().checks_copies = false;
+        standby(fixture).away_since = Some(Cluster::default().with(|_, context| context.stamp()));
+        fixture.disconnect(Standalone);
+    });
+
+    let old = fixture.volume.mirror.clone().unwrap();
+    let expected = VolumeMirror { state: Syncing.into(), epoch: old.epoch + 1, ..old };
+    assert_eq!(next_mirror(&fixture), expected);
+}
+
+/// Cuts the power of both nodes, which have saved the same position.
+fn blackout(fixture: &mut MirrorFixture) {
+    fixture.interrupt(Protected);
+    fixture.standby.attachment_id = "new".to_owned();
+    for report in [&mut fixture.primary, &mut fixture.standby] {
+        report.set_disk(MirrorDisk::Consistent);
+        report.position = Some(MirrorPosition {
+            generation: 8,
+            base_generation: 0,
+            epoch: 5,
+            transferred_kib: 40,
+            saved_at_seconds: 100,
+        });
+    }
+}
+
+fn position(fixture: &mut MirrorFixture, node: u128) -> &mut MirrorPosition {
+    let report = if node == PRIMARY { &mut fixture.primary } else { &mut fixture.standby };
+    report.position.as_mut().unwrap()
+}
+
+fn continue_alone(fixture: &mut MirrorFixture, node: u128) {
+    let position = position(fixture, node);
+    (position.base_generation, position.generation) = (position.generation, 10);
+}
+
+#[test]
+fn newer_of_two_interrupted_copies_continues() {
+    // In each row, the standby has saved the later position. `None` means that both copies wait.
+    let cases: [(&str, MirrorState, Edit, Option<u128>); 14] = [
+        ("standby ahead", Protected, |_| {}, Some(STANDBY)),
+        (
+            "never compared",
+            Protected,
+            |fixture| fixture.mirror().verification = None,
+            Some(PRIMARY),
+        ),
+        (
+            "restored primary after a cluster restore",
+            Syncing,
+            |fixture| {
+                position(fixture, PRIMARY).saved_at_seconds = 40;
+                (position(fixture, PRIMARY).epoch, position(fixture, STANDBY).epoch) = (3, 3);
+                standby(fixture).attachment_id.clear();
+            },
+            Some(STANDBY),
+        ),
+        (
+            "restored primary and damaged standby",
+            Protected,
+            |fixture| {
+                position(fixture, PRIMARY).saved_at_seconds = 40;
+                fixture.differ(None);
+            },
+            None,
+        ),
+        (
+            "equal",
+            Protected,
+            |fixture| position(fixture, PRIMARY).transferred_kib = 44,
+            Some(PRIMARY),
+        ),
+        ("earlier epoch", Protected, |fixture| position(fixture, STANDBY).epoch = 4, Some(PRIMARY)),
+        ("primary continued", Protected, |fixture| continue_alone(fixture, PRIMARY), Some(PRIMARY)),
+        ("reverted standby", Protected, |fixture| fixture.standby.reverted = true, Some(PRIMARY)),
+        ("damaged standby", Protected, |fixture| fixture.differ(Some(PRIMARY)), Some(PRIMARY)),
+        ("absent standby", Protected, |fixture| fixture.stop_node(STANDBY), None),
+        (
+            "standby continued",
+            Protected,
+            |fixture| {
+                continue_alone(fixture, STANDBY);
+                position(fixture, PRIMARY).transferred_kib = 48;
+            },
+            Some(STANDBY),
+        ),
+        (
+            "standby continued before its flush",
+            Syncing,
+            |fixture| {
+                continue_alone(fixture, STANDBY);
+                position(fixture, STANDBY).epoch = 3;
+            },
+            None,
+        ),
+        (
+            "source missed the end of the resync",
+            Syncing,
+            |fixture| position(fixture, PRIMARY).base_generation = 6,
+            Some(PRIMARY),
+        ),
+        (
+            "reverted source",
+            Syncing,
+            |fixture| (fixture.primary.reverted, position(fixture, STANDBY).epoch) = (true, 3),
+            None,
+        ),
+    ];
+
+    for (name, state, edit, expected) in cases {
+        let mut fixture = MirrorFixture::new(blackout);
+        fixture.mirror().set_state(state);
+        position(&mut fixture, STANDBY).transferred_kib = 44;
+        edit(&mut fixture);
+
+        let volume = next_volume(fixture.cluster());
+        let chosen = volume.node.filter(|_| volume.mirror.unwrap().state() == Standalone);
+        assert_eq!(chosen.map(|id| id.bits()), expected, "{name}");
+    }
+}
+
+#[test]
+fn verification_follows_its_schedule_unless_it_is_requested() {
+    for (result, days, requested, is_due) in [
+        (Unspecified, None, false, true),
+        (Equal, Some(6), false, false),
+        (Equal, Some(7), false, true),
+        (Equal, Some(0), true, true),
+        (Repaired, Some(0), false, false),
+        (Repaired, Some(1), false, true),
+        (Different, Some(30), false, false),
+        (Different, Some(0), true, true),
+    ] {
+        let (mut cluster, mut fixture) = (Cluster::default(), MirrorFixture::new(|_| {}));
+        let verification = fixture.verification();
+        verification.set_result(result);
+        verification.requested = requested;
+        verification.compared_at = days.map(|_| cluster.with(|_, context| context.stamp()));
+        fixture.put(&mut cluster);
+        cluster.now += days.unwrap_or(0) * DAY;
+
+        let verification = next_volume(cluster).mirror.unwrap().verification.unwrap();
+        assert_eq!(verification.running, is_due, "{result:?} {days:?} days ago");
+    }
+}
+
+#[test]
+fn only_a_block_at_rest_on_both_nodes_confirms_a_difference() {
+    let recheck = |run, checksum: Option<u64>| MirrorVerificationReport {
+        run,
+        finished: true,
+        rechecking: true,
+        checksums: checksum.map(|checksum| (7, checksum)).into_iter().collect(),
+        ..MirrorVerificationReport::default()
+    };
+
+    for (name, report, expected) in [
+        ("different", recheck(2, Some(99)), Different),
+        ("equal", recheck(2, Some(11)), Equal),
+        ("written meanwhile", recheck(2, None), Equal),
+        ("earlier run", recheck(1, Some(99)), Unspecified),
+    ] {
+        let mut fixture = MirrorFixture::new(|fixture| {
+            let verification = fixture.verification();
+            (verification.run, verification.running) = (2, true);
+            verification.suspect_blocks = vec![7];
+        });
+        fixture.primary.verification = Some(recheck(2, Some(11)));
+        fixture.standby.verification = Some(report);
+
+        assert_eq!(next_mirror(&fixture).verification.unwrap().result(), expected, "{name}");
+    }
+}

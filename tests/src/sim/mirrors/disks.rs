@@ -1,0 +1,106 @@
+//! Scenarios with a disk that stalls, cannot be read, or returns wrong data. Each panics if an
+//! invariant is violated.
+
+use std::time::Duration;
+
+use shoal_core::mirror;
+use shoal_proto::v1::{MirrorVerificationResult, VolumeProtection};
+
+use super::Simulation;
+use super::availability::{MAX_FAILOVER, MAX_PAUSE, MAX_STALL};
+use super::world::Fault;
+
+/// Long enough for several retries of a failed resync.
+const RETRY_DURATION: Duration = Duration::from_secs(120);
+
+/// Stalls the primary's disk until the service runs on the standby.
+pub fn stalled_primary(seed: u64) {
+    let mut sim = Simulation::protected(seed);
+    let (primary, standby) = sim.roles();
+    sim.fail(primary, Fault::Stall);
+    sim.keep_writing(MAX_STALL + MAX_PAUSE, MAX_STALL);
+    sim.world.require(sim.primary() == standby, "the service stayed on the stalled disk");
+    sim.heal();
+}
+
+/// Lets a resync read a bad sector of the primary. That kills the service once, and no further
+/// resync begins until the operator asks for it.
+pub fn bad_sector(seed: u64) {
+    let mut sim = Simulation::protected(seed);
+    let ((primary, standby), starts) = (sim.roles(), sim.resources[0].ledger.starts);
+    sim.resources[0].set_bad_sector(primary, true);
+    sim.world.inject(standby, Fault::PowerCut, MAX_PAUSE);
+    sim.keep_writing(RETRY_DURATION, MAX_FAILOVER);
+
+    let restarts = sim.resources[0].ledger.starts - starts;
+    sim.world.require(restarts == 1, format_args!("the service restarted {restarts} times"));
+    sim.world.require(sim.mirror().primary_unreadable, "the record does not blame the primary");
+    sim.expect_protection(VolumeProtection::Degraded);
+
+    sim.resources[0].set_bad_sector(primary, false);
+    sim.verify();
+    sim.heal();
+}
+
+/// Lets a comparison read a bad sector of the standby, which then creates its copy again.
+pub fn unreadable_standby(seed: u64) {
+    let mut sim = Simulation::protected(seed);
+    let (primary, standby) = sim.roles();
+    sim.resources[0].set_bad_sector(standby, true);
+    sim.survive(Fault::PowerCut, false, MAX_PAUSE);
+    sim.world.require(sim.roles() == (primary, standby), "the roles have changed");
+}
+
+/// Damages the standby's copy. A verification finds that, and the primary's copy repairs it.
+pub fn damaged_standby(seed: u64) {
+    let mut sim = Simulation::protected(seed);
+    let (primary, standby) = sim.roles();
+    let intact = sim.resources[0].cold_block(primary);
+    sim.resources[0].damage(standby);
+
+    sim.verify();
+    sim.run_until("the difference", Simulation::has_known_difference);
+    sim.expect_protection(VolumeProtection::Degraded);
+    sim.expect_repair(intact);
+}
+
+/// Finds a difference after a switch. Neither copy is overwritten until the operator chooses one.
+pub fn difference_after_switch(seed: u64) {
+    for chooses_primary in [true, false] {
+        let mut sim = Simulation::protected(seed);
+        let (standby, primary) = sim.roles();
+        sim.move_to(primary);
+        sim.run_until("the move", |sim| sim.is_healthy() && sim.primary() == primary);
+
+        let (chosen, other) = if chooses_primary { (primary, standby) } else { (standby, primary) };
+        sim.resources[0].damage(other);
+        let contents =
+            |sim: &Simulation| [chosen, other].map(|host| sim.resources[0].cold_block(host));
+        let before = contents(&sim);
+        sim.verify();
+        sim.run_until("the difference", |sim| mirror::awaits_choice(sim.volume()));
+
+        // Only a connected standby has every write, and can be chosen.
+        if chooses_primary {
+            sim.world.inject(standby, Fault::PowerCut, MAX_PAUSE);
+        }
+        sim.keep_writing(2 * MAX_FAILOVER, MAX_PAUSE);
+        sim.world.require(contents(&sim) == before, "a copy was overwritten");
+        sim.expect_protection(VolumeProtection::Degraded);
+
+        sim.choose(chosen);
+        sim.expect_repair(before[0]);
+    }
+}
+
+impl Simulation {
+    fn expect_repair(&mut self, intact: u64) {
+        self.heal();
+        let is_intact = self.resources[0].cold_block(self.primary()) == intact;
+        self.world.require(is_intact, "the damaged copy has overwritten the other");
+
+        let result = self.mirror().verification.as_ref().map(|last| last.result());
+        let is_recorded = result == Some(MirrorVerificationResult::Repaired);
+        self.world.require(is_recorded, format_args!("unexpected result {result:?}"));
+    }
+}
