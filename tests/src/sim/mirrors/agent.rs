@@ -39,7 +39,7 @@ pub(super) struct Status {
     pub(super) tasks: BTreeMap<TaskId, TaskState>,
 }
 
-/// What the agent keeps on the host's disk about its volumes.
+/// The agent's files about its volumes.
 #[derive(Clone)]
 pub(super) struct SavedFiles {
     records: Vec<ClusterVolume>,

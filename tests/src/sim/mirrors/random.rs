@@ -31,7 +31,7 @@ enum Accident {
     SilentDamage,
 }
 
-/// What an accident can bring back.
+/// The earlier states that an accident can bring back.
 struct Archive {
     backup: StoreSnapshot,
     snapshots: Vec<Snapshot>,

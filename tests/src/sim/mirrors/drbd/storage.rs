@@ -10,9 +10,9 @@ pub(super) struct Storage {
     pub(super) size_bytes: u64,
     /// The part of the files that DRBD uses.
     pub(super) device_bytes: u64,
-    /// What a read returns.
+    /// The blocks that a read returns.
     pub(super) blocks: Blocks,
-    /// What remains when the disk loses its write cache.
+    /// The blocks that remain when the disk loses its write cache.
     pub(super) durable: Blocks,
     /// Whether reading [`COLD_BLOCK`] fails.
     pub(super) has_bad_sector: bool,
