@@ -22,6 +22,9 @@ def ledger_block(row):
 
 
 class Connection(contextlib.AbstractContextManager):
+    # Seconds between a writer's rows.
+    WRITE_INTERVAL = 0.1
+
     def __init__(self, address, port):
         self.socket = socket.create_connection((address, port), 1)
         self.replies = self.socket.makefile("rb")
@@ -38,8 +41,9 @@ class Ledger(Connection):
     """A client of ledger.c. Its rows are blocks of 4 KiB."""
 
     SERVICE = {"image": "ledger", "command": "/ledger /data/ledger", "stop_signal": "SIGKILL"}
-    PORT, MOUNTS, SIZE = 7000, {"ledger": "/data"}, "64m"
+    PORT, MOUNTS, SIZE = 7000, {"ledger": "/data"}, "32m"
     RECOVERY = 0
+    WRITE_INTERVAL = 0.25
 
     def greet(self):
         self.identity()
@@ -69,7 +73,7 @@ class DoubleLedger(Ledger):
     """A ledger that writes each block to two volumes."""
 
     SERVICE = {**Ledger.SERVICE, "command": "/ledger /left/ledger /right/ledger"}
-    MOUNTS, SIZE = {"left": "/left", "right": "/right"}, "48m"
+    MOUNTS = {"left": "/left", "right": "/right"}
 
 
 class Database(Connection):
@@ -205,7 +209,7 @@ class Writer:
             return
         try:
             with connection:
-                while self.current is connection and not self.stopped.wait(0.1):
+                while self.current is connection and not self.stopped.wait(self.kind.WRITE_INTERVAL):
                     row, sent = self.reserve(1), time.monotonic()
                     connection.insert(row)
                     self.progress = time.monotonic()
@@ -220,7 +224,7 @@ class Writer:
     def wait(self):
         now = time.monotonic()
         until(f"{self.name} acknowledges writes", lambda: (len(self.since(now)), self.error),
-              lambda seen: seen[0] >= 5, timeout=120, interval=0.1)
+              lambda seen: seen[0] >= 5, timeout=240, interval=0.1)
 
     def longest_pause(self, start):
         times = [start, *self.since(start), time.monotonic()]

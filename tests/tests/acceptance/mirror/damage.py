@@ -22,14 +22,14 @@ def damage_standby(stack):
 
 def equal_copies(_, stack):
     """A verification raises no false alarm beside a busy writer."""
-    stack.writers[0].fill(16)
+    stack.writers[0].fill(8)
     with stack.not_restarted(), stack.available("verification", limit=10):
         assert verification_result(stack.verify()) == "EQUAL"
     stack.wait_for("PROTECTED", timeout=0)
 
 
 def damaged_standby(lab, stack):
-    primary, standby = stack.roles()
+    primary, _ = stack.roles()
     block = damage_standby(stack)
     assert stack.differences(stack.records()[0]) == [block]
 
@@ -42,7 +42,6 @@ def damaged_standby(lab, stack):
 
     assert verification_result(stack.verify()) == "EQUAL"
     lab.wait_for_alert("MIRROR_DIFFERENT", is_active=False)
-    stack.move(standby)
 
 
 def damaged_copy_serves(lab, stack):

@@ -28,7 +28,7 @@ CHOICES = {
 
 def passes(lab, stack, scenario):
     """Runs a scenario with all volumes protected on one primary. They must be protected again at its end."""
-    stack.settle()
+    stack.wait_for("PROTECTED")
     stack.move(stack.roles()[0])
     stack.settle()
 

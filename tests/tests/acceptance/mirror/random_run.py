@@ -11,19 +11,23 @@ from clients import DoubleLedger
 from copies import Copy
 from lab import each, say
 from nodes import Guest
-from stack import Workload, protection
+from stack import POLL_INTERVAL, Workload, protection
 
 # Each round has its own seed and new volumes, which this many faults do not fill.
 ROUND_FAULTS = 20
-# Seconds between the end of a fault and the next. The short ones interrupt the recovery.
-PAUSES = 0, 1, 3, 6, 10, 15, 25
+# Seconds from the return of the nodes to the next fault. With zero, not even their return is awaited.
+PAUSES = 0, 0, 2, 5, 10, 20, 40
 # Seconds for which a fault lasts. The short ones end before the cluster reacts.
-DURATIONS = 1, 4, 8, 15
-GROWTH_MIB = 8
+DURATIONS = 1, 3, 6, 12
+GROWTH_MIB = 4
 
 
 def admission(record):
     return record["name"], record["mirror"]["epoch"]
+
+
+def are_protected(records):
+    return all(protection(record) == "PROTECTED" for record in records)
 
 
 class Round:
@@ -71,7 +75,7 @@ class Round:
         """Reverts a disk whose writes the other copy has too. Reverting the only copy would lose them."""
         self.stack.wait_for_writes()
         primary, standby = self.stack.roles()
-        if victim is primary and not self.is_protected():
+        if victim is primary and not are_protected(self.stack.records()):
             victim = standby
 
         victim.revert()
@@ -88,7 +92,7 @@ class Round:
             time.sleep(seconds)
 
     def move(self, *_):
-        if not self.is_protected():
+        if not are_protected(self.stack.records()):
             return False
         self.lab.ctl(f"volume move --detach {self.stack.volumes[0]} --to {self.stack.roles()[1]}")
 
@@ -96,45 +100,52 @@ class Round:
         self.size += GROWTH_MIB
         self.stack.deploy("--detach", size=f"{self.size}m")
 
-    FAULTS = (power_cut, power_cut, both_power_cuts, power_cut_in_resync, isolation, link_cut, revert, agent_kill,
-              stall, move, growth)
+    FAULTS = (power_cut, both_power_cuts, power_cut_in_resync, isolation, link_cut, revert, agent_kill, stall, move,
+              growth)
 
-    def is_protected(self):
-        return all(protection(record) == "PROTECTED" for record in self.stack.records())
-
-    def is_admitted(self, record):
-        """Returns whether a record that says protected is still true. It lags behind a fault."""
-        is_in_sync = all(Copy(guest, record).is_in_sync() for guest in self.lab.guests)
-        return is_in_sync and admission(record) in map(admission, self.stack.records())
+    def is_in_sync(self, record):
+        """Returns whether DRBD agrees with a record that says protected. A record lags behind a fault."""
+        return all(Copy(guest, record).is_in_sync() for guest in self.lab.guests)
 
     def compare_admitted_copies(self):
-        for record in self.stack.records():
+        """Compares the copies that were admitted since the last call, and returns the records."""
+        records = self.stack.records()
+        for record in records:
             is_new = record["mirror"]["state"] == "MIRROR_STATE_PROTECTED" and admission(record) not in self.admissions
-            if not is_new or not self.is_admitted(record):
+            if not is_new or not self.is_in_sync(record):
                 continue
 
             if blocks := self.stack.differences(record):
-                assert not self.is_admitted(record), f"the copies of {admission(record)} differ in {blocks}"
+                is_unchanged = self.is_in_sync(record) and admission(record) in map(admission, self.stack.records())
+                assert not is_unchanged, f"the copies of {admission(record)} differ in {blocks}"
             else:
                 self.admissions.add(admission(record))
+        return records
 
     def watch(self, seconds):
+        """Compares the copies that are admitted within some time. Ends early once there can be no more."""
+        if seconds:
+            self.lab.wait_for_nodes()
+
         deadline = time.monotonic() + seconds
         while time.monotonic() < deadline:
-            self.compare_admitted_copies()
-            time.sleep(1)
+            records = self.compare_admitted_copies()
+            if are_protected(records) and self.admissions.issuperset(map(admission, records)):
+                return
+            time.sleep(min(seconds, POLL_INTERVAL))
 
     def inject(self):
         fault, victim, seconds, pause = map(self.random.choice, (self.FAULTS, self.lab.guests, DURATIONS, PAUSES))
-        self.compare_admitted_copies()
-        states = [f"{protection(record)} on {record['nodeName']}" for record in self.stack.records()]
-        was_protected = self.is_protected()
+        records = self.compare_admitted_copies()
+        states = ", ".join(f"{protection(record)} on {record['nodeName']}" for record in records)
 
-        say(f"  {self.injected.total() + 1}: {fault.__name__}({victim}, {seconds} s) while {', '.join(states)}")
-        if fault(self, victim, seconds) is not False:
-            self.injected[fault.__name__] += 1
-            self.unprotected_faults += not was_protected
-            self.watch(pause)
+        say(f"  {self.injected.total() + 1}: {fault.__name__}({victim}, {seconds} s) while {states}")
+        if fault(self, victim, seconds) is False:
+            return say("    skipped")
+
+        self.injected[fault.__name__] += 1
+        self.unprotected_faults += not are_protected(records)
+        self.watch(pause)
 
     def run(self, count):
         each(self.lab.guests, Guest.snapshot)

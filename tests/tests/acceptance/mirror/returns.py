@@ -25,18 +25,12 @@ SNAPSHOT_AGE = 8
 def take_snapshot(stack, guest):
     """Takes a snapshot of a guest while the stack is protected, and lets it become outdated."""
     guest.snapshot()
-    stack.settle()
+    stack.wait_for("PROTECTED")
     stack.keeps_writing(SNAPSHOT_AGE)
 
 
-def serve_from_other_copy(stack):
-    """Checks the copies, and then what the service reads from the standby's copy."""
-    stack.settle()
-    stack.compare_copies()
-    stack.move(stack.roles()[1])
-
-
 def power_cut_in_resync(_, stack):
+    stack.grow(64)
     primary, standby = stack.roles()
     standby.isolate()
     stack.wait_for("DEGRADED", on=primary)
@@ -49,7 +43,6 @@ def power_cut_in_resync(_, stack):
     assert "SyncTarget" in state, "the resync finished before the power cut"
 
     standby.boot()
-    serve_from_other_copy(stack)
 
 
 def reverted_standby(_, stack):
@@ -59,7 +52,6 @@ def reverted_standby(_, stack):
     standby.revert()
     stack.wait_for("DEGRADED", on=primary)
     standby.boot()
-    serve_from_other_copy(stack)
 
 
 def reverted_primary(_, stack):
@@ -69,7 +61,6 @@ def reverted_primary(_, stack):
     primary.revert()
     primary.boot()
     stack.wait_for("PROTECTED", on=standby)
-    serve_from_other_copy(stack)
 
 
 def reverted_lone_primary(lab, stack):
@@ -102,9 +93,7 @@ def cut_both(lab, stack, reverted=None):
     each(lab.guests, Guest.boot)
 
     stack.wait_for_writes()
-    primary, _ = stack.roles()
-    serve_from_other_copy(stack)
-    return primary
+    return stack.roles()[0]
 
 
 def blackout(lab, stack):

@@ -12,6 +12,8 @@ from nodes import until
 
 # Seconds within which a service is back after any single fault, without the database's recovery.
 MAX_OUTAGE = 30
+# Seconds between two listings of the volumes. Each makes the emulated agents measure their volumes.
+POLL_INTERVAL = 3
 
 
 class Workload(NamedTuple):
@@ -115,11 +117,12 @@ class Stack:
             return sum(100 if protection(record) == wanted else record.get("mirrorStatus", {}).get("resyncPercent", 0)
                        for record in records)
 
-        return until(f"{self.name} is {wanted} on {on or 'any node'}", self.records, holds, timeout, 1, synced)
+        return until(f"{self.name} is {wanted} on {on or 'any node'}", self.records, holds, timeout, POLL_INTERVAL,
+                     synced)
 
     def wait_until(self, what, holds, **options):
         """Waits until the record of the stack's only volume satisfies `holds`, and returns it."""
-        return until(what, lambda: self.records()[0], holds, interval=1, **options)
+        return until(what, lambda: self.records()[0], holds, interval=POLL_INTERVAL, **options)
 
     def roles(self):
         """Returns the primary and the standby of the first volume."""
@@ -149,7 +152,7 @@ class Stack:
 
         protected = [time.monotonic()]
         self.deploy("--detach", size=f"{mebibytes}m")
-        until("the volume has grown and is protected", observe)
+        until("the volume has grown and is protected", observe, interval=1)
         until("the filesystem has grown", self.filesystem_mebibytes, lambda size: 0.7 * mebibytes < size <= mebibytes)
         return max(after - before for before, after in zip(protected, protected[1:]))
 
