@@ -87,9 +87,16 @@ pub fn registered(
     node.status.message.clear();
     let was_shutting_down = node.is_shutting_down();
     node.status.unschedulable_reason = registration.unschedulable_reason.as_ref().map(sanitize);
-    if node.status.state() != NodeState::Ready || was_shutting_down && !node.is_shutting_down() {
+    let has_rebooted = was_shutting_down && !node.is_shutting_down();
+    if node.status.state() != NodeState::Ready || has_rebooted {
         node.status.set_state(NodeState::Ready);
         node.status.changed_at = Some(timestamp(now));
+    }
+
+    // These describe the attachments of the previous boot. A resync that began from such a report
+    // would fail, and use up the copy's seal.
+    if has_rebooted {
+        node.status.mirrors.clear();
     }
     node
 }
