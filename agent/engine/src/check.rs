@@ -5,6 +5,7 @@
 
 mod connection;
 mod features;
+mod next_kernel;
 
 use std::path::Path;
 use std::process::Stdio;
@@ -27,11 +28,10 @@ const SESSION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Starts to detect missing features and to copy the findings to the node's warnings.
 pub fn spawn_monitor(node: Node) {
-    let checked = node.clone();
+    shoal_spawn::task(next_kernel::watch(node.clone()));
     shoal_spawn::task(async move {
         loop {
             refresh().await;
-            refresh_next_kernel(&checked).await;
             // Most hosts never need DRBD, so only a requested check shows this finding.
             features::mirrors().await;
             tokio::time::sleep(REFRESH_INTERVAL).await;
@@ -40,16 +40,6 @@ pub fn spawn_monitor(node: Node) {
     shoal_spawn::task(shoal_findings::follow(move |findings| {
         node.warnings.modify(|warnings| warnings.findings = findings);
     }));
-}
-
-/// Warns if the node has a mirror that would not start after a reboot.
-async fn refresh_next_kernel(node: &Node) {
-    let has_mirrors = !node.volumes.devices.reports.borrow().is_empty();
-    let finding = match has_mirrors {
-        true => shoal_spawn::blocking(shoal_mirror::drbd::check_next_kernel).await.ok().flatten(),
-        false => None,
-    };
-    shoal_findings::set("next-kernel", finding);
 }
 
 async fn refresh() {
@@ -75,7 +65,7 @@ pub fn host(dir: &Path) -> BoxFuture<'_, Vec<Finding>> {
 pub(crate) async fn node(standalone: &StandaloneContainers) -> Vec<Finding> {
     let node = standalone.node();
     let mut findings = connection::on_node(standalone).await;
-    refresh_next_kernel(node).await;
+    next_kernel::refresh(node).await;
     findings.extend(host(&node.data_dir).await);
     if node.leader_client.leader(SESSION_TIMEOUT).await.is_none() {
         findings.push(HostCheck::Agent.error(

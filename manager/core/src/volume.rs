@@ -15,6 +15,7 @@ pub(crate) mod diverged_copy;
 pub(crate) mod group;
 mod mirror_copy;
 pub(crate) mod mounts;
+pub(crate) mod offline;
 pub(crate) mod placement;
 pub(crate) mod reconcile;
 mod restore;
@@ -33,6 +34,7 @@ pub use shoal_proto::volume::{copy_id, describe, node_copy};
 
 pub use admin::{Busy, VolumeError, adopt, remove, reset};
 pub use mirror_copy::check_adoption;
+pub(crate) use mirror_copy::is_choice;
 pub use restore::{awaits_host, mark_mirrors_restored, mark_restored};
 pub use verify::{VerifyRefusal, repair_filesystem, verify};
 

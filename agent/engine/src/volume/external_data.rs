@@ -48,7 +48,7 @@ impl Volumes {
         match self.record_of(copy_id) {
             Some(record) if is_backup_only(&record) => return self.locate(operation, &record),
             Some(record) if is_path(name) => self.provide(&record)?,
-            _ => self.verify(name, copy_id).and_then(|()| self.check_location(name))?,
+            _ => self.verify(name, copy_id).and_then(|()| self.check_readable(name))?,
         }
         self.attach(operation, name)
     }

@@ -29,6 +29,28 @@ impl Job {
         }
     }
 
+    /// Mounts the mirrors that the operation reads on this node, if DRBD cannot run them.
+    pub(super) async fn mount_offline_copies(&self) -> Result<(), StepError> {
+        let (volumes, operation) = (&self.node().volumes, &self.operation);
+        let is_source = operation.source_node_id == self.node().id.to_string();
+        let names: Vec<&String> = match operation.kind() {
+            Kind::Copy => operation.originals.values().map(|original| &original.name).collect(),
+            Kind::Backup | Kind::OfflineBackup | Kind::Convert | Kind::Move if is_source => {
+                self.step.volumes.keys().collect()
+            }
+            _ => Vec::new(),
+        };
+
+        for name in names {
+            if volumes.is_offline(name)
+                && let Some(guard) = volumes.read_device(name).await?
+            {
+                self.state.offline_copies.lock().insert(name.clone(), guard);
+            }
+        }
+        Ok(())
+    }
+
     /// Creates the data directory of a volume's new copy, discarding that of an earlier attempt. The
     /// directory may be a mount point.
     pub(crate) async fn empty_staging_dir(&self, name: &str) -> Result<PathBuf, StepError> {

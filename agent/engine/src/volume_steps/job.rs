@@ -17,6 +17,7 @@ use super::save::Contents;
 use crate::node::Node;
 use crate::standalone::StandaloneContainers;
 use crate::volume::VolumeError;
+use crate::volume::mirrored::ReadGuard;
 
 /// The state that the steps of an operation share. It is lost when the agent restarts.
 #[derive(Default)]
@@ -30,6 +31,8 @@ pub(super) struct OperationState {
     pub(super) upload_arrived: Notify,
     /// The captures from the previous step of an offline backup.
     pub(super) contents: Mutex<Option<Contents>>,
+    /// Keeps the offline copies of mirrors mounted until the operation ends, by volume name.
+    pub(super) offline_copies: parking_lot::Mutex<BTreeMap<String, ReadGuard>>,
     /// The results for the next report, by volume name.
     pub(super) results: parking_lot::Mutex<BTreeMap<String, BackupResult>>,
 }

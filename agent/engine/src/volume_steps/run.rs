@@ -38,6 +38,7 @@ pub(super) async fn run(job: Job) {
 
 /// Runs the online or offline step. A new copy must be synced to disk when this returns.
 async fn work(job: &Job) -> Result<String, StepError> {
+    job.mount_offline_copies().await?;
     match job.operation.kind() {
         VolumeOperationKind::Move => target::copy(job).await.map(|()| String::new()),
         VolumeOperationKind::Import => archive::extract(job).await.map(|()| String::new()),

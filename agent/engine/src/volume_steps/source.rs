@@ -26,6 +26,8 @@ impl VolumeSteps {
         if !may_read(&job.operation, self.node().id, caller) {
             return Err(StepError::NotAssigned);
         }
+        job.mount_offline_copies().await?;
+
         let permit = self.reads.acquire(caller).await;
         let (root, first) = job
             .blocking(move |job| {

@@ -17,6 +17,7 @@ use super::{OperationError, group};
 use crate::clock_random::Context;
 use crate::mirror;
 use crate::store::{Node, Store, Volume};
+use crate::volume::offline::{self, OfflineCopy};
 
 pub(super) fn state(volume: &Volume) -> MirrorState {
     volume.mirror.as_ref().map_or(MirrorState::Unspecified, VolumeMirror::state)
@@ -80,12 +81,29 @@ pub(super) fn check_sources(
     let originals = operation.originals.values().filter_map(|one| store.volume_by_name(&one.name));
     for volume in volumes.iter().filter(|_| reads_volume(operation.kind())).chain(originals) {
         use VolumeProtection::{FailingOver, Switching, Waiting};
-        let status = mirror::status(store, volume);
-        if status.is_some_and(|one| matches!(one.protection(), FailingOver | Switching | Waiting)) {
+        let is_out_of_service = mirror::status(store, volume)
+            .is_some_and(|status| matches!(status.protection(), FailingOver | Switching | Waiting));
+        if is_out_of_service && !can_read_offline(store, volume, operation.kind()) {
             return Err(not_ready(store, volume));
         }
     }
     Ok(())
+}
+
+/// Returns whether an operation of this kind may use the copy of a primary that cannot run DRBD.
+fn can_read_offline(store: &Store, volume: &Volume, kind: Kind) -> bool {
+    let copy = offline::primary_copy(store, volume);
+    match kind {
+        Kind::Backup | Kind::OfflineBackup | Kind::Copy => copy.is_some(),
+        Kind::Convert | Kind::Move => copy == Some(OfflineCopy::Current),
+        Kind::Switch | Kind::Import | Kind::Restore | Kind::Unspecified => false,
+    }
+}
+
+/// Returns whether the primary can provide its files, but cannot bring a standby up to date.
+pub(super) fn cannot_replicate(store: &Store, volume: &Volume) -> bool {
+    volume.mirror.as_ref().is_some_and(|mirror| mirror.primary_unreadable)
+        || offline::primary_copy(store, volume) == Some(OfflineCopy::Current)
 }
 
 pub(super) fn not_ready(store: &Store, volume: &Volume) -> OperationError {

@@ -18,10 +18,18 @@ pub(super) fn prepare(
     target: &Node,
     force: bool,
 ) -> Result<Option<Vec<Arc<Volume>>>, OperationError> {
+    if let Some(volume) = volumes.iter().find(|volume| mirror::awaits_choice(volume)) {
+        return Err(mirrored::not_ready(store, volume));
+    }
+
     let is_standby = volumes.iter().all(|volume| volume.standby() == Some(target.id));
-    if volumes.iter().any(|volume| volume.mirror.is_none()) {
+    if volumes
+        .iter()
+        .any(|volume| volume.mirror.is_none() || mirrored::cannot_replicate(store, volume))
+    {
         return Ok(None);
     }
+
     if is_standby {
         if let Some((volume, reason)) = volumes.first().zip(mirror::unprepared(volumes, target)) {
             let (name, node) = (volume.name.clone(), target.spec.name.clone());
@@ -91,7 +99,7 @@ pub(super) fn is_ready(
             VolumePhase::Stopping => can_switch,
             _ => false,
         };
-        if !may_continue {
+        if !may_continue || mirror::awaits_choice(volume) {
             return Err(mirrored::not_ready(store, volume));
         }
         is_ready &= can_switch;

@@ -2,6 +2,7 @@
 
 mod mirror_world;
 mod mirrors;
+mod offline_mirrors;
 
 use std::time::Duration;
 

@@ -27,6 +27,9 @@ pub(crate) struct DeviceState {
     pub(crate) is_suspended: bool,
     /// Whether the device has a role. Otherwise it is mounted only for reading.
     pub(crate) has_role: bool,
+    /// Whether the copy is a primary that DRBD cannot run. It is mounted only while it has readers,
+    /// and only for them.
+    pub(crate) is_offline: bool,
     /// Why the device has not reached its goal.
     pub(crate) error: String,
 }
@@ -43,11 +46,18 @@ pub(crate) struct Devices {
     refusals: Mutex<BTreeMap<String, Instant>>,
 }
 
-/// Keeps the device of a stale volume mounted.
+/// Keeps a stale or offline copy mounted.
 pub(crate) struct ReadGuard {
     id: String,
     states: watch::Receiver<BTreeMap<String, DeviceState>>,
     _reference: Arc<()>,
+}
+
+impl DeviceState {
+    /// Returns whether containers may use the filesystem.
+    fn is_writable(&self) -> bool {
+        self.has_role && self.is_mounted && !self.is_suspended && !self.is_offline
+    }
 }
 
 impl ReadGuard {
@@ -71,6 +81,17 @@ impl Devices {
         let mut readers = self.readers.lock();
         readers.retain(|_, reference| reference.strong_count() > 0);
         readers.contains_key(id)
+    }
+
+    /// Returns whether a device has readers. Otherwise revokes it, before a new reader can rely on
+    /// the present mount.
+    pub(crate) fn keep_for_readers(&self, id: &str) -> bool {
+        let readers = self.readers.lock();
+        let is_read = readers.get(id).is_some_and(|reference| reference.strong_count() > 0);
+        if !is_read {
+            self.revoke(id);
+        }
+        is_read
     }
 
     fn add_reader(&self, id: &str) -> Arc<()> {
@@ -135,7 +156,7 @@ impl Volumes {
     /// Returns the reason to wait if the node `own` is a volume's primary, but cannot use it yet.
     pub(crate) fn pending_device(&self, own: &str, name: &str) -> Option<VolumeError> {
         let state = self.devices.state(&self.primary_device(own, name)?);
-        (!state.is_mounted || !state.has_role || state.is_suspended).then(|| unusable(name, &state))
+        (!state.is_writable()).then(|| unusable(name, &state))
     }
 
     /// Returns whether the device for the new volume `name` has failed, as for lack of disk space.
@@ -152,7 +173,7 @@ impl Volumes {
         match self.devices.state(id) {
             DeviceState { has_role: false, .. } => Err(VolumeError::Retired(name.to_owned())),
             // A thread that blocks on the device would keep the agent from exiting.
-            state if !state.is_mounted || state.is_suspended => {
+            state if !state.is_writable() => {
                 self.devices.record_refusal(id);
                 Err(unusable(name, &state))
             }
@@ -165,18 +186,32 @@ impl Volumes {
         self.device(name).is_some_and(|id| self.devices.state(&id).is_suspended)
     }
 
+    /// Returns whether a volume is on a primary's copy that can be read only without DRBD.
+    pub(crate) fn is_offline(&self, name: &str) -> bool {
+        self.device(name).is_some_and(|id| self.devices.state(&id).is_offline)
+    }
+
+    /// Checks that an operation may read a volume's data where it is. May block on a file server.
+    pub(in crate::volume) fn check_readable(&self, name: &str) -> Result<(), VolumeError> {
+        match self.device(name).map(|id| self.devices.state(&id)) {
+            Some(DeviceState { is_offline: true, is_mounted: true, .. }) => Ok(()),
+            _ => self.check_location(name),
+        }
+    }
+
     /// Waits until the device `id` is mounted for the volume `name`, or has failed.
     pub(crate) async fn await_device(&self, name: &str, id: &str) -> Result<(), VolumeError> {
         let mut states = self.devices.states.subscribe();
-        let is_settled = |state: &DeviceState| state.is_mounted || !state.error.is_empty();
+        let has_failed = |state: &DeviceState| !state.error.is_empty() && !state.is_offline;
+        let is_settled = |state: &DeviceState| state.is_mounted || has_failed(state);
         // The sender is in `self`.
         let _ = states.wait_for(|all| all.get(id).is_some_and(is_settled)).await;
         let state = self.devices.state(id);
         if state.is_mounted { Ok(()) } else { Err(unusable(name, &state)) }
     }
 
-    /// Makes the data of a mirrored volume readable, even if the volume is stale. Returns `None` for
-    /// other volumes.
+    /// Makes the data of a mirrored volume readable, even if the volume is stale or offline. Returns
+    /// `None` for other volumes.
     pub(crate) async fn read_device(&self, name: &str) -> Result<Option<ReadGuard>, VolumeError> {
         let Some(id) = self.device(name) else { return Ok(None) };
         if !self.devices.state(&id).has_role && !self.is_consistent(&id) {

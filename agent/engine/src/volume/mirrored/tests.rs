@@ -117,6 +117,30 @@ fn refusal_is_remembered_after_the_device_resumes() {
     assert!(!volumes.was_refused("own", "data", began), "a former primary has nothing to wait for");
 }
 
+#[tokio::test]
+async fn offline_copy_is_mounted_for_readers_but_not_for_containers() {
+    let (_dir, volumes) = open();
+    promote(&volumes);
+    let (devices, error) = (&volumes.devices, "no drbd module".to_owned());
+    let offline = DeviceState { has_role: true, is_offline: true, error, ..DeviceState::default() };
+    devices.states.send_replace([(DEVICE.to_owned(), offline)].into());
+    volumes.check_readable("data").unwrap_err();
+
+    let supervise = async {
+        devices.changed.notified().await;
+        assert!(devices.keep_for_readers(DEVICE));
+        devices.states.send_modify(|all| all.get_mut(DEVICE).unwrap().is_mounted = true);
+    };
+    let (guard, ()) = tokio::join!(biased; volumes.read_device("data"), supervise);
+    let guard = guard.unwrap();
+    volumes.check_readable("data").unwrap();
+    assert!(acquire(&volumes).is_err() && volumes.pending_device("own", "data").is_some());
+
+    drop(guard);
+    assert!(!devices.keep_for_readers(DEVICE));
+    volumes.check_readable("data").unwrap_err();
+}
+
 #[test]
 fn older_record_changes_no_role() {
     let (_dir, volumes) = open();

@@ -13,6 +13,7 @@ use super::{history, policy};
 use crate::clock_random::Context;
 use crate::store::{Change, Changes, Object, Store, Volume};
 use crate::upgrade::has_cluster_backups;
+use crate::volume::offline;
 use crate::volume::placement::newer_copy;
 use crate::volume_operation::{OperationError, new, start_group};
 
@@ -34,6 +35,12 @@ pub(crate) fn begin(
 ) -> Result<Started, OperationError> {
     store.check_not_paused()?;
     let node = volume.node.ok_or_else(|| OperationError::NoData(volume.name.clone()))?;
+    // No database runs on a mirror without DRBD, so its files take the place of the dump.
+    let policy = match policy.dump.is_some() && offline::primary_copy(store, &volume).is_some() {
+        true => BackupPolicy { dump: None, pause: true, ..policy },
+        false => policy,
+    };
+
     let mut operation =
         new(if policy.stop { Kind::OfflineBackup } else { Kind::Backup }, node, context);
     let mut volumes = Vec::new();

@@ -5,8 +5,8 @@ use std::num::NonZeroU64;
 
 use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::v1::{
-    ClusterState, EncryptionMode, MirrorCapability, MirrorConnection, MirrorDisk, MirrorReport,
-    MirrorState, NodeEncryption, NodeRole,
+    ClusterState, EncryptionMode, MirrorCapability, MirrorConnection, MirrorDisk, MirrorPosition,
+    MirrorReport, MirrorState, NodeEncryption, NodeRole,
 };
 
 use super::*;
@@ -71,7 +71,7 @@ impl World {
         false
     }
 
-    fn report_copies(&mut self) {
+    pub(super) fn report_copies(&mut self) {
         let store = self.0.store.clone();
         for old in store.nodes().filter(|node| node.is_connected()) {
             let mut node = (**old).clone();
@@ -104,8 +104,14 @@ impl World {
 
 fn device_report(store: &Store, volume: &Volume, node: NodeId) -> Option<(String, MirrorReport)> {
     let mirror = volume.mirror.as_ref()?;
-    let is_up =
-        |id: Option<NodeId>| id.and_then(|id| store.node(id)).is_some_and(|one| one.is_connected());
+    if mirror::incapability(store.node(node)?).is_some() {
+        return Some((mirror.id.clone(), offline_report(mirror.epoch)));
+    }
+
+    let is_up = |id: Option<NodeId>| {
+        let node = id.and_then(|id| store.node(id));
+        node.is_some_and(|node| node.is_connected() && mirror::incapability(node).is_none())
+    };
     let is_paired = !matches!(mirror.state(), MirrorState::Standalone | MirrorState::FailingOver);
     let is_connected =
         is_paired && !mirror.excluding && is_up(volume.node) && is_up(volume.standby());
@@ -126,4 +132,15 @@ fn device_report(store: &Store, volume: &Volume, node: NodeId) -> Option<(String
         report.set_peer_disk(MirrorDisk::UpToDate);
     }
     Some((mirror.id.clone(), report))
+}
+
+/// Returns the report of a node that has a complete copy, but no DRBD.
+fn offline_report(epoch: u64) -> MirrorReport {
+    MirrorReport {
+        epoch,
+        disk: MirrorDisk::Consistent.into(),
+        position: Some(MirrorPosition::default()),
+        error: "the kernel has no drbd module".to_owned(),
+        ..MirrorReport::default()
+    }
 }
