@@ -95,8 +95,11 @@ pub trait Driver {
 
     /// Advances the recheck of the 4 KiB `blocks` for the verification `run`, and returns its
     /// progress. It reads them twice, far enough apart that every dirty page is written in between.
-    fn recheck(&mut self, run: u32, blocks: &[u64])
-    -> Result<MirrorVerificationReport, Self::Error>;
+    fn recheck(
+        &mut self,
+        run: u32,
+        blocks: &[u64],
+    ) -> Result<MirrorVerificationReport, Self::Error>;
 
     /// Lets a suspended primary acknowledge writes by itself.
     fn resume(&mut self) -> Result<(), Self::Error>;

@@ -183,9 +183,9 @@ impl<D: Driver> Replica<'_, D> {
             return Ok(());
         }
 
-        let has_failed_as_primary = self.device.primary;
+        let has_disk_failed = self.device.primary || (self.exists && !self.assignment.is_primary());
         self.tear_down()?;
-        if has_failed_as_primary {
+        if has_disk_failed {
             self.save(|saved| saved.disk_failure_epoch = saved.epoch)?;
         }
 

@@ -33,7 +33,7 @@ pub struct SavedState {
     /// The last epoch in which the primary marked every block for a comparison.
     #[serde(rename = "marked")]
     pub(crate) marked_epoch: u64,
-    /// The last epoch in which the disk failed while the copy was DRBD's primary.
+    /// The last epoch in which DRBD detached the disk of a serving primary or of a standby.
     #[serde(rename = "disk_failure")]
     pub(crate) disk_failure_epoch: u64,
     /// The last request for a repair of the filesystem that was carried out.

@@ -5,6 +5,8 @@
 //! that an exclusion and a promotion cannot both commit. `shoal-mirror` is the nodes' half.
 
 mod control;
+#[cfg(test)]
+pub(crate) mod fixture;
 mod image_volumes;
 mod pair;
 mod placement;
@@ -19,6 +21,7 @@ mod transition;
 mod verification;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::SystemTime;
 
 use shoal_proto::NodeId;
 use shoal_proto::v1::{MirrorReport, MirrorRoles, MirrorState, MirrorVerificationReport};
@@ -41,6 +44,20 @@ use pair::Pair;
 #[must_use]
 pub fn is_protected(store: &Store, volume: &Volume) -> bool {
     Pair::new(store, volume).is_some_and(|pair| pair.is_protected())
+}
+
+/// Returns whether the primary's copy may have damage that the standby's copy lacks: the copies
+/// differ, or have not been compared since the roles changed or the filesystem showed errors.
+#[must_use]
+pub fn may_have_better_standby(store: &Store, volume: &Volume, now: SystemTime) -> bool {
+    let Some(pair) = Pair::new(store, volume) else { return false };
+    let can_compare = pair.is_protected() && pair.can_check_copies();
+    if !pair.trusts(pair.primary) {
+        return can_compare || pair.differs() || pair.is_standby_unproven();
+    }
+
+    let has_errors = pair.primary.seems(|report| !report.filesystem_problem.is_empty());
+    can_compare && has_errors && !verification::is_recent(pair.mirror, now)
 }
 
 /// Returns whether the copies of a volume can exchange their roles now.

@@ -1597,6 +1597,11 @@ pub struct MirrorStandby {
     /// Whether the present resync compares every block, because the standby has shown no seal.
     #[prost(bool, tag = "136")]
     pub comparing: bool,
+    /// Whether the standby returned without a seal before the mirror's first verification. Either copy
+    /// may have holes from release 0.2, so a verification takes the place of the comparison, and the
+    /// standby is not promoted until then.
+    #[prost(bool, tag = "137")]
+    pub unproven: bool,
 }
 impl ::prost::Name for MirrorStandby {
     const NAME: &'static str = "MirrorStandby";
@@ -1668,7 +1673,7 @@ pub struct MirrorReport {
     /// How far the copy had got. Set while a paired copy is neither connected nor DRBD's primary.
     #[prost(message, optional, tag = "155")]
     pub position: ::core::option::Option<MirrorPosition>,
-    /// The last epoch in which the disk failed while the copy was DRBD's primary.
+    /// The last epoch in which DRBD detached the disk of a serving primary or of a standby.
     #[prost(uint64, tag = "156")]
     pub disk_failure_epoch: u64,
     /// Progress of the verification that the record asks for.
@@ -1710,6 +1715,9 @@ pub struct MirrorPosition {
     /// Data that the connection had sent and received by then, in KiB. It lags by up to a second.
     #[prost(uint64, tag = "4")]
     pub transferred_kib: u64,
+    /// When the node saved these two values, by its own clock, in seconds since the Unix epoch.
+    #[prost(uint64, tag = "5")]
+    pub saved_at_seconds: u64,
 }
 impl ::prost::Name for MirrorPosition {
     const NAME: &'static str = "MirrorPosition";

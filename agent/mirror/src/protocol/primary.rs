@@ -84,8 +84,9 @@ impl<D: Driver> Replica<'_, D> {
         if !self.device.primary && self.device.is_up_to_date() && self.device.has_current_peer() {
             self.act(|driver| driver.promote(Promotion::Connected))?;
         }
-        self.mount()?;
-        self.stay_in_sync()
+        // A verification shows whether a filesystem that cannot be mounted is intact on the standby.
+        let mounted = self.mount();
+        mounted.and(self.stay_in_sync())
     }
 
     /// Returns whether the primary's copy is known to have every acknowledged write. The disk state

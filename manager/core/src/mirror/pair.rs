@@ -86,6 +86,17 @@ impl<'a> Pair<'a> {
         verification::differs(self.mirror)
     }
 
+    /// Returns whether the copies are from before protocol version 11, and await their verification.
+    pub(super) fn is_unverified(&self) -> bool {
+        let is_compared = verification::compared_at(self.mirror).is_some();
+        self.mirror.checks_copies && !is_compared && !self.differs()
+    }
+
+    /// Returns whether the standby has the blocks that may have to repair the primary's copy.
+    pub(super) fn needs_standby_for_repair(&self) -> bool {
+        self.differs() && !self.trusts(self.primary)
+    }
+
     /// Returns whether a difference is repaired from the copy on `side`.
     pub(super) fn trusts(&self, side: Side<'_>) -> bool {
         side.node.is_some_and(|node| node.id.to_string() == self.mirror.trusted_node_id)
@@ -96,9 +107,15 @@ impl<'a> Pair<'a> {
         self.primary.last.is_some_and(|report| report.stalled)
     }
 
-    /// Returns whether no known difference speaks against the standby's copy.
+    /// Returns whether only a verification can show that the standby has every write.
+    pub(super) fn is_standby_unproven(&self) -> bool {
+        self.mirror.standby.as_ref().is_some_and(|standby| standby.unproven)
+    }
+
+    /// Returns whether nothing speaks against the standby's copy, or an operator has chosen it.
     pub(super) fn is_standby_intact(&self) -> bool {
-        !self.differs() || self.trusts(self.standby)
+        let is_in_doubt = self.differs() || self.is_standby_unproven();
+        !is_in_doubt || self.trusts(self.standby)
     }
 
     pub(super) fn standby_name(&self) -> &'a str {
@@ -136,7 +153,15 @@ impl<'a> Pair<'a> {
             && self.standby.seems(|report| self.is_promotable(report) && report.is_connected())
     }
 
+    /// Returns whether the copies may exchange their roles. A working primary does not give way to
+    /// a standby that may have holes.
     pub(super) fn can_switch(&self) -> bool {
+        let has_disk_failed = self.primary.seems(|report| !report.is_attached());
+        self.is_replicating() && (has_disk_failed || !self.is_unverified())
+    }
+
+    /// Returns whether the primary serves, and its writes reach a promotable standby.
+    pub(super) fn is_replicating(&self) -> bool {
         self.has_promotable_standby()
             && self.primary.seems(|report| report.mounted && report.has_current_peer())
     }
@@ -158,7 +183,20 @@ impl<'a> Pair<'a> {
         self.standby.seems(|one| one.is_attached() && !fits(one)).then(|| self.standby_name())
     }
 
+    /// Returns the node that has reported that it lacks the disk space for the requested size.
+    pub(super) fn node_without_space(&self) -> Option<&'a str> {
+        let has_refused = |report: &MirrorReport| {
+            report.is_attached() && report.growable_bytes == self.mirror.size_bytes
+        };
+        if self.primary.seems(has_refused) {
+            return Some(&self.volume.node_name);
+        }
+        self.standby.seems(has_refused).then(|| self.standby_name())
+    }
+
     pub(super) fn can_grow(&self) -> bool {
-        self.volume.mirror_bytes > self.mirror.size_bytes && self.growth_blocker().is_none()
+        self.volume.mirror_bytes > self.mirror.size_bytes
+            && self.growth_blocker().is_none()
+            && !self.needs_standby_for_repair()
     }
 }

@@ -134,6 +134,12 @@ pub(super) fn choose<'a>(
     timers: &mut Timers,
     now: SystemTime,
 ) -> Option<&'a Node> {
+    // The standby may have the only intact copy, until an operator has chosen.
+    let disputed = |pair: &Pair<'a>| pair.standby.node.filter(|_| pair.needs_standby_for_repair());
+    if let Some(node) = group.pairs.iter().find_map(disputed) {
+        return Some(node);
+    }
+
     let requested = |pair: &Pair<'_>| ready_node(group.store, &pair.mirror.next_standby_id);
     if let Some(node) = group.pairs.iter().find_map(requested) {
         return Some(node);
@@ -250,7 +256,7 @@ pub(super) fn apply(
         let first = mirror.standby.as_ref().map_or(mirror.standby_count == 0, |old| old.first);
         mirror.standby = standby.map(|standby| MirrorStandby { first, ..standby });
         mirror.standby_count = mirror.standby_count.wrapping_add(1);
-        // The copy that differs stays on the former standby, so there is nothing left to choose.
+        // The node with the other copy was removed, so there is nothing left to choose.
         if pair.differs() {
             mirror.trusted_node_id = pair.volume.node.map(|id| id.to_string()).unwrap_or_default();
         }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use shoal_proto::v1::MirrorState::{Protected, Standalone, Syncing};
-use shoal_proto::v1::{MirrorConnection, MirrorReport, VolumeMirror};
+use shoal_proto::v1::{MirrorConnection, MirrorDisk, MirrorReport, VolumeMirror};
 
 use super::pair::Pair;
 use super::timers::{Timer, Timers};
@@ -16,6 +16,10 @@ use crate::store::{Node, Volume};
 /// How long the copies may stay disconnected during a resync. Until the standby is excluded, the
 /// primary cannot start again by itself after a reboot.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(45);
+/// How long a planned exclusion waits until both nodes have confirmed their connection.
+const SEAL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Number of failed resyncs after which a standby with a failing disk creates its copy again.
+const UNREADABLE_FAILURES: u32 = 2;
 /// Longest delay before a failed resync is tried again.
 const MAX_BACKOFF: Duration = Duration::from_secs(120);
 
@@ -56,6 +60,10 @@ fn advance_standalone(
 
     if pair.can_grow() {
         mirror.size_bytes = pair.volume.mirror_bytes;
+    } else if is_standby_unreadable(pair) {
+        // The blocks of a new file are not read from the disk before they are written.
+        mirror.standby_count = mirror.standby_count.wrapping_add(1);
+        enter(mirror, Standalone, format!("the disk of {} has failed", pair.standby_name()));
     } else if !is_replaced && let Some(report) = syncable_standby(pair, timers) {
         begin_sync(mirror, report);
         mirror.checks_copies = pair.can_check_copies();
@@ -96,10 +104,20 @@ fn advance_paired(
     }
 
     let is_stuck = state == Syncing && is_stuck(pair, timers);
-    mirror.excluding = is_exclusion_planned || is_stuck;
+    mirror.excluding = is_stuck || (is_exclusion_planned && !awaits_seal(pair, timers));
     if pair.is_connected() {
         offer_seal(mirror, is_exclusion_planned && pair.can_check_copies());
     }
+}
+
+/// Returns whether a planned exclusion waits for the reports that allow the offer of a seal. They
+/// are missing just after a switch, and after an agent has restarted.
+fn awaits_seal(pair: &Pair<'_>, timers: &mut Timers) -> bool {
+    pair.mirror.state() == Protected
+        && !pair.mirror.excluding
+        && pair.can_check_copies()
+        && !pair.is_connected()
+        && !timers.exceeds(pair.mirror, Timer::Sealing, SEAL_TIMEOUT)
 }
 
 /// Lets a connected standby prove later that it left on purpose, or withdraws that offer.
@@ -110,13 +128,29 @@ fn offer_seal(mirror: &mut VolumeMirror, is_offered: bool) {
     }
 }
 
+/// Returns whether resyncs keep failing on the standby's disk. A comparison reads every block, and
+/// so never gets past a bad sector.
+fn is_standby_unreadable(pair: &Pair<'_>) -> bool {
+    let has_failed_in_last_resync = |report: &MirrorReport| {
+        has_disk_just_failed(report) && report.disk() == MirrorDisk::Inconsistent
+    };
+    pair.failures() >= UNREADABLE_FAILURES
+        && pair.primary.confirms(|report| report.mounted && report.is_up_to_date())
+        && pair.standby.confirms(has_failed_in_last_resync)
+}
+
+/// Returns whether the disk failed in the report's epoch, or in the epoch before it.
+fn has_disk_just_failed(report: &MirrorReport) -> bool {
+    report.disk_failure_epoch != 0 && report.disk_failure_epoch.saturating_add(1) >= report.epoch
+}
+
 /// Returns why a working standby must be excluded.
 fn planned_exclusion(pair: &Pair<'_>, is_replaced: bool) -> Option<String> {
     let name = &pair.standby.node?.spec.name;
     if pair.standby.is_shutting_down() {
         Some(format!("the standby {name} shut down"))
     } else if pair.primary.is_shutting_down()
-        && (pair.mirror.state() == Syncing || pair.can_switch())
+        && (pair.mirror.state() == Syncing || pair.is_replicating())
     {
         // No switch has begun, so the primary must be able to start alone when it returns.
         Some(format!("the primary {} shut down", pair.volume.node_name))
@@ -154,11 +188,10 @@ fn syncable_standby<'a>(pair: &Pair<'a>, timers: &mut Timers) -> Option<&'a Mirr
     };
     let is_serving =
         |report: &MirrorReport| is_prepared(report) && report.mounted && !report.suspended;
-    let may_overwrite_standby = !pair.differs() || pair.trusts(pair.primary);
 
     let backoff = Duration::from_secs(2_u64.saturating_pow(pair.failures()) - 1).min(MAX_BACKOFF);
     let may_start = timers.exceeds(pair.mirror, Timer::Backoff, backoff)
-        && may_overwrite_standby
+        && !pair.needs_standby_for_repair()
         && !pair.mirror.primary_unreadable
         && !pair.primary.is_shutting_down()
         && !pair.standby.is_shutting_down()
@@ -188,10 +221,22 @@ fn choose_extent(
         return;
     }
 
-    // A copy that has never been connected has nothing that it could have lost.
-    if let Some(standby) = &mut mirror.standby {
-        standby.comparing = !excluded.first || pair.differs();
+    // A comparison would overwrite the standby's blocks with any holes that the primary has. There
+    // is no other way for a standby whose disk fails the verification again.
+    let is_unverifiable = excluded.unproven && has_disk_just_failed(report);
+    let is_from_older_release = verification::compared_at(mirror).is_none()
+        && !pair.differs()
+        && !excluded.first
+        && !is_unverifiable
+        && report.disk() != MirrorDisk::Inconsistent;
+    let Some(standby) = &mut mirror.standby else { return };
+    if is_from_older_release {
+        standby.unproven = true;
+        return;
     }
+
+    // A copy that has never been connected has nothing that it could have lost.
+    standby.comparing = !excluded.first || pair.differs();
     verification::note_equal_copies(pair, mirror, context);
 }
 

@@ -59,6 +59,10 @@ pub(super) fn recover(
         // The roles may have changed any number of times since the backup.
         mirror.trusted_node_id.clear();
         mirror.filesystem_repair = 0;
+        // A verification since the backup may have found a difference.
+        if let Some(verification) = &mut mirror.verification {
+            verification.requested = true;
+        }
         mirror.next_standby_id.clear();
         // Either copy may have grown first, and DRBD refuses a connection that would shrink a copy.
         let reports = [pair.primary.last, pair.standby.last.filter(|_| is_mutual)];

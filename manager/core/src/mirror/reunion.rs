@@ -10,9 +10,15 @@ use shoal_proto::v1::{MirrorDisk, MirrorPosition, MirrorReport};
 
 use super::control::Group;
 use super::pair::Pair;
+use super::placement::failover_refusal;
 use super::transition::{edited, enter, exchange_roles};
 use crate::clock_random::Context;
 use crate::store::{Node, Volume};
+use crate::volume::device::incapability;
+use crate::volume::offline::is_offline;
+
+/// By how many seconds the positions of two current copies may differ, given the clocks of the nodes.
+const MAX_POSITION_LAG_SECONDS: u64 = 10;
 
 /// What the reports say about the copies of one interrupted mirror.
 struct Evidence {
@@ -37,11 +43,11 @@ pub(super) fn advance(group: &Group<'_>, context: &mut Context<'_>) -> Option<Ve
         && evidence.iter().all(|mirror| mirror.is_standby_complete);
     let epoch_lead: i128 = evidence.iter().map(|mirror| mirror.standby_lead.0).sum();
     let data_lead: i128 = evidence.iter().map(|mirror| mirror.standby_lead.1).sum();
-    let is_standby_newer = !is_primary_complete || (epoch_lead, data_lead) > (0, 0);
+    let is_standby_ahead = (epoch_lead, data_lead) > (0, 0);
 
     if is_standby_complete
-        && is_standby_newer
         && let Some(standby) = common_standby(group)
+        && (!is_primary_complete || (is_standby_ahead && is_as_good_as_primary(group, standby)))
     {
         return Some(group.pairs.iter().map(|pair| promote(pair, standby, context)).collect());
     }
@@ -50,6 +56,11 @@ pub(super) fn advance(group: &Group<'_>, context: &mut Context<'_>) -> Option<Ve
 
 /// Returns whether the primary's disk was attached again, so that it waits for this decision.
 fn is_interrupted(pair: &Pair<'_>) -> bool {
+    // Without DRBD, there is no handshake that could decide instead.
+    if pair.primary.confirms(is_offline) {
+        return pair.mirror.state() != Standalone;
+    }
+
     let is_paired = pair.mirror.checks_copies && pair.mirror.state() != Standalone;
     is_paired
         && !pair.primary.confirms(|report| {
@@ -73,17 +84,40 @@ fn weigh(pair: &Pair<'_>) -> Option<Evidence> {
     let has_standby_kept_up =
         has_standby_caught_up && (is_same_generation || primary_report.reverted);
 
-    let lead = |standby: u64, primary: u64| i128::from(standby) - i128::from(primary);
+    let standby_lead = (
+        i128::from(standby.epoch) - i128::from(primary.epoch),
+        transfer_lead(standby.transferred_kib, primary.transferred_kib),
+    );
+    // Both nodes save their positions whenever they are in sync, so this primary was restored.
+    let lag_seconds = standby.saved_at_seconds.saturating_sub(primary.saved_at_seconds);
+    let has_primary_gone_back = primary.base_generation == 0
+        && standby_lead > (0, 0)
+        && lag_seconds > MAX_POSITION_LAG_SECONDS;
+    let is_primary_old = has_standby_continued || has_primary_gone_back;
+
     Some(Evidence {
-        is_primary_complete: is_sound(primary_report) && !has_standby_continued,
+        is_primary_complete: is_sound(primary_report) && !is_primary_old,
         is_standby_complete: is_sound(standby_report)
             && pair.is_standby_intact()
-            && (has_standby_continued || has_standby_kept_up),
-        standby_lead: (
-            lead(standby.epoch, primary.epoch),
-            lead(standby.transferred_kib, primary.transferred_kib),
-        ),
+            && (has_standby_caught_up || !has_standby_restarted(pair, standby_report))
+            && (is_primary_old || has_standby_kept_up),
+        standby_lead,
     })
+}
+
+/// Returns whether the standby was attached again, and so has lost what a resync had not flushed.
+/// The record of a restored cluster names no attachment.
+fn has_standby_restarted(pair: &Pair<'_>, report: &MirrorReport) -> bool {
+    let standby = pair.mirror.standby.as_ref();
+    standby.is_some_and(|standby| !standby.attachment_id.is_empty()) && !pair.is_recorded(report)
+}
+
+/// Returns by how many KiB one count of a connection's traffic is ahead of another.
+pub(super) fn transfer_lead(own_kib: u64, other_kib: u64) -> i128 {
+    /// DRBD counts sectors in 32 bits.
+    const WRAP_KIB: i128 = 1 << 31;
+    let difference = i128::from(own_kib) - i128::from(other_kib);
+    (difference + WRAP_KIB / 2).rem_euclid(WRAP_KIB) - WRAP_KIB / 2
 }
 
 fn descends_from(position: &MirrorPosition, ancestor: &MirrorPosition) -> bool {
@@ -100,6 +134,13 @@ fn common_standby<'a>(group: &Group<'a>) -> Option<&'a Node> {
     let can_follow = group.all(|pair| pair.volume.standby() == Some(standby.id))
         && super::image_volumes::refusal(group.store, group.volumes).is_none();
     can_follow.then_some(standby)
+}
+
+/// Returns whether nothing is lost by preferring `standby` to a primary that seems complete too.
+fn is_as_good_as_primary(group: &Group<'_>, standby: &Node) -> bool {
+    !group.any(Pair::is_unverified)
+        && incapability(standby).is_none()
+        && failover_refusal(group.store, group.volumes, standby).is_none()
 }
 
 /// Lets the standby's copy run alone. The primary has confirmed that it does not serve, so nothing

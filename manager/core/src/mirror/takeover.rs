@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use shoal_proto::v1::MirrorState::{FailingOver, Protected, Standalone, Switching};
 use shoal_proto::v1::{MirrorConnection, MirrorReport, MirrorState, NodeAvailability};
-use shoal_proto::volume::mirror::FAILOVER_DELAY;
+use shoal_proto::volume::mirror::{FAILOVER_DELAY, PING_INTERVAL, PING_TIMEOUT};
 
 use super::control::Group;
 use super::pair::Pair;
@@ -19,8 +19,10 @@ use crate::volume::group;
 
 /// How long a disconnected primary whose node is ready has to request the standby's exclusion.
 const EXCLUSION_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a request for an exclusion waits for the standby to report the lost connection.
-const STANDBY_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a request for an exclusion waits for the standby to report the lost connection. DRBD
+/// needs up to two ping intervals and a ping timeout to notice it.
+const STANDBY_REPORT_TIMEOUT: Duration =
+    Duration::from_secs(2 * PING_INTERVAL.as_secs() + PING_TIMEOUT.as_secs() + 1);
 /// How long a task waits for a primary on which it cannot start, before the volumes switch.
 const SCHEDULING_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the primary has to flush and unmount its filesystem in a switch.
@@ -39,8 +41,12 @@ pub(super) fn advance(
 
     let requests_exclusion =
         group.any(|pair| pair.primary.confirms(|report| report.requests_exclusion));
-    if requests_exclusion && !(standby.is_some() && is_primary_unfit) {
-        let must_wait = standby.is_some() && group.any(|pair| awaits_standby_report(pair, timers));
+    // The exclusion of one volume would end a failover that another volume of the group needs.
+    let needs_failover = is_primary_unfit || group.any(has_primary_restarted);
+    if requests_exclusion && !(standby.is_some() && needs_failover) {
+        // Every volume is asked, so that their timers run at the same time.
+        let waiting = group.pairs.iter().filter(|pair| awaits_standby_report(pair, timers)).count();
+        let must_wait = standby.is_some() && waiting > 0;
         return must_wait.then(|| unchanged(group));
     }
 
@@ -82,13 +88,24 @@ fn can_follow(group: &Group<'_>, first: &Pair<'_>) -> bool {
         })
 }
 
+/// Returns whether the primary's disk was attached again, so that it cannot serve by itself.
+fn has_primary_restarted(pair: &Pair<'_>) -> bool {
+    pair.mirror.checks_copies
+        && pair.primary.confirms(|report| {
+            !report.primary
+                && !report.is_connected()
+                && report.attachment_id != pair.mirror.primary_attachment_id
+        })
+}
+
 /// Returns whether the standby has received more than the suspended primary remembers having sent.
 /// That primary is a virtual machine that was restored from a snapshot, together with its memory.
 fn is_primary_behind(pair: &Pair<'_>) -> bool {
     let Some((primary, standby)) = pair.primary.last.zip(pair.standby.last) else { return false };
     is_unplanned_loss(pair)
         && primary.requests_exclusion
-        && standby.transferred_kib > primary.transferred_kib
+        && !standby.is_connected()
+        && reunion::transfer_lead(standby.transferred_kib, primary.transferred_kib) > 0
 }
 
 /// Returns whether the standby has yet to report the count that [`is_primary_behind`] needs.

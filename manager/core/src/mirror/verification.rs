@@ -5,12 +5,13 @@
 //! copy has repaired it.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use shoal_proto::NodeId;
+use shoal_proto::api::time::system_time;
 use shoal_proto::v1::MirrorVerificationResult::{Different, Equal, Repaired};
 use shoal_proto::v1::{MirrorState, MirrorVerification, MirrorVerificationReport, VolumeMirror};
 use shoal_proto::volume::mirror::BLOCK_BYTES;
+use shoal_proto::{NodeId, Timestamp};
 
 use super::pair::{Pair, Side};
 use super::timers::Timers;
@@ -18,9 +19,11 @@ use crate::clock_random::Context;
 use crate::store::{Node, Store, Volume};
 
 /// Time from one comparison of all blocks to the next scheduled verification.
-const VERIFICATION_INTERVAL: Duration = Duration::from_hours(7 * 24);
+const VERIFICATION_INTERVAL: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 /// The same after a repair. A disk that has lost data once is likely to do it again.
-const REPAIRED_VERIFICATION_INTERVAL: Duration = Duration::from_hours(24);
+const REPAIRED_VERIFICATION_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
+/// For how long a comparison is taken to cover the errors that a filesystem shows.
+const MAX_RECENT_AGE: Duration = Duration::from_secs(60 * 60);
 
 /// Asks for a verification that begins now, and allows another resync from an unreadable primary.
 pub fn request_verification(volume: &mut Volume) {
@@ -54,10 +57,23 @@ pub(super) fn differs(mirror: &VolumeMirror) -> bool {
     mirror.verification.as_ref().is_some_and(|verification| verification.result() == Different)
 }
 
+/// Returns when the copies were last known to be equal. Those from release 0.2 never were.
+pub(super) fn compared_at(mirror: &VolumeMirror) -> Option<Timestamp> {
+    mirror.verification.as_ref()?.compared_at
+}
+
+pub(super) fn is_recent(mirror: &VolumeMirror, now: SystemTime) -> bool {
+    let age = |time: Timestamp| now.duration_since(system_time(&time)).unwrap_or_default();
+    compared_at(mirror).is_some_and(|time| age(time) < MAX_RECENT_AGE)
+}
+
 /// Records that the standby has the primary's blocks, or will have them before its admission.
 pub(super) fn note_equal_copies(pair: &Pair<'_>, mirror: &mut VolumeMirror, context: &Context<'_>) {
     mirror.trusted_node_id = pair.volume.node.map(|id| id.to_string()).unwrap_or_default();
     mirror.verification.get_or_insert_default().compared_at = Some(context.stamp());
+    if let Some(standby) = &mut mirror.standby {
+        standby.unproven = false;
+    }
 }
 
 /// Records that a resync has compared every block.
@@ -118,6 +134,9 @@ impl Verifications {
             finish(verification, differing_bytes, context);
             if differing_bytes == 0 {
                 note_equal_copies(pair, mirror, context);
+            } else if pair.primary.seems(|report| !report.filesystem_problem.is_empty()) {
+                // The services have met damage in the primary's copy.
+                mirror.trusted_node_id.clear();
             }
         }
     }

@@ -46,6 +46,12 @@ pub(super) fn switching(store: &Store, node: &Node) -> BTreeSet<String> {
 pub(super) fn drain_risks(store: &Store, node: &Node) -> Vec<String> {
     let switching = switching(store, node);
     let risks = store.node_volumes(node.id).filter_map(|volume| {
+        if volume.standby()? == node.id && mirror::awaits_choice(volume) {
+            return Some(format!(
+                "the copies of {volume} differ, and the standby's cannot be chosen after it has \
+                 disconnected (see \"ctl status\")"
+            ));
+        }
         if volume.standby()? == node.id {
             return has_state(volume, MirrorState::Syncing).then(|| {
                 format!("the standby of {volume} is catching up (wait until \"ctl volume ls\" shows it as protected)")
@@ -67,6 +73,7 @@ pub(super) fn removal_risks(store: &Store, node: &Node) -> Vec<String> {
     let needed = standbys(store, node).filter(|volume| {
         let primary = volume.node.and_then(|id| store.node(id));
         !has_state(volume, MirrorState::Standalone)
+            || mirror::awaits_choice(volume)
             || !primary.is_some_and(|one| one.is_connected())
     });
     needed.map(|volume| format!("{volume} loses its second copy")).collect()

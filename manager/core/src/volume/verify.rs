@@ -1,5 +1,7 @@
 //! Accepts an operator's request to compare a mirror's copies, or to repair its filesystem.
 
+use std::time::SystemTime;
+
 use shoal_proto::Feature;
 use shoal_proto::v1::{NodeState, VolumeState};
 
@@ -74,7 +76,7 @@ pub fn repair_filesystem(
     changes: &mut Changes,
 ) -> Result<Volume, VolumeError> {
     let mut volume = (**lookup::volume(store, text)?).clone();
-    check_repair(store, &volume)
+    check_repair(store, &volume, context.now)
         .map_err(|reason| VolumeError::Unrepairable { name: volume.name.clone(), reason })?;
     volume.idle(store)?;
 
@@ -98,9 +100,9 @@ fn check_verification(store: &Store, volume: &Volume) -> Result<(), VerifyRefusa
     }
 }
 
-fn check_repair(store: &Store, volume: &Volume) -> Result<(), VerifyRefusal> {
+fn check_repair(store: &Store, volume: &Volume, now: SystemTime) -> Result<(), VerifyRefusal> {
     check_mirror(store, volume)?;
-    if mirror::may_have_better_standby(store, volume) {
+    if mirror::may_have_better_standby(store, volume, now) {
         return Err(VerifyRefusal::StandbyMayBeIntact);
     }
 
@@ -196,8 +198,16 @@ mod tests {
 
     #[test]
     fn repair_waits_until_the_primary_is_known_to_have_the_better_copy() {
-        let refused = refusal(|fixture| fixture.mirror().trusted_node_id.clear(), true);
-        assert_eq!(refused, Some(VerifyRefusal::StandbyMayBeIntact));
+        let cases: [Edit; 2] = [
+            |fixture| fixture.mirror().trusted_node_id.clear(),
+            |fixture| {
+                fixture.primary.filesystem_problem = "the filesystem has errors".to_owned();
+                fixture.verification().compared_at = None;
+            },
+        ];
+        for edit in cases {
+            assert_eq!(refusal(edit, true), Some(VerifyRefusal::StandbyMayBeIntact));
+        }
     }
 
     #[test]
