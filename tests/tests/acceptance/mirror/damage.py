@@ -3,7 +3,7 @@
 from copies import written_blocks
 from lab import say
 from nodes import BLOCK_BYTES, DATA_DISKS
-from stack import LEDGER, message, protection, verification, verification_result
+from stack import LEDGER, message, verification, verification_result
 
 # Seconds within which a service is back after its primary's disk has stalled.
 MAX_STALL_OUTAGE = 60
@@ -112,8 +112,8 @@ def filesystem_error_and_repair(lab, stack):
     """A growth that fails on the damaged filesystem does not end the protection."""
     cause_filesystem_error(lab, stack)
     stack.deploy("--detach", size="128m")
-    stack.wait_until("the device has grown",
-                     lambda record: int(record["mirror"]["sizeBytes"]) == 128 << 20 and protection(record) == "PROTECTED")
+    stack.wait_until("the device has grown", lambda record: int(record["mirror"]["sizeBytes"]) == 128 << 20)
+    stack.wait_for("PROTECTED")
 
     lab.ctl(f"volume verify --repair-filesystem --force {stack.volumes[0]}")
     expect_repaired_filesystem(lab, stack, 128)
