@@ -61,13 +61,19 @@ pub(super) fn load_module() -> Result<(), Error> {
     if !Path::new(status::FILE).exists() {
         Runner::HOST.run("modprobe", &["drbd"])?;
     }
-    if !Path::new("/sys/module/loop").exists() {
-        Runner::HOST.run("modprobe", &["loop"])?;
-    }
+    load_loop_module()?;
     if has_other_helper() {
         let helper = find_program("true").unwrap_or_else(|| PathBuf::from("/bin/true"));
         fs::write(HELPER_PARAMETER, helper.as_os_str().as_encoded_bytes())
             .map_err(at(HELPER_PARAMETER))?;
+    }
+    Ok(())
+}
+
+/// Loads the module for loop devices. Without udev, their first use does not load it.
+pub(super) fn load_loop_module() -> Result<(), Error> {
+    if !Path::new("/sys/module/loop").exists() {
+        Runner::HOST.run("modprobe", &["loop"])?;
     }
     Ok(())
 }

@@ -50,6 +50,8 @@ impl Drbd {
         }
         self.tear_down()?;
         self.storage.create_dir()?;
+        host::load_loop_module()?;
+
         // The loop device is writable, so that ext4 can replay its journal.
         let device = self.storage.open_untracked()?;
         self.run_offline("mount", &["-text4", "-oro,nosuid,nodev,noexec", &device])
