@@ -12,6 +12,7 @@ mod pair;
 mod placement;
 mod ports;
 mod replication;
+mod request;
 mod restored;
 mod reunion;
 mod status;
@@ -30,14 +31,16 @@ use shoal_proto::volume::mirror::MAX_SUSPECT_BLOCKS;
 pub use control::Mirrors;
 pub(crate) use placement::{MIN_MANAGERS, failover_refusal, unprepared};
 pub use placement::{obstacle, standby_refusal};
+pub use request::{repair_filesystem, verify};
 pub use status::status;
 pub use transition::{begin_switch, request_filesystem_repair, set_standby};
-pub use verification::{awaits_choice, request_verification, trust};
+pub use verification::request_verification;
 
 use crate::store::{Store, Volume};
 use crate::text::{MAX_NAME_LEN, MAX_TEXT_LEN, truncate};
 use crate::volume::device::MAX_EPOCH;
 pub use crate::volume::device::{incapability, new_device};
+pub use crate::volume::difference::{awaits_choice, trust};
 use pair::Pair;
 
 /// Returns whether the standby has every acknowledged write and its node could take over.

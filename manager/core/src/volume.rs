@@ -11,6 +11,7 @@ pub(crate) mod advice;
 mod backup_only;
 pub(crate) mod claim;
 pub(crate) mod device;
+pub(crate) mod difference;
 pub(crate) mod diverged_copy;
 pub(crate) mod group;
 mod mirror_copy;
@@ -23,7 +24,6 @@ pub(crate) mod source_set;
 pub(crate) mod storage;
 pub(crate) mod unavailable;
 pub(crate) mod unrecorded;
-mod verify;
 pub(crate) mod written_sources;
 
 use std::sync::Arc;
@@ -33,10 +33,10 @@ use shoal_proto::v1::NodeState;
 pub use shoal_proto::volume::{copy_id, describe, node_copy};
 
 pub use admin::{Busy, VolumeError, adopt, remove, reset};
+pub use difference::VerifyRefusal;
 pub use mirror_copy::check_adoption;
 pub(crate) use mirror_copy::is_choice;
 pub use restore::{awaits_host, mark_mirrors_restored, mark_restored};
-pub use verify::{VerifyRefusal, repair_filesystem, verify};
 
 use crate::store::{Node, Store};
 

@@ -2,7 +2,7 @@
 
 use shoal_core::node::{self, ReclaimError};
 use shoal_core::volume::{self, VolumeError};
-use shoal_core::{lookup, view};
+use shoal_core::{lookup, mirror, view};
 use shoal_proto::StatusExt;
 use shoal_proto::v1::{
     AdoptVolumeRequest, ClusterVolume, ErrorReason, NodeState, ReclaimNodeRequest,
@@ -54,8 +54,8 @@ impl Api {
     ) -> Result<ClusterVolume, Status> {
         let requested = self.change(|store, context, changes| {
             let record = match request.repair_filesystem {
-                true => volume::repair_filesystem(store, &request.volume, context, changes),
-                false => volume::verify(store, &request.volume, context, changes),
+                true => mirror::repair_filesystem(store, &request.volume, context, changes),
+                false => mirror::verify(store, &request.volume, context, changes),
             };
             Ok(view::volume(store, &record.map_err(to_status)?))
         });

@@ -6,6 +6,7 @@ use shoal_proto::{Feature, NodeId};
 use super::verification;
 use crate::store::{Node, Store, Volume};
 use crate::upgrade::cluster_protocol;
+use crate::volume::difference;
 
 /// One of the two nodes of a mirror.
 #[derive(Clone, Copy)]
@@ -83,7 +84,7 @@ impl<'a> Pair<'a> {
 
     /// Returns whether a verification has found a difference that is not repaired yet.
     pub(super) fn differs(&self) -> bool {
-        verification::differs(self.mirror)
+        difference::differs(self.mirror)
     }
 
     /// Returns whether the copies are from before protocol version 11, and await their verification.

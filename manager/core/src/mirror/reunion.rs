@@ -20,11 +20,11 @@ use crate::volume::offline::is_offline;
 /// By how many seconds the positions of two current copies may differ, given the clocks of the nodes.
 const MAX_POSITION_LAG_SECONDS: u64 = 10;
 
-/// What the reports say about the copies of one interrupted mirror.
+/// The evidence in the reports about the copies of one interrupted mirror.
 struct Evidence {
     /// Whether the primary's copy has every acknowledged write, unless the positions say otherwise.
     is_primary_complete: bool,
-    /// The same for the standby's copy.
+    /// Whether the standby's copy has every acknowledged write, with the same reservation.
     is_standby_complete: bool,
     /// By how many epochs, and then by how many KiB, the standby's position is ahead.
     standby_lead: (i128, i128),

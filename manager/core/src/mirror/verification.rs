@@ -16,11 +16,11 @@ use shoal_proto::{NodeId, Timestamp};
 use super::pair::{Pair, Side};
 use super::timers::Timers;
 use crate::clock_random::Context;
-use crate::store::{Node, Store, Volume};
+use crate::store::{Store, Volume};
 
 /// Time from one comparison of all blocks to the next scheduled verification.
 const VERIFICATION_INTERVAL: Duration = Duration::from_secs(7 * 24 * 60 * 60);
-/// The same after a repair. A disk that has lost data once is likely to do it again.
+/// Time until the verification after a repair. A disk that has lost data may well do it again.
 const REPAIRED_VERIFICATION_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 /// For how long a comparison is taken to cover the errors that a filesystem shows.
 const MAX_RECENT_AGE: Duration = Duration::from_secs(60 * 60);
@@ -35,26 +35,6 @@ pub fn request_verification(volume: &mut Volume) {
     // A scan that is under way has not seen what has happened to the blocks behind it.
     verification.running = false;
     verification.suspect_blocks.clear();
-}
-
-/// Returns whether the copies differ, and only an operator can say which of them is right.
-#[must_use]
-pub fn awaits_choice(volume: &Volume) -> bool {
-    volume
-        .mirror
-        .as_ref()
-        .is_some_and(|mirror| differs(mirror) && mirror.trusted_node_id.is_empty())
-}
-
-/// Repairs the difference between a volume's copies from the copy on `node`.
-pub fn trust(volume: &mut Volume, node: &Node) {
-    if let Some(mirror) = &mut volume.mirror {
-        mirror.trusted_node_id = node.id.to_string();
-    }
-}
-
-pub(super) fn differs(mirror: &VolumeMirror) -> bool {
-    mirror.verification.as_ref().is_some_and(|verification| verification.result() == Different)
 }
 
 /// Returns when the copies were last known to be equal. Those from release 0.2 never were.

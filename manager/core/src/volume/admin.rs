@@ -69,7 +69,7 @@ pub enum VolumeError {
     Unverifiable {
         /// The volume or path.
         name: String,
-        /// What prevents the verification.
+        /// The obstacle to the verification.
         reason: VerifyRefusal,
     },
     /// The volume's filesystem cannot be repaired.
@@ -77,7 +77,7 @@ pub enum VolumeError {
     Unrepairable {
         /// The volume or path.
         name: String,
-        /// What prevents the repair.
+        /// The obstacle to the repair.
         reason: VerifyRefusal,
     },
     /// Services still mount the volume.

@@ -53,7 +53,7 @@ impl Volume {
     }
 }
 
-/// What keeps a mirror from serving, and how an operator can end that without choosing a copy.
+/// The cause of a mirror's outage, and how an operator can end it without choosing a copy.
 struct Outage {
     cause: String,
     remedy: Option<String>,

@@ -11,10 +11,10 @@ use shoal_proto::v1::{
 
 use super::device::MAX_EPOCH;
 use super::diverged_copy::MIN_ADOPTED_EPOCH;
-use super::{VolumeError, copy_id, group};
+use super::{VolumeError, copy_id, difference, group};
 use crate::clock_random::Context;
+use crate::lookup;
 use crate::store::{Changes, Node, Store, Volume};
-use crate::{lookup, mirror};
 
 /// Returns whether `node` is the volume's primary or standby.
 pub(super) fn is_member(volume: &Volume, node: &Node) -> bool {
@@ -55,7 +55,7 @@ pub(crate) fn is_choice(store: &Store, volume: &Volume, node: &Node) -> bool {
     let awaits_switch = is_paired
         && device.verification.as_ref().is_some_and(|last| last.result() == Different)
         && volume.standby().is_some_and(|id| id.to_string() == device.trusted_node_id);
-    let is_open = mirror::awaits_choice(volume) || awaits_switch;
+    let is_open = difference::awaits_choice(volume) || awaits_switch;
 
     let is_in_sync = is_paired
         && report(volume, node).is_some_and(|report| {
@@ -150,14 +150,14 @@ pub(super) fn adopt(
     changes: &mut Changes,
 ) -> Result<Volume, VolumeError> {
     if is_choice(store, &volume, node) {
-        mirror::trust(&mut volume, node);
+        difference::trust(&mut volume, node);
         changes.update(context, volume.clone());
         return Ok(volume);
     }
     if volume.node != Some(node.id) && is_serving(store, &volume) {
         let (name, node) = (volume.name.clone(), node.shell_safe_name());
         let reason = "it is not in sync with the primary, and may lack its later writes";
-        return Err(match mirror::awaits_choice(&volume) {
+        return Err(match difference::awaits_choice(&volume) {
             true => VolumeError::Unusable { name, node, reason },
             false => VolumeError::PrimaryRuns { name, node },
         });

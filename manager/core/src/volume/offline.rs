@@ -8,7 +8,7 @@ use shoal_proto::v1::{MirrorDisk, MirrorReport, MirrorState, NodeState};
 
 use crate::store::{Store, Volume};
 
-/// What is known about a primary's copy that can be read only without DRBD.
+/// The state of a primary's copy that can be read only without DRBD.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OfflineCopy {
     /// The copy has every acknowledged write, so its files may replace the mirror.

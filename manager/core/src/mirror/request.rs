@@ -5,43 +5,11 @@ use std::time::SystemTime;
 use shoal_proto::Feature;
 use shoal_proto::v1::{NodeState, VolumeState};
 
-use super::VolumeError;
 use crate::clock_random::Context;
 use crate::store::{Changes, Node, Store, Volume};
 use crate::upgrade::cluster_protocol;
+use crate::volume::{VerifyRefusal, VolumeError};
 use crate::{lookup, mirror};
-
-/// Why a volume cannot be verified or repaired.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum VerifyRefusal {
-    /// The data is not on a replicated block device.
-    #[error("it has no mirror; add x-shoal-mirror to the volume, and deploy its stack")]
-    NoMirror,
-    /// The device holds no data yet, or no longer.
-    #[error("its mirror is not in use; see \"ctl volume ls --all-nodes\"")]
-    NotInUse,
-    /// The record comes from a backup, and the nodes have yet to confirm it.
-    #[error("its current copy is unknown after the cluster restore; see \"ctl status\"")]
-    Restored,
-    /// A manager would drop the request.
-    #[error("not all managers support that yet; run \"ctl cluster upgrade\"")]
-    OldCluster,
-    /// The named node would ignore the request.
-    #[error("the agent on {0} is too old; run \"ctl cluster upgrade\"")]
-    OldNode(String),
-    /// There is only one copy.
-    #[error("it has no standby to compare with; \"ctl status\" shows why")]
-    NoStandby,
-    /// The named node would stop the services whenever it returns.
-    #[error("its primary {0} is down or was removed; see \"ctl status\"")]
-    PrimaryDown(String),
-    /// The repair's writes would reach the standby, which may have the only intact copy.
-    #[error(
-        "the standby may have an intact copy, which the repair would change too; first compare the \
-         copies with \"ctl volume verify\", and choose a copy if they differ"
-    )]
-    StandbyMayBeIntact,
-}
 
 /// Requests a verification of the volume that `text` names, and returns its record.
 ///

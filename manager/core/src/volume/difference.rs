@@ -1,0 +1,59 @@
+//! The state of a mirror whose copies differ, and the reasons to refuse a verification or a repair.
+
+use shoal_proto::v1::MirrorVerificationResult::Different;
+use shoal_proto::v1::VolumeMirror;
+
+use crate::store::{Node, Volume};
+
+/// Why a volume cannot be verified or repaired.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum VerifyRefusal {
+    /// The data is not on a replicated block device.
+    #[error("it has no mirror; add x-shoal-mirror to the volume, and deploy its stack")]
+    NoMirror,
+    /// The device holds no data yet, or no longer.
+    #[error("its mirror is not in use; see \"ctl volume ls --all-nodes\"")]
+    NotInUse,
+    /// The record comes from a backup, and the nodes have yet to confirm it.
+    #[error("its current copy is unknown after the cluster restore; see \"ctl status\"")]
+    Restored,
+    /// A manager would drop the request.
+    #[error("not all managers support that yet; run \"ctl cluster upgrade\"")]
+    OldCluster,
+    /// The named node would ignore the request.
+    #[error("the agent on {0} is too old; run \"ctl cluster upgrade\"")]
+    OldNode(String),
+    /// There is only one copy.
+    #[error("it has no standby to compare with; \"ctl status\" shows why")]
+    NoStandby,
+    /// The named node would stop the services whenever it returns.
+    #[error("its primary {0} is down or was removed; see \"ctl status\"")]
+    PrimaryDown(String),
+    /// The repair's writes would reach the standby, which may have the only intact copy.
+    #[error(
+        "the standby may have an intact copy, which the repair would change too; first compare the \
+         copies with \"ctl volume verify\", and choose a copy if they differ"
+    )]
+    StandbyMayBeIntact,
+}
+
+/// Returns whether the copies differ, and only an operator can say which of them is right.
+#[must_use]
+pub fn awaits_choice(volume: &Volume) -> bool {
+    volume
+        .mirror
+        .as_ref()
+        .is_some_and(|mirror| differs(mirror) && mirror.trusted_node_id.is_empty())
+}
+
+/// Repairs the difference between a volume's copies from the copy on `node`.
+pub fn trust(volume: &mut Volume, node: &Node) {
+    if let Some(mirror) = &mut volume.mirror {
+        mirror.trusted_node_id = node.id.to_string();
+    }
+}
+
+/// Returns whether a verification has found a difference that is not repaired yet.
+pub(crate) fn differs(mirror: &VolumeMirror) -> bool {
+    mirror.verification.as_ref().is_some_and(|verification| verification.result() == Different)
+}
