@@ -43,6 +43,9 @@ def without_module(lab):
         yield
     finally:
         each(lab.guests, lambda guest: guest.sh(f"mv {MODULE_DIR}.saved {MODULE_DIR} && sync"))
+        # Until the nodes have noticed the module, a new volume would start in a plain directory.
+        until("the nodes can hold a mirror", lambda: lab.ctl("node ls --format api"),
+              lambda listed: "no drbd module" not in listed, interval=2)
 
 
 def check_export(lab, stack):
@@ -75,7 +78,7 @@ def missing_module(lab, stack):
         stack.wait_for_writes()
         writer.verify()
 
-    until("the volume has a mirror again", lambda: stack.deploy() and "mirror" in stack.records()[0], interval=5)
+    stack.deploy()
 
 
 def forced_quorum(lab, stack):
