@@ -259,6 +259,8 @@ fn verification_follows_its_schedule_unless_it_is_requested() {
         (Different, Some(0), true, true),
     ] {
         let (mut cluster, mut fixture) = (Cluster::default(), MirrorFixture::new(|_| {}));
+        // With a trusted copy, a difference would be repaired instead.
+        fixture.mirror().trusted_node_id.clear();
         let verification = fixture.verification();
         verification.set_result(result);
         verification.requested = requested;

@@ -6,7 +6,7 @@ use std::num::NonZeroU64;
 use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::v1::{
     ClusterState, EncryptionMode, MirrorCapability, MirrorConnection, MirrorDisk, MirrorPosition,
-    MirrorReport, MirrorState, NodeEncryption, NodeRole,
+    MirrorReport, MirrorStandby, MirrorState, NodeEncryption, NodeRole, VolumeMirror,
 };
 
 use super::*;
@@ -130,8 +130,18 @@ fn device_report(store: &Store, volume: &Volume, node: NodeId) -> Option<(String
     if is_connected {
         report.set_connection(MirrorConnection::Connected);
         report.set_peer_disk(MirrorDisk::UpToDate);
+    } else if !is_primary && is_standby_new(mirror) {
+        report.set_disk(MirrorDisk::Inconsistent);
     }
     Some((mirror.id.clone(), report))
+}
+
+/// Returns whether the standby has just created a copy that is yet to receive every block.
+fn is_standby_new(mirror: &VolumeMirror) -> bool {
+    let has_never_synced =
+        |standby: &MirrorStandby| !standby.first && standby.attachment_id.is_empty();
+    // A former primary has no recorded attachment either.
+    mirror.primary_attachment_id.is_empty() && mirror.standby.as_ref().is_some_and(has_never_synced)
 }
 
 /// Returns the report of a node that has a complete copy, but no DRBD.

@@ -176,9 +176,9 @@ fn node_changes_need_consent_only_if_they_stop_services_or_end_protection() {
     assert_eq!(check_removal(&world.0.store, world.host(TARGET)), Ok(()));
     world.set_state(TARGET, NodeState::Ready);
     assert!(world.run_until(|world| mirrored::state(&world.data()) == MirrorState::Syncing));
-    for number in [SOURCE, TARGET] {
+    for (number, reason) in [(SOURCE, "is being compared"), (TARGET, "is catching up")] {
         let error = check_drain(&world.0.store, world.host(number)).unwrap_err();
-        assert!(error.to_string().contains("is being compared"), "{error}");
+        assert!(error.to_string().contains(reason), "{error}");
     }
     world.edit_node(SOURCE, |node| node.spec.set_availability(NodeAvailability::Drain));
     world.settle();
