@@ -44,6 +44,7 @@ def without_module(lab):
     finally:
         each(lab.guests, lambda guest: guest.sh(f"mv {MODULE_DIR}.saved {MODULE_DIR} && sync"))
         # Until the nodes have noticed the module, a new volume would start in a plain directory.
+        lab.ctl("node check", check=False)
         until("the nodes can hold a mirror", lambda: lab.ctl("node ls --format api"),
               lambda listed: "no drbd module" not in listed, interval=2)
 
