@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
 use shoal_core::clock_random::Context;
-use shoal_core::revision;
+use shoal_core::rules::revision;
 use shoal_core::scheduler::Scheduler;
 use shoal_core::store::{Change, Changes, Meta, Node, Slot, Store, Task};
 use shoal_proto::v1::{

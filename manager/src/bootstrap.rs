@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 use std::time::SystemTime;
 
 use shoal_core::clock_random::Context;
-use shoal_core::encryption;
+use shoal_core::rules::encryption;
 use shoal_core::store::{Changes, Cluster, Meta, Node, Store};
 use shoal_proto::v1::{ClusterState, EncryptionMode, NodeRole, NodeSpec, NodeState, NodeStatus};
 use shoal_proto::{NodeId, PROTOCOL_VERSION};

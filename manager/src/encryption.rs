@@ -1,9 +1,9 @@
 //! Turns network encryption on once all ready nodes have verified their handshakes, or abandons the
-//! attempt. The decisions are in `shoal_core::encryption`.
+//! attempt. The decisions are in `shoal_core::rules::encryption`.
 
 use std::time::Duration;
 
-use shoal_core::encryption;
+use shoal_core::rules::encryption;
 use shoal_core::store::{Changes, Store};
 use shoal_proto::v1::{ClusterEncryption, EncryptionMode};
 

@@ -1,4 +1,4 @@
-//! Moves the floating addresses and calls their webhook. `shoal_core::floating_address` decides.
+//! Moves the floating addresses and calls their webhook. `shoal_core::rules::floating_address` decides.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::task::{self, Poll};
 use std::time::Duration;
 
 use serde_json::json;
-use shoal_core::floating_address::{self, WebhookCall};
+use shoal_core::rules::floating_address::{self, WebhookCall};
 use shoal_core::store::{Changes, Key, Store};
 
 use crate::alerts::webhook::{self, WebhookError};

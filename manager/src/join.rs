@@ -8,7 +8,7 @@ use shoal_core::dispatch::status_validation;
 use shoal_core::node::{
     REJOIN_HINT, RESET_HINT, check_manager_limit, raft_id, serialize_role_change,
 };
-use shoal_core::settings::Settings;
+use shoal_core::rules::settings::Settings;
 use shoal_core::store::{Node, Store};
 use shoal_proto::NodeId;
 use shoal_proto::api::time::system_time;
@@ -239,7 +239,7 @@ fn check_clock(request: &IssueCertificateRequest) -> Result<(), Status> {
 
 /// Checks that an agent with the given protocol version may have `role`.
 pub(crate) fn check_protocol(store: &Store, protocol: u32, role: NodeRole) -> Result<(), Status> {
-    shoal_core::upgrade::check_node(store, protocol, role)
+    shoal_core::rules::version::check_node(store, protocol, role)
         .map_err(|error| Status::failed_precondition(error.to_string()))
 }
 

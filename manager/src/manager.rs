@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use shoal_core::settings::Settings;
+use shoal_core::rules::settings::Settings;
 use shoal_core::store::Store;
 use shoal_proto::NodeId;
 use shoal_proto::v1::dispatcher_server::DispatcherServer;

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use shoal_core::raft_membership::{self, Group};
+use shoal_core::node;
+use shoal_core::rules::raft_membership::{self, Group};
+use shoal_core::rules::version;
 use shoal_core::store::{Changes, Object, Store};
-use shoal_core::{node, upgrade};
 
 use crate::loops::{Environment, Jobs, Loop, Now, Step};
 use crate::raft::{Commit, MemberChange, Members};
@@ -46,7 +47,7 @@ impl Loop for MembershipLoop {
         let all = members.voters.union(&members.learners).copied().collect();
         let mut changes = Changes::default();
         node::finish_demotions(store, &all, &now.context, &mut changes);
-        upgrade::activate(store, &now.context, &mut changes);
+        version::activate(store, &now.context, &mut changes);
         // A commit can update each node only once.
         if changes.is_empty() {
             node::allocate_overlay_addresses(store, &now.context, &mut changes);

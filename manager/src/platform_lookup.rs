@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use prost::Message as _;
-use shoal_core::placement::image_platforms;
+use shoal_core::rules::placement::image_platforms;
 use shoal_core::store::{Changes, Event, Object, Service, Store};
 use shoal_proto::ServiceId;
 use shoal_proto::v1::images_client::ImagesClient;

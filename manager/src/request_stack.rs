@@ -6,7 +6,7 @@ use http::Request;
 use prost::Message;
 use shoal_core::access::target::{nested_target, target};
 use shoal_core::deploy::STACK_LABEL;
-use shoal_core::lookup;
+use shoal_core::rules::lookup;
 use shoal_core::store::Store;
 use shoal_rpc::method::{Method, Route, TargetField};
 use shoal_rpc::{framing, trace};

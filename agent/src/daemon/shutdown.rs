@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use shoal_core::floating_address;
-use shoal_core::node_shutdown::{is_handed_over, suspends_quorum};
+use shoal_core::rules::floating_address;
+use shoal_core::rules::node_shutdown::{is_handed_over, suspends_quorum};
 use shoal_engine::{Mirrors, Node, StandaloneContainers, Tasks};
 use shoal_proto::v1::MirrorState;
 use shoal_runtime::uptime;

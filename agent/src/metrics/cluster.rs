@@ -62,7 +62,7 @@ fn services(page: &mut Page<'_>, store: &Store, events: &TaskEvents) -> fmt::Res
 }
 
 fn floating_addresses(page: &mut Page<'_>, store: &Store) -> fmt::Result {
-    let all = shoal_core::floating_address::statuses(store);
+    let all = shoal_core::rules::floating_address::statuses(store);
     let active = all
         .iter()
         .map(|one| ([("address", &one.address), ("node", &one.node)], f64::from(one.active)));

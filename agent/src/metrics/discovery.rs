@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::Serialize;
-use shoal_core::lookup::{self, LookupError};
+use shoal_core::rules::lookup::{self, LookupError};
 use shoal_core::store::{Node, Service, Store, Task};
 use shoal_proto::NetworkId;
 use shoal_proto::v1::{NodeRole, TaskState};

@@ -23,7 +23,7 @@ use shoal_proto::v1::{EndpointMode, NetworkAttachmentSpec, NetworkSpec, TaskStat
 use shoal_proto::{NetworkId, ServiceId};
 
 use crate::clock_random::Context;
-use crate::network_change;
+use crate::rules::network_change;
 use crate::store::{
     Attachment, Changes, Event, Network, Object, Service, Stamped, Store, Task, Vip,
 };

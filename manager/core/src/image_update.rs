@@ -22,7 +22,7 @@ pub use poller::{MAX_CONCURRENT_CHECKS, Poller};
 pub(crate) use rollout::undo;
 pub use rollout::{ApplyError, apply};
 
-use crate::image_policy::{self, digest, tag};
+use crate::rules::image_policy::{self, digest, tag};
 use crate::store::{Service, Stack, Store};
 
 const LOCAL_IMAGE: &str = "the deployed image does not come from a registry";

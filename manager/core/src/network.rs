@@ -14,10 +14,10 @@ use shoal_proto::{Feature, NetworkId};
 
 use crate::allocator;
 use crate::clock_random::Context;
-use crate::encryption::{self, EncryptionError};
-use crate::name::{NAME_RULE, is_name};
+use crate::rules::encryption::{self, EncryptionError};
+use crate::rules::name::{NAME_RULE, is_name};
+use crate::rules::{revision, version};
 use crate::store::{Changes, Key, Network, Object, Stack, Store, is_implicit};
-use crate::{revision, upgrade};
 
 /// An invalid field in a network spec.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -181,7 +181,7 @@ fn check_new(store: &Store, spec: &NetworkSpec) -> Result<(), NetworkError> {
 
 /// Fails if a node would ignore a setting of the network.
 pub(crate) fn require_support(store: &Store, spec: &NetworkSpec) -> Result<(), NetworkError> {
-    match spec.needs_network_options() && !upgrade::is_everywhere(store, Feature::NetworkOptions) {
+    match spec.needs_network_options() && !version::is_everywhere(store, Feature::NetworkOptions) {
         true => Err(NetworkError::Field { name: spec.name.clone(), rule: FieldError::Outdated }),
         false => Ok(()),
     }

@@ -16,11 +16,11 @@ use shoal_proto::api::time::{std_duration, system_time, timestamp};
 use shoal_proto::v1::{NodeAvailability, NodeRole, NodeState, RemovedNode, TaskState};
 
 use crate::clock_random::Context;
-use crate::edge::{self, EdgeError};
-use crate::raft_membership;
-use crate::settings::Settings;
+use crate::rules::edge::{self, EdgeError};
+use crate::rules::raft_membership;
+use crate::rules::settings::Settings;
+use crate::rules::version::{self, VersionError};
 use crate::store::{Changes, Node, Object, Store, Task};
-use crate::upgrade::{self, VersionError};
 use crate::volume::unrecorded;
 
 pub use description::{ObservedError, check_description, check_name};
@@ -160,7 +160,7 @@ pub fn update(
                 return Err(NodeError::Down { name: node.spec.name.clone() });
             }
             check_manager_limit(store)?;
-            upgrade::check_node(store, node.description.protocol, NodeRole::Manager)?;
+            version::check_node(store, node.description.protocol, NodeRole::Manager)?;
             serialize_role_change(store, context, changes);
             new.spec.set_role(NodeRole::Manager);
             // A node whose demotion has not completed keeps its Raft ID.

@@ -46,7 +46,7 @@ pub(crate) use restart::retry_now;
 pub(crate) use updater::is_safe_to_resume;
 
 use crate::clock_random::{Context, earliest};
-use crate::revision;
+use crate::rules::revision;
 use crate::store::{Changes, Object, Service, ServiceMode, Stack, Store, Task};
 use fencing::Lost;
 

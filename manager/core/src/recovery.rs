@@ -73,9 +73,9 @@ pub fn begin(
     for service in store.services() {
         if is_cloned(store, service) && recovery.is_isolated() {
             changes.update(context, with_state(store, service, RunState::Stopped, context));
-        } else if crate::image_policy::of(service).is_some() {
+        } else if crate::rules::image_policy::of(service).is_some() {
             let mut restored = Service::clone(service);
-            crate::image_policy::reject_latest(&mut restored, context);
+            crate::rules::image_policy::reject_latest(&mut restored, context);
             changes.update(context, restored);
         }
     }
@@ -85,7 +85,7 @@ pub fn begin(
         crate::git_source::suspend(source, reason, context, &mut changes);
     }
     cluster.state.recovery = Some(recovery);
-    crate::floating_address::suspend(&mut cluster.state);
+    crate::rules::floating_address::suspend(&mut cluster.state);
     edit(&mut cluster.state);
     changes.update(context, cluster);
     store.apply(store.version() + 1, changes.into_vec()).map(drop)

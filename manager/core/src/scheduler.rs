@@ -27,7 +27,7 @@ use shoal_proto::v1::TaskState;
 use shoal_proto::{NodeId, ServiceId};
 
 use crate::clock_random::{Context, earliest};
-use crate::placement::image_platforms;
+use crate::rules::placement::image_platforms;
 use crate::store::{Changes, ColocatedTask, Event, Node, Object, Store, Task};
 use crate::volume::{claim, placement};
 pub use capacity::{NodeCapacity, node_capacity};

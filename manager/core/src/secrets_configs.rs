@@ -14,9 +14,9 @@ use shoal_proto::v1::{PayloadKind, PayloadReference, PayloadSpec, ServiceSpec};
 
 use crate::clock_random::Context;
 use crate::image::{registry, registry_auth};
-use crate::name::{NAME_RULE, is_name};
+use crate::rules::name::{NAME_RULE, is_name};
+use crate::rules::{payload_version, revision};
 use crate::store::{Changes, Key, Object, Payload, Store};
-use crate::{payload_version, revision};
 
 /// Maximum size of a secret in bytes: 500 KiB, as in Swarm.
 pub const MAX_SECRET_BYTES: usize = 500 * 1024;

@@ -18,14 +18,14 @@ use shoal_proto::v1::{Author, CloneStackRequest, PayloadKind, RegistryAuth, RunS
 use crate::clock_random::Context;
 use crate::deploy::{CloneNames, DeployError, DeploySummary, deploy_stack};
 use crate::image::registry_auth;
-use crate::lookup::{self, LookupError};
-use crate::name::{NAME_RULE, is_name};
 use crate::orchestrator::finished_work;
 use crate::orchestrator::run_state::with_state;
 use crate::restore_point::RestorePoint;
+use crate::rules::lookup::{self, LookupError};
+use crate::rules::name::{NAME_RULE, is_name};
+use crate::rules::version::cluster_protocol;
 use crate::stack_history::{self, Cause};
 use crate::store::{Changes, Conflict, Service, StackRevision, Store};
-use crate::upgrade::cluster_protocol;
 use crate::volume_operation::OperationError;
 
 /// Error returned when a stack cannot be cloned.
@@ -171,7 +171,7 @@ fn finish_service(
     new.untrusted_tag = true;
     new.image_limits.clone_from(&old.image_limits);
     let found = original.backup.map_or(&old.image_platforms, |point| &point.image_platforms);
-    new.image_platforms = crate::placement::image_platforms::merged(store, new, found);
+    new.image_platforms = crate::rules::placement::image_platforms::merged(store, new, found);
     if finished_work::is_in_copy(store, old, |source| {
         original.backup.is_none_or(|point| point.has(source))
     }) {

@@ -20,8 +20,8 @@ pub use start::{Requester, start};
 use crate::access::Denied;
 use crate::clock_random::Context;
 use crate::deploy::DeployError;
-use crate::lookup::LookupError;
 use crate::orchestrator::run_state::{remaining, with_state};
+use crate::rules::lookup::LookupError;
 use crate::store::{Changes, Conflict, Object, Restore, Service, Store};
 use crate::volume_operation::{Batch, OperationError, epoch};
 

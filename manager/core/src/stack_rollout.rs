@@ -22,9 +22,9 @@ use crate::alert::deploy_notice;
 use crate::clock_random::Context;
 use crate::deploy::DeploySummary;
 use crate::orchestrator::rollout::{RolloutTarget, Tracker};
+use crate::rules::version::cluster_protocol;
 use crate::stack_history::applied;
 use crate::store::{Changes, Conflict, Stack, Store};
-use crate::upgrade::cluster_protocol;
 
 const DEFAULT_MONITOR: Duration = Duration::from_secs(1);
 

@@ -7,7 +7,7 @@ use shoal_proto::{ContainerId, NodeId};
 
 use crate::allocator;
 use crate::clock_random::Context;
-use crate::lookup::{self, LookupError};
+use crate::rules::lookup::{self, LookupError};
 use crate::store::{Attachment, Changes, Container, Meta, Object, Store};
 use crate::text::MAX_NAME_LEN;
 

@@ -10,9 +10,9 @@ use shoal_proto::v1::{
 };
 use shoal_proto::{NodeId, ServiceId, StackId};
 
-use crate::lookup::{self, LookupError};
 use crate::orchestrator::counts;
 use crate::orchestrator::manual_stop;
+use crate::rules::lookup::{self, LookupError};
 use crate::stack_history::drift;
 use crate::store::{Node, Object, Payload, Service, Stack, Store, Task, Volume};
 use crate::{mirror, scheduler, secrets_configs};
@@ -40,7 +40,8 @@ pub fn node(store: &Store, group: &RaftGroup, node: &Node) -> v1::Node {
         NodeRole::Manager => ManagerState::Unreachable,
     };
     view.set_manager(state);
-    view.edge = crate::edge::is_limited(store).then(|| crate::edge::includes(store, node));
+    view.edge =
+        crate::rules::edge::is_limited(store).then(|| crate::rules::edge::includes(store, node));
     let capacity = scheduler::node_capacity(store, node);
     view.reserved = Some(capacity.reserved);
     view.free = Some(capacity.free);

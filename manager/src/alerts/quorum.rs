@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use futures_util::future::join_all;
 use shoal_core::alert::outbox::{self, Batch};
 use shoal_core::alert::{quorum_lost, silence};
-use shoal_core::node_shutdown;
+use shoal_core::rules::node_shutdown;
 use shoal_core::store::{Alert, Notifier};
 use shoal_proto::AlertId;
 use shoal_proto::api::time::timestamp;

@@ -9,8 +9,8 @@ use reqwest::Url;
 use shoal_core::alert::notifier::{self, NotifierError};
 use shoal_core::alert::outbox::Batch;
 use shoal_core::alert::{archive, silence};
-use shoal_core::lookup::{self, LookupError};
 use shoal_core::orchestrator::manual_stop::is_stopped;
+use shoal_core::rules::lookup::{self, LookupError};
 use shoal_core::store::{Alert, Node, Notifier, Object, Store};
 use shoal_proto::StatusExt;
 use shoal_proto::api::time::proto_duration;
@@ -208,12 +208,12 @@ fn status(store: &Store, unreachable: &BTreeSet<u64>) -> GetClusterStatusRespons
     let is_healthy = shoal_core::view::service_health(store);
     GetClusterStatusResponse {
         leader: String::new(),
-        floating_addresses: shoal_core::floating_address::statuses(store),
+        floating_addresses: shoal_core::rules::floating_address::statuses(store),
         mirrors: shoal_core::view::mirrors(store),
-        edge_nodes: shoal_core::edge::summary(store),
+        edge_nodes: shoal_core::rules::edge::summary(store),
         recovery: store.recovery().cloned(),
         silences: silence::active(store, SystemTime::now()).cloned().collect(),
-        versions: Some(shoal_core::upgrade::versions(store)),
+        versions: Some(shoal_core::rules::version::versions(store)),
         backup_coverage: Some(shoal_core::volume_operation::backup::policy::coverage(store)),
         nodes: Some(count(store.nodes().map(is_ready))),
         managers: Some(count(store.nodes().filter_map(is_reachable))),
@@ -224,15 +224,15 @@ fn status(store: &Store, unreachable: &BTreeSet<u64>) -> GetClusterStatusRespons
             .sum(),
         notes: [
             shoal_core::recovery::drill_notes(store),
-            shoal_core::raft_membership::status_notes(store),
-            shoal_core::floating_address::status_notes(store),
-            shoal_core::edge::port_warnings(store, store.services()),
-            shoal_core::ingress::maintenance::notes(store),
+            shoal_core::rules::raft_membership::status_notes(store),
+            shoal_core::rules::floating_address::status_notes(store),
+            shoal_core::rules::edge::port_warnings(store, store.services()),
+            shoal_core::rules::ingress::maintenance::notes(store),
             shoal_core::git_source::status_notes(store),
             shoal_core::image_update::status_notes(store),
-            shoal_core::node_shutdown::notes(store),
+            shoal_core::rules::node_shutdown::notes(store),
             shoal_core::orchestrator::single_node_notes(store),
-            shoal_core::host_features::status_notes(store),
+            shoal_core::rules::host_features::status_notes(store),
         ]
         .concat(),
         notifiers: Some(count(store.notifiers().map(|notifier| notifier.outbox.error.is_empty()))),

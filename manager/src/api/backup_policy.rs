@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use shoal_core::lookup::{self, LookupError};
+use shoal_core::rules::lookup::{self, LookupError};
 use shoal_core::store::Store;
 use shoal_core::volume_operation::backup::policy::{self, PolicyError, PolicyUpdate};
 use shoal_core::volume_operation::backup::run;

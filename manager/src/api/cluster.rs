@@ -4,12 +4,12 @@ use std::pin::Pin;
 use std::time::SystemTime;
 
 use shoal_core::alert::sender::{self, Sender};
-use shoal_core::edge::{self, EdgeError};
-use shoal_core::encryption::{self, EncryptionError};
 use shoal_core::node::longest_validity;
-use shoal_core::settings::Settings;
+use shoal_core::rules::edge::{self, EdgeError};
+use shoal_core::rules::encryption::{self, EncryptionError};
+use shoal_core::rules::settings::Settings;
+use shoal_core::rules::version::check_metadata_blocking;
 use shoal_core::store::{Cluster, Store};
-use shoal_core::upgrade::check_metadata_blocking;
 use shoal_proto::api::time::{proto_duration, std_duration};
 use shoal_proto::v1::{
     BackupPart, ClusterState, GetClusterResponse, GetUnlockKeyResponse, RootCa, RotateCaRequest,

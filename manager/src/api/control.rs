@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use shoal_core::image::registry;
 use shoal_core::orchestrator::counts;
+use shoal_core::rules::lookup;
 use shoal_core::secrets_configs::PayloadUpdate;
 use shoal_core::volume_operation::backup::{start_backup, start_restore};
-use shoal_core::{lookup, network, view, volume_operation};
+use shoal_core::{network, view, volume_operation};
 use shoal_proto::v1;
 use shoal_proto::v1::control_server::Control;
 use shoal_proto::v1::{

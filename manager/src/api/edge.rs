@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use shoal_core::edge;
+use shoal_core::rules::edge;
 use shoal_core::store::Store;
 use tonic::Status;
 

@@ -2,7 +2,7 @@
 
 use shoal_core::access::Denied;
 use shoal_core::deploy::DeployError;
-use shoal_core::lookup::LookupError;
+use shoal_core::rules::lookup::LookupError;
 use shoal_proto::StatusExt;
 use shoal_proto::v1::ErrorReason;
 use shoal_rpc::auth::User;

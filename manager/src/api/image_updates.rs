@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use futures_util::{StreamExt as _, stream};
 use shoal_core::image_update::{self, ApplyError, Check, MAX_CONCURRENT_CHECKS};
-use shoal_core::lookup;
+use shoal_core::rules::lookup;
 use shoal_core::store::Store;
 use shoal_proto::StackId;
 use shoal_proto::v1::{ApplyImageUpdateRequest, DeployStackResponse, ImageUpdate};

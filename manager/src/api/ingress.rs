@@ -1,8 +1,7 @@
 //! The `Ingress` service.
 
-use shoal_core::host_firewall;
-use shoal_core::ingress::{self, IngressError, certificates, dashboard};
-use shoal_core::lookup;
+use shoal_core::rules::ingress::{self, IngressError, certificates, dashboard};
+use shoal_core::rules::{host_firewall, lookup};
 use shoal_proto::v1::ingress_server::Ingress;
 use shoal_proto::v1::{
     GetIngressRequest, GetIngressResponse, KeyPairPem, ListDnsProvidersRequest,
@@ -30,7 +29,7 @@ impl Ingress for Api {
             name => Some(lookup::stack(&store, name).map_err(not_found)?.id),
         };
         let ports = ingress::settings(&store).ports().map(|port| format!("{port}/tcp"));
-        let node_errors = shoal_core::edge::nodes(&store).filter_map(|node| {
+        let node_errors = shoal_core::rules::edge::nodes(&store).filter_map(|node| {
             if let Some(error) = ingress::compatibility::node_error(&store, node) {
                 return Some((node.spec.name.clone(), error));
             }
@@ -40,7 +39,7 @@ impl Ingress for Api {
             Some((node.spec.name.clone(), error.filter(|error| !error.is_empty()).or(blocked)?))
         });
         let (routes, node_errors) = (ingress::list_routes(&store, stack), node_errors.collect());
-        let edge_nodes = shoal_core::edge::summary(&store);
+        let edge_nodes = shoal_core::rules::edge::summary(&store);
         Ok(Response::new(ListRoutesResponse { routes, node_errors, edge_nodes }))
     }
 
@@ -61,7 +60,7 @@ impl Ingress for Api {
         Ok(Response::new(GetIngressResponse {
             settings: Some(ingress::settings(&store)),
             acme: Some(ingress::acme_settings(&store)),
-            addresses: shoal_core::floating_address::statuses(&store),
+            addresses: shoal_core::rules::floating_address::statuses(&store),
             has_address_webhook: state.address_webhook.is_some(),
             dashboard: dashboard::status(&store),
             next_dashboard: dashboard::next_status(&store),

@@ -1,6 +1,6 @@
 //! Filters, sorts and pages the listings of the control API.
 
-use shoal_core::placement::PlacementRules;
+use shoal_core::rules::placement::PlacementRules;
 use shoal_core::store::{Object, Service, Store, Task};
 use shoal_core::view::{self, RaftGroup, Scope};
 use shoal_proto::spec::label::{has_label, matches_labels};

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use shoal_core::lookup::{self, LookupError};
+use shoal_core::rules::lookup::{self, LookupError};
 use shoal_core::store::{Event, Object, Store, Task};
 use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::{

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use shoal_core::ingress::maintenance::{self, MaintenanceError};
+use shoal_core::rules::ingress::maintenance::{self, MaintenanceError};
 use shoal_proto::v1::{NodeState, SetMaintenanceRequest, SetMaintenanceResponse};
 use tonic::Status;
 
@@ -27,7 +27,7 @@ impl Api {
             response.warnings.push(warning.to_owned());
         }
         let store = self.shared.raft.store();
-        for node in shoal_core::edge::nodes(&store) {
+        for node in shoal_core::rules::edge::nodes(&store) {
             if node.status.state() != NodeState::Ready {
                 let name = &node.spec.name;
                 let warning =

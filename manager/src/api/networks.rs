@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
-use shoal_core::lookup;
 use shoal_core::network::{self, NetworkError};
+use shoal_core::rules::lookup;
 use shoal_core::store::Store;
 use shoal_proto::StatusExt;
 use shoal_proto::v1::{

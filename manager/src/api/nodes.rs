@@ -1,7 +1,7 @@
 //! Control API handlers for listing, updating and removing nodes.
 
-use shoal_core::lookup;
 use shoal_core::node::{self, DataAtRisk, NodeError, NodeUpdate};
+use shoal_core::rules::lookup;
 use shoal_core::store::{Node, Store};
 use shoal_core::view;
 use shoal_proto::v1::{

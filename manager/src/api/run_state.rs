@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use shoal_core::deploy;
+use shoal_core::rules::lookup;
 use shoal_core::store::{Service, Store};
-use shoal_core::{deploy, lookup};
 use shoal_proto::v1::{RunState, SetRunStateResponse};
 use tonic::{Response, Status};
 

@@ -1,10 +1,11 @@
 //! Control API handlers for individual services.
 
 use shoal_core::clock_random::Context;
+use shoal_core::deploy;
 use shoal_core::deploy::WriterOptions;
 use shoal_core::image::registry_auth;
+use shoal_core::rules::lookup;
 use shoal_core::store::{Changes, Store};
-use shoal_core::{deploy, lookup};
 use shoal_proto::v1::{
     CreateServiceRequest, CreateServiceResponse, RemoveServiceRequest, RemoveServiceResponse,
     RollbackServiceRequest, RollbackServiceResponse, ScaleServiceRequest, ScaleServiceResponse,

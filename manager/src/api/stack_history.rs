@@ -4,8 +4,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use shoal_core::rules::{cutover, lookup};
 use shoal_core::store::{Stack, StackRevision, Store};
-use shoal_core::{cutover, deploy, lookup, stack_history};
+use shoal_core::{deploy, stack_history};
 use shoal_proto::NodeId;
 use shoal_proto::v1::stacks_server::Stacks;
 use shoal_proto::v1::{
@@ -221,8 +222,8 @@ fn deploy_state(store: &Store, name: &str, local_node: NodeId) -> GetDeployState
     let volumes = records
         .map(|volume| ClusterVolume { operation: None, ..volume.without_secret() })
         .collect();
-    let cluster_protocol = shoal_core::upgrade::cluster_protocol(store);
-    let delivers_files = shoal_core::upgrade::delivers_files(store);
+    let cluster_protocol = shoal_core::rules::version::cluster_protocol(store);
+    let delivers_files = shoal_core::rules::version::delivers_files(store);
     let Some(stack) = store.stack_by_name(name) else {
         return GetDeployStateResponse {
             volumes,

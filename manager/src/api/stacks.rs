@@ -6,10 +6,11 @@ use std::time::SystemTime;
 use shoal_core::clock_random::Context;
 use shoal_core::deploy::{DeployError, DeploySummary, WriterOptions};
 use shoal_core::image::registry_auth;
+use shoal_core::rules::version::cluster_protocol;
+use shoal_core::rules::{cutover, lookup};
 use shoal_core::stack_history::{self, Cause, PlanOptions, RollbackOptions, drift};
 use shoal_core::store::{Changes, Conflict, StackRevision, Store};
-use shoal_core::upgrade::cluster_protocol;
-use shoal_core::{cutover, deploy, git_source, lookup, stack_rollout};
+use shoal_core::{deploy, git_source, stack_rollout};
 use shoal_proto::v1::{
     AwaitedService, DeployStackRequest, DeployStackResponse, PlanStackResponse, RemoveStackRequest,
     RemoveStackResponse, RenamedService, RollbackStackRequest, RollbackStackResponse,
@@ -261,7 +262,7 @@ pub(super) fn response(
         renamed: renamed.collect(),
         previous_revision: undo.unwrap_or(0),
         awaited,
-        urls: shoal_core::ingress::stack_urls(store, stack.id),
+        urls: shoal_core::rules::ingress::stack_urls(store, stack.id),
     })
 }
 

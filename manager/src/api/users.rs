@@ -7,7 +7,7 @@ use shoal_core::access::oidc::{self, CALLBACK_PATH, OidcError};
 use shoal_core::access::token;
 use shoal_core::access::user::{self, Caller, UserError, link, sessions};
 use shoal_core::clock_random::Context;
-use shoal_core::ingress::dashboard::public_url;
+use shoal_core::rules::ingress::dashboard::public_url;
 use shoal_core::store::{Changes, Object, Store, Token, USER_PREFIX, api_event};
 use shoal_proto::StatusExt as _;
 use shoal_proto::api::time::std_duration;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use shoal_core::lookup;
+use shoal_core::rules::lookup;
 use shoal_core::store::{Node, Store};
 use shoal_core::volume_operation::backup::{check, policy};
 use shoal_proto::v1::volumes_client::VolumesClient;

@@ -1,8 +1,9 @@
 //! Control API handlers for volume records.
 
 use shoal_core::node::{self, ReclaimError};
+use shoal_core::rules::lookup;
 use shoal_core::volume::{self, VolumeError};
-use shoal_core::{lookup, mirror, view};
+use shoal_core::{mirror, view};
 use shoal_proto::StatusExt;
 use shoal_proto::v1::{
     AdoptVolumeRequest, ClusterVolume, ErrorReason, NodeState, ReclaimNodeRequest,

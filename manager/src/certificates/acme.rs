@@ -6,7 +6,7 @@ use instant_acme::{
     Account, AccountCredentials, AuthorizationStatus, ChallengeType, Identifier, NewAccount,
     NewOrder, Order, OrderStatus, RetryPolicy,
 };
-use shoal_core::ingress::{self, certificates::Attempt};
+use shoal_core::rules::ingress::{self, certificates::Attempt};
 use shoal_proto::v1::{AcmeSettings, KeyPairPem};
 
 use super::Issuer;

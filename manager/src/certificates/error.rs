@@ -1,7 +1,7 @@
 //! The reasons why a certificate cannot be obtained, each with its remedy.
 
 use instant_acme::Problem;
-use shoal_core::ingress::certificates::Failure;
+use shoal_core::rules::ingress::certificates::Failure;
 
 use super::dns::ProviderError;
 use super::verify::VerifyError;

@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use shoal_core::dispatch::catalog::AffectedNodes;
-use shoal_core::settings::Settings;
+use shoal_core::rules::settings::Settings;
 use shoal_core::store::{Event, Node, Object, Store};
 use shoal_proto::NodeId;
 use shoal_proto::api::time::proto_duration;
@@ -31,7 +31,7 @@ pub(super) fn for_node(store: &Store, node: NodeId) -> Option<NodeMembership> {
         trusted_roots: ca.map(|ca| ca_digests(ca.roots_pem())).unwrap_or_default(),
         lease: Some(proto_duration(Settings::from_store(store).fencing_lease)),
         manager_ids: manager_ids.map(|node| node.id.to_string()).collect(),
-        cluster_protocol: shoal_core::upgrade::cluster_protocol(store),
+        cluster_protocol: shoal_core::rules::version::cluster_protocol(store),
         restarting: node.has_announced_stop(),
         removed_ids: removed.map(|node| node.id.clone()).collect(),
     })

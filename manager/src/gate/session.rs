@@ -11,8 +11,8 @@ use std::time::{Duration, Instant, SystemTime};
 use parking_lot::Mutex;
 use shoal_core::access::session;
 use shoal_core::dispatch::rate_limit::Limiter;
+use shoal_core::rules::version::cluster_protocol;
 use shoal_core::store::{Store, Token};
-use shoal_core::upgrade::cluster_protocol;
 use shoal_proto::v1::audit_client::AuditClient;
 use shoal_proto::v1::{
     RecordLoginRequest, RecordLogoutRequest, RecordSessionUseRequest, TokenSession,

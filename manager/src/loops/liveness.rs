@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_core::settings::Settings;
+use shoal_core::node;
+use shoal_core::rules::node_shutdown;
+use shoal_core::rules::settings::Settings;
 use shoal_core::store::{Change, Changes, Store};
-use shoal_core::{node, node_shutdown};
 use shoal_proto::NodeId;
 use shoal_proto::v1::NodeState;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use shoal_core::control_loops::Removals;
 use shoal_core::node;
-use shoal_core::settings::Settings;
+use shoal_core::rules::settings::Settings;
 use shoal_core::store::{Change, Store};
 use shoal_proto::NodeId;
 

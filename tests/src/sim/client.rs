@@ -8,7 +8,7 @@ use std::time::Duration;
 use shoal_core::clock_random::Context;
 use shoal_core::deploy;
 use shoal_core::node::{self, NodeUpdate};
-use shoal_core::settings::Settings;
+use shoal_core::rules::settings::Settings;
 use shoal_core::store::{Change, Changes, Service, Store};
 use shoal_manager::raft::ProposeError;
 use shoal_proto::api::time::proto_duration;

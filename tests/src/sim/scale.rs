@@ -206,7 +206,10 @@ impl Sim {
         changes.update(&Context { now: self.world.clock(1), random: &mut random }, cluster);
         leader.propose(0, changes.into_vec());
         self.measure_idle();
-        assert_eq!(shoal_core::edge::nodes(&self.leader_store().unwrap()).count() as u64, count);
+        assert_eq!(
+            shoal_core::rules::edge::nodes(&self.leader_store().unwrap()).count() as u64,
+            count
+        );
     }
 
     /// Deploys the numbered stacks and runs until `tasks` tasks are running in total.

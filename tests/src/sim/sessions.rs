@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use prost::Message as _;
 use shoal_core::dispatch::catalog::{AffectedNodes, Catalog};
 use shoal_core::dispatch::session::{AckedVersions, Session};
-use shoal_core::settings::Settings;
+use shoal_core::rules::settings::Settings;
 use shoal_core::store::Store;
 use shoal_manager::raft::Commit;
 use shoal_proto::NodeId;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use http::header::CONTENT_LENGTH;
 use http::{Request, Response};
 use prost::Message;
-use shoal_core::lookup::{self, LookupError};
+use shoal_core::rules::lookup::{self, LookupError};
 use shoal_core::store::{Store, Task};
 use shoal_engine::{StandaloneContainers, StandaloneError};
 use shoal_manager::ca::Credentials;

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, bail};
 use shoal_core::node::raft_id;
-use shoal_core::settings::{CERTIFICATE_VALIDITY, Settings};
+use shoal_core::rules::settings::{CERTIFICATE_VALIDITY, Settings};
 use shoal_manager::backup::{self, Backup};
 use shoal_manager::ca::{ClusterCa, RootCa};
 use shoal_manager::keys;

@@ -8,9 +8,10 @@ use shoal_proto::v1::{
 };
 
 use super::{Denied, GrantKind, OWNER_LABEL, Policy};
+use crate::rules::revision;
+use crate::stack_history;
 use crate::store::{Change, Changes, Key, Network, Object, Payload, Service, Stack};
 use crate::volume::mounts;
-use crate::{revision, stack_history};
 
 impl Policy<'_> {
     /// Checks that the user may make `changes`. Also records the owner of new secrets and configs,

@@ -14,8 +14,8 @@ use shoal_proto::v1::{self, Access, ImageLimit, ImageOwner, ImageReader, TaskSta
 
 use super::image::images;
 use super::{Grant, GrantKind, Policy};
+use crate::rules::version::cluster_protocol;
 use crate::store::{Service, Store, Task};
-use crate::upgrade::cluster_protocol;
 
 impl Policy<'_> {
     /// Returns the part of the user's reader that a service stores. It outlasts a Git source, so it

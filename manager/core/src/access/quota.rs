@@ -14,7 +14,7 @@ use shoal_proto::v1::{self, MountType, PayloadKind, build_request};
 use super::target::target;
 use super::token::is_legacy_cluster;
 use super::{Denied, Grant, GrantKind, Policy, RequestError};
-use crate::ingress::backends::ca_references;
+use crate::rules::ingress::backends::ca_references;
 use crate::stack_history;
 use crate::store::{Changes, Key, Payload, Service, ServiceMode, Stack, Store, Volume};
 use crate::volume::mounts;

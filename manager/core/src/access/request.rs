@@ -8,7 +8,7 @@ use shoal_proto::v1::{
 
 use super::target::{NestedTarget, PlanTarget, Target, nested_target, target};
 use super::{Denied, Policy};
-use crate::lookup::{self, LookupError};
+use crate::rules::lookup::{self, LookupError};
 use crate::store::{Service, Task};
 use crate::{secrets_configs, volume_operation};
 

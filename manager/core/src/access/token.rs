@@ -7,10 +7,10 @@ use shoal_proto::Feature;
 use shoal_proto::v1::{Access, UserRole};
 
 use super::{Grant, GrantError};
-use crate::lookup::LookupError;
-use crate::name::{NAME_RULE, is_name};
+use crate::rules::lookup::LookupError;
+use crate::rules::name::{NAME_RULE, is_name};
+use crate::rules::version::cluster_protocol;
 use crate::store::{Store, Token};
-use crate::upgrade::cluster_protocol;
 
 /// Maximum encoded size of a token's permissions in bytes. Forwarded requests carry them in a header.
 const MAX_ACCESS_BYTES: usize = 4096;

@@ -15,10 +15,10 @@ use shoal_proto::{Feature, TokenId};
 use super::session;
 use super::token::{self, TokenError};
 use crate::clock_random::Context;
-use crate::lookup::LookupError;
-use crate::name::is_name;
+use crate::rules::lookup::LookupError;
+use crate::rules::name::is_name;
+use crate::rules::version::cluster_protocol;
 use crate::store::{Meta, Store, Token, USER_PREFIX};
-use crate::upgrade::cluster_protocol;
 
 /// The reason why a request about a user fails.
 #[derive(Debug, thiserror::Error)]

@@ -11,8 +11,8 @@ use shoal_proto::v1::{
 };
 
 use super::{Denied, GrantKind, Policy};
-use crate::lookup;
-use crate::name::has_stack_prefix;
+use crate::rules::lookup;
+use crate::rules::name::has_stack_prefix;
 use crate::store::{Object, Service, Volume};
 use crate::volume::mounts;
 use crate::volume_operation::backup::policy;

@@ -32,13 +32,13 @@ pub(super) use host::is_urgent;
 use super::cause::Cause;
 use super::planned::Interruptions;
 use super::{ProblemKey, key};
-use crate::ingress::health::Reports;
-use crate::network_path;
-use crate::node_shutdown::RETURN_TIMEOUT;
-use crate::settings::Settings;
+use crate::rules::ingress::health::Reports;
+use crate::rules::network_path;
+use crate::rules::node_shutdown::RETURN_TIMEOUT;
+use crate::rules::settings::Settings;
+use crate::rules::version::cluster_protocol;
 use crate::store::{Alert, Certificate, Meta, Node, Service, Store};
 use crate::text::truncate;
-use crate::upgrade::cluster_protocol;
 
 /// Maximum length of a summary or detail in bytes. Both quote errors from nodes and containers.
 const MAX_SUMMARY_LEN: usize = 400;
@@ -304,7 +304,9 @@ impl Scan<'_> {
             let step = "If another process has the port, stop it or change the ports with `ctl \
                         ingress update`. Otherwise, read the agent's log on that node.";
             self.report(IngressFailed, subject(), &text, step);
-        } else if let Some(error) = crate::ingress::compatibility::node_error(self.store, node) {
+        } else if let Some(error) =
+            crate::rules::ingress::compatibility::node_error(self.store, node)
+        {
             let text = format!("cannot serve all HTTP routes: {error}");
             self.report(IngressFailed, subject(), &text, "Install the managers' release on it.");
         }

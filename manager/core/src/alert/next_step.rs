@@ -9,7 +9,7 @@ use shoal_proto::v1::{
 
 use super::planned;
 use crate::orchestrator::manual_stop;
-use crate::placement::{PlacementRules, Violation};
+use crate::rules::placement::{PlacementRules, Violation};
 use crate::store::{Node, Service, Store, Task, Volume};
 use crate::volume::unavailable::Unavailable;
 use crate::volume::{advice, placement};
@@ -194,8 +194,9 @@ fn capacity(task: &Task) -> Option<&'static str> {
 }
 
 fn unavailable_data(store: &Store, error: &Unavailable) -> Option<String> {
-    let lost =
-        |name: &str| crate::lookup::volume(store, name).ok().map(|volume| lost_data(store, volume));
+    let lost = |name: &str| {
+        crate::rules::lookup::volume(store, name).ok().map(|volume| lost_data(store, volume))
+    };
     Some(match error {
         Unavailable::NodeRemoved { name, node, .. } => {
             format!("Rejoin the host of {node} and run `ctl node reclaim NODE`. {}", lost(name)?)

@@ -10,9 +10,9 @@ use shoal_proto::{Feature, NotifierId};
 
 use super::outbox;
 use crate::clock_random::Context;
-use crate::name::{NAME_RULE, is_name};
+use crate::rules::name::{NAME_RULE, is_name};
+use crate::rules::version::cluster_protocol;
 use crate::store::{Changes, Meta, Notifier, Store};
-use crate::upgrade::cluster_protocol;
 
 /// Maximum number of notifiers. Every change of an alert rewrites all of them.
 const MAX_NOTIFIERS: usize = 16;

@@ -112,7 +112,7 @@ impl Usage<'_> {
     }
 
     pub(super) fn may_lease(&self) -> bool {
-        crate::upgrade::is_everywhere(self.store, shoal_proto::Feature::NetworkOptions)
+        crate::rules::version::is_everywhere(self.store, shoal_proto::Feature::NetworkOptions)
     }
 
     pub(super) fn is_requested(&self, address: IpAddr) -> bool {

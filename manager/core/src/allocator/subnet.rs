@@ -218,7 +218,8 @@ pub(super) fn overlap(store: &Store, spec: &NetworkSpec, subnet: IpNet) -> Optio
         Some(format!("the route {route} of node {}", node.spec.name))
     };
     let floating = || {
-        let mut all = crate::floating_address::all(store).iter().filter(|_| spec.lan.is_none());
+        let mut all =
+            crate::rules::floating_address::all(store).iter().filter(|_| spec.lan.is_none());
         let found =
             all.find(|one| one.address.parse::<IpAddr>().is_ok_and(|ip| subnet.contains(&ip)))?;
         Some(format!("the floating address {}", found.address))

@@ -24,8 +24,8 @@ use shoal_proto::v1::{
 
 use super::{Control, merge};
 use crate::deploy::{deploy_stack, remove_stack, roll_back_service};
-use crate::lookup;
-use crate::revision::MAX_REVISIONS;
+use crate::rules::lookup;
+use crate::rules::revision::MAX_REVISIONS;
 use crate::store::{self, Change, Key, Object, Task};
 use crate::testing::{
     Cluster, Lcg, declared, node, port, service, service_spec, stack, stack_spec,

@@ -4,9 +4,9 @@ use shoal_proto::v1::PayloadKind;
 
 use super::{MirrorProblem, RouteProblem, SpecError};
 use crate::allocator::PortInUse;
-use crate::ingress::forward_auth::ExposedRoute;
-use crate::lookup::LookupError;
 use crate::network::NetworkError;
+use crate::rules::ingress::forward_auth::ExposedRoute;
+use crate::rules::lookup::LookupError;
 use crate::secrets_configs::PayloadError;
 use crate::store::Reserved;
 use crate::volume_operation::backup::PolicyError;

@@ -6,7 +6,7 @@ use shoal_proto::v1::{
     ServiceSpec, StackSpec,
 };
 
-use crate::image_policy::{self, digest, is_local, tag};
+use crate::rules::image_policy::{self, digest, is_local, tag};
 use crate::store::Store;
 
 /// Keeps the running image of each service in `spec` that follows a tag, if the request asks for it

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use shoal_proto::v1::{BackupPolicy, HostFeature, Mount, MountType, NodeAvailability};
 
-use crate::host_features::{lacks, name_nodes, required};
-use crate::placement::PlacementRules;
+use crate::rules::host_features::{lacks, name_nodes, required};
+use crate::rules::placement::PlacementRules;
 use crate::store::{Change, Changes, Node, Object, Store};
 use crate::volume_operation::backup::policy::cluster_policy;
 
@@ -34,7 +34,7 @@ pub(super) fn collect(store: &Store, changes: &Changes) -> Vec<String> {
             && !mount.source.is_empty()
             && own.or(cluster_policy(store)).is_some_and(|policy| !policy.disabled)
     };
-    let ports = crate::edge::port_warnings(store, services.values().copied());
+    let ports = crate::rules::edge::port_warnings(store, services.values().copied());
     // Services with the same problem share a warning.
     let mut problems: BTreeMap<(String, &str), Vec<&str>> = BTreeMap::new();
     for (name, service) in services {
@@ -44,7 +44,7 @@ pub(super) fn collect(store: &Store, changes: &Changes) -> Vec<String> {
             container.limit_features().into_iter().map(|one| (one, "will run there without them"));
         let mut required = required(store, task, &networks);
         // The scheduler has its own filter for encryption.
-        if required.contains(&HostFeature::Vxlan) && crate::encryption::is_on(store) {
+        if required.contains(&HostFeature::Vxlan) && crate::rules::encryption::is_on(store) {
             required.insert(HostFeature::Wireguard);
         }
         let required = required.into_iter().map(|one| (one, "cannot run there"));

@@ -10,7 +10,7 @@ use shoal_proto::v1::{MountType, PayloadKind, StackSpec, StackVolume};
 
 use super::{DeployError, STACK_LABEL, volume};
 use crate::clock_random::Context;
-use crate::name::is_name;
+use crate::rules::name::is_name;
 use crate::store::{Changes, Meta, Object, Service, Stack, Store};
 use crate::volume::mounts;
 

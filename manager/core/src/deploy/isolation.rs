@@ -14,7 +14,7 @@ use shoal_proto::v1::{
 
 use super::DeployError;
 use super::network_mode::mode_of;
-use crate::name::has_stack_prefix;
+use crate::rules::name::has_stack_prefix;
 use crate::secrets_configs::references_mut;
 use crate::store::{Service, Store};
 

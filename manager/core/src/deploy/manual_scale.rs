@@ -2,7 +2,7 @@
 
 use shoal_proto::v1::{ServiceSpec, StackService};
 
-use crate::revision::{replicas, set_replicas};
+use crate::rules::revision::{replicas, set_replicas};
 use crate::store::{Service, Store};
 
 /// Gives `spec` the current count of `old` if neither this deploy nor the previous deploy of the

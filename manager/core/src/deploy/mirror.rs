@@ -15,9 +15,9 @@ pub(super) use users::check_users;
 
 use super::{DeployError, DeploySummary};
 use crate::clock_random::Context;
-use crate::name::has_stack_prefix;
+use crate::rules::name::has_stack_prefix;
+use crate::rules::version::cluster_protocol;
 use crate::store::{Changes, Store, Volume};
-use crate::upgrade::cluster_protocol;
 use crate::{mirror, volume_operation};
 
 /// The reason why a volume's `x-shoal-mirror` cannot be applied.

@@ -3,7 +3,7 @@
 use shoal_proto::net::bridge;
 use shoal_proto::v1::{NetworkAttachmentSpec, NetworkSpec, ServiceSpec, StackSpec};
 
-use crate::lookup;
+use crate::rules::lookup;
 use crate::store::Store;
 
 /// Merges attachments to the same network, combining their aliases. Two keys in a compose file may

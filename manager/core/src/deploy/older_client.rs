@@ -7,7 +7,7 @@ use shoal_proto::v1::ServiceSpec;
 /// Restores the fields that a client of `protocol` lost when it read `old` and sent it as `new`.
 pub fn restore_unknown_fields(protocol: u32, old: &ServiceSpec, new: &mut ServiceSpec) {
     if !Feature::RouteOptions.is_in(protocol) {
-        crate::ingress::compatibility::restore_options(old, new);
+        crate::rules::ingress::compatibility::restore_options(old, new);
     }
     if !Feature::ImageUpdates.is_in(protocol) {
         new.image_update.clone_from(&old.image_update);

@@ -6,9 +6,9 @@ use shoal_proto::Feature;
 use shoal_proto::v1::{PayloadKind, SecretChoice, ServiceSpec, StackPayload, StackSpec};
 
 use super::DeployError;
+use crate::rules::version::cluster_protocol;
 use crate::secrets_configs::references_mut;
 use crate::store::{Payload, Stack, Store};
-use crate::upgrade::cluster_protocol;
 
 /// Makes a project's `spec` keep the secrets that were rotated by hand. Returns a note for each.
 ///

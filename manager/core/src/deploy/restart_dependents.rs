@@ -8,7 +8,7 @@ use shoal_proto::v1::{ServiceSpec, TaskSpec};
 
 use super::rename::Renamed;
 use crate::clock_random::Context;
-use crate::revision;
+use crate::rules::revision;
 use crate::store::{Changes, Service, Store};
 
 /// Forces an update of the services in `specs` whose dependencies get new tasks. Services in

@@ -12,8 +12,8 @@ use super::DeploySummary;
 use crate::clock_random::Context;
 use crate::orchestrator::run_state::{dependencies, incomplete_dependency, with_state};
 use crate::orchestrator::{manual_stop, retry_now};
+use crate::rules::version::cluster_protocol;
 use crate::store::{Changes, Object, Service, Store};
-use crate::upgrade::cluster_protocol;
 
 /// Error returned when services cannot be stopped, started or restarted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

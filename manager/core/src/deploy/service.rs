@@ -12,8 +12,9 @@ use super::conflicts::check_claims;
 use super::network_mode::{self, mode_of};
 use super::{DeployError, network_attachments, protections, restart_dependents, routes, validate};
 use crate::clock_random::Context;
+use crate::rules::{lookup, revision};
 use crate::store::{Changes, Network, Service, Store};
-use crate::{allocator, lookup, revision, secrets_configs};
+use crate::{allocator, secrets_configs};
 
 /// Resolves the network, secret and config names in a service spec to IDs.
 fn resolve_names(
@@ -166,7 +167,7 @@ pub fn roll_back_service(
             })?
         }
     };
-    crate::ingress::forward_auth::check_rollback(service.routes(), &revision.spec.routes)?;
+    crate::rules::ingress::forward_auth::check_rollback(service.routes(), &revision.spec.routes)?;
     let mut revision = (**revision).clone();
     if secrets != SecretChoice::Replace {
         let (current, restored) = ((*service.spec).clone(), Arc::make_mut(&mut revision.spec));
@@ -179,7 +180,7 @@ pub fn roll_back_service(
         restart_dependents::restart_dependents(store, service, context, changes);
     }
     new.put(store, context, changes);
-    crate::image_policy::reject_rolled_back(store, context, changes);
+    crate::rules::image_policy::reject_rolled_back(store, context, changes);
     routes::check(store, changes)?;
     Ok(revision.id.number)
 }

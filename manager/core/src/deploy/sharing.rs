@@ -10,7 +10,7 @@ use shoal_proto::spec::volume::{self, Kind};
 use shoal_proto::v1::{Mount, MountType, ServiceSpec, StackSpec, VolumeReplicas};
 
 use super::DeployError;
-use crate::name::has_stack_prefix;
+use crate::rules::name::has_stack_prefix;
 use crate::store::{Stack, Store};
 use crate::volume::{describe, mounts};
 

@@ -16,9 +16,10 @@ use super::{
 };
 use crate::allocator::{self, PortInUse};
 use crate::clock_random::Context;
+use crate::rules::{network_change, payload_version, revision};
 use crate::store::{Changes, Meta, Network, Payload, Service, Stack, Store, container_name};
 use crate::volume_operation::backup;
-use crate::{network, network_change, orchestrator, payload_version, revision, secrets_configs};
+use crate::{network, orchestrator, secrets_configs};
 
 /// The result of a stack deployment. Services are listed by full name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -91,7 +92,7 @@ pub fn deploy_stack(
     }
     let mut pass = StackPass { store, spec: &spec, stack, to_remove, context, changes };
     let mut warnings = semantics::change_warnings(store, &spec);
-    warnings.extend(crate::ingress::forward_auth::sign_in_warning(store, &spec));
+    warnings.extend(crate::rules::ingress::forward_auth::sign_in_warning(store, &spec));
     warnings.extend(super::traefik::placement_warning(store, &spec));
     warnings.extend(backup::policy::deploy_warnings(store, &spec));
     let networks = pass.networks(&mut warnings)?;
@@ -106,7 +107,7 @@ pub fn deploy_stack(
             spec.project_secrets.entry(name.clone()).or_insert_with(|| id.to_string());
         }
     }
-    if !shoal_proto::Feature::StackRollouts.is_in(crate::upgrade::cluster_protocol(store)) {
+    if !shoal_proto::Feature::StackRollouts.is_in(crate::rules::version::cluster_protocol(store)) {
         spec.project_secrets.clear();
     }
     // Payload data is stored in separate objects.

@@ -876,12 +876,12 @@ fn redeploy_keeps_update_paused_until_crashed_tasks_have_recovered() {
     cluster.put(outdated);
     assert_eq!(deploy(&mut cluster, &spec).unwrap().updated, [""; 0]);
     for task in [elsewhere, replacement] {
-        cluster.now += crate::revision::STABLE_PERIOD;
+        cluster.now += crate::rules::revision::STABLE_PERIOD;
         cluster.put(task.clone());
         cluster.report(task.id, TaskState::Running);
         assert_eq!(deploy(&mut cluster, &spec).unwrap().updated, [""; 0]);
     }
-    cluster.now += crate::revision::STABLE_PERIOD;
+    cluster.now += crate::rules::revision::STABLE_PERIOD;
     assert_eq!(deploy(&mut cluster, &spec).unwrap().updated, ["app_web"]);
     let state = service_of(&cluster, "app_web").update.state();
     assert_eq!(state, shoal_proto::v1::UpdateState::Updating);

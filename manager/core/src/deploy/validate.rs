@@ -21,10 +21,10 @@ use shoal_proto::v1::{
 };
 
 use super::{DeployError, STACK_LABEL};
-use crate::name::{NAME_RULE, is_name};
 use crate::network;
+use crate::rules::name::{NAME_RULE, is_name};
+use crate::rules::version::cluster_protocol;
 use crate::store::{Service, Stack, Store};
-use crate::upgrade::cluster_protocol;
 
 /// Maximum number of replicas per service. A generous limit that guards against typos.
 const MAX_REPLICAS: u64 = 100_000;
@@ -150,7 +150,7 @@ pub(super) fn service(spec: &ServiceSpec, now: SystemTime) -> Result<(), SpecErr
     }
     placement::check(&object, spec, task)?;
     update::check(&object, spec, task, now)?;
-    crate::image_policy::validate(spec, now)
+    crate::rules::image_policy::validate(spec, now)
         .map_err(|error| invalid(&object, format!("x-shoal-image-update: {error}")))?;
     payloads(&object, spec)?;
     volumes(&object, task)?;
@@ -182,7 +182,7 @@ pub(super) fn follower(stack: Option<&Stack>, spec: &ServiceSpec) -> Result<(), 
 
 /// Rejects settings that an older manager would drop.
 pub(super) fn protocol(store: &Store, spec: &ServiceSpec) -> Result<(), SpecError> {
-    if let Some(outdated) = crate::ingress::compatibility::required_upgrade(store, spec) {
+    if let Some(outdated) = crate::rules::ingress::compatibility::required_upgrade(store, spec) {
         let rule = format!(
             "upgrade {outdated} to use the route options backend_tls, compress, forward_auth and \
              rate_limit, or routes with network_mode"

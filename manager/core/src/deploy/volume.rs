@@ -4,7 +4,7 @@ use shoal_proto::spec::volume::{self, Kind, Source};
 use shoal_proto::v1::{StackSpec, StackVolume};
 
 use super::DeployError;
-use crate::name::has_stack_prefix;
+use crate::rules::name::has_stack_prefix;
 use crate::store::{Stack, Store};
 use crate::volume::mounts;
 

@@ -99,7 +99,7 @@ impl Assignments {
                 && task.desired > TaskState::Running
                 && task.state() == TaskState::Running
                 && (!task.networks.is_empty()
-                    || crate::ingress::backends::shares_namespace(&task.spec))
+                    || crate::rules::ingress::backends::shares_namespace(&task.spec))
         };
         self.local.tasks.iter().filter(leaves).map(|(id, _)| *id).collect()
     }

@@ -20,10 +20,10 @@ use shoal_proto::v1::{AssignmentChange, ClusterState, NodeState, PayloadKind, Pe
 use shoal_proto::{ContainerId, NetworkId, NodeId, PayloadId, ServiceId, TaskId};
 
 use crate::dispatch::standby;
-use crate::edge;
-use crate::ingress::backends::{self, SharedNamespace};
-use crate::ingress::forward_auth;
-use crate::settings::Settings;
+use crate::rules::edge;
+use crate::rules::ingress::backends::{self, SharedNamespace};
+use crate::rules::ingress::forward_auth;
+use crate::rules::settings::Settings;
 use crate::store::{Event, Key, Node, Object, Service, SingletonId, Store, Task};
 
 pub(crate) use entries::{Entries, Entry};
@@ -605,7 +605,7 @@ fn is_down(node: &Node) -> bool {
 }
 
 fn peer(store: &Store, node: &Node) -> Peer {
-    let encryption = crate::encryption::peer(store, node);
+    let encryption = crate::rules::encryption::peer(store, node);
     let address = node.status.address.clone();
     Peer {
         node_id: node.id.to_string(),
@@ -616,7 +616,7 @@ fn peer(store: &Store, node: &Node) -> Peer {
         encryption,
         private: !edge::includes(store, node),
         isolated: store.is_isolated(),
-        serves_dashboard: crate::ingress::dashboard::is_served_by(store, node),
+        serves_dashboard: crate::rules::ingress::dashboard::is_served_by(store, node),
         block_cloud_metadata: Settings::from_store(store).block_cloud_metadata,
     }
 }

@@ -151,15 +151,15 @@ impl Reports {
             && let Some((id, mut status)) = tasks.pop_first()
         {
             // An older manager would skip a report that changes only these fields.
-            if !Feature::OutcomeAlerts.is_in(crate::upgrade::cluster_protocol(store)) {
+            if !Feature::OutcomeAlerts.is_in(crate::rules::version::cluster_protocol(store)) {
                 status.routed_ports.clear();
                 status.health_command.clear();
             }
-            if !Feature::HostShutdowns.is_in(crate::upgrade::cluster_protocol(store)) {
+            if !Feature::HostShutdowns.is_in(crate::rules::version::cluster_protocol(store)) {
                 status.host_shutdown = 0;
                 status.lost_in_host_failure = false;
             }
-            if !Feature::ManualStops.is_in(crate::upgrade::cluster_protocol(store)) {
+            if !Feature::ManualStops.is_in(crate::rules::version::cluster_protocol(store)) {
                 status.manual_state = 0;
             }
             if store.task(id).is_some_and(|task| is_update(&task.status, &status)) {

@@ -13,8 +13,8 @@ use super::{Caller, SourceError, validate};
 use crate::access::source_access::weaker_deployers;
 use crate::access::{Denied, token};
 use crate::clock_random::Context;
+use crate::rules::version::cluster_protocol;
 use crate::store::{Changes, GitSource, Meta, Store};
-use crate::upgrade::cluster_protocol;
 
 /// An SSH key pair in OpenSSH format.
 #[derive(Clone, Default)]

@@ -8,7 +8,7 @@ use shoal_proto::git_url::{GitScheme, GitUrl};
 use shoal_proto::v1::{GitSecrets, GitSourceSpec, GitSyncChoices};
 
 use super::SourceError;
-use crate::name::is_name;
+use crate::rules::name::is_name;
 use crate::text::{MAX_NAME_LEN, truncate};
 
 const MAX_SPEC_BYTES: usize = 64 << 10;

@@ -7,7 +7,7 @@ use shoal_proto::spec::image_name;
 use shoal_proto::v1::{PayloadKind, PayloadSpec, RegistryAuth};
 
 use crate::clock_random::Context;
-use crate::payload_version;
+use crate::rules::payload_version;
 use crate::store::{Changes, Service, Store};
 
 /// Maximum size of encoded credentials in bytes. Some identity tokens are several kilobytes long.

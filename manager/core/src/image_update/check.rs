@@ -15,7 +15,7 @@ use shoal_proto::v1::{
 
 use crate::alert::{outbox, silence};
 use crate::clock_random::Context;
-use crate::image_policy::{self, digest, tag};
+use crate::rules::image_policy::{self, digest, tag};
 use crate::store::{Changes, Service, Store};
 use crate::text::truncate;
 

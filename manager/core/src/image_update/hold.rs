@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use shoal_proto::v1::GitSourceState::{Building, Pending, Retrying};
 
-use crate::ingress::health::ready_tasks;
 use crate::orchestrator::{counts, one_shots};
-use crate::revision::replicas;
+use crate::rules::ingress::health::ready_tasks;
+use crate::rules::revision::replicas;
 use crate::store::{Service, Stack, Store};
 
 /// The reason why an update cannot start yet.

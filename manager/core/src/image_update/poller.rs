@@ -9,7 +9,7 @@ use shoal_proto::ServiceId;
 use super::check::{self, Check, CheckKey, CheckOutcome};
 use super::{group, hold, is_due, rollout};
 use crate::clock_random::Context;
-use crate::image_policy;
+use crate::rules::image_policy;
 use crate::store::{Changes, Store};
 
 /// Maximum number of tags that are checked at once.

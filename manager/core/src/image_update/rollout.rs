@@ -14,9 +14,9 @@ use shoal_proto::v1::{
 use super::{Hold, group, hold};
 use crate::clock_random::Context;
 use crate::deploy::{DeploySummary, restart_in_stack, set_image};
-use crate::image_policy::{self, tag};
 use crate::orchestrator::{counts, finished_work, one_shots};
-use crate::revision::{self, ROLLBACK_ORIGIN};
+use crate::rules::image_policy::{self, tag};
+use crate::rules::revision::{self, ROLLBACK_ORIGIN};
 use crate::stack_history::{self, Cause, drift};
 use crate::store::{Changes, Conflict, Service, Stack, Store};
 use crate::text::truncate;

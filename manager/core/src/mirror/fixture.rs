@@ -10,7 +10,7 @@ use shoal_proto::v1::{
 };
 use shoal_proto::{NodeId, PROTOCOL_VERSION, VolumeId};
 
-use crate::encryption;
+use crate::rules::encryption;
 use crate::store::{Node, Volume};
 use crate::testing::{Cluster, edge_cluster, node};
 

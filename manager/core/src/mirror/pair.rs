@@ -4,8 +4,8 @@ use shoal_proto::v1::{MirrorReport, MirrorState, NodeState, VolumeMirror};
 use shoal_proto::{Feature, NodeId};
 
 use super::verification;
+use crate::rules::version::cluster_protocol;
 use crate::store::{Node, Store, Volume};
-use crate::upgrade::cluster_protocol;
 use crate::volume::difference;
 
 /// One of the two nodes of a mirror.

@@ -13,12 +13,13 @@ use super::ports::Ports;
 use super::timers::{Timer, Timers};
 use super::transition::enter;
 use crate::clock_random::Context;
-use crate::placement::{PlacementRules, Violation};
+use crate::rules::encryption;
+use crate::rules::placement::{PlacementRules, Violation};
+use crate::rules::version::cluster_protocol;
+use crate::scheduler;
 use crate::store::{Node, Store, Volume};
-use crate::upgrade::cluster_protocol;
 use crate::volume::device::incapability;
 use crate::volume::{group, ready_node};
-use crate::{encryption, scheduler};
 
 /// Number of managers whose quorum survives the loss of any one node.
 pub(crate) const MIN_MANAGERS: usize = 3;

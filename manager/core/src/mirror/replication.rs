@@ -10,7 +10,7 @@ use super::timers::{Timer, Timers};
 use super::transition::{edited, enter};
 use super::verification;
 use crate::clock_random::Context;
-use crate::node_shutdown::RETURN_TIMEOUT;
+use crate::rules::node_shutdown::RETURN_TIMEOUT;
 use crate::store::{Node, Volume};
 
 /// How long the copies may stay disconnected during a resync. Until the standby is excluded, the

@@ -6,10 +6,11 @@ use shoal_proto::Feature;
 use shoal_proto::v1::{NodeState, VolumeState};
 
 use crate::clock_random::Context;
+use crate::mirror;
+use crate::rules::lookup;
+use crate::rules::version::cluster_protocol;
 use crate::store::{Changes, Node, Store, Volume};
-use crate::upgrade::cluster_protocol;
 use crate::volume::{VerifyRefusal, VolumeError};
-use crate::{lookup, mirror};
 
 /// Requests a verification of the volume that `text` names, and returns its record.
 ///

@@ -13,7 +13,7 @@ use super::reunion;
 use super::timers::{Timer, Timers};
 use super::transition::{edited, enter, exchange_roles};
 use crate::clock_random::Context;
-use crate::node_shutdown;
+use crate::rules::node_shutdown;
 use crate::store::{Node, Volume};
 use crate::volume::group;
 

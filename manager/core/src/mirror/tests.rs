@@ -19,7 +19,7 @@ use super::*;
 use crate::control_loops::Control;
 use crate::dispatch::assignment::Assignments;
 use crate::dispatch::catalog::Catalog;
-use crate::encryption;
+use crate::rules::encryption;
 use crate::store::Node;
 use crate::testing::{
     Cluster, edge_cluster, host_port, node, service, spec_of, stack, task_spec_of,

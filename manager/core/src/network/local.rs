@@ -11,7 +11,7 @@ use shoal_proto::{NetworkId, NodeId};
 
 use super::{FieldError, NetworkError, check_new, create_all};
 use crate::clock_random::Context;
-use crate::network_change::detach_containers;
+use crate::rules::network_change::detach_containers;
 use crate::store::{Changes, Network, Object, Store};
 
 pub(super) const MAX_PER_NODE: usize = 256;
@@ -59,8 +59,9 @@ pub fn remove(store: &Store, node: NodeId, id: &str, context: &Context<'_>, chan
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::network;
+    use crate::rules::lookup;
     use crate::testing::{Cluster, node};
-    use crate::{lookup, network};
 
     const NODES: [NodeId; 2] = [NodeId::from_bits(1), NodeId::from_bits(2)];
 

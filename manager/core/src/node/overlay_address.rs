@@ -7,8 +7,8 @@ use shoal_proto::Feature;
 use shoal_proto::net::NODE_SUBNET;
 
 use crate::clock_random::Context;
+use crate::rules::version;
 use crate::store::{Changes, Node, Store};
-use crate::upgrade;
 
 /// Maximum number of nodes per commit, which contains their descriptions.
 const MAX_BATCH_LEN: usize = 64;
@@ -21,7 +21,7 @@ pub fn allocate_overlay_addresses(store: &Store, context: &Context<'_>, changes:
     let is_supported = |protocol| Feature::OverlayAddresses.is_in(protocol);
     let waiting = store.nodes().filter(|node| node.overlay_address.is_none());
     let mut waiting = waiting.filter(|node| is_supported(node.description.protocol)).peekable();
-    if waiting.peek().is_none() || !is_supported(upgrade::cluster_protocol(store)) {
+    if waiting.peek().is_none() || !is_supported(version::cluster_protocol(store)) {
         return;
     }
     let taken: BTreeSet<Ipv4Addr> = store.nodes().filter_map(|node| node.overlay_address).collect();

@@ -12,9 +12,9 @@ use shoal_proto::{Feature, NodeId, Timestamp};
 
 use super::{ObservedError, check_description};
 use crate::clock_random::Context;
-use crate::floating_address;
-use crate::network_path::MAX_PROBED_PEERS;
-use crate::settings::Settings;
+use crate::rules::floating_address;
+use crate::rules::network_path::MAX_PROBED_PEERS;
+use crate::rules::settings::Settings;
 use crate::store::{Changes, Node, Observation, Store};
 use crate::text::{MAX_NAME_LEN, MAX_TEXT_LEN, truncate};
 
@@ -130,12 +130,13 @@ pub fn with_inventory(
             .take(MAX_PROBED_PEERS)
             .map(|id| truncate(id, MAX_NAME_LEN))
             .collect(),
-        findings: match Feature::HostFindings.is_in(crate::upgrade::cluster_protocol(store)) {
-            true => crate::host_features::sanitize(&warnings.findings),
+        findings: match Feature::HostFindings.is_in(crate::rules::version::cluster_protocol(store))
+        {
+            true => crate::rules::host_features::sanitize(&warnings.findings),
             false => Vec::new(),
         },
         overlay_port: warnings.overlay_port,
-        failing_routes: crate::ingress::health::sanitize(&warnings.failing_routes),
+        failing_routes: crate::rules::ingress::health::sanitize(&warnings.failing_routes),
     });
     let addresses = |is_ipv6| {
         let all = inventory.host_addresses.iter().filter_map(|text| text.parse::<IpAddr>().ok());
@@ -146,7 +147,7 @@ pub fn with_inventory(
     new.status.host_addresses.retain(|address| !floating_address::contains(store, address));
     new.status.floating_addresses =
         floating_address::sanitize(store, &inventory.floating_addresses);
-    if Feature::Mirrors.is_in(crate::upgrade::cluster_protocol(store)) {
+    if Feature::Mirrors.is_in(crate::rules::version::cluster_protocol(store)) {
         new.status.mirrors = crate::mirror::sanitize(store, node.id, &inventory.mirrors);
         // An agent that has just started may not have checked its host yet.
         if let Some(capability) = &inventory.mirror_capability {
@@ -156,7 +157,7 @@ pub fn with_inventory(
     }
     new.status.logged_services = super::logs::accept(store, node, &inventory.log_service_ids);
     if let Some(report) = &inventory.encryption {
-        new.status.encryption = crate::encryption::sanitize(store, node, report);
+        new.status.encryption = crate::rules::encryption::sanitize(store, node, report);
     }
     check_description(&new.description)?;
     Ok((new != *node).then_some(new))
@@ -240,7 +241,7 @@ fn since(at: &Timestamp, now: SystemTime) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::placement::flapping_until;
+    use crate::rules::placement::flapping_until;
     use crate::testing::node;
 
     fn at(seconds: u64) -> SystemTime {

@@ -6,8 +6,8 @@ use shoal_proto::api::time::{std_duration, system_time, timestamp};
 use shoal_proto::v1::ConcurrencyPolicy;
 
 use crate::clock_random::{Context, earliest};
-use crate::cron_schedule::Schedule;
-use crate::revision;
+use crate::rules::cron_schedule::Schedule;
+use crate::rules::revision;
 use crate::store::{Service, Store};
 
 /// The result of evaluating a job's schedule.

@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 
 use shoal_proto::NodeId;
 
-use crate::settings::Settings;
+use crate::rules::settings::Settings;
 use crate::store::{Store, Task};
 
 /// Safety margin for leases that a partitioned leader renewed after its successor was elected.

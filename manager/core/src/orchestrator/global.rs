@@ -9,8 +9,8 @@ use shoal_proto::v1::{NodeAvailability, NodeState, TaskState};
 use super::slots::{DesiredSlots, Slots};
 use super::{slot_storage, stopped};
 use crate::clock_random::Context;
-use crate::colocation::ProviderNodes;
-use crate::placement::{PlacementRules, Violation};
+use crate::rules::colocation::ProviderNodes;
+use crate::rules::placement::{PlacementRules, Violation};
 use crate::store::{Changes, Node, Service, Slot, Store, Task};
 use crate::volume::mounts;
 

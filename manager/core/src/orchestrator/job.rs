@@ -15,7 +15,7 @@ use super::{
     supersede_storage, unreachable_reason,
 };
 use crate::clock_random::{Context, earliest};
-use crate::colocation;
+use crate::rules::colocation;
 use crate::store::{Changes, Service, ServiceMode, Slot, Store, Task};
 
 pub(super) fn reconcile(

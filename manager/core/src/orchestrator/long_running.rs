@@ -21,9 +21,10 @@ use super::{
     dependency, global, host_shutdown, manual_stop, mirror_outage, new_task, reaper, remove_task,
     replicated, slot_storage, stop, supersede_storage, unreachable_reason,
 };
+use crate::allocator;
 use crate::clock_random::{Context, earliest};
+use crate::rules::colocation;
 use crate::store::{Attachment, Changes, Predecessor, Service, ServiceMode, Slot, Store, Task};
-use crate::{allocator, colocation};
 
 pub(super) fn reconcile(
     store: &Store,

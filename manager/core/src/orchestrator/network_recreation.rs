@@ -8,7 +8,7 @@ use shoal_proto::v1::TaskState;
 
 use super::stopped;
 use crate::clock_random::Context;
-use crate::network_change;
+use crate::rules::network_change;
 use crate::store::{Changes, Key, Network, Stack, Store, Task};
 
 /// Records the next step for each of the stack's networks that must be recreated.

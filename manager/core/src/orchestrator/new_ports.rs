@@ -12,7 +12,7 @@ use shoal_proto::v1::{
 use super::leader_state::LeaderState;
 use super::updater;
 use crate::clock_random::Context;
-use crate::revision;
+use crate::rules::revision;
 use crate::store::{Changes, Node, Revision, Service, ServiceMode, Store};
 
 /// Time allowed for the nodes to report a conflict for a new ingress port.

@@ -10,8 +10,8 @@ use shoal_proto::v1::{NodeAvailability, NodeState, TaskState};
 
 use super::leader_state::LeaderState;
 use crate::clock_random::Context;
-use crate::placement::{PlacementRules, Subject, flapping_until, is_movable, spread_levels};
-use crate::settings::Settings;
+use crate::rules::placement::{PlacementRules, Subject, flapping_until, is_movable, spread_levels};
+use crate::rules::settings::Settings;
 use crate::store::{Changes, Node, Service, ServiceMode, Store, Task};
 
 /// Moves one task if the interval has elapsed and a service is unbalanced. Returns when to check
@@ -117,13 +117,13 @@ struct Distribution<'a> {
 impl<'a> Distribution<'a> {
     fn for_service(store: &'a Store, service: &'a Service, now: SystemTime) -> Self {
         let rules = PlacementRules::for_service(service);
-        let needs_encryption = crate::encryption::is_needed_by(store, &service.task_spec());
+        let needs_encryption = crate::rules::encryption::is_needed_by(store, &service.task_spec());
         let fits = |node: &&Arc<Node>| {
             node.status.state() == NodeState::Ready
                 && node.spec.availability() == NodeAvailability::Active
                 && flapping_until(node, now).is_none()
                 && node.condition().is_none()
-                && (!needs_encryption || crate::encryption::is_available_on(node))
+                && (!needs_encryption || crate::rules::encryption::is_available_on(node))
                 && rules.violation(node).is_none()
         };
         let nodes = store.nodes().filter(fits);

@@ -10,8 +10,8 @@ use super::fencing::Lost;
 use super::leader_state::LeaderState;
 use super::{dependency, stop};
 use crate::clock_random::{Context, earliest};
-use crate::network_change::detach_containers;
-use crate::revision;
+use crate::rules::network_change::detach_containers;
+use crate::rules::revision;
 use crate::store::{Changes, Key, Network, Object, Payload, Service, Stack, Store, Task};
 use crate::volume::mounts;
 

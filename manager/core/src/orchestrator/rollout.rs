@@ -19,7 +19,7 @@ use shoal_proto::v1::{RestartCondition, TaskState, UpdateState};
 use super::restart::{Decision, MAX_CONSECUTIVE_EXITS, clean_exit_message, decide, is_done};
 use super::slots::{DesiredSlots, Slots, by_slot};
 use super::{dependency, global, job, new_ports, replicated};
-use crate::network_change;
+use crate::rules::network_change;
 use crate::store::{Service, ServiceMode, Slot, Store, Task};
 
 pub use ports::{awaits_port_rollback, has_new_ingress_port, port_conflicts, port_rollback_hint};

@@ -7,8 +7,8 @@ use shoal_proto::NodeId;
 use shoal_proto::v1::{PortSpec, TaskState};
 
 use super::host_shutdown;
-use crate::colocation;
-use crate::placement::{PlacementRules, Violation};
+use crate::rules::colocation;
+use crate::rules::placement::{PlacementRules, Violation};
 use crate::store::{Service, Slot, Store, Task};
 
 /// A service's tasks by slot, the oldest first.

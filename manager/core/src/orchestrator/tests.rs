@@ -21,7 +21,7 @@ use std::time::SystemTime;
 
 use super::{LeaderState, reconcile_service, reconcile_stack};
 use crate::deploy::scale_service;
-use crate::lookup;
+use crate::rules::lookup;
 use crate::store::{Service, Stack, Task};
 use crate::testing::{Cluster, placed, service};
 

@@ -23,8 +23,7 @@ use super::slots::{self, DesiredSlots, Slots};
 use super::update_budget::Budget;
 use crate::allocator;
 use crate::clock_random::{Context, earliest};
-use crate::ingress;
-use crate::revision;
+use crate::rules::{ingress, revision};
 use crate::store::{Changes, Key, Revision, Service, Slot, Store, Task, container_name};
 
 const DEFAULT_MONITOR: Duration = Duration::from_secs(5);

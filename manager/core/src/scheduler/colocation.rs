@@ -18,7 +18,7 @@ use shoal_proto::{NodeId, ServiceId, StackId};
 use self::ties::StackTies;
 use super::filter;
 use super::node_usage::{Amounts, NodeLoad};
-use crate::placement::PlacementRules;
+use crate::rules::placement::PlacementRules;
 use crate::store::{Service, ServiceMode, Slot, Store, Task};
 use crate::volume::mounts::{self, FIRST_SLOT};
 use crate::volume::placement::{Request, Requirement};

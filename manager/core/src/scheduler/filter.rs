@@ -9,7 +9,7 @@ use shoal_proto::v1::{HostFeature, NodeAvailability, NodeCondition, NodeState};
 
 use super::node_usage::{Amounts, HostPort, NodeLoad};
 use super::task_group::{HandedOver, TaskGroup};
-use crate::placement::Violation;
+use crate::rules::placement::Violation;
 use crate::store::{Node, Task};
 use crate::volume::describe;
 
@@ -217,7 +217,9 @@ pub(super) fn schedulable(node: &Node, is_last_resort: bool) -> Option<Rejection
 
 fn host_features(kind: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
     let mut required = kind.host_features.iter().copied();
-    required.find(|one| crate::host_features::lacks(&load.node, *one)).map(Rejection::HostFeature)
+    required
+        .find(|one| crate::rules::host_features::lacks(&load.node, *one))
+        .map(Rejection::HostFeature)
 }
 
 fn host_routes(kind: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
@@ -226,7 +228,8 @@ fn host_routes(kind: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
 }
 
 fn encryption(kind: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
-    let is_missing = kind.needs_encryption && !crate::encryption::is_available_on(&load.node);
+    let is_missing =
+        kind.needs_encryption && !crate::rules::encryption::is_available_on(&load.node);
     is_missing.then_some(Rejection::Encryption)
 }
 

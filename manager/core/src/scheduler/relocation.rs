@@ -6,7 +6,7 @@ use super::colocation::Colocations;
 use super::filter::{self, Rejection};
 use super::node_usage::Loads;
 use super::task_group::TaskGroup;
-use crate::placement::PlacementRules;
+use crate::rules::placement::PlacementRules;
 use crate::store::{Node, Service, Store, Task};
 
 /// Returns the name of a service that could not run on `node` if `tasks` were replaced there, and a

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use super::node_usage::{Loads, NodeLoad};
 use super::task_group::Rank;
-use crate::placement::Subject;
+use crate::rules::placement::Subject;
 
 /// Index of the group, or branch, that contains all nodes.
 const ROOT: usize = 0;

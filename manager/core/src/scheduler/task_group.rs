@@ -14,7 +14,7 @@ use super::colocation::{self, ColocatedService, Colocations};
 use super::filter::{self, Rejection};
 use super::node_usage::{Amounts, Loads, NodeLoad};
 use super::spread::{Groups, Tree};
-use crate::placement::{PlacementRules, Subject, flapping_until, is_movable, spread_levels};
+use crate::rules::placement::{PlacementRules, Subject, flapping_until, is_movable, spread_levels};
 use crate::store::{Node, Slot, Store, Task};
 use crate::volume::device::incapability;
 use crate::volume::placement::Requirement;
@@ -137,12 +137,16 @@ impl TaskGroup {
             spec: Arc::clone(&task.spec),
             ports: task.ports.clone(),
             rules: PlacementRules::for_task(store, task),
-            host_features: crate::host_features::required(store, &task.spec, &Default::default()),
-            is_routed_on_host: store
-                .service(task.service)
-                .is_some_and(|service| crate::ingress::backends::is_routed_on_host(store, service)),
+            host_features: crate::rules::host_features::required(
+                store,
+                &task.spec,
+                &Default::default(),
+            ),
+            is_routed_on_host: store.service(task.service).is_some_and(|service| {
+                crate::rules::ingress::backends::is_routed_on_host(store, service)
+            }),
             last_resorts: last_resorts.collect(),
-            needs_encryption: crate::encryption::is_needed_by(store, &task.spec),
+            needs_encryption: crate::rules::encryption::is_needed_by(store, &task.spec),
             max_per_node: match placement.max_replicas_per_node {
                 0 => None,
                 bound => Some(bound),
@@ -511,7 +515,7 @@ fn staying(load: &NodeLoad, service: ServiceId, departing: &BTreeMap<NodeId, usi
 
 /// Selects the tasks whose namespaces or volumes `task` will share.
 fn companions(store: &Store, task: &Task) -> Vec<(String, Option<Arc<Task>>)> {
-    let of = crate::colocation::of(store, task).into_iter();
+    let of = crate::rules::colocation::of(store, task).into_iter();
     of.map(|(service, other)| (service.to_owned(), other.cloned())).collect()
 }
 

@@ -17,7 +17,7 @@ use shoal_proto::v1::{
 
 use super::Scheduler;
 use crate::clock_random::Context;
-use crate::placement::{Constraint, ConstraintError};
+use crate::rules::placement::{Constraint, ConstraintError};
 use crate::store::{Changes, Node, Predecessor, Service, Store, Task};
 use crate::testing::{Cluster, GIB, Lcg, host_port, node, pending, placed, service, task};
 

@@ -11,8 +11,8 @@ use super::{
     users,
 };
 use crate::deploy::{create_service, roll_back_service, update_service};
-use crate::payload_version::collect;
-use crate::revision::MAX_REVISIONS;
+use crate::rules::payload_version::collect;
+use crate::rules::revision::MAX_REVISIONS;
 use crate::store::{Service, Store};
 use crate::testing::{Cluster, placed, service_spec, task};
 

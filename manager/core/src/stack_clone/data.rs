@@ -10,7 +10,7 @@ use shoal_proto::volume::SINGLE_FILE;
 use super::{CloneError, Original};
 use crate::clock_random::Context;
 use crate::deploy::CloneNames;
-use crate::lookup;
+use crate::rules::lookup;
 use crate::store::{Changes, Object, Service, Store, Volume};
 use crate::volume::describe;
 use crate::volume::mounts::{self, FIRST_SLOT};

@@ -11,7 +11,7 @@ use shoal_proto::volume::SINGLE_FILE;
 
 use super::{CloneError, Original};
 use crate::deploy::CloneNames;
-use crate::name::has_stack_prefix;
+use crate::rules::name::has_stack_prefix;
 use crate::volume::mounts;
 
 /// Maximum length of the part of a volume name that repeats a path's file name.

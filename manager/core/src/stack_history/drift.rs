@@ -17,9 +17,9 @@ use shoal_proto::{Feature, stable_hash};
 use super::fields::REPLICAS;
 use super::{Cause, applied, diff, snapshot};
 use crate::clock_random::Context;
-use crate::revision::replicas;
+use crate::rules::revision::replicas;
+use crate::rules::version::cluster_protocol;
 use crate::store::{Change, Changes, Conflict, Object, Stack, StackRevision, Store};
-use crate::upgrade::cluster_protocol;
 
 /// Maximum number of edits per revision. The oldest are dropped first.
 const MAX_EDITS: usize = 1000;

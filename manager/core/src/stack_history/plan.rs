@@ -16,9 +16,9 @@ use super::{applied, diff, drift, snapshot};
 use crate::allocator::Allocator;
 use crate::clock_random::Context;
 use crate::deploy::DeploySummary;
-use crate::network_change;
 use crate::orchestrator::manual_stop;
 use crate::orchestrator::{self, LeaderState};
+use crate::rules::network_change;
 use crate::scheduler::Scheduler;
 use crate::store::{Changes, Conflict, Object, Service, Slot, Store, Task};
 

@@ -14,10 +14,10 @@ use crate::clock_random::Context;
 use crate::deploy::{
     DeployError, DeploySummary, WriterOptions, check_writers, deploy_stack, keep_mirrors,
 };
-use crate::ingress::forward_auth;
 use crate::orchestrator;
+use crate::rules::ingress::forward_auth;
+use crate::rules::version::cluster_protocol;
 use crate::store::{Changes, Service, StackRevision, Store};
-use crate::upgrade::cluster_protocol;
 
 /// Options for [`roll_back`].
 #[derive(Debug, Clone, Copy, Default)]
@@ -78,7 +78,7 @@ pub fn roll_back(
         });
     }
     if !options.after_failure {
-        crate::image_policy::reject_rolled_back(store, context, changes);
+        crate::rules::image_policy::reject_rolled_back(store, context, changes);
     }
     let writers = WriterOptions { is_rollback: true, ..WriterOptions::default() };
     summary.warnings.extend(check_writers(store, writers, context, changes)?);

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use shoal_proto::v1::{PayloadKind, StackNetwork, StackPayload, StackService, StackSpec};
 
 use super::diff;
-use crate::network_change;
-use crate::revision::{replicas, set_replicas};
+use crate::rules::network_change;
+use crate::rules::revision::{replicas, set_replicas};
 use crate::secrets_configs::references_mut;
 use crate::store::{Stack, Store};
 

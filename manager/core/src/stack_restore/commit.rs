@@ -15,10 +15,11 @@ use crate::deploy::{DeploySummary, deploy_stack};
 use crate::image::registry_auth;
 use crate::orchestrator::finished_work;
 use crate::orchestrator::run_state::with_state;
+use crate::rules::lookup;
 use crate::stack_history::{self, Cause};
+use crate::stack_rollout;
 use crate::store::{Changes, Restore, Stack, Store};
 use crate::volume_operation::Batch;
-use crate::{lookup, stack_rollout};
 
 /// Marks the services in a plan that had completed when the backup was taken. It is never deployed.
 pub(super) const COMPLETE_LABEL: &str = "shoal.restore.complete";
@@ -106,7 +107,7 @@ fn deploy_revision(
     // An existing service keeps its login, which is more likely to be valid.
     for name in &summary.created {
         if let Some(new) = changes.service_mut(name) {
-            crate::image_policy::reject_latest(new, context);
+            crate::rules::image_policy::reject_latest(new, context);
         }
         let login = plan.logins.get(name).and_then(|data| RegistryAuth::decode(&data[..]).ok());
         registry_auth::set_for_service(store, name, login.as_ref(), context, changes);

@@ -4,7 +4,7 @@ use std::slice;
 
 use shoal_proto::v1::{NodeState, StackSpec, service_mode::Mode};
 
-use crate::placement::PlacementRules;
+use crate::rules::placement::PlacementRules;
 use crate::store::{Node, Store};
 
 fn meets(node: &Node, constraints: &[String]) -> bool {

@@ -255,7 +255,7 @@ fn undo(
     }
     let source = stack_history::restored_source(store, target);
     let cause = Cause {
-        origin: &format!("{} {number}", crate::revision::ROLLBACK_ORIGIN),
+        origin: &format!("{} {number}", crate::rules::revision::ROLLBACK_ORIGIN),
         author: rollout.author.as_ref(),
         source: source.as_ref(),
         after_failure: true,

@@ -21,7 +21,7 @@ use shoal_proto::v1::{
 use super::*;
 use crate::control_loops::Control;
 use crate::deploy::{self, DeployError};
-use crate::revision::set_replicas;
+use crate::rules::revision::set_replicas;
 use crate::stack_history::{self, Cause, RollbackOptions};
 use crate::store::{self, Change, Meta, Service, Task};
 use crate::testing::{Cluster, declared, node, stack_spec};

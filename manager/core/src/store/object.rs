@@ -701,9 +701,9 @@ pub struct Stack {
     pub reserved: shoal_proto::v1::StackReservations,
     /// The latest deploy or rollback. See [`crate::stack_rollout`].
     pub rollout: Option<shoal_proto::v1::StackRollout>,
-    /// Set while the published ports and routes are closed. See [`crate::cutover`].
+    /// Set while the published ports and routes are closed. See [`crate::rules::cutover`].
     pub cutover: Option<shoal_proto::v1::StackCutover>,
-    /// The maintenance pages of the routes. See [`crate::ingress::maintenance`].
+    /// The maintenance pages of the routes. See [`crate::rules::ingress::maintenance`].
     pub maintenance: Vec<shoal_proto::v1::Maintenance>,
 }
 

@@ -69,8 +69,8 @@ impl Agent {
         let held = live().flat_map(|task| &task.networks);
         let held = held.chain(own.flat_map(|container| &container.networks));
         let here: BTreeSet<NetworkId> = held.map(|held| held.network).collect();
-        let is_edge = !crate::edge::is_limited(store)
-            || crate::edge::nodes(store).any(|edge| edge.id == node);
+        let is_edge = !crate::rules::edge::is_limited(store)
+            || crate::rules::edge::nodes(store).any(|edge| edge.id == node);
         let is_published = |service: &Service| is_edge && store.is_published(service);
         let networks_of = |service: &Service| networks_of(store, service);
         let published = store.services().filter(|service| is_published(service));
@@ -121,11 +121,11 @@ impl Agent {
                     address: node.status.address.clone(),
                     host_addresses: node.status.host_addresses.clone(),
                     heartbeat_expired: node.status.state() == NodeState::Down,
-                    encryption: crate::encryption::peer(store, node),
-                    private: !crate::edge::includes(store, node),
+                    encryption: crate::rules::encryption::peer(store, node),
+                    private: !crate::rules::edge::includes(store, node),
                     isolated: store.is_isolated(),
-                    serves_dashboard: crate::ingress::dashboard::is_served_by(store, node),
-                    block_cloud_metadata: crate::settings::Settings::from_store(store)
+                    serves_dashboard: crate::rules::ingress::dashboard::is_served_by(store, node),
+                    block_cloud_metadata: crate::rules::settings::Settings::from_store(store)
                         .block_cloud_metadata,
                     overlay_address: v1::Node::from(&**node).overlay_address,
                 })

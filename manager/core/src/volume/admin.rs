@@ -6,7 +6,7 @@ use shoal_proto::v1::{NodeState, VolumeOperation, VolumeOperationKind, VolumePha
 
 use super::{VerifyRefusal, copy_id, describe, mirror_copy, ready_node};
 use crate::clock_random::Context;
-use crate::lookup::{self, LookupError};
+use crate::rules::lookup::{self, LookupError};
 use crate::store::{Changes, Node, Object, Store, Volume};
 
 /// Error returned when a volume record cannot be changed.

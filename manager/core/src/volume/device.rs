@@ -5,8 +5,8 @@ use shoal_proto::{Feature, NodeId, VolumeId};
 
 use super::{advice, offline};
 use crate::clock_random::Context;
+use crate::rules::version::cluster_protocol;
 use crate::store::{Node, Store, Volume};
-use crate::upgrade::cluster_protocol;
 
 /// Highest epoch that a node may claim to have seen. It leaves room for all later transitions.
 pub(crate) const MAX_EPOCH: u64 = u64::MAX / 2;

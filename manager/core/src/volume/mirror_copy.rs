@@ -13,7 +13,7 @@ use super::device::MAX_EPOCH;
 use super::diverged_copy::MIN_ADOPTED_EPOCH;
 use super::{VolumeError, copy_id, difference, group};
 use crate::clock_random::Context;
-use crate::lookup;
+use crate::rules::lookup;
 use crate::store::{Changes, Node, Store, Volume};
 
 /// Returns whether `node` is the volume's primary or standby.

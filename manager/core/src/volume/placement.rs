@@ -15,7 +15,7 @@ use shoal_proto::{NodeId, VolumeId};
 use super::unavailable::Unavailable;
 use super::written_sources::{SlotSources, WrittenSources};
 use super::{advice, copy_id, describe, device, mounts, node_names};
-use crate::placement::PlacementRules;
+use crate::rules::placement::PlacementRules;
 use crate::store::{Node, Service, Slot, Store, Task, Volume};
 
 /// Maximum number of mounts of a task that is scheduled. The API accepts no more, but release 0.2

@@ -11,8 +11,8 @@ use shoal_proto::{Feature, Timestamp, VolumeId};
 use super::placement::{is_unclaimed, newer_copy};
 use super::{copy_id, describe, device, diverged_copy, mirror_copy, mounts};
 use crate::clock_random::Context;
+use crate::rules::version::cluster_protocol;
 use crate::store::{Changes, Event, Object, ServiceMode, Slot, Store, Task, Volume};
-use crate::upgrade::cluster_protocol;
 
 /// Returns every record that exists or that a task claims.
 pub(crate) fn all(store: &Store) -> impl Iterator<Item = VolumeId> {

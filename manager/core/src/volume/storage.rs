@@ -8,8 +8,8 @@ use shoal_proto::v1::{Mount, MountType, TaskState};
 
 use super::{backup_only, mounts};
 use crate::clock_random::Context;
+use crate::rules::version::cluster_protocol;
 use crate::store::{Changes, Event, Object, Store, Volume};
-use crate::upgrade::cluster_protocol;
 
 /// Returns whether [`reconcile`] must run after `event`.
 pub(crate) fn is_affected_by(event: &Event) -> bool {

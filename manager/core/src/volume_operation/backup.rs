@@ -28,7 +28,7 @@ pub(super) use history::record_result;
 use super::OperationError;
 pub use super::restore::start_restore;
 use crate::clock_random::Context;
-use crate::lookup::{self, LookupError};
+use crate::rules::lookup::{self, LookupError};
 use crate::store::{Changes, Node, Store, Volume};
 
 /// Starts a backup that a user requested. Returns the operation ID.

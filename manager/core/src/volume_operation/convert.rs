@@ -9,8 +9,8 @@ use shoal_proto::v1::{VolumeOperationKind, VolumeState};
 use super::{OperationError, new, start_group};
 use crate::clock_random::Context;
 use crate::mirror::incapability;
+use crate::rules::version::cluster_protocol;
 use crate::store::{Changes, Store, Volume};
-use crate::upgrade::cluster_protocol;
 
 /// Returns whether the volume's storage differs from what its record asks for, and its node
 /// supports the change.

@@ -7,8 +7,8 @@ use shoal_proto::v1::{BackupPolicy, CopyOriginal, VolumeOperationKind, VolumeSta
 use super::backup::policy;
 use super::{OperationError, new, start_group};
 use crate::clock_random::Context;
+use crate::rules::version::has_cluster_backups;
 use crate::store::{Changes, Store, Volume};
-use crate::upgrade::has_cluster_backups;
 use crate::volume::placement::newer_copy;
 
 /// Starts filling the new volume of each pair with the data of its original, as of one instant. The

@@ -2,7 +2,7 @@
 
 use shoal_proto::v1::VolumeOperationKind;
 
-use crate::lookup::LookupError;
+use crate::rules::lookup::LookupError;
 use crate::volume::Busy;
 
 /// The reason why a volume operation is refused or abandoned.

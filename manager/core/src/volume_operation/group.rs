@@ -7,9 +7,9 @@ use shoal_proto::Feature;
 use shoal_proto::v1::{NodeState, VolumeOperation, VolumeOperationKind as Kind, VolumeStorage};
 
 use super::OperationError;
+use crate::rules::version::cluster_protocol;
 use crate::scheduler;
 use crate::store::{Node, Service, Store, Volume};
-use crate::upgrade::cluster_protocol;
 use crate::volume::group::providers;
 pub(super) use crate::volume::group::{are_tied, closure, services, tasks};
 

@@ -10,8 +10,8 @@ use shoal_proto::v1::{
 
 use super::{OperationError, group, new, start, start_group, switch};
 use crate::clock_random::Context;
-use crate::lookup::{self, LookupError};
 use crate::mirror;
+use crate::rules::lookup::{self, LookupError};
 use crate::store::{Changes, Node, Store, Volume};
 
 /// Starts moving a volume, together with the other volumes of its users. Returns the operation ID.

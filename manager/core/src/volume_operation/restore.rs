@@ -18,8 +18,8 @@ use super::backup::{locate, policy, reading_node};
 use super::request::volume_to_fill;
 use super::{OperationError, new, node_name, start_group};
 use crate::clock_random::Context;
+use crate::rules::version::has_cluster_backups;
 use crate::store::{Changes, Store, Volume};
-use crate::upgrade::has_cluster_backups;
 
 /// A volume and the snapshot that it is to receive.
 #[derive(Debug, Clone)]

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use shoal_proto::v1::{WatchKind, WatchRequest};
 
 use super::Subject;
-use crate::lookup::LookupError;
+use crate::rules::lookup::LookupError;
 use crate::store::{Key, Store};
 use crate::view::Scope;
 

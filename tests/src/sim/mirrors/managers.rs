@@ -9,7 +9,7 @@ use shoal_core::control_loops::Control;
 use shoal_core::dispatch::liveness::{Liveness, SessionGeneration};
 use shoal_core::dispatch::status_reports::Reports;
 use shoal_core::node::{self, Registration};
-use shoal_core::settings::Settings;
+use shoal_core::rules::settings::Settings;
 use shoal_core::store::{Change, Changes, Conflict, Event, Object, Store, Volume};
 use shoal_core::volume_operation;
 use shoal_proto::api::time::timestamp;

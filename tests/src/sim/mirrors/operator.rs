@@ -4,8 +4,9 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use shoal_core::node::{self, NodeUpdate};
+use shoal_core::rules::encryption;
 use shoal_core::store::{Changes, Cluster, Meta, Node, Store, Volume};
-use shoal_core::{deploy, encryption, mirror, volume, volume_operation};
+use shoal_core::{deploy, mirror, volume, volume_operation};
 use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{

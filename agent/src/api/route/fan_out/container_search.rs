@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use http::Uri;
 use http::request::Parts;
-use shoal_core::lookup;
+use shoal_core::rules::lookup;
 use shoal_core::store::Store;
 use shoal_engine::StandaloneError;
 use shoal_manager::not_found;

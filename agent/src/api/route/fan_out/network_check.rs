@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use shoal_core::host_firewall;
-use shoal_core::network_path::{self, MAX_PROBED_PEERS};
+use shoal_core::rules::host_firewall;
+use shoal_core::rules::network_path::{self, MAX_PROBED_PEERS};
 use shoal_proto::v1::{CheckNetworkRequest, CheckNetworkResponse};
 use shoal_rpc::client::ALL_NODES;
 use tonic::Status;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use shoal_core::host_features;
+use shoal_core::rules::host_features;
 use shoal_proto::Feature;
 use shoal_proto::api::time::{abs_diff, system_time, timestamp};
 use shoal_proto::v1::{CheckNodesRequest, CheckNodesResponse, Finding, HostCheck, NodeCheck};

@@ -1,6 +1,6 @@
 //! Resolves the `node` field of a request to the nodes to query.
 
-use shoal_core::lookup;
+use shoal_core::rules::lookup;
 use shoal_core::store::{Node, Store};
 use shoal_manager::not_found;
 use shoal_proto::v1::{ErrorReason, NodeState};

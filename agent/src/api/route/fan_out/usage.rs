@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
-use shoal_core::lookup;
+use shoal_core::rules::lookup;
 use shoal_core::store::{Service, Store};
 use shoal_engine::usage::{Window, add_service_usage, add_usage, traffic};
 use shoal_manager::not_found;

@@ -5,7 +5,7 @@ use shoal_proto::PROTOCOL_VERSION;
 use super::ownership::cluster_at;
 use super::*;
 use crate::deploy::{remove_service, remove_stack};
-use crate::revision::set_replicas;
+use crate::rules::revision::set_replicas;
 use crate::stack_history::{self, Cause};
 use crate::testing::port;
 
@@ -51,7 +51,7 @@ fn maintenance_page_counts_once_per_routed_service() {
     let page = Some(v1::MaintenancePage { html: "x".repeat(60_000), ..Default::default() });
     let request = v1::SetMaintenanceRequest { stack: "a".to_owned(), host: String::new(), page };
     let (verdict, _) = cluster.propose(|store, context, changes| {
-        crate::ingress::maintenance::set(store, &request, context, changes).unwrap();
+        crate::rules::ingress::maintenance::set(store, &request, context, changes).unwrap();
         authorize(store, &["quota-size=100k"], changes)
     });
     assert_eq!(verdict, "quota-size=1MiB");

@@ -8,7 +8,7 @@ use shoal_proto::v1::{EndLoginSessionsRequest, LoginSession, TokenSession};
 
 use super::{Caller, UserError, check_active, find};
 use crate::access::{session, token};
-use crate::lookup::LookupError;
+use crate::rules::lookup::LookupError;
 use crate::store::{Store, Token};
 
 /// Returns the public ID of a session. A part of the digest reveals nothing about the key.

@@ -4,7 +4,7 @@ use shoal_proto::v1::AlertCondition::{AddressDown, EdgeDown};
 
 use super::{Scan, subject};
 use crate::alert::sender::Sender;
-use crate::{edge, floating_address};
+use crate::rules::{edge, floating_address};
 
 impl Scan<'_> {
     /// Reports the floating addresses that do not work. A drill is not meant to have any.

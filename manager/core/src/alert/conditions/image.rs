@@ -8,8 +8,8 @@ use shoal_proto::v1::AlertCondition::{ImageCheckFailed, ImageUpdateFailed};
 use shoal_proto::v1::{ImageRejection, ImageUpdateState};
 
 use super::{Cause, Scan};
-use crate::image_policy;
 use crate::orchestrator::one_shots;
+use crate::rules::image_policy;
 use crate::store::Stack;
 
 /// How long checks must fail. Registries have outages, and signatures follow their images.

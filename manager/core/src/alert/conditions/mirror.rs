@@ -11,7 +11,7 @@ use shoal_proto::v1::{AlertSeverity, MirrorStatus, VolumeMirror, VolumeProtectio
 use super::Scan;
 use crate::alert::next_step;
 use crate::mirror;
-use crate::node_shutdown::RETURN_TIMEOUT;
+use crate::rules::node_shutdown::RETURN_TIMEOUT;
 use crate::store::Volume;
 
 impl Scan<'_> {

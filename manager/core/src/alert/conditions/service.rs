@@ -12,10 +12,10 @@ use super::{Scan, subject};
 use crate::alert::cause::Cause;
 use crate::alert::next_step;
 use crate::alert::planned::{self, Interruption, Interruptions};
-use crate::ingress::health::{Reports, ready_tasks};
-use crate::ingress::maintenance;
 use crate::orchestrator::diagnosis::{Diagnosis, diagnose};
 use crate::orchestrator::{counts, host_shutdown};
+use crate::rules::ingress::health::{Reports, ready_tasks};
+use crate::rules::ingress::maintenance;
 use crate::store::{Service, Task};
 
 /// Time that a service gets to recover after the planned interruption of a service that it may use.
@@ -46,7 +46,7 @@ impl Scan<'_> {
         }
         if service.is_job() {
             self.job(service, &found);
-        } else if tasks.running > 0 && crate::cutover::of(self.store, service).is_some() {
+        } else if tasks.running > 0 && crate::rules::cutover::of(self.store, service).is_some() {
             self.closed(service);
         } else if tasks.running > 0 {
             self.routes(service, routes);

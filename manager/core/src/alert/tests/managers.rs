@@ -4,7 +4,7 @@ use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::v1::{ClusterState, Finding, HostCheck};
 
 use super::*;
-use crate::host_features::status_notes;
+use crate::rules::host_features::status_notes;
 
 /// Returns a cluster whose protocol version has host alerts.
 fn fixture() -> Fixture {

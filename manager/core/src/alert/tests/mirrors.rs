@@ -6,7 +6,7 @@ use shoal_proto::v1::{ClusterState, MirrorState, VolumeMirror, VolumeState};
 
 use super::*;
 use crate::mirror::fixture::{Edit, MirrorFixture};
-use crate::node_shutdown::RETURN_TIMEOUT;
+use crate::rules::node_shutdown::RETURN_TIMEOUT;
 
 fn fixture(was_protected: bool, planned: bool) -> Fixture {
     let mut fixture = Fixture::new();

@@ -7,12 +7,12 @@ use shoal_proto::v1::{NetworkAttachmentSpec, NetworkSpec, NodeRole, TaskState};
 use shoal_proto::{ContainerId, NetworkId, NodeId, TaskId};
 
 use crate::allocator::Allocator;
+use crate::rules::version;
 use crate::standalone_container::{AttachmentRequest, set_networks};
 use crate::store::{Attachment, Change, Changes, Key};
 use crate::testing::{
     self, Cluster, Lcg, attached, edge_cluster, node, service, task, task_spec_of,
 };
-use crate::upgrade;
 
 const NODE: NodeId = NodeId::from_bits(1);
 const NETWORK: NetworkId = NetworkId::from_bits(1);
@@ -158,9 +158,9 @@ fn leases_and_outdated_nodes_exclude_each_other() {
     record.state.protocol = 10;
     cluster.put(record);
 
-    assert!(upgrade::check_node(&cluster.store, 9, NodeRole::Worker).is_ok());
+    assert!(version::check_node(&cluster.store, 9, NodeRole::Worker).is_ok());
     attach(&mut cluster, 1, "", "fd00::100").unwrap();
-    assert!(upgrade::check_node(&cluster.store, 9, NodeRole::Worker).is_err());
+    assert!(version::check_node(&cluster.store, 9, NodeRole::Worker).is_err());
     let mut old = node(2);
     old.description.protocol = 9;
     cluster.put(old);

@@ -12,8 +12,8 @@ use shoal_proto::v1::{
 use shoal_proto::{NodeId, TaskId};
 
 use super::{Leader, replicas, set_image};
-use crate::lookup;
 use crate::orchestrator::counts;
+use crate::rules::lookup;
 use crate::store::{Change, Node, Task};
 use crate::testing::{Lcg, declared, stack_spec};
 

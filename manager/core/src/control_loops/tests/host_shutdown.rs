@@ -7,8 +7,8 @@ use super::run_state::{job, step, steps};
 use super::*;
 use crate::alert::Evaluator;
 use crate::node::{Registration, marked_down, registered};
-use crate::node_shutdown;
 use crate::orchestrator::counts;
+use crate::rules::node_shutdown;
 use crate::store::Node;
 
 const NONE: [&str; 0] = [];

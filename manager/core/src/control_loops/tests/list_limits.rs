@@ -16,7 +16,7 @@ use shoal_rpc::limit::schema::MessageType;
 use super::Leader;
 use crate::control_loops::Control;
 use crate::deploy::{DeployError, WriterOptions, check_writers, deploy_stack, remove_stack};
-use crate::placement::MAX_SPREAD_LEVELS;
+use crate::rules::placement::MAX_SPREAD_LEVELS;
 use crate::testing::{declared, edge_cluster, stack_spec};
 use crate::volume::placement::MAX_MOUNTS;
 

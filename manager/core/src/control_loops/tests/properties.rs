@@ -14,7 +14,7 @@ use shoal_proto::v1::{
 
 use super::{Leader, replicas, set_image};
 use crate::control_loops::Control;
-use crate::settings::REBALANCE_INTERVAL;
+use crate::rules::settings::REBALANCE_INTERVAL;
 use crate::store::{self, Meta, Node, Object, Store, Task};
 use crate::testing::{
     Cluster, GIB, Lcg, declared, for_any, node, placed, service, stack_spec, task, task_spec_of,

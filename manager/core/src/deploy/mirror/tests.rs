@@ -12,7 +12,7 @@ use shoal_proto::v1::{
 use super::*;
 use crate::deploy::{WriterOptions, check_writers, deploy_stack};
 use crate::orchestrator::rollout::Tracker;
-use crate::revision::set_replicas;
+use crate::rules::revision::set_replicas;
 use crate::stack_history::{self, Cause, PlanOptions, RollbackOptions};
 use crate::store::{self, Meta, Service};
 use crate::testing::{Cluster, declared, node, stack_spec};

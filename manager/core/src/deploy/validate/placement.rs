@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use shoal_proto::v1::{ContainerLimits, Resources, ServiceSpec, TaskSpec};
 
 use super::{SpecError, invalid};
-use crate::name::is_name;
-use crate::placement::{Constraint, Subject, contradiction};
+use crate::rules::name::is_name;
+use crate::rules::placement::{Constraint, Subject, contradiction};
 
 pub(super) fn check(object: &str, spec: &ServiceSpec, task: &TaskSpec) -> Result<(), SpecError> {
     let placement = task.placement();

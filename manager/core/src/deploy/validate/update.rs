@@ -10,7 +10,7 @@ use shoal_proto::v1::{
 };
 
 use super::{SpecError, invalid};
-use crate::cron_schedule::Schedule;
+use crate::rules::cron_schedule::Schedule;
 
 /// Maximum restart delay, stop grace period and monitor period of a task.
 const MAX_TASK_WAIT: Duration = Duration::from_secs(86_400);

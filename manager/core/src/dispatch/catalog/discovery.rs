@@ -9,8 +9,8 @@ use shoal_proto::v1::{
     ServiceFrontend, TaskState,
 };
 
-use crate::ingress::backends::{self, SharedNamespace};
-use crate::ingress::{compatibility, forward_auth, maintenance};
+use crate::rules::ingress::backends::{self, SharedNamespace};
+use crate::rules::ingress::{compatibility, forward_auth, maintenance};
 use crate::store::{Object, Service, Store, Task};
 
 /// Describes a service's names, addresses, ports and routes.
@@ -34,7 +34,7 @@ pub(crate) fn frontend(store: &Store, service: &Service) -> ServiceFrontend {
         spec_version: service.spec_version,
         networks: service.spec.task.as_ref().map(|spec| spec.networks.clone()).unwrap_or_default(),
         endpoint_mode: service.spec.endpoint_mode().into(),
-        closed: crate::cutover::of(store, service).is_some(),
+        closed: crate::rules::cutover::of(store, service).is_some(),
         maintenance,
         sticky: service.spec.sticky,
         single_container: service.is_single_container(),
@@ -50,13 +50,16 @@ pub(crate) fn frontend(store: &Store, service: &Service) -> ServiceFrontend {
 pub(crate) fn http_ingress(object: &Object) -> Option<Change> {
     match object {
         Object::Cluster(cluster) => {
-            crate::floating_address::node_settings(cluster.state.ingress.as_ref()?)
+            crate::rules::floating_address::node_settings(cluster.state.ingress.as_ref()?)
                 .map(Change::IngressSettings)
         }
         Object::Certificate(one) if !one.unused => Some(Change::Certificate(ProxyCertificate {
             id: one.id.to_string(),
             host: one.status.host.clone(),
-            pem: one.pem.clone().filter(|_| !crate::ingress::certificates::is_for_dashboard(one)),
+            pem: one
+                .pem
+                .clone()
+                .filter(|_| !crate::rules::ingress::certificates::is_for_dashboard(one)),
             challenges: one.challenges.clone(),
         })),
         _ => None,

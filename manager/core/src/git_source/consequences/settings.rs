@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use shoal_proto::v1::{DeployStackRequest, ServiceSpec, StackSource};
 
 use super::Review;
-use crate::revision::replicas;
+use crate::rules::revision::replicas;
 use crate::store::{Service, Stack};
 
 /// Returns the variables that a deploy has used, with their values.

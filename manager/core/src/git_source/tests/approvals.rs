@@ -100,7 +100,7 @@ fn approval_covers_one_commit_and_the_reviewed_consequences() {
 #[test]
 fn starting_a_service_that_was_scaled_to_zero_by_hand_needs_approval() {
     let mut idle = app("1");
-    crate::revision::set_replicas(declared(&mut idle, "db"), 0);
+    crate::rules::revision::set_replicas(declared(&mut idle, "db"), 0);
     let mut site = Site::new().running(&idle);
     assert_eq!(site.push("start", &app("1")), Synced);
     site.cluster.commit(|store, context, changes| {

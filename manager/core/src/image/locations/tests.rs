@@ -3,7 +3,7 @@ use std::sync::Arc;
 use shoal_proto::ServiceId;
 
 use super::*;
-use crate::revision::{initial, with_spec};
+use crate::rules::revision::{initial, with_spec};
 use crate::testing::{Cluster, service_spec};
 
 const NOW: Instant = Duration::ZERO;

@@ -7,8 +7,8 @@ use shoal_proto::v1::{PortSpec, PublishMode, TaskState};
 
 use super::RolloutTarget;
 use crate::orchestrator::new_ports;
-use crate::placement::PlacementRules;
-use crate::revision;
+use crate::rules::placement::PlacementRules;
+use crate::rules::revision;
 use crate::store::{Service, Store, Task};
 
 /// Maximum number of conflicts listed per service. Every node can report one.

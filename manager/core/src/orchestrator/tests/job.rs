@@ -15,7 +15,7 @@ use shoal_proto::v1::{
 
 use super::{LeaderState, WEB, newest, place, reconcile_with, render_tasks};
 use crate::orchestrator::counts;
-use crate::revision;
+use crate::rules::revision;
 use crate::store::Service;
 use crate::testing::{Cluster, node, placed, service_spec};
 
@@ -183,7 +183,7 @@ fn fenced_run_waits_for_previous_run_to_stop() {
     script.reconcile();
     script.wait(1);
     script.assert_tasks("1:shutdown/shutdown 1:running/shutdown");
-    script.cluster.now += crate::settings::FENCING_LEASE;
+    script.cluster.now += crate::rules::settings::FENCING_LEASE;
     script.wait(2);
     script.assert_tasks("1:shutdown/shutdown 1:running/shutdown 1:new");
 }

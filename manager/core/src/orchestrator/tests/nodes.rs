@@ -169,7 +169,7 @@ fn fenced_task_is_replaced_after_lease_expires() {
     let task = (**cluster.store.task(id).unwrap()).clone();
     cluster.put(placed(task, 2, TaskState::Ready));
     // The lease plus the margin for renewals by a partitioned leader.
-    let lease = crate::settings::FENCING_LEASE + std::time::Duration::from_secs(2);
+    let lease = crate::rules::settings::FENCING_LEASE + std::time::Duration::from_secs(2);
     cluster.now += lease - std::time::Duration::from_millis(1);
     reconcile_with(&mut cluster, &mut memory);
     let held = (**cluster.store.task(id).unwrap()).clone();

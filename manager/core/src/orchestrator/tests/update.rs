@@ -16,7 +16,7 @@ use shoal_proto::v1::{
 use shoal_proto::{ProtoDuration, TaskId};
 
 use super::{LeaderState, WEB, newest, place, reconcile_with};
-use crate::revision;
+use crate::rules::revision;
 use crate::store::{Service, Task};
 use crate::testing::{Cluster, Lcg, node, port, service_spec};
 

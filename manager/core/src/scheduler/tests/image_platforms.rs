@@ -6,7 +6,7 @@ use shoal_proto::v1::{
 
 use super::*;
 use crate::orchestrator::{LeaderState, reconcile_service};
-use crate::placement::image_platforms::{merged, warnings};
+use crate::rules::placement::image_platforms::{merged, warnings};
 use crate::scheduler::relocation_refusal;
 use crate::testing::{spec_of, task_spec_of};
 

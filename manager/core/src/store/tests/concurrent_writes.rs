@@ -4,9 +4,10 @@
 use shoal_proto::v1::{NetworkSpec, PayloadKind, PayloadReference, PayloadSpec, ServiceSpec};
 
 use crate::clock_random::Context;
+use crate::rules::lookup;
 use crate::store::{Changes, Conflict, Store};
 use crate::testing::{Cluster, attached, network as bare_network, port, service_spec};
-use crate::{deploy, lookup, network, secrets_configs};
+use crate::{deploy, network, secrets_configs};
 
 type Decide = dyn Fn(&Store, &mut Context<'_>, &mut Changes) -> Result<(), String>;
 

@@ -11,8 +11,8 @@ use shoal_proto::v1::{
 
 use super::{history, policy};
 use crate::clock_random::Context;
+use crate::rules::version::has_cluster_backups;
 use crate::store::{Change, Changes, Object, Store, Volume};
-use crate::upgrade::has_cluster_backups;
 use crate::volume::offline;
 use crate::volume::placement::newer_copy;
 use crate::volume_operation::{OperationError, new, start_group};

@@ -12,10 +12,10 @@ use shoal_proto::{Feature, NodeId};
 
 use super::{PolicyError, policy, snapshot_query};
 use crate::clock_random::Context;
-use crate::lookup;
+use crate::rules::lookup;
+use crate::rules::version::has_cluster_backups;
 use crate::store::{Changes, Cluster, Node, Store, Volume};
 use crate::text::{MAX_TEXT_LEN, truncate};
-use crate::upgrade::has_cluster_backups;
 use crate::volume_operation::OperationError;
 
 /// Time between checks, unless the policy has a schedule for them.

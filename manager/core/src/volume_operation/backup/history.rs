@@ -9,8 +9,8 @@ use shoal_proto::v1::{
 
 use super::{policy, record_attempt};
 use crate::clock_random::Context;
+use crate::rules::version::has_cluster_backups;
 use crate::store::{Node, Store, Volume};
-use crate::upgrade::has_cluster_backups;
 
 /// Number of repositories of manual backups that a volume's record remembers.
 const MAX_MANUAL_REPOSITORIES: usize = 3;

@@ -21,7 +21,7 @@ pub(crate) use validate::check_stack;
 pub use validate::{PolicyError, check_location};
 pub(crate) use warnings::deploy_warnings;
 
-use crate::cron_schedule::{Schedule, ScheduleError};
+use crate::rules::cron_schedule::{Schedule, ScheduleError};
 use crate::store::{Stack, Store, Volume};
 
 /// Returns every `x-shoal-backup` outside clones, with its stack and its volume name or host path.
@@ -106,7 +106,7 @@ pub fn for_restore(
     let mut policy = match own.filter(|(_, own)| !own.disabled) {
         Some((_, own)) => own.clone(),
         None => BackupPolicy {
-            pause: crate::upgrade::has_cluster_backups(store, None),
+            pause: crate::rules::version::has_cluster_backups(store, None),
             ..BackupPolicy::default()
         },
     };

@@ -20,7 +20,7 @@ pub(crate) use volumes::{awaited, covered, is_in_scope, uncovered};
 
 use super::policy;
 use crate::clock_random::{Context, earliest};
-use crate::lookup::{self, LookupError};
+use crate::rules::lookup::{self, LookupError};
 use crate::store::{BackupRun, Changes, Meta, Object, PausedError, Store, cluster_protocol};
 use crate::text::{MAX_TEXT_LEN, truncate};
 

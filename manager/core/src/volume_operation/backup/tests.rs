@@ -153,7 +153,7 @@ fn backup_is_repeated_after_a_host_shutdown() {
     let mut cluster = cluster();
     after(&mut cluster, HOUR);
     assert!(after(&mut cluster, HOUR).running_operation().is_some());
-    cluster.put(crate::node_shutdown::presumed(&node(1)));
+    cluster.put(crate::rules::node_shutdown::presumed(&node(1)));
     cluster.commit(crate::volume_operation::reconcile);
     let volume = after(&mut cluster, Duration::ZERO);
     assert!(volume.running_operation().is_none() && volume.backup.error.is_empty());

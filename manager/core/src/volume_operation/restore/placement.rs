@@ -7,8 +7,8 @@ use shoal_proto::v1::NodeState;
 
 use super::super::{OperationError, group, request};
 use super::Fill;
+use crate::rules::version::has_cluster_backups;
 use crate::store::{Store, Volume};
-use crate::upgrade::has_cluster_backups;
 
 /// Returns the node for each of `fills`. Volumes that one task uses end up on the same node.
 pub(super) fn targets(store: &Store, fills: &[Fill]) -> Result<Vec<NodeId>, OperationError> {

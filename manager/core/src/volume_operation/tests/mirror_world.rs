@@ -10,7 +10,8 @@ use shoal_proto::v1::{
 };
 
 use super::*;
-use crate::{encryption, mirror, store};
+use crate::rules::encryption;
+use crate::{mirror, store};
 
 pub(super) const THIRD: u128 = 3;
 /// More rounds than any scenario needs to converge.

@@ -25,12 +25,12 @@ fn move_to_third(world: &mut World, force: bool) -> Result<String, OperationErro
 fn conversion_keeps_the_node_and_the_backup_history() {
     let mut world = World::mirrored(3);
     assert!(world.is_protected(), "{:#?}", world.data());
-    assert!(crate::encryption::switch(&world.0.store, false).is_err());
+    assert!(crate::rules::encryption::switch(&world.0.store, false).is_err());
     let old = world.data();
     world.convert(0);
     world.assert_everything_is_on(SOURCE, "plain");
     assert_eq!((world.data().mirror, world.data().history()), (None, old.history()));
-    assert!(crate::encryption::switch(&world.0.store, false).is_ok());
+    assert!(crate::rules::encryption::switch(&world.0.store, false).is_ok());
 }
 
 #[test]

@@ -21,7 +21,7 @@ fn image_that_drops_a_volume_needs_confirmation() {
 fn restored_service_skips_the_present_image_of_its_tag() {
     let mut site = Site::following(&auto());
     let mut web = Service::clone(&site.web());
-    site.cluster.with(|_, context| crate::image_policy::reject_latest(&mut web, context));
+    site.cluster.with(|_, context| crate::rules::image_policy::reject_latest(&mut web, context));
     site.cluster.put(web);
     site.push("b");
     assert_eq!(site.serving(), ["app:1@a"; 2]);

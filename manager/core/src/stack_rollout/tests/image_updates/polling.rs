@@ -5,7 +5,7 @@ use shoal_proto::v1::{CreateNotifierRequest, RegistryAuth};
 use super::*;
 use crate::alert::notifier;
 use crate::image::registry_auth;
-use crate::image_policy;
+use crate::rules::image_policy;
 
 const MINUTE: Duration = Duration::from_secs(60);
 

@@ -7,9 +7,9 @@ use shoal_proto::v1::{BackupPolicy, BackupRepository, PayloadKind, StackSpec, St
 use shoal_proto::volume::recovery_key::RecoveryKeyError;
 
 use super::{all, schedule, secret_names};
-use crate::cron_schedule::ScheduleError;
+use crate::rules::cron_schedule::ScheduleError;
+use crate::rules::version::has_cluster_backups;
 use crate::store::Store;
-use crate::upgrade::has_cluster_backups;
 
 /// Maximum length of a repository's location, in bytes.
 const MAX_LOCATION_LEN: usize = 1024;

@@ -276,7 +276,7 @@ fn scheduled_run_continues_after_a_host_shutdown() {
     cluster.now += DAY;
     assert!(settle(&mut cluster).iter().any(|volume| volume.name == "d"));
     let host = store::Node::clone(cluster.store.node(node(2).id).unwrap());
-    cluster.put(crate::node_shutdown::presumed(&host));
+    cluster.put(crate::rules::node_shutdown::presumed(&host));
     cluster.commit(volume_operation::reconcile);
     assert!(settle(&mut cluster).iter().all(|volume| volume.name != "d"));
     cluster.put(host);

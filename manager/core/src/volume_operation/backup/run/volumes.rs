@@ -227,7 +227,8 @@ fn related_operations<'a>(
 fn feasible(store: &Store, policy: BackupPolicy) -> BackupPolicy {
     let service = policy.dump.as_ref().and_then(|dump| store.service_by_name(&dump.service));
     match service.filter(|one| {
-        manual_stop::is_stopped(store, one) || crate::revision::replicas(&one.spec) == Some(0)
+        manual_stop::is_stopped(store, one)
+            || crate::rules::revision::replicas(&one.spec) == Some(0)
     }) {
         Some(_) => BackupPolicy { dump: None, pause: true, ..policy },
         None => policy,

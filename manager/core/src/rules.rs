@@ -1,0 +1,26 @@
+//! Decisions that the control loops and the API requests share, such as name lookup, placement
+//! constraints and ingress routes.
+//!
+//! A rule may depend only on [`crate::store`], [`crate::clock_random`] and other rules.
+
+pub(crate) mod colocation;
+pub mod cron_schedule;
+pub mod cutover;
+pub mod edge;
+pub mod encryption;
+pub mod floating_address;
+pub mod host_features;
+pub mod host_firewall;
+pub(crate) mod image_policy;
+pub mod ingress;
+pub mod lookup;
+pub(crate) mod name;
+pub(crate) mod network_change;
+pub mod network_path;
+pub mod node_shutdown;
+pub(crate) mod payload_version;
+pub mod placement;
+pub mod raft_membership;
+pub mod revision;
+pub mod settings;
+pub mod version;

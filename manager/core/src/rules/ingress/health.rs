@@ -1,0 +1,200 @@
+//! Explains why a route fails, from what nodes report about their tasks' ports and their proxies'
+//! requests. Nodes report only numbers and enum values, so no text comes from a container.
+
+mod tls;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use shoal_proto::Feature;
+use shoal_proto::v1::{FailingRoute, HttpRoute, NodeState, RouteFailure, RoutedPort};
+
+use super::forward_auth;
+use crate::rules::{edge, host_firewall};
+use crate::store::{Node, Service, Store, Task, cluster_protocol};
+use crate::text::MAX_TEXT_LEN;
+
+/// Maximum number of failing routes that are stored per node.
+const MAX_FAILING_ROUTES: usize = 100;
+
+/// Bounds the size of a node's report.
+pub(crate) fn sanitize(routes: &[FailingRoute]) -> Vec<FailingRoute> {
+    let fits = |route: &&FailingRoute| route.host.len().max(route.path.len()) <= MAX_TEXT_LEN;
+    routes.iter().filter(fits).take(MAX_FAILING_ROUTES).cloned().collect()
+}
+
+/// Why a route's requests fail.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Failure {
+    pub(crate) kind: RouteFailure,
+    pub(crate) reason: String,
+    pub(crate) next_step: String,
+    /// Whether the failure was observed in about the last minute.
+    pub(crate) is_recent: bool,
+}
+
+/// Returns the tasks that receive a service's requests.
+pub(crate) fn ready_tasks<'a>(
+    store: &'a Store,
+    service: &Service,
+) -> impl Iterator<Item = &'a Arc<Task>> + use<'a> {
+    let tasks = store.service_tasks(service.id);
+    tasks.filter(move |task| task.is_live() && task.is_healthy() && !store.is_lost(task))
+}
+
+fn port_of<'a>(task: &'a Task, route: &HttpRoute) -> Option<&'a RoutedPort> {
+    task.status.routed_ports.iter().find(|port| port.port == route.port)
+}
+
+/// Returns whether a node is about to report the state of the route's port.
+pub(super) fn is_port_check_pending(store: &Store, service: &Service, route: &HttpRoute) -> bool {
+    if let Some(auth) = store.auth_service(service, route)
+        && let Some(target) = route.forward_auth.as_ref().and_then(|one| one.target())
+        && is_port_check_pending(store, auth, &target)
+    {
+        return true;
+    }
+    let is_pending = |task: &Arc<Task>| {
+        let node = task.node.and_then(|id| store.node(id));
+        port_of(task, route).is_none_or(|port| {
+            port.open
+                && route.tls_check_key().is_some_and(|key| !port.tls_checks.contains_key(&key))
+        }) && node.is_some_and(|node| Feature::OutcomeAlerts.is_in(node.description.protocol))
+    };
+    Feature::OutcomeAlerts.is_in(cluster_protocol(store))
+        && route.target_port().is_some()
+        && ready_tasks(store, service).any(is_pending)
+}
+
+/// Returns a failure if no client can reach the ingress on the TCP port.
+pub(super) fn blocked(store: &Store, port: u16) -> Option<Failure> {
+    if edge::summary(store).is_some_and(|edge| edge.ready == 0) {
+        return Some(Failure {
+            kind: RouteFailure::NoEdgeNode,
+            reason: "no edge node is ready".to_owned(),
+            next_step: "Start one, or select others with `ctl cluster update --edge-nodes`."
+                .to_owned(),
+            is_recent: true,
+        });
+    }
+    let node = if edge::is_limited(store) { "edge node" } else { "node" };
+    host_firewall::is_blocked_everywhere(store, &format!("{port}/tcp")).then(|| Failure {
+        kind: RouteFailure::Blocked,
+        reason: format!("the firewall of every {node} blocks port {port}"),
+        next_step: "`ctl node check` prints the command that opens it.".to_owned(),
+        is_recent: true,
+    })
+}
+
+/// The most significant report about each route, by host and path.
+pub(crate) struct Reports<'a> {
+    store: &'a Store,
+    routes: BTreeMap<(&'a str, &'a str), (&'a FailingRoute, &'a Node)>,
+}
+
+impl<'a> Reports<'a> {
+    pub(crate) fn new(store: &'a Store) -> Self {
+        let mut routes = BTreeMap::new();
+        for node in edge::nodes(store).filter(|node| node.status.state() != NodeState::Down) {
+            for new in node.status.warnings.iter().flat_map(|all| &all.failing_routes) {
+                let old = routes.entry((&*new.host, &*new.path)).or_insert((new, &**node));
+                if (!new.recent, new.failure) < (!old.0.recent, old.0.failure) {
+                    *old = (new, &**node);
+                }
+            }
+        }
+        Self { store, routes }
+    }
+
+    /// Returns why a route that has healthy tasks fails, if it does.
+    pub(crate) fn failure(&self, service: &Service, route: &HttpRoute) -> Option<Failure> {
+        if let Some(failure) = forward_auth::outage(self.store, self, service, route) {
+            return Some(failure);
+        }
+        let (name, port) = (&service.spec.name, route.target_port()?);
+        let mut closed = ready_tasks(self.store, service)
+            .map(|task| port_of(task, route).filter(|port| !port.open));
+        // The proxy tries the other tasks if one refuses a connection.
+        if let Some(port) = closed.next()?.filter(|_| closed.all(|port| port.is_some())) {
+            return Some(refused(name, port));
+        }
+        if let Some(kind) = tls::failed_check(self.store, service, route) {
+            let (reason, next_step) = tls::explain(kind, route)?;
+            return Some(Failure { kind, reason, next_step, is_recent: true });
+        }
+        let (report, node) = self.routes.get(&(&*route.host, &*route.path))?;
+        let logs = format!("`ctl service logs {name}`");
+        let (reason, next_step) = match report.failure() {
+            RouteFailure::Unspecified
+            | RouteFailure::ConnectionRefused
+            | RouteFailure::Blocked
+            | RouteFailure::NoEdgeNode => {
+                return None;
+            }
+            RouteFailure::TlsBackend
+            | RouteFailure::PlainBackend
+            | RouteFailure::BackendUntrusted
+            | RouteFailure::BackendNameMismatch
+            | RouteFailure::BackendExpired
+            | RouteFailure::BackendHandshake => tls::explain(report.failure(), route)?,
+            RouteFailure::Unreachable
+                if super::backends::uses_host_network(self.store, service) =>
+            {
+                (
+                    format!(
+                        "node {} cannot connect to port {port} of the task's host",
+                        node.spec.name
+                    ),
+                    format!(
+                        "Check that the application listens on 0.0.0.0, and that the host's firewall \
+                     admits {} to that port.",
+                        shoal_proto::net::NODE_SUBNET
+                    ),
+                )
+            }
+            RouteFailure::Unreachable => (
+                format!("node {} cannot connect to port {port}", node.spec.name),
+                format!(
+                    "Check that the application listens on 0.0.0.0, and run `ctl network check {}`.",
+                    node.shell_safe_name()
+                ),
+            ),
+            RouteFailure::InvalidResponse => (
+                format!("port {port} closes connections without a valid HTTP response"),
+                format!("Check the route's port and its `http2` option, and read {logs}."),
+            ),
+            RouteFailure::Timeout => (
+                format!("port {port} does not respond in time"),
+                format!("Read {logs}. If the application hangs, run `ctl service restart {name}`."),
+            ),
+            RouteFailure::AuthUnavailable => forward_auth::explain(self.store, service, route)?,
+            RouteFailure::ServerErrors => (
+                "many requests get a 5xx status from the application".to_owned(),
+                format!("Find the application's error with {logs}."),
+            ),
+            RouteFailure::WriteErrors => (
+                "many write requests, such as POST, get a 5xx status from the application"
+                    .to_owned(),
+                format!("Check the application's database and storage, and read {logs}."),
+            ),
+        };
+        Some(Failure { kind: report.failure(), reason, next_step, is_recent: report.recent })
+    }
+}
+
+fn refused(service: &str, port: &RoutedPort) -> Failure {
+    let others = Vec::from_iter(port.other_ports.iter().map(u32::to_string)).join(", ");
+    let (listens, next_step) = if port.loopback_only {
+        ("only on localhost".to_owned(), "Make the application listen on 0.0.0.0.".to_owned())
+    } else if others.is_empty() {
+        let step = format!(
+            "Read `ctl service logs {service}`. If the application is still starting, add a health \
+             check so that deploys wait for it."
+        );
+        ("on no port".to_owned(), step)
+    } else {
+        (format!("on {others}"), "Correct the route's port in `x-shoal-ingress`.".to_owned())
+    };
+    let reason = format!("port {} refuses connections; the task listens {listens}", port.port);
+    Failure { kind: RouteFailure::ConnectionRefused, reason, next_step, is_recent: true }
+}

@@ -1,0 +1,58 @@
+//! The rules for changing the ingress's PROXY protocol setting.
+
+use shoal_proto::Feature;
+use shoal_proto::v1::IngressSettings;
+
+use super::{IngressError, settings};
+use crate::rules::edge;
+use crate::store::{Store, cluster_protocol};
+
+/// Returns the settings to store for an update. An unset value keeps the current value. "Off" is
+/// stored as unset, which older managers can store too.
+pub(super) fn merge(store: &Store, new: IngressSettings) -> Result<IngressSettings, IngressError> {
+    let was_on = settings(store).proxy_protocol();
+    let is_on = new.proxy_protocol.unwrap_or(was_on);
+    if is_on && !was_on {
+        let nodes = edge::nodes(store).map(|node| node.description.protocol);
+        // A node that has never connected has no version.
+        let mut versions = nodes.filter(|version| *version != 0).chain([cluster_protocol(store)]);
+        if !versions.all(|version| Feature::ProxyProtocol.is_in(version)) {
+            return Err(IngressError::ProxyProtocolUnsupported);
+        }
+        if new.trusted_proxies.is_empty() {
+            return Err(IngressError::NoTrustedProxy);
+        }
+    }
+    Ok(IngressSettings { proxy_protocol: is_on.then_some(true), ..new })
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_proto::v1::{ClusterState, IngressState};
+
+    use super::*;
+    use crate::store::{self, Meta};
+    use crate::testing::Cluster;
+
+    #[test]
+    fn needs_an_upgraded_cluster_and_survives_older_clients() {
+        let with = |proxy_protocol| IngressSettings {
+            proxy_protocol,
+            trusted_proxies: vec!["192.0.2.1".to_owned()],
+            ..IngressSettings::default()
+        };
+        for (protocol, old, new, expected) in [
+            (9, None, Some(true), Err(IngressError::ProxyProtocolUnsupported)),
+            (9, None, Some(false), Ok(None)),
+            (10, None, Some(true), Ok(Some(true))),
+            (10, Some(true), None, Ok(Some(true))),
+            (10, Some(true), Some(false), Ok(None)),
+        ] {
+            let ingress = Some(IngressState { settings: Some(with(old)), ..Default::default() });
+            let state = ClusterState { protocol, ingress, ..ClusterState::default() };
+            let mut cluster = Cluster::default();
+            cluster.put(store::Cluster { meta: Meta::default(), state });
+            assert_eq!(merge(&cluster.store, with(new)), expected.map(with));
+        }
+    }
+}

@@ -1,0 +1,415 @@
+//! Service revision history: whether a new spec replaces tasks, which revisions are retained, and
+//! rollback. Networks, secrets and configs are kept while a revision references them.
+//!
+//! The replica count and the name are not part of a revision, so a rollback undoes neither scaling
+//! nor renaming.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use shoal_proto::api::time::system_time;
+use shoal_proto::v1::service_mode::Mode;
+use shoal_proto::v1::{
+    Health, JobStatus, PortSpec, PublishMode, ServiceSpec, TaskState, UpdateState, UpdateStatus,
+};
+use shoal_proto::{Feature, ServiceId, StackId};
+
+use crate::clock_random::Context;
+use crate::rules::version::cluster_protocol;
+use crate::store::{
+    Changes, Key, Meta, Object, Revision, RevisionId, Service, ServiceMode, Store, Task,
+};
+
+/// Maximum number of revisions kept per service, including the current revision.
+pub const MAX_REVISIONS: usize = 10;
+/// Start of the origin of a revision that restores another.
+pub(crate) const ROLLBACK_ORIGIN: &str = "rolled back to revision";
+/// How long a task that follows a failure must run to count as working.
+pub(crate) const STABLE_PERIOD: Duration = Duration::from_secs(10);
+
+/// A new or updated service that is not yet committed.
+#[derive(Debug)]
+pub struct RevisedService {
+    /// The service.
+    pub service: Service,
+    /// The revision to record, if the spec changed.
+    revision: Option<Revision>,
+}
+
+impl RevisedService {
+    /// Records the service and its new revision, and prunes the oldest revisions.
+    pub fn put(self, store: &Store, context: &Context<'_>, changes: &mut Changes) {
+        let Self { service, revision } = self;
+        let kept: Vec<_> = store.revisions(service.id).collect();
+        let tracks_ports = !service.is_job() && Feature::NewPorts.is_in(cluster_protocol(store));
+        match store.service(service.id) {
+            None => changes.create(context, service),
+            Some(old) if **old != service => changes.update(context, service),
+            Some(_) => {}
+        }
+        if let Some(mut revision) = revision {
+            let last = kept.last().filter(|last| last.spec_version != revision.spec_version);
+            let failed = last.filter(|last| has_failed(store, last, context.now));
+            if let Some(last) = failed {
+                changes.update(context, Revision { failed: true, ..(***last).clone() });
+            }
+            let known = known_ports(store, revision.id.service, failed.map(|last| last.id));
+            revision.has_new_ports =
+                tracks_ports && revision.spec.ports.iter().any(|port| is_new(port, &known));
+            for old in &kept[..kept.len().saturating_sub(MAX_REVISIONS - 1)] {
+                changes.delete(&Object::Revision(Arc::clone(old)));
+            }
+            changes.create(context, revision);
+        }
+    }
+}
+
+/// Creates a service with its first revision.
+#[must_use]
+pub fn initial(
+    id: ServiceId,
+    spec: ServiceSpec,
+    stack: Option<StackId>,
+    short_name: &str,
+    context: &Context<'_>,
+) -> RevisedService {
+    let is_scheduled = spec.schedule.is_some();
+    let mut service = Service {
+        id,
+        meta: Meta::default(),
+        spec: Arc::new(spec),
+        stack,
+        short_name: short_name.into(),
+        spec_version: 1,
+        vips: Vec::new(),
+        ports: Vec::new(),
+        removing: false,
+        run: Default::default(),
+        last_spec_version: 1,
+        update: UpdateStatus::default(),
+        job: JobStatus::default(),
+        registry_auth: None,
+        untrusted_tag: false,
+        image_limits: Vec::new(),
+        image_platforms: Vec::new(),
+        image_update: Box::default(),
+    };
+    if service.is_job() && !is_scheduled {
+        begin_run(&mut service, context);
+    }
+    let revision = Some(revision_of(&service, 1, "created"));
+    RevisedService { service, revision }
+}
+
+fn revision_of(service: &Service, number: u64, origin: &str) -> Revision {
+    Revision {
+        id: RevisionId { service: service.id, number },
+        meta: Meta::default(),
+        spec: Arc::clone(&service.spec),
+        spec_version: service.spec_version,
+        origin: origin.to_owned(),
+        failed: false,
+        has_new_ports: false,
+    }
+}
+
+/// Returns the ports of the latest revision that has converged, and of later revisions that added
+/// none. `failing` is about to be marked as failed.
+fn known_ports(store: &Store, service: ServiceId, failing: Option<RevisionId>) -> Vec<&PortSpec> {
+    let mut ports = Vec::new();
+    for revision in store.revisions(service).rev().filter(|one| !one.has_new_ports) {
+        ports.extend(&revision.spec.ports);
+        if !revision.failed && Some(revision.id) != failing {
+            break;
+        }
+    }
+    ports
+}
+
+/// Returns whether `port` is an ingress port that opens more on the nodes than the `known` ports.
+fn is_new(port: &PortSpec, known: &[&PortSpec]) -> bool {
+    let covers = |old: &&PortSpec| {
+        let has_numbers = match (old.chosen_ports(), port.chosen_ports()) {
+            (Some(had), Some(has)) => had.contains(has.start()) && had.contains(has.end()),
+            (None, None) => old.target_port == port.target_port,
+            _ => false,
+        };
+        has_numbers
+            && (old.mode(), old.protocol()) == (port.mode(), port.protocol())
+            && (old.address().is_none() || old.address() == port.address())
+    };
+    port.mode() == PublishMode::Ingress && !known.iter().any(covers)
+}
+
+/// Returns the service's latest revision if it has ingress ports that have not yet converged.
+pub(crate) fn with_new_ports<'a>(store: &'a Store, service: &Service) -> Option<&'a Arc<Revision>> {
+    store.revisions(service.id).next_back().filter(|latest| latest.has_new_ports)
+}
+
+/// Returns the published ingress ports with which the service has not yet converged.
+pub(crate) fn new_ports(store: &Store, service: &Service) -> Vec<PortSpec> {
+    if with_new_ports(store, service).is_none() {
+        return Vec::new();
+    }
+    let known = known_ports(store, service.id, None);
+    let new = service.spec.ports.iter().enumerate().filter(|(_, port)| is_new(port, &known));
+    new.map(|(index, port)| PortSpec {
+        published_port: service.allocated_port(index).unwrap_or(port.published_port),
+        ..port.clone()
+    })
+    .collect()
+}
+
+/// Returns whether the latest revision has failed tasks and no working task. A revision whose
+/// update completed cleanly never counts as failed, because later failures may have an external
+/// cause.
+fn has_failed(store: &Store, revision: &Revision, now: SystemTime) -> bool {
+    let has_worked = |service: &Arc<Service>| match service.update.state() {
+        // A non-empty message means that the update tolerated failures.
+        UpdateState::Completed => service.update.message.is_empty(),
+        state => state == UpdateState::RolledBack,
+    };
+    if store.service(revision.id.service).is_some_and(has_worked) {
+        return false;
+    }
+    let works = |task: &Task| {
+        let since = task.status.since.as_ref().map_or(now, system_time);
+        let is_steady = now.duration_since(since).is_ok_and(|passed| passed >= STABLE_PERIOD);
+        match task.state() {
+            TaskState::Running => task.is_healthy() && (task.failures == 0 || is_steady),
+            state => state == TaskState::Complete,
+        }
+    };
+    let tasks = store.service_tasks(revision.id.service);
+    let own: Vec<_> = tasks.filter(|one| one.spec_version == revision.spec_version).collect();
+    let failed = |task: &Task| {
+        matches!(task.state(), TaskState::Failed | TaskState::Rejected)
+            && !task.status.lost_in_host_failure
+            || task.status.health() == Health::Unhealthy
+    };
+    own.iter().any(|task| failed(task)) && !own.iter().any(|task| works(task))
+}
+
+/// Starts a new run of a job.
+pub fn begin_run(service: &mut Service, context: &Context<'_>) {
+    service.job.iteration += 1;
+    service.job.skipped = false;
+    service.job.started_at = Some(context.stamp());
+    service.job.ended_at = None;
+    service.job.message.clear();
+}
+
+/// Applies a new spec to a service. Only changes to the name, the task spec or host-mode ports
+/// replace tasks; service labels and ingress ports do not. A task spec that matches a retained
+/// revision reuses its spec version, so matching tasks keep running.
+#[must_use]
+pub fn with_spec(
+    store: &Store,
+    old: &Service,
+    spec: ServiceSpec,
+    origin: &str,
+    context: &Context<'_>,
+) -> RevisedService {
+    let mut new = Service { removing: false, ..old.clone() };
+    if without_replicas(&spec) == without_replicas(&old.spec) && !old.removing {
+        new.spec = Arc::new(spec);
+        return RevisedService { service: new, revision: None };
+    }
+    let forced = |spec: &ServiceSpec| spec.task.as_ref().map_or(0, |task| task.force_update);
+    let is_forced = forced(&spec) != forced(&old.spec);
+    new.spec_version = version_of(store, old, &spec);
+    new.last_spec_version = old.last_spec_version.max(new.spec_version);
+    new.spec = Arc::new(spec);
+    crate::rules::image_policy::track(old, &mut new, context);
+    new.job.skipped &= new.spec_version == old.spec_version && new.spec.schedule.is_none();
+    if new.spec_version != old.spec_version {
+        if !new.is_job() {
+            new.update = UpdateStatus {
+                state: UpdateState::Updating.into(),
+                started_at: Some(context.stamp()),
+                ..UpdateStatus::default()
+            };
+        } else if new.spec.schedule.is_none() || is_forced {
+            new.update = UpdateStatus::default();
+            begin_run(&mut new, context);
+        }
+    }
+    let newest = store.revisions(old.id).next_back();
+    let number = newest.map_or(0, |newest| newest.id.number) + 1;
+    let revision = Some(revision_of(&new, number, origin));
+    RevisedService { service: new, revision }
+}
+
+/// Returns the service with its paused update or rollback resumed.
+#[must_use]
+pub fn resumed(old: &Service, context: &Context<'_>) -> Service {
+    let mut new = old.clone();
+    let state = match old.update.state() {
+        UpdateState::Paused => UpdateState::Updating,
+        UpdateState::RollbackPaused => UpdateState::RollingBack,
+        _ => return new,
+    };
+    new.update = UpdateStatus {
+        state: state.into(),
+        // Resetting the start discards earlier failures.
+        started_at: Some(context.stamp()),
+        ..UpdateStatus::default()
+    };
+    new
+}
+
+fn version_of(store: &Store, old: &Service, spec: &ServiceSpec) -> u64 {
+    if has_same_tasks(spec, &old.spec) {
+        return old.spec_version;
+    }
+    // Release 0.1 changed host-mode ports within a spec version, so only the latest revision of a
+    // version describes its tasks.
+    let mut seen = BTreeSet::new();
+    let mut latest = store.revisions(old.id).rev().filter(|one| seen.insert(one.spec_version));
+    let known = latest.find(|revision| has_same_tasks(spec, &revision.spec));
+    known.map_or(old.last_spec_version + 1, |revision| revision.spec_version)
+}
+
+/// Returns whether two specs produce identical tasks. The name matters because tasks are named
+/// after their service.
+fn has_same_tasks(one: &ServiceSpec, other: &ServiceSpec) -> bool {
+    one.name == other.name
+        && one.task == other.task
+        && host_ports(&one.ports) == host_ports(&other.ports)
+}
+
+/// Returns the host-mode mappings in a form that ignores their order, names and spelling.
+fn host_ports(ports: &[PortSpec]) -> Vec<impl Ord> {
+    let mapping = |port: &PortSpec| {
+        let host = (port.address(), port.published_port, port.published_from, port.published_to);
+        let target = (port.target_port, *port.target_ports().end(), port.proxy_protocol);
+        (port.protocol, host, port.extra_ports, target)
+    };
+    let ports = ports.iter().filter(|port| port.mode() == PublishMode::Host);
+    let mut mappings: Vec<_> = ports.map(mapping).collect();
+    mappings.sort();
+    mappings
+}
+
+fn without_replicas(spec: &ServiceSpec) -> ServiceSpec {
+    let mut spec = spec.clone();
+    set_replicas(&mut spec, 0);
+    spec
+}
+
+/// Returns the replica count of a replicated service that is not a job.
+pub(crate) fn replicas(spec: &ServiceSpec) -> Option<u64> {
+    match spec.mode?.mode? {
+        Mode::Replicated(mode) => Some(mode.replicas),
+        _ => None,
+    }
+}
+
+pub(crate) fn set_replicas(spec: &mut ServiceSpec, replicas: u64) {
+    let mode = spec.mode.as_mut().and_then(|mode| mode.mode.as_mut());
+    match mode {
+        Some(Mode::Replicated(mode)) => mode.replicas = replicas,
+        Some(Mode::ReplicatedJob(mode)) => mode.total_completions = replicas,
+        Some(Mode::Global(_) | Mode::GlobalJob(_)) | None => {}
+    }
+}
+
+/// Returns the revision before the current revision.
+#[must_use]
+pub fn previous<'a>(store: &'a Store, service: &Service) -> Option<&'a Arc<Revision>> {
+    store.revisions(service.id).rev().nth(1)
+}
+
+/// Returns the target for an automatic rollback: the latest revision with a different spec version
+/// that has not failed. This skips metadata-only changes made during the update. If all candidates
+/// have failed, returns the latest, as Swarm does, since their failures may have had an external
+/// cause.
+#[must_use]
+pub fn rollback_target<'a>(store: &'a Store, service: &Service) -> Option<&'a Arc<Revision>> {
+    let current = service.spec_version;
+    let others = || {
+        let revisions = store.revisions(service.id).rev();
+        revisions.filter(move |revision| revision.spec_version != current)
+    };
+    let mut failed = BTreeSet::new();
+    let sound = others().find(|revision| {
+        // Among revisions with the same spec version, the latest records whether it failed.
+        if revision.failed {
+            failed.insert(revision.spec_version);
+        }
+        !failed.contains(&revision.spec_version)
+    });
+    sound.or_else(|| others().next())
+}
+
+/// Rolls a service back to `revision`, keeping its current replica count. `reason` becomes the
+/// update status message.
+#[must_use]
+pub fn roll_back_to(
+    store: &Store,
+    service: &Service,
+    revision: &Revision,
+    reason: &str,
+    context: &Context<'_>,
+) -> RevisedService {
+    let mut spec = (*revision.spec).clone();
+    rename(&mut spec, service);
+    if let ServiceMode::Replicated(replicas)
+    | ServiceMode::ReplicatedJob { completions: replicas, .. } = service.mode()
+    {
+        set_replicas(&mut spec, replicas);
+    }
+    let origin = format!("{ROLLBACK_ORIGIN} {}", revision.id.number);
+    let mut revised = with_spec(store, service, spec, &origin, context);
+    let new = &mut revised.service;
+    let is_changed = new.spec_version != service.spec_version;
+    if is_changed && new.update.state() == UpdateState::Updating {
+        new.update.set_state(UpdateState::RollingBack);
+        reason.clone_into(&mut new.update.message);
+    }
+    revised
+}
+
+/// Applies the service's current name to an old spec, including its network aliases.
+fn rename(spec: &mut ServiceSpec, service: &Service) {
+    let before = std::mem::replace(&mut spec.name, service.spec.name.clone());
+    let stack = spec.name.strip_suffix(&*service.short_name).unwrap_or_default();
+    let short = before.strip_prefix(stack).unwrap_or(&before);
+    let attached = spec.task.iter_mut().flat_map(|task| &mut task.networks);
+    for alias in attached.flat_map(|attached| &mut attached.aliases).filter(|one| *one == short) {
+        *alias = service.short_name.to_string();
+    }
+}
+
+/// Returns the full names of the services that need the object `key`: in their spec, in a task, or
+/// in a revision that an unfinished update may roll back to.
+#[must_use]
+pub fn needed_by(store: &Store, key: Key) -> BTreeSet<String> {
+    let names = store.users(key).filter_map(|user| match user {
+        Key::Service(id) => Some(store.service(id)?.spec.name.clone()),
+        Key::Task(id) => Some(store.task(id)?.service_name.to_string()),
+        Key::Revision(id) => {
+            let service = store.service(id.service).filter(|service| !service.is_updated())?;
+            Some(service.spec.name.clone())
+        }
+        _ => None,
+    });
+    names.collect()
+}
+
+/// Records the removal of the revisions that reference the deleted objects in `gone`, since they
+/// can no longer be restored.
+pub fn delete_referencing(store: &Store, gone: &BTreeSet<Key>, changes: &mut Changes) {
+    let users: BTreeSet<Key> = gone.iter().flat_map(|key| store.users(*key)).collect();
+    for user in
+        users.into_iter().filter(|user| matches!(user, Key::Revision(_) | Key::StackRevision(_)))
+    {
+        if let Some(revision) = store.object(user) {
+            changes.delete(&revision);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
