@@ -12,7 +12,7 @@ use shoal_proto::volume::snapshot::{self, SelectError};
 pub use select::select;
 use select::{describe_time, is_by};
 
-use crate::stack_history;
+use crate::stack::history;
 use crate::store::{StackRevision, Store, Volume};
 use crate::volume_operation::backup::run::{self, contents};
 use crate::volume_operation::backup::{PolicyError, history, policy};
@@ -113,7 +113,7 @@ impl RestorePoint {
         point.backup = Some(backup.clone());
         point.warnings.extend(run::deploys::warning(run, record));
         if let Some(replaced) = contents::replaced_revision(archived, run, record) {
-            point.revision = stack_history::with_data(archived, replaced);
+            point.revision = history::with_data(archived, replaced);
             point.warnings.push(format!(
                 "the stack was deployed during the backup; using revision {}, which ran when its \
                  first volume was backed up",
@@ -163,7 +163,7 @@ impl RestorePoint {
         Some(Self {
             backup: None,
             store: store.clone(),
-            revision: stack_history::as_running(store, stack)?,
+            revision: history::as_running(store, stack)?,
             volumes: Vec::new(),
             images: Vec::new(),
             image_platforms: Vec::new(),

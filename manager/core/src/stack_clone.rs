@@ -24,7 +24,7 @@ use crate::restore_point::RestorePoint;
 use crate::rules::lookup::{self, LookupError};
 use crate::rules::name::{NAME_RULE, is_name};
 use crate::rules::version::cluster_protocol;
-use crate::stack_history::{self, Cause};
+use crate::stack::history::{self, Cause};
 use crate::store::{Changes, Conflict, Service, StackRevision, Store};
 use crate::volume_operation::OperationError;
 
@@ -130,8 +130,8 @@ pub fn create(
         Some(point) => Original { store: &point.store, revision: &point.revision, backup },
         None => {
             let name = &lookup::stack(store, &request.stack)?.spec.name;
-            running = stack_history::as_running(store, name)
-                .ok_or_else(|| CloneError::Empty(name.clone()))?;
+            running =
+                history::as_running(store, name).ok_or_else(|| CloneError::Empty(name.clone()))?;
             Original { store, revision: &running, backup }
         }
     };
@@ -141,13 +141,13 @@ pub fn create(
     for old in original.services() {
         deployed.warnings.extend(finish_service(&original, old, request, names, context, changes));
     }
-    let next = stack_history::applied(store, changes)?;
+    let next = history::applied(store, changes)?;
     let stack = lookup::stack(&next, names.clone)?;
     let operations = data::fill(&next, &original, names, &mut deployed.warnings, context, changes)?;
     let (origin, source) =
         (format!("cloned from {}", names.original), spec::source(&original, names));
     let cause = Cause { origin: &origin, author, source: source.as_ref(), after_failure: false };
-    stack_history::record(store, names.clone, cause, context, changes)?;
+    history::record(store, names.clone, cause, context, changes)?;
     let shared_secrets = shared_secrets(&original.revision.snapshot, &stack.spec);
     Ok(CloneSummary { deployed, shared_secrets, operations })
 }

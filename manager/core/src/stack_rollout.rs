@@ -23,7 +23,7 @@ use crate::clock_random::Context;
 use crate::deploy::DeploySummary;
 use crate::orchestrator::rollout::{RolloutTarget, Tracker};
 use crate::rules::version::cluster_protocol;
-use crate::stack_history::applied;
+use crate::stack::history::applied;
 use crate::store::{Changes, Conflict, Stack, Store};
 
 const DEFAULT_MONITOR: Duration = Duration::from_secs(1);

@@ -13,7 +13,7 @@ use shoal_proto::{NodeId, ServiceId, StackId};
 use crate::orchestrator::counts;
 use crate::orchestrator::manual_stop;
 use crate::rules::lookup::{self, LookupError};
-use crate::stack_history::drift;
+use crate::stack::history::drift;
 use crate::store::{Node, Object, Payload, Service, Stack, Store, Task, Volume};
 use crate::{mirror, scheduler, secrets_configs};
 

@@ -4,9 +4,10 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use shoal_core::deploy;
 use shoal_core::rules::{cutover, lookup};
+use shoal_core::stack::history;
 use shoal_core::store::{Stack, StackRevision, Store};
-use shoal_core::{deploy, stack_history};
 use shoal_proto::NodeId;
 use shoal_proto::v1::stacks_server::Stacks;
 use shoal_proto::v1::{
@@ -73,7 +74,7 @@ impl Stacks for Api {
         let compared = shoal_spawn::blocking(move || GetStackRevisionResponse {
             revision: Some(summary(&store, &new)),
             project: new.source.as_ref().and_then(StackSource::whole_project),
-            changes: stack_history::compare(old.as_deref(), &new, reveal),
+            changes: history::compare(old.as_deref(), &new, reveal),
             compared_to: old.map_or(0, |old| old.id.number),
         });
         compared
@@ -242,7 +243,7 @@ fn deploy_state(store: &Store, name: &str, local_node: NodeId) -> GetDeployState
         services: store.stack_services(stack.id).map(|service| (*service.spec).clone()).collect(),
         volumes,
         nodes: stack_nodes(store, stack),
-        expired_volumes: shoal_core::stack_history::expired_volumes(store, stack),
+        expired_volumes: shoal_core::stack::history::expired_volumes(store, stack),
     }
 }
 

@@ -8,7 +8,7 @@ use shoal_core::deploy::{DeployError, DeploySummary, WriterOptions};
 use shoal_core::image::registry_auth;
 use shoal_core::rules::version::cluster_protocol;
 use shoal_core::rules::{cutover, lookup};
-use shoal_core::stack_history::{self, Cause, PlanOptions, RollbackOptions, drift};
+use shoal_core::stack::history::{self, Cause, PlanOptions, RollbackOptions, drift};
 use shoal_core::store::{Changes, Conflict, StackRevision, Store};
 use shoal_core::{deploy, git_source, stack_rollout};
 use shoal_proto::v1::{
@@ -93,7 +93,7 @@ impl StackChange {
                 check_revision(store, self.stack(), Some(*expected))?;
                 check_available(store, request.skip_jobs, "skipping jobs")?;
                 if !request.after_failure && !request.dry_run {
-                    let names = stack_history::changed_secrets(store, target);
+                    let names = history::changed_secrets(store, target);
                     deploy::check_secret_rollback(names, target.id.number, request.secrets())
                         .map_err(|error| {
                             deploy_status(error).with_detail("current", &expected.to_string())
@@ -104,8 +104,7 @@ impl StackChange {
                     skip_jobs: request.skip_jobs,
                     keep_secrets: request.secrets() == SecretChoice::Keep,
                 };
-                stack_history::roll_back(store, target, options, context, changes)
-                    .map_err(deploy_status)
+                history::roll_back(store, target, options, context, changes).map_err(deploy_status)
             }
         }
     }
@@ -191,7 +190,7 @@ pub(super) fn decide_deploy(
         // A client repeats its request if the leader failed before it responded.
         let next = request.expected_revision.map(|expected| expected.saturating_add(1));
         let is_repeated = check_revision(store, &spec.name, next).is_ok()
-            && stack_history::is_repeated(store, &spec.name, request.source.as_ref(), changes);
+            && history::is_repeated(store, &spec.name, request.source.as_ref(), changes);
         if is_repeated { Ok(()) } else { Err(mismatch) }
     })?;
     for service in spec.services.iter().filter_map(|service| service.spec.as_ref()) {
@@ -276,7 +275,7 @@ impl Api {
             self.await_report(|store| deploy::missing_volume(store, spec).is_none()).await;
         }
         self.admit_sync(&mut request).await?;
-        let warning = stack_history::limit_source(&mut request.source);
+        let warning = history::limit_source(&mut request.source);
         let mut deployed = self.commit_stack(StackChange::Deploy(Box::new(request))).await?;
         deployed.warnings.extend(warning);
         Ok(deployed)
@@ -289,17 +288,17 @@ impl Api {
         let store = self.store().await?;
         let stack = lookup::stack(&store, &request.stack).map_err(not_found)?;
         let number = match request.revision {
-            0 => stack_history::previous_revision(&store, stack).ok_or_else(|| {
+            0 => history::previous_revision(&store, stack).ok_or_else(|| {
                 let message = format!("stack {} has no earlier revision to restore", request.stack);
                 Status::failed_precondition(message)
             })?,
             number => number,
         };
         let target = Arc::clone(find_revision(&store, stack, number)?);
-        let changed_secrets = stack_history::changed_secrets(&store, &target);
+        let changed_secrets = history::changed_secrets(&store, &target);
         let expected = request.expected_revision.unwrap_or(stack.revision);
         let (is_dry_run, reveal) = (request.dry_run, request.reveal);
-        let source = stack_history::restored_source(&store, &target).map(Box::new);
+        let source = history::restored_source(&store, &target).map(Box::new);
         let change = StackChange::Rollback { target, source, expected, request };
         let (plan, deployed) = match is_dry_run {
             true => (self.plan_stack_change(change, reveal).await?.plan, None),
@@ -323,7 +322,7 @@ impl Api {
             let mut summary = change.decide(store, context, changes)?;
             change.check_confirmed(&summary)?;
             summary.warnings.extend(platforms.record(store, changes));
-            let undo = stack_history::record(store, change.stack(), cause, context, changes);
+            let undo = history::record(store, change.stack(), cause, context, changes);
             let undone = drift::record_deploy(
                 store,
                 change.stack(),
@@ -374,7 +373,7 @@ impl Api {
             api.authorize_changes(&store, &mut changes)?;
             let is_rollback = change.restored().is_some();
             let options = PlanOptions { source: change.source(), is_rollback, reveal };
-            stack_history::plan(&store, change.stack(), options, summary, context, &changes)
+            history::plan(&store, change.stack(), options, summary, context, &changes)
                 .map_err(conflict_status)
         });
         planned.await.map_err(|_| Status::unavailable("the manager is shutting down"))?

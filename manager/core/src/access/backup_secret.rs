@@ -4,7 +4,7 @@
 use shoal_proto::v1::PayloadKind;
 
 use super::{Denied, GrantKind, Policy};
-use crate::stack_history;
+use crate::stack::history;
 use crate::store::{Change, Changes, Object, Store};
 use crate::volume_operation::backup::repositories_using;
 
@@ -21,7 +21,7 @@ impl Policy<'_> {
             {
                 continue;
             }
-            let after = after.get_or_insert_with(|| stack_history::applied(self.store, changes));
+            let after = after.get_or_insert_with(|| history::applied(self.store, changes));
             // The commit reports conflicts. It may succeed on a newer state, so assume a change.
             let after = after.as_ref().ok();
             let data = |store: &Store| {

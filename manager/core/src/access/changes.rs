@@ -9,7 +9,7 @@ use shoal_proto::v1::{
 
 use super::{Denied, GrantKind, OWNER_LABEL, Policy};
 use crate::rules::revision;
-use crate::stack_history;
+use crate::stack::history;
 use crate::store::{Change, Changes, Key, Network, Object, Payload, Service, Stack};
 use crate::volume::mounts;
 
@@ -66,7 +66,7 @@ impl Policy<'_> {
             {
                 continue;
             }
-            let after = after.get_or_insert_with(|| stack_history::applied(self.store, changes));
+            let after = after.get_or_insert_with(|| history::applied(self.store, changes));
             // The commit reports conflicts.
             let Ok(after) = after else { break };
             let target = revision::rollback_target(after, new);

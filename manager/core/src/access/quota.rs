@@ -15,7 +15,7 @@ use super::target::target;
 use super::token::is_legacy_cluster;
 use super::{Denied, Grant, GrantKind, Policy, RequestError};
 use crate::rules::ingress::backends::ca_references;
-use crate::stack_history;
+use crate::stack::history;
 use crate::store::{Changes, Key, Payload, Service, ServiceMode, Stack, Store, Volume};
 use crate::volume::mounts;
 
@@ -108,7 +108,7 @@ impl Policy<'_> {
             return Ok(());
         }
 
-        let store = stack_history::applied(self.store, changes)?;
+        let store = history::applied(self.store, changes)?;
         self.check_mirror_quota(&store)?;
         let (after, mut before) = (Policy::new(&store, self.access).usage(), None);
         for (index, (kind, default)) in LIMITS.into_iter().enumerate() {

@@ -15,7 +15,7 @@ use super::obstacle::obstacle;
 use super::{ImageVolumes, SourceError, consequences, enter};
 use crate::clock_random::Context;
 use crate::deploy::{DeploySummary, keep_rotated_secrets};
-use crate::stack_history::{self, PlanOptions};
+use crate::stack::history::{self, PlanOptions};
 use crate::store::{Changes, GitSource, Store};
 
 const DEFAULT_ROLLOUT_TIMEOUT: Duration = Duration::from_secs(600);
@@ -103,7 +103,7 @@ pub fn await_approval(
     deploy: &Changes,
 ) -> Result<Option<GitSource>, SourceError> {
     let mut source = syncing(store, request)?;
-    let after = stack_history::applied(store, deploy)?;
+    let after = history::applied(store, deploy)?;
     let found = consequences::of_deploy([store, &after], &source, request, summary, images);
     let sync = source.status.sync.clone().unwrap_or_default();
     let is_accepted = match sync.reviewed_by.is_empty() {
@@ -116,7 +116,7 @@ pub fn await_approval(
     let options =
         PlanOptions { source: request.source.as_ref(), is_rollback: false, reveal: false };
     let name = stack_name(request);
-    let planned = stack_history::plan(store, name, options, summary.clone(), context, deploy)?;
+    let planned = history::plan(store, name, options, summary.clone(), context, deploy)?;
     let plan = planned.plan.unwrap_or_default();
     if found.is_empty() && plan.changes.is_empty() && summary.updated.is_empty() {
         return Ok(None);

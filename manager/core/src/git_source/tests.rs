@@ -23,7 +23,7 @@ use crate::access::Policy;
 use crate::alert::Evaluator;
 use crate::control_loops::Control;
 use crate::deploy;
-use crate::stack_history::{self, Cause};
+use crate::stack::history::{self, Cause};
 use crate::stack_rollout::{self, Supervisor};
 use crate::store::{self, Change, Changes, Meta, Task};
 use crate::testing::{Cluster, declared, node, stack_spec};
@@ -167,7 +167,7 @@ impl Site {
             }
             let source = request.source.as_ref();
             let cause = Cause { origin: "deployed", author: None, source, after_failure: false };
-            let undo = stack_history::record(store, "app", cause, context, changes)?;
+            let undo = history::record(store, "app", cause, context, changes)?;
             let rollout = StackRollout {
                 previous_revision: undo.unwrap_or(0),
                 options: request.rollout,

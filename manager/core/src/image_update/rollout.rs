@@ -17,7 +17,7 @@ use crate::deploy::{DeploySummary, restart_in_stack, set_image};
 use crate::orchestrator::{counts, finished_work, one_shots};
 use crate::rules::image_policy::{self, tag};
 use crate::rules::revision::{self, ROLLBACK_ORIGIN};
-use crate::stack_history::{self, Cause, drift};
+use crate::stack::history::{self, Cause, drift};
 use crate::store::{Changes, Conflict, Service, Stack, Store};
 use crate::text::truncate;
 
@@ -267,7 +267,7 @@ fn record(
 ) -> Result<Option<u64>, Conflict> {
     let last = store.stack_revisions(stack.id).next_back();
     let cause = Cause { source: last.and_then(|last| last.source.as_ref()), ..cause };
-    let previous = stack_history::record(store, &stack.spec.name, cause, context, changes)?;
+    let previous = history::record(store, &stack.spec.name, cause, context, changes)?;
     drift::keep_edits(store, stack, changes);
     Ok(previous)
 }

@@ -16,7 +16,7 @@ use crate::image::registry_auth;
 use crate::orchestrator::finished_work;
 use crate::orchestrator::run_state::with_state;
 use crate::rules::lookup;
-use crate::stack_history::{self, Cause};
+use crate::stack::history::{self, Cause};
 use crate::stack_rollout;
 use crate::store::{Changes, Restore, Stack, Store};
 use crate::volume_operation::Batch;
@@ -114,7 +114,7 @@ fn deploy_revision(
     }
     let (author, source) = (plan.author.as_ref(), plan.source.as_ref());
     let cause = Cause { origin, author, source, after_failure: false };
-    stack_history::record(store, &spec.name, cause, context, changes)?;
-    stack_history::drift::record_deploy(store, &spec.name, None, cause, context, changes)?;
+    history::record(store, &spec.name, cause, context, changes)?;
+    history::drift::record_deploy(store, &spec.name, None, cause, context, changes)?;
     Ok(summary)
 }

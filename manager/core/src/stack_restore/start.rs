@@ -15,7 +15,7 @@ use crate::restore_point::{RestorePoint, VolumePoint};
 use crate::rules::lookup;
 use crate::rules::placement::image_platforms;
 use crate::rules::version::cluster_protocol;
-use crate::stack_history::{self, RollbackOptions, applied};
+use crate::stack::history::{self, RollbackOptions, applied};
 use crate::store::{Change, Changes, Meta, Object, Restore, Service, Store, Volume};
 use crate::volume::mounts;
 use crate::volume_operation::restore::{self, Fill, loader, reachable_node};
@@ -67,7 +67,7 @@ pub fn start(
     let mut deploy = commit::deploy(store, &status, &plan, context)?;
     image_platforms::record(store, &point.image_platforms, &mut deploy);
     let next = applied(store, &deploy)?;
-    status.changes = stack_history::describe_changes(store, &next, name);
+    status.changes = history::describe_changes(store, &next, name);
     let mut fills = Vec::new();
     for saved in &point.volumes {
         let fill = fill_for(store, saved, node, context);
@@ -136,12 +136,12 @@ fn plan(
     let is_saved =
         |path: &str| point.volumes.iter().any(|one| mounts::overlap(&one.volume.name, path));
     rest.source.get_or_insert_default().mounts.retain(|mount| !is_saved(&mount.host_path));
-    status.warnings.extend(stack_history::unrestored_paths(store, &rest));
-    let secrets = stack_history::changed_secrets(store, &revision).into_iter();
+    status.warnings.extend(history::unrestored_paths(store, &rest));
+    let secrets = history::changed_secrets(store, &revision).into_iter();
     status
         .warnings
         .extend(secrets.map(|name| format!("secret {name} returns to its earlier value")));
-    let (mut spec, _) = stack_history::restored_spec(store, &revision, RollbackOptions::default());
+    let (mut spec, _) = history::restored_spec(store, &revision, RollbackOptions::default());
     // A version that is created again gets a new ID, and must not count as rotated by hand.
     spec.project_secrets.retain(|_, id| {
         id.parse().is_ok_and(|id| store.payload(id).is_some())

@@ -18,7 +18,7 @@ use crate::access::{Policy, Redaction};
 use crate::control_loops::Control;
 use crate::deploy::{deploy_stack, remove_stack};
 use crate::restore_point::{RestorePoint, VolumePoint};
-use crate::stack_history::{self, Cause};
+use crate::stack::history::{self, Cause};
 use crate::store::{self, Meta, Node, Volume};
 use crate::testing::{Cluster, declared, node, stack_spec};
 use crate::volume_operation::restore::{Fill, fill, reachable_node};
@@ -88,7 +88,7 @@ impl Site {
             image_platforms: Vec::new(),
             backup: Some(BackupSummary::default()),
             store: site.0.store.clone(),
-            revision: stack_history::as_running(&site.0.store, "app").unwrap(),
+            revision: history::as_running(&site.0.store, "app").unwrap(),
             volumes: volumes.into(),
             images: Vec::new(),
             warnings: Vec::new(),
@@ -102,7 +102,7 @@ impl Site {
             deploy_stack(store, spec.clone(), true, context, changes).unwrap();
             let cause =
                 Cause { origin: "deployed", author: None, source: None, after_failure: false };
-            stack_history::record(store, &spec.name, cause, context, changes).unwrap();
+            history::record(store, &spec.name, cause, context, changes).unwrap();
         });
         self.run(MAX_STEPS);
     }
@@ -329,7 +329,7 @@ fn completed_seed_does_not_run_again_on_restored_or_cloned_data() {
     site.0.report(task, TaskState::Complete);
     site.run(MAX_STEPS);
     point.store = site.0.store.clone();
-    point.revision = stack_history::as_running(&point.store, "app").unwrap();
+    point.revision = history::as_running(&point.store, "app").unwrap();
 
     site.remove();
     site.start(&point).unwrap();
@@ -394,7 +394,7 @@ fn deployer_loads_no_dump_in_a_privileged_service() {
             .get_or_insert_default()
             .privileged = privileged;
         site.deploy(&spec);
-        point.revision = stack_history::as_running(&site.0.store, "app").unwrap();
+        point.revision = history::as_running(&site.0.store, "app").unwrap();
         let one =
             Fill { volume: site.volume("app_data"), job: point.volumes[0].job.clone(), node: None };
         let (of_volume, _) = site.0.propose(|store, context, changes| {

@@ -13,7 +13,7 @@ use crate::clock_random::Context;
 use crate::deploy::DeployError;
 use crate::orchestrator::rollout::{self, RolloutOutcome, Tracker};
 use crate::orchestrator::{one_shots, run_state};
-use crate::stack_history::{self, Cause, RollbackOptions};
+use crate::stack::history::{self, Cause, RollbackOptions};
 use crate::store::{Changes, Conflict, Object, Stack, Store};
 use crate::text::{MAX_TEXT_LEN, truncate};
 
@@ -241,7 +241,7 @@ fn undo(
     let target = target.ok_or(UndoError::Missing(number))?;
     let mut changes = Changes::default();
     let options = RollbackOptions { after_failure: true, ..RollbackOptions::default() };
-    let mut summary = stack_history::roll_back(store, target, options, context, &mut changes)?;
+    let mut summary = history::roll_back(store, target, options, context, &mut changes)?;
     crate::deploy::keep_stopped(store, &mut summary, &mut changes);
     let is_stopped = is_stopped(store, stack);
     for name in summary.created.iter().chain(&summary.updated) {
@@ -253,15 +253,15 @@ fn undo(
             }
         }
     }
-    let source = stack_history::restored_source(store, target);
+    let source = history::restored_source(store, target);
     let cause = Cause {
         origin: &format!("{} {number}", crate::rules::revision::ROLLBACK_ORIGIN),
         author: rollout.author.as_ref(),
         source: source.as_ref(),
         after_failure: true,
     };
-    stack_history::record(store, &stack.spec.name, cause, context, &mut changes)?;
-    stack_history::drift::record_deploy(
+    history::record(store, &stack.spec.name, cause, context, &mut changes)?;
+    history::drift::record_deploy(
         store,
         &stack.spec.name,
         Some(target),
@@ -273,8 +273,8 @@ fn undo(
         let user = rollout.author.as_ref().map_or("", |author| &author.user);
         Policy::new(store, access).for_user(user).authorize_changes(&mut changes)?;
     }
-    let next = stack_history::applied(store, &changes)?;
-    let unrestored = stack_history::unrestored_paths(store, target);
+    let next = history::applied(store, &changes)?;
+    let unrestored = history::unrestored_paths(store, target);
     let unrestored = unrestored.iter().take(MAX_REASONS).map(|text| truncate(text, MAX_TEXT_LEN));
     if let Some(stack) = changes.stack_mut() {
         stack.rollout = Some(StackRollout {

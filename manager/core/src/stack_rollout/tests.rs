@@ -22,7 +22,7 @@ use super::*;
 use crate::control_loops::Control;
 use crate::deploy::{self, DeployError};
 use crate::rules::revision::set_replicas;
-use crate::stack_history::{self, Cause, RollbackOptions};
+use crate::stack::history::{self, Cause, RollbackOptions};
 use crate::store::{self, Change, Meta, Service, Task};
 use crate::testing::{Cluster, declared, node, stack_spec};
 
@@ -120,7 +120,7 @@ impl Site {
         self.cluster.commit(|store, context, changes| {
             let summary = decide(store, context, changes);
             let cause = Cause { origin: "", author: None, source: None, after_failure: false };
-            let undo = stack_history::record(store, "app", cause, context, changes).unwrap();
+            let undo = history::record(store, "app", cause, context, changes).unwrap();
             let previous_revision = undo.unwrap_or(0);
             let rollout = StackRollout {
                 previous_revision,
@@ -148,7 +148,7 @@ impl Site {
     }
 
     fn previous(&self) -> Arc<store::StackRevision> {
-        let number = stack_history::previous_revision(&self.cluster.store, self.stack()).unwrap();
+        let number = history::previous_revision(&self.cluster.store, self.stack()).unwrap();
         let mut all = self.cluster.store.stack_revisions(self.stack().id);
         Arc::clone(all.find(|one| one.id.number == number).unwrap())
     }
@@ -156,7 +156,7 @@ impl Site {
     fn roll_back(&mut self, options: RollbackOptions) -> StackRolloutState {
         let target = self.previous();
         self.request(target.id.number, |store, context, changes| {
-            stack_history::roll_back(store, &target, options, context, changes).unwrap()
+            history::roll_back(store, &target, options, context, changes).unwrap()
         });
         self.settle()
     }

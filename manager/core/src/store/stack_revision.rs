@@ -1,4 +1,4 @@
-//! A recorded state of a stack. See [`crate::stack_history`].
+//! A recorded state of a stack. See [`crate::stack::history`].
 
 use std::fmt;
 use std::str::FromStr;

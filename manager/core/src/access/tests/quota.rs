@@ -6,7 +6,7 @@ use super::ownership::cluster_at;
 use super::*;
 use crate::deploy::{remove_service, remove_stack};
 use crate::rules::revision::set_replicas;
-use crate::stack_history::{self, Cause};
+use crate::stack::history::{self, Cause};
 use crate::testing::port;
 
 fn sized(kibibytes: usize, replicas: u64) -> StackSpec {
@@ -21,7 +21,7 @@ fn deploy(cluster: &mut Cluster, spec: StackSpec, grants: &[&str]) -> String {
     let (verdict, changes) = cluster.propose(|store, context, changes| {
         deploy_stack(store, spec, true, context, changes).unwrap();
         let cause = Cause { origin: "", author: None, source: None, after_failure: false };
-        stack_history::record(store, "a", cause, context, changes).unwrap();
+        history::record(store, "a", cause, context, changes).unwrap();
         authorize(store, grants, changes)
     });
     if verdict == "ok" {

@@ -13,7 +13,7 @@ use super::*;
 use crate::deploy::{WriterOptions, check_writers, deploy_stack};
 use crate::orchestrator::rollout::Tracker;
 use crate::rules::revision::set_replicas;
-use crate::stack_history::{self, Cause, PlanOptions, RollbackOptions};
+use crate::stack::history::{self, Cause, PlanOptions, RollbackOptions};
 use crate::store::{self, Meta, Service};
 use crate::testing::{Cluster, declared, node, stack_spec};
 use crate::view;
@@ -82,7 +82,7 @@ fn deploy(cluster: &mut Cluster, spec: &StackSpec) -> Result<DeploySummary, Depl
         summary.warnings.extend(check_writers(store, WriterOptions::default(), context, changes)?);
         apply_mirrors(store, &mut summary, context, changes)?;
         let cause = Cause { origin: "", author: None, source: None, after_failure: false };
-        stack_history::record(store, &spec.name, cause, context, changes).unwrap();
+        history::record(store, &spec.name, cause, context, changes).unwrap();
         Ok(summary)
     });
     result.inspect(|_| drop(cluster.apply(changes)))
@@ -157,7 +157,7 @@ fn unchanged_file_converts_the_volume_once_its_node_is_capable() {
         let mut summary = deploy_stack(store, app(1), true, context, changes).unwrap();
         apply_mirrors(store, &mut summary, context, changes).unwrap();
         let options = PlanOptions { source: None, is_rollback: false, reveal: false };
-        stack_history::plan(store, "app", options, summary, context, changes).unwrap()
+        history::plan(store, "app", options, summary, context, changes).unwrap()
     });
     assert_eq!(planned.plan.unwrap().changes[0].fields[0].after(), "mirror");
     let second = deploy(&mut cluster, &app(1)).unwrap();
@@ -189,8 +189,7 @@ fn mirror_grows_but_does_not_shrink_even_in_a_rollback() {
     assert_eq!(record(&cluster).replicas, VolumeReplicas::Shared);
     cluster.commit(|store, context, changes| {
         let first = store.stack_revisions(store.stack_by_name("app").unwrap().id).next().unwrap();
-        stack_history::roll_back(store, first, RollbackOptions::default(), context, changes)
-            .unwrap()
+        history::roll_back(store, first, RollbackOptions::default(), context, changes).unwrap()
     });
     assert_eq!(record(&cluster).mirror_bytes, 3 << 30);
     assert_eq!(cluster.store.declared_mirror_bytes(NAME), 3 << 30);
@@ -225,8 +224,7 @@ fn rollback_to_a_revision_with_unmirrored_data_only_warns() {
     deploy(&mut cluster, &app(1)).unwrap();
     let undone = cluster.commit(|store, context, changes| {
         let first = store.stack_revisions(store.stack_by_name("app").unwrap().id).next().unwrap();
-        stack_history::roll_back(store, first, RollbackOptions::default(), context, changes)
-            .unwrap()
+        history::roll_back(store, first, RollbackOptions::default(), context, changes).unwrap()
     });
     assert!(undone.warnings.concat().contains("cannot fail over"), "{undone:?}");
     cluster.commit(|store, context, changes| {

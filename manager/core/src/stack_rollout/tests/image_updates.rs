@@ -11,7 +11,7 @@ use shoal_proto::v1::{
 use super::*;
 use crate::alert::Evaluator;
 use crate::image_update::{self, ApplyError, CheckOutcome, Poller};
-use crate::stack_history::drift;
+use crate::stack::history::drift;
 
 fn auto() -> ImageUpdatePolicy {
     ImageUpdatePolicy { mode: ImageUpdateMode::Auto.into(), ..ImageUpdatePolicy::default() }

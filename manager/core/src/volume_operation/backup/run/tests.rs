@@ -9,9 +9,10 @@ use shoal_proto::{PROTOCOL_VERSION, StackId};
 
 use super::*;
 use crate::restore_point::RestorePoint;
+use crate::stack::history;
 use crate::store::{self, Volume};
 use crate::testing::{Cluster, node, placed, service, stack, task, task_spec_of};
-use crate::{stack_history, volume_operation};
+use crate::volume_operation;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -196,7 +197,7 @@ fn a_stopped_database_is_backed_up_as_files() {
 #[test]
 fn a_deploy_during_a_run_does_not_pair_new_code_with_old_data() {
     let mut cluster = cluster(None);
-    let revision = stack_history::as_running(&cluster.store, "app").unwrap();
+    let revision = history::as_running(&cluster.store, "app").unwrap();
     cluster.put(revision);
     request(&mut cluster, "app");
     back_up_volumes(&mut cluster);

@@ -5,7 +5,7 @@ use shoal_proto::v1::{ClusterState, ServiceSpec, StackSource};
 use super::*;
 use crate::deploy::{deploy_stack, remove_service, update_service};
 use crate::rules::revision::set_replicas;
-use crate::stack_history::record;
+use crate::stack::history::record;
 use crate::store::{self, Meta};
 use crate::testing::{Cluster, declared, stack_spec};
 
