@@ -239,7 +239,7 @@ impl Api {
             let decided = decide(store, context, changes)?;
             self.authorize_changes(store, changes)?;
             shoal_core::stack::history::drift::record_edits(store, author, context, changes);
-            shoal_core::git_source::suspend_for_revoked_tokens(store, context, changes);
+            shoal_core::operation::git_source::suspend_for_revoked_tokens(store, context, changes);
             shoal_core::access::source_access::record_former_deployers(store, context, changes);
             Ok(decided)
         })

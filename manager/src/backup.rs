@@ -107,7 +107,7 @@ impl Backup {
         Ok(Self { store, ca })
     }
 
-    /// Makes the state that of a new, paused instance. See [`shoal_core::recovery::begin`].
+    /// Makes the state that of a new, paused instance. See [`shoal_core::operation::recovery::begin`].
     ///
     /// # Errors
     ///
@@ -118,7 +118,7 @@ impl Backup {
         edit: impl FnOnce(&mut ClusterState),
     ) -> Result<(), BackupError> {
         let mut context = Context { now: SystemTime::now(), random: &mut crate::random::bits };
-        shoal_core::recovery::begin(&mut self.store, origin, edit, &mut context)
+        shoal_core::operation::recovery::begin(&mut self.store, origin, edit, &mut context)
             .map_err(|error| BackupError::Content(error.to_string()))
     }
 }

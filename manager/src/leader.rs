@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use shoal_core::alert::has_announced_error;
 use shoal_core::alert::outbox::Batch;
 use shoal_core::dispatch::liveness::Liveness;
-use shoal_core::image_update::CheckOutcome;
+use shoal_core::operation::image_update::CheckOutcome;
 use shoal_core::rules::floating_address::WebhookCall;
 use shoal_core::rules::ingress::certificates::{Attempt, Failure, IssuedCertificate};
 use shoal_core::rules::raft_membership;

@@ -27,7 +27,7 @@ use shoal_core::alert::Evaluator;
 use shoal_core::alert::outbox::Batch;
 use shoal_core::clock_random::Context;
 use shoal_core::dispatch::liveness::Liveness;
-use shoal_core::image_update::CheckOutcome;
+use shoal_core::operation::image_update::CheckOutcome;
 use shoal_core::rules::floating_address::WebhookCall;
 use shoal_core::rules::ingress::certificates::{Attempt, Failure, IssuedCertificate};
 use shoal_core::store::{Change, Changes, Notifier, Store};

@@ -5,8 +5,7 @@ use std::fmt::Display;
 use std::path::Path;
 
 use shoal_core::node::RESET_HINT;
-use shoal_core::recovery;
-use shoal_core::restore_point;
+use shoal_core::operation::{recovery, restore_point};
 use shoal_core::volume_operation::backup::policy;
 use shoal_engine::{Node, StateRepository};
 use shoal_manager::backup::{self, Backup, BackupError};

@@ -223,13 +223,13 @@ fn status(store: &Store, unreachable: &BTreeSet<u64>) -> GetClusterStatusRespons
             .map(|service| u32::from(is_stopped(store, service)))
             .sum(),
         notes: [
-            shoal_core::recovery::drill_notes(store),
+            shoal_core::operation::recovery::drill_notes(store),
             shoal_core::rules::raft_membership::status_notes(store),
             shoal_core::rules::floating_address::status_notes(store),
             shoal_core::rules::edge::port_warnings(store, store.services()),
             shoal_core::rules::ingress::maintenance::notes(store),
-            shoal_core::git_source::status_notes(store),
-            shoal_core::image_update::status_notes(store),
+            shoal_core::operation::git_source::status_notes(store),
+            shoal_core::operation::image_update::status_notes(store),
             shoal_core::rules::node_shutdown::notes(store),
             shoal_core::orchestrator::single_node_notes(store),
             shoal_core::rules::host_features::status_notes(store),

@@ -2,7 +2,7 @@
 //! exclude, and place volumes where their services can run.
 
 use shoal_core::access::Policy;
-use shoal_core::restore_point::RestorePoint;
+use shoal_core::operation::restore_point::RestorePoint;
 use shoal_core::rules::placement::image_platforms;
 use shoal_core::store::{Changes, Store};
 use shoal_proto::v1::{ImagePlatforms, RegistryAuth, ServiceSpec};

@@ -1,6 +1,6 @@
 //! Reads a stack's restore point from the repositories. The decisions are in [`restore_point`].
 
-use shoal_core::restore_point::{self, PointError, RestorePoint, VolumePoint};
+use shoal_core::operation::restore_point::{self, PointError, RestorePoint, VolumePoint};
 use shoal_core::store::Store;
 use shoal_core::volume_operation::backup::policy;
 use shoal_core::volume_operation::backup::run::contents;

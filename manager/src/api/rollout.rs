@@ -3,8 +3,8 @@
 use std::pin::Pin;
 use std::time::{Duration, SystemTime};
 
+use shoal_core::operation::stack_rollout;
 use shoal_core::orchestrator::rollout::{RolloutTarget, Tracker};
-use shoal_core::stack_rollout;
 use shoal_core::store::{Key, Store};
 use shoal_proto::api::time::{std_duration, system_time};
 use shoal_proto::v1::{AwaitedService, RolloutState, RolloutStatus, WatchRolloutRequest};

@@ -1,6 +1,6 @@
 //! The handler that clones a stack.
 
-use shoal_core::stack_clone::{self, CloneError};
+use shoal_core::operation::stack_clone::{self, CloneError};
 use shoal_proto::v1::{CloneStackRequest, CloneStackResponse};
 use tonic::Status;
 
@@ -25,7 +25,7 @@ impl Api {
         }
         let point = point.as_ref();
         let created = self.change(|store, context, changes| {
-            shoal_core::git_source::submit::check_unmanaged(store, &request.name)
+            shoal_core::operation::git_source::submit::check_unmanaged(store, &request.name)
                 .map_err(|_| to_status(CloneError::Exists(request.name.clone())))?;
             stack_clone::create(store, &request, point, self.author(), context, changes)
                 .map_err(to_status)

@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use shoal_core::clock_random::Context;
+use shoal_core::deploy;
 use shoal_core::deploy::{DeployError, DeploySummary, WriterOptions};
 use shoal_core::image::registry_auth;
+use shoal_core::operation::{git_source, stack_rollout};
 use shoal_core::rules::version::cluster_protocol;
 use shoal_core::rules::{cutover, lookup};
 use shoal_core::stack::history::{self, Cause, PlanOptions, RollbackOptions, drift};
 use shoal_core::store::{Changes, Conflict, StackRevision, Store};
-use shoal_core::{deploy, git_source, stack_rollout};
 use shoal_proto::v1::{
     AwaitedService, DeployStackRequest, DeployStackResponse, PlanStackResponse, RemoveStackRequest,
     RemoveStackResponse, RenamedService, RollbackStackRequest, RollbackStackResponse,

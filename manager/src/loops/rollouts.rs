@@ -1,9 +1,9 @@
-//! Follows stack rollouts to their result. The logic is in [`shoal_core::stack_rollout`].
+//! Follows stack rollouts to their result. The logic is in [`shoal_core::operation::stack_rollout`].
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_core::stack_rollout::Supervisor;
+use shoal_core::operation::stack_rollout::Supervisor;
 use shoal_core::store::{Event, Store};
 
 use super::{Environment, Loop, Now, Step};

@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use shoal_core::alert::outbox::Batch;
 use shoal_core::dispatch::liveness::Liveness;
-use shoal_core::image_update::CheckOutcome;
+use shoal_core::operation::image_update::CheckOutcome;
 use shoal_core::rules::floating_address::WebhookCall;
 use shoal_core::rules::ingress::certificates::{Attempt, Failure, IssuedCertificate};
 use shoal_core::store::{Change, Notifier, Origin, Store};

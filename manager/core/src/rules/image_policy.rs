@@ -1,5 +1,5 @@
 //! The rules for a service that follows its image tag: when it may be updated, and which digests it
-//! must not return to. [`crate::image_update`] acts on them. See decision 0129.
+//! must not return to. [`crate::operation::image_update`] acts on them. See decision 0129.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};

@@ -1,5 +1,5 @@
 //! Git sources as store objects. They reference nothing, because a source exists before its stack.
-//! See [`crate::git_source`].
+//! See [`crate::operation::git_source`].
 
 use std::sync::Arc;
 

@@ -699,7 +699,7 @@ pub struct Stack {
     pub removing: bool,
     /// Host names and ports that the stack owns but does not use. The store adds them.
     pub reserved: shoal_proto::v1::StackReservations,
-    /// The latest deploy or rollback. See [`crate::stack_rollout`].
+    /// The latest deploy or rollback. See [`crate::operation::stack_rollout`].
     pub rollout: Option<shoal_proto::v1::StackRollout>,
     /// Set while the published ports and routes are closed. See [`crate::rules::cutover`].
     pub cutover: Option<shoal_proto::v1::StackCutover>,

@@ -1,7 +1,7 @@
 //! Connects deploys, plans and rollbacks to the stack's Git source.
 
 use shoal_core::clock_random::Context;
-use shoal_core::git_source::{self, ImageVolumes, submit};
+use shoal_core::operation::git_source::{self, ImageVolumes, submit};
 use shoal_core::store::{Changes, Store};
 use shoal_proto::v1::DeployStackRequest;
 use tonic::Status;

@@ -3,7 +3,7 @@
 use std::pin::Pin;
 use std::time::Duration;
 
-use shoal_core::git_source;
+use shoal_core::operation::git_source;
 use shoal_proto::v1::GitSourceState::{Building, Deploying, Pending};
 use shoal_proto::v1::{WatchGitSyncRequest, WatchGitSyncResponse};
 use tokio_stream::Stream;

@@ -194,7 +194,7 @@ fn restored_cluster_takes_no_address() {
     let mut cluster = cluster();
     let origin = ClusterRecovery { mode: RecoveryMode::Unconfirmed.into(), ..Default::default() };
     let mut context = Context { now: std::time::UNIX_EPOCH, random: &mut || 7 };
-    crate::recovery::begin(&mut cluster.store, origin, |_| {}, &mut context).unwrap();
+    crate::operation::recovery::begin(&mut cluster.store, origin, |_| {}, &mut context).unwrap();
     assert_eq!(step(&mut cluster, 0), "");
     assert_eq!(add(&mut cluster, ADDRESS), Err(AddressError::Paused));
     let mut resumed = crate::store::Cluster::clone(cluster.store.cluster().unwrap());

@@ -8,7 +8,7 @@ use shoal_proto::volume::recovery_key::RecoveryKey;
 use shoal_proto::{PROTOCOL_VERSION, StackId};
 
 use super::*;
-use crate::restore_point::RestorePoint;
+use crate::operation::restore_point::RestorePoint;
 use crate::stack::history;
 use crate::store::{self, Volume};
 use crate::testing::{Cluster, node, placed, service, stack, task, task_spec_of};

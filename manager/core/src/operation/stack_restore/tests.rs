@@ -17,7 +17,7 @@ use super::*;
 use crate::access::{Policy, Redaction};
 use crate::control_loops::Control;
 use crate::deploy::{deploy_stack, remove_stack};
-use crate::restore_point::{RestorePoint, VolumePoint};
+use crate::operation::restore_point::{RestorePoint, VolumePoint};
 use crate::stack::history::{self, Cause};
 use crate::store::{self, Meta, Node, Volume};
 use crate::testing::{Cluster, declared, node, stack_spec};
@@ -344,7 +344,15 @@ fn completed_seed_does_not_run_again_on_restored_or_cloned_data() {
         ..Default::default()
     };
     site.0.commit(|store, context, changes| {
-        crate::stack_clone::create(store, &request, Some(&point), None, context, changes).unwrap();
+        crate::operation::stack_clone::create(
+            store,
+            &request,
+            Some(&point),
+            None,
+            context,
+            changes,
+        )
+        .unwrap();
     });
     site.run(MAX_STEPS);
     assert!(site.0.store.tasks().all(|task| !task.service_name.ends_with("seed")));

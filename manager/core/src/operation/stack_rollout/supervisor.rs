@@ -234,7 +234,7 @@ fn undo(
     context: &mut Context<'_>,
 ) -> Result<Changes, UndoError> {
     if !rollout.images.is_empty() {
-        return Ok(crate::image_update::undo(store, stack, rollout, context)?);
+        return Ok(crate::operation::image_update::undo(store, stack, rollout, context)?);
     }
     let number = rollout.previous_revision;
     let target = store.stack_revisions(stack.id).find(|one| one.id.number == number);

@@ -6,7 +6,7 @@ use shoal_proto::v1::{Access, DeployStackRequest, MountType, TaskSpec};
 
 use super::{Review, is_anonymous, mount_at};
 use crate::access::Policy;
-use crate::git_source::token_of;
+use crate::operation::git_source::token_of;
 use crate::store::{Service, Store};
 use crate::volume::mounts;
 

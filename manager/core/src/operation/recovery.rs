@@ -82,7 +82,7 @@ pub fn begin(
     // The newest commit may be the reason for the restore.
     for source in store.git_sources().filter(|source| !source.is_suspended()) {
         let reason = "the cluster was restored from a backup".to_owned();
-        crate::git_source::suspend(source, reason, context, &mut changes);
+        crate::operation::git_source::suspend(source, reason, context, &mut changes);
     }
     cluster.state.recovery = Some(recovery);
     crate::rules::floating_address::suspend(&mut cluster.state);

@@ -23,8 +23,8 @@ use crate::access::Policy;
 use crate::alert::Evaluator;
 use crate::control_loops::Control;
 use crate::deploy;
+use crate::operation::stack_rollout::{self, Supervisor};
 use crate::stack::history::{self, Cause};
-use crate::stack_rollout::{self, Supervisor};
 use crate::store::{self, Change, Changes, Meta, Task};
 use crate::testing::{Cluster, declared, node, stack_spec};
 

@@ -13,11 +13,11 @@ use crate::access::Policy;
 use crate::clock_random::Context;
 use crate::deploy::{DeploySummary, deploy_stack};
 use crate::image::registry_auth;
+use crate::operation::stack_rollout;
 use crate::orchestrator::finished_work;
 use crate::orchestrator::run_state::with_state;
 use crate::rules::lookup;
 use crate::stack::history::{self, Cause};
-use crate::stack_rollout;
 use crate::store::{Changes, Restore, Stack, Store};
 use crate::volume_operation::Batch;
 

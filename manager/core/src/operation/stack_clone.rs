@@ -18,9 +18,9 @@ use shoal_proto::v1::{Author, CloneStackRequest, PayloadKind, RegistryAuth, RunS
 use crate::clock_random::Context;
 use crate::deploy::{CloneNames, DeployError, DeploySummary, deploy_stack};
 use crate::image::registry_auth;
+use crate::operation::restore_point::RestorePoint;
 use crate::orchestrator::finished_work;
 use crate::orchestrator::run_state::with_state;
-use crate::restore_point::RestorePoint;
 use crate::rules::lookup::{self, LookupError};
 use crate::rules::name::{NAME_RULE, is_name};
 use crate::rules::version::cluster_protocol;

@@ -162,8 +162,13 @@ fn restored_cluster_does_not_deploy_the_newest_commit() {
     let mut site = Site::new().running(&app("1"));
     site.cluster.store = site.cluster.with(|store, context| {
         let mut store = store.clone();
-        crate::recovery::begin(&mut store, v1::ClusterRecovery::default(), |_| {}, context)
-            .unwrap();
+        crate::operation::recovery::begin(
+            &mut store,
+            v1::ClusterRecovery::default(),
+            |_| {},
+            context,
+        )
+        .unwrap();
         store
     });
     assert_eq!(site.poll("second"), Suspended);
