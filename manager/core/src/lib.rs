@@ -26,7 +26,6 @@ pub mod secrets_configs;
 pub mod stack;
 pub mod standalone_container;
 pub mod store;
-mod text;
 pub mod view;
 pub mod volume;
 pub mod volume_operation;

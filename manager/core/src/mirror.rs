@@ -36,8 +36,8 @@ pub use status::status;
 pub use transition::{begin_switch, request_filesystem_repair, set_standby};
 pub use verification::request_verification;
 
+use crate::store::text::{MAX_NAME_LEN, MAX_TEXT_LEN, truncate};
 use crate::store::{Store, Volume};
-use crate::text::{MAX_NAME_LEN, MAX_TEXT_LEN, truncate};
 use crate::volume::device::MAX_EPOCH;
 pub use crate::volume::device::{incapability, new_device};
 pub use crate::volume::difference::{awaits_choice, trust};

@@ -8,8 +8,8 @@ use shoal_proto::{ContainerId, NodeId};
 use crate::allocator;
 use crate::clock_random::Context;
 use crate::rules::lookup::{self, LookupError};
+use crate::store::text::MAX_NAME_LEN;
 use crate::store::{Attachment, Changes, Container, Meta, Object, Store};
-use crate::text::MAX_NAME_LEN;
 
 /// A node's request to set the cluster networks of a standalone container.
 #[derive(Debug, Clone)]

@@ -26,6 +26,7 @@ mod reservations;
 mod restore;
 mod routes;
 mod stack_revision;
+pub(crate) mod text;
 mod token;
 mod unique_keys;
 mod volume;

@@ -35,8 +35,8 @@ pub(crate) use machine::reconcile;
 pub use request::{start_import, start_move};
 
 use crate::clock_random::Context;
+use crate::store::text::{MAX_TEXT_LEN, truncate};
 use crate::store::{Changes, Store, Volume};
-use crate::text::{MAX_TEXT_LEN, truncate};
 use crate::volume::ready_node;
 
 /// Maximum number of warnings in a stored result.

@@ -37,8 +37,8 @@ use crate::rules::network_path;
 use crate::rules::node_shutdown::RETURN_TIMEOUT;
 use crate::rules::settings::Settings;
 use crate::rules::version::cluster_protocol;
+use crate::store::text::truncate;
 use crate::store::{Alert, Certificate, Meta, Node, Service, Store};
-use crate::text::truncate;
 
 /// Maximum length of a summary or detail in bytes. Both quote errors from nodes and containers.
 const MAX_SUMMARY_LEN: usize = 400;

@@ -6,8 +6,8 @@ use shoal_proto::v1::{
 
 use super::{outbox, silence};
 use crate::clock_random::Context;
+use crate::store::text::truncate;
 use crate::store::{Changes, Store};
-use crate::text::truncate;
 
 /// Maximum length of the reasons for a failure in bytes.
 const MAX_DETAIL_LEN: usize = 400;

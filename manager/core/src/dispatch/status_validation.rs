@@ -8,7 +8,7 @@ use shoal_proto::v1::{Health, PortSpec, RoutedPort, Semantics, TaskState, TaskSt
 
 pub use crate::node::{ObservedError, check_description, check_name};
 use crate::store::Task;
-use crate::text::{MAX_NAME_LEN, MAX_TEXT_LEN, truncate};
+use crate::store::text::{MAX_NAME_LEN, MAX_TEXT_LEN, truncate};
 
 /// Maximum number of anonymous volume names stored per task.
 const MAX_ANONYMOUS_VOLUMES: usize = 16;

@@ -3,7 +3,7 @@
 use prost::Message;
 use shoal_proto::v1::NodeDescription;
 
-use crate::text::MAX_NAME_LEN;
+use crate::store::text::MAX_NAME_LEN;
 
 /// Maximum number of ports that a node reserves for its agent.
 const MAX_AGENT_PORTS: usize = 16;

@@ -15,8 +15,8 @@ use crate::clock_random::Context;
 use crate::rules::floating_address;
 use crate::rules::network_path::MAX_PROBED_PEERS;
 use crate::rules::settings::Settings;
+use crate::store::text::{MAX_NAME_LEN, MAX_TEXT_LEN, truncate};
 use crate::store::{Changes, Node, Observation, Store};
-use crate::text::{MAX_NAME_LEN, MAX_TEXT_LEN, truncate};
 
 /// Heartbeat timeout of a node that has announced a restart.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(30);

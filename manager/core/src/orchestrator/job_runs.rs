@@ -7,8 +7,8 @@ use shoal_proto::v1::{self, JobRunState, TaskState};
 
 use super::job;
 use crate::clock_random::Context;
+use crate::store::text::truncate;
 use crate::store::{Changes, JobRun, Meta, RevisionId, Service, Store, cluster_protocol};
-use crate::text::truncate;
 
 /// Maximum length of a run's error in bytes.
 const MAX_ERROR_LEN: usize = 256;

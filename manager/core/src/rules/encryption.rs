@@ -11,8 +11,8 @@ use shoal_proto::v1::{
     PeerEncryption, TaskSpec, WireguardKind,
 };
 
+use crate::store::text::{MAX_NAME_LEN, MAX_TEXT_LEN, truncate};
 use crate::store::{Node, Store};
-use crate::text::{MAX_NAME_LEN, MAX_TEXT_LEN, truncate};
 
 /// Maximum number of nodes that [`blockers`] returns.
 const MAX_BLOCKERS: usize = 16;

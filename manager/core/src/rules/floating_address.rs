@@ -17,8 +17,8 @@ pub use status::{status, status_notes, statuses};
 pub use update::{AddressError, owner, parse, update};
 
 use crate::rules::ingress;
+use crate::store::text::{MAX_TEXT_LEN, truncate};
 use crate::store::{Node, Store};
-use crate::text::{MAX_TEXT_LEN, truncate};
 
 /// Returns the cluster's floating addresses.
 #[must_use]

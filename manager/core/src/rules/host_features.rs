@@ -9,8 +9,8 @@ use shoal_proto::v1::{
     AlertCondition, Finding, FindingSeverity, HostCheck, HostFeature, NetworkSpec, TaskSpec,
 };
 
+use crate::store::text::truncate;
 use crate::store::{Node, Store};
-use crate::text::truncate;
 
 /// Maximum number of findings of a node, and of ports in a finding.
 const MAX_ITEMS: usize = 32;

@@ -23,7 +23,7 @@ use super::change::Event;
 use super::kind::Object;
 use super::object::{Network, Node, Payload, Service, Stack, Task, is_implicit};
 use super::{ServiceMode, Store, Token};
-use crate::text::truncate;
+use crate::store::text::truncate;
 
 /// Retention period for events.
 const RETENTION: Duration = Duration::from_secs(3600);

@@ -15,8 +15,8 @@ use shoal_proto::v1::{
 use super::obstacle::{Obstacle, is_starting, obstacle};
 use super::{enter, queue, token_of};
 use crate::clock_random::Context;
+use crate::store::text::{MAX_NAME_LEN, MAX_TEXT_LEN, truncate};
 use crate::store::{Changes, GitSource, Service, Stack, Store};
-use crate::text::{MAX_NAME_LEN, MAX_TEXT_LEN, truncate};
 
 const DEFAULT_POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// Seconds before each further attempt of a sync. The sync fails when they are used up.

@@ -9,7 +9,7 @@ use shoal_proto::v1::{GitSecrets, GitSourceSpec, GitSyncChoices};
 
 use super::SourceError;
 use crate::rules::name::is_name;
-use crate::text::{MAX_NAME_LEN, truncate};
+use crate::store::text::{MAX_NAME_LEN, truncate};
 
 const MAX_SPEC_BYTES: usize = 64 << 10;
 const MAX_SECRETS_BYTES: usize = 512 << 10;

@@ -16,8 +16,8 @@ use shoal_proto::v1::{
 use crate::alert::{outbox, silence};
 use crate::clock_random::Context;
 use crate::rules::image_policy::{self, digest, tag};
+use crate::store::text::truncate;
 use crate::store::{Changes, Service, Store};
-use crate::text::truncate;
 
 /// Maximum length of a stored error in bytes. It quotes the registry.
 const MAX_ERROR_LEN: usize = 400;

@@ -18,8 +18,8 @@ use crate::orchestrator::{counts, finished_work, one_shots};
 use crate::rules::image_policy::{self, tag};
 use crate::rules::revision::{self, ROLLBACK_ORIGIN};
 use crate::stack::history::{self, Cause, drift};
+use crate::store::text::truncate;
 use crate::store::{Changes, Conflict, Service, Stack, Store};
-use crate::text::truncate;
 
 /// The origin of the revisions that an update creates.
 const ORIGIN: &str = "image update";

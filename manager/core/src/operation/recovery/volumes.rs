@@ -11,8 +11,8 @@ use shoal_proto::v1::{
 use shoal_proto::volume::drill;
 
 use crate::clock_random::Context;
+use crate::store::text::{MAX_TEXT_LEN, truncate};
 use crate::store::{Changes, Node, Object, Store, Volume};
-use crate::text::{MAX_TEXT_LEN, truncate};
 use crate::volume::ready_node;
 use crate::volume_operation::backup::history::is_of_other_revision;
 use crate::volume_operation::backup::policy::{self, PolicyError};

@@ -14,8 +14,8 @@ use crate::deploy::DeployError;
 use crate::orchestrator::rollout::{self, RolloutOutcome, Tracker};
 use crate::orchestrator::{one_shots, run_state};
 use crate::stack::history::{self, Cause, RollbackOptions};
+use crate::store::text::{MAX_TEXT_LEN, truncate};
 use crate::store::{Changes, Conflict, Object, Stack, Store};
-use crate::text::{MAX_TEXT_LEN, truncate};
 
 /// Maximum number of reasons that are stored for a failure.
 const MAX_REASONS: usize = 30;

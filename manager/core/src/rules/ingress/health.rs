@@ -11,8 +11,8 @@ use shoal_proto::v1::{FailingRoute, HttpRoute, NodeState, RouteFailure, RoutedPo
 
 use super::forward_auth;
 use crate::rules::{edge, host_firewall};
+use crate::store::text::MAX_TEXT_LEN;
 use crate::store::{Node, Service, Store, Task, cluster_protocol};
-use crate::text::MAX_TEXT_LEN;
 
 /// Maximum number of failing routes that are stored per node.
 const MAX_FAILING_ROUTES: usize = 100;

@@ -14,8 +14,8 @@ use super::{PolicyError, policy, snapshot_query};
 use crate::clock_random::Context;
 use crate::rules::lookup;
 use crate::rules::version::has_cluster_backups;
+use crate::store::text::{MAX_TEXT_LEN, truncate};
 use crate::store::{Changes, Cluster, Node, Store, Volume};
-use crate::text::{MAX_TEXT_LEN, truncate};
 use crate::volume_operation::OperationError;
 
 /// Time between checks, unless the policy has a schedule for them.

@@ -21,8 +21,8 @@ pub(crate) use volumes::{awaited, covered, is_in_scope, uncovered};
 use super::policy;
 use crate::clock_random::{Context, earliest};
 use crate::rules::lookup::{self, LookupError};
+use crate::store::text::{MAX_TEXT_LEN, truncate};
 use crate::store::{BackupRun, Changes, Meta, Object, PausedError, Store, cluster_protocol};
-use crate::text::{MAX_TEXT_LEN, truncate};
 
 /// Number of earlier runs to keep per stack, so that their clients can read the results.
 const MAX_ENDED_RUNS: usize = 2;

@@ -13,8 +13,8 @@ use shoal_proto::{NodeId, VolumeId};
 use super::deploys;
 use crate::clock_random::Context;
 use crate::orchestrator::manual_stop;
+use crate::store::text::{MAX_TEXT_LEN, truncate};
 use crate::store::{Changes, Stack, Store, Volume};
-use crate::text::{MAX_TEXT_LEN, truncate};
 use crate::volume_operation::backup::{begin, policy, schedule};
 use crate::volume_operation::mirrored;
 
