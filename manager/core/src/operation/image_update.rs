@@ -2,7 +2,7 @@
 //!
 //! An update is a stack revision with a rollout. It changes one tag's digest in all services of the
 //! stack that follow the tag, so that a migration and its application stay in step. The rules for a
-//! single service are in `image_policy`. See decision 0129.
+//! single service are in `rules::image_policy`. See decision 0129.
 
 mod check;
 mod hold;

@@ -14,8 +14,9 @@ use select::{describe_time, is_by};
 
 use crate::stack::history;
 use crate::store::{StackRevision, Store, Volume};
+use crate::volume_operation::backup::history::is_of_other_revision;
 use crate::volume_operation::backup::run::{self, contents};
-use crate::volume_operation::backup::{PolicyError, history, policy};
+use crate::volume_operation::backup::{PolicyError, policy};
 
 /// The reason why there is no restore point.
 #[derive(Debug, thiserror::Error)]
@@ -234,7 +235,7 @@ impl RestorePoint {
         if let Some(backup) = self.backup.as_ref().filter(|_| !is_exact) {
             let follows_deploy = |one: &VolumeSnapshot| {
                 !is_by(one.created_at, backup.created_at)
-                    && history::is_of_other_revision(&self.store, volume, one)
+                    && is_of_other_revision(&self.store, volume, one)
             };
             self.warnings.extend(fitting.last().filter(|one| follows_deploy(one)).map(|one| {
                 format!(

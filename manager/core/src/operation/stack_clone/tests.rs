@@ -149,7 +149,7 @@ fn overrides_survive_deploys_and_updates() {
         cluster.store.network_by_name("stage_backend").unwrap().id.to_string()
     );
 
-    let revision = stack_history::as_running(&cluster.store, "stage").unwrap().snapshot;
+    let revision = history::as_running(&cluster.store, "stage").unwrap().snapshot;
     for spec in [file("stage"), revision] {
         deploy(&mut cluster, spec).unwrap();
         assert_eq!(staged(&cluster).spec, db.spec);
@@ -244,7 +244,7 @@ fn backup_that_lacks_a_covered_volume_is_refused() {
         image_platforms: Vec::new(),
         backup: None,
         store: cluster.store.clone(),
-        revision: stack_history::as_running(&cluster.store, "live").unwrap(),
+        revision: history::as_running(&cluster.store, "live").unwrap(),
         volumes: Vec::new(),
         images: Vec::new(),
         warnings: Vec::new(),

@@ -92,10 +92,7 @@ fn deploy_keeps_a_rotated_secret_and_stops_if_both_values_changed() {
 fn rollback_keeps_or_restores_a_secret() {
     for (keep_secrets, value) in [(true, "new"), (false, "old")] {
         let mut site = Site::running(&[with_secret(1, "old"), with_secret(2, "new")]);
-        assert_eq!(
-            stack_history::changed_secrets(&site.cluster.store, &site.previous()),
-            ["app_key"]
-        );
+        assert_eq!(history::changed_secrets(&site.cluster.store, &site.previous()), ["app_key"]);
         let options = RollbackOptions { keep_secrets, ..RollbackOptions::default() };
         assert_eq!((site.roll_back(options), site.secret()), (Succeeded, value));
         assert_eq!((site.deploy(&with_secret(1, "old")), site.secret()), (Succeeded, value));
@@ -149,7 +146,7 @@ fn rollback_keeps_the_backup_policy_and_its_password() {
     for first in [app(1), with_backup(1, "old")] {
         let second = with_backup(2, "new");
         let mut site = Site::running(&[first, second.clone()]);
-        assert!(stack_history::changed_secrets(&site.cluster.store, &site.previous()).is_empty());
+        assert!(history::changed_secrets(&site.cluster.store, &site.previous()).is_empty());
         assert_eq!(site.roll_back(RollbackOptions::default()), Succeeded);
         assert_eq!(site.stack().spec.volumes[0].backup, second.volumes[0].backup);
         let password = site.cluster.store.newest_payload(PayloadKind::Secret, "app_restic");
