@@ -4,7 +4,7 @@
 //! under an [`XattrPolicy`].
 //!
 //! The runtime uses this crate to copy and export container files, and the image store uses it to
-//! create layers. The agent copies volumes with [`mirror`].
+//! create layers. The agent copies volumes with [`tree_sync`].
 //!
 //! `ctl` uses the parts that are not specific to Linux.
 
@@ -30,8 +30,6 @@ pub mod fsync;
 pub mod kernel_file;
 mod metadata;
 #[cfg(target_os = "linux")]
-pub mod mirror;
-#[cfg(target_os = "linux")]
 mod mount_table;
 mod pack;
 pub mod path_walk;
@@ -54,6 +52,8 @@ mod special_file;
 #[cfg(target_os = "linux")]
 pub mod symlink_safe_path;
 mod timestamp_reliability;
+#[cfg(target_os = "linux")]
+pub mod tree_sync;
 pub mod truncate_text;
 mod walk;
 #[cfg(target_os = "linux")]

@@ -8,7 +8,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use shoal_files::free_space::spare_bytes;
-use shoal_files::mirror::LocalMirror;
+use shoal_files::tree_sync::LocalSync;
 use shoal_files::{SafeDir, remove_tree};
 
 use super::anonymous::{KEPT, TARGET};
@@ -25,7 +25,7 @@ pub(crate) struct HostCopy<'a> {
     volumes: &'a Volumes,
     name: String,
     source: PathBuf,
-    mirror: LocalMirror,
+    sync: LocalSync,
     dir: TemporaryDir,
 }
 
@@ -57,23 +57,23 @@ impl<'a> HostCopy<'a> {
     ) -> Result<Self, VolumeError> {
         check_name(volumes, name)?;
         let dir = TemporaryDir(volumes.unused_trash_dir());
-        let prepare = || -> io::Result<LocalMirror> {
+        let prepare = || -> io::Result<LocalSync> {
             let data = dir.0.join(DATA_DIR);
             fs::create_dir_all(&data)?;
             fs::write(dir.0.join(LABELS), serde_json::to_vec(labels)?)?;
-            let mut mirror = LocalMirror::new(SafeDir::from_path(&data)?)?;
-            let needed = mirror.survey(&SafeDir::from_path(source)?, check)?.needed_bytes;
+            let mut sync = LocalSync::new(SafeDir::from_path(&data)?)?;
+            let needed = sync.survey(&SafeDir::from_path(source)?, check)?.needed_bytes;
             match spare_bytes(&data)? {
                 spare if spare < needed => Err(io::Error::other(format!(
                     "the copy needs {} MiB of disk space, but only {} MiB are available",
                     needed.div_ceil(1 << 20),
                     spare >> 20
                 ))),
-                _ => Ok(mirror),
+                _ => Ok(sync),
             }
         };
-        let mirror = prepare().map_err(VolumeError::HostCopy)?;
-        Ok(Self { volumes, name: name.to_owned(), source: source.to_owned(), mirror, dir })
+        let sync = prepare().map_err(VolumeError::HostCopy)?;
+        Ok(Self { volumes, name: name.to_owned(), source: source.to_owned(), sync, dir })
     }
 
     /// Lets a task adopt the volume as its anonymous volume at `target`. The volume must be named by
@@ -91,7 +91,7 @@ impl<'a> HostCopy<'a> {
         let mut previous = Duration::MAX;
         loop {
             let elapsed = SafeDir::from_path(&self.source)
-                .and_then(|source| self.mirror.approach(&source, check))
+                .and_then(|source| self.sync.approach(&source, check))
                 .map_err(VolumeError::HostCopy)?;
             if elapsed < SHORT_PASS || elapsed > previous / 2 {
                 return Ok(self);
@@ -105,7 +105,7 @@ impl<'a> HostCopy<'a> {
         let mut complete = || -> io::Result<()> {
             // syncfs(2) reports the write errors since its descriptor was opened.
             let copy = SafeDir::from_path(&self.dir.0)?;
-            self.mirror.complete(&SafeDir::from_path(&self.source)?, check)?;
+            self.sync.complete(&SafeDir::from_path(&self.source)?, check)?;
             rustix::fs::syncfs(&copy)?;
             check()
         };

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use parking_lot::Mutex;
 use shoal_files::SafeDir;
-use shoal_files::mirror::LocalMirror;
+use shoal_files::tree_sync::LocalSync;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Volumes;
@@ -28,7 +28,7 @@ const EVICTION_INTERVAL: Duration = Duration::from_secs(1);
 /// A copy of a volume, which is deleted on drop.
 pub(crate) struct LocalCopy {
     pub(crate) dir: PathBuf,
-    pub(crate) mirror: LocalMirror,
+    pub(crate) sync: LocalSync,
 }
 
 impl Drop for LocalCopy {
@@ -77,7 +77,7 @@ impl LocalCopies {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
         let dir = self.dir.join(format!("{copy_id}.{now}"));
         fs::create_dir(&dir)?;
-        Ok(LocalCopy { mirror: LocalMirror::new(SafeDir::from_path(&dir)?)?, dir })
+        Ok(LocalCopy { sync: LocalSync::new(SafeDir::from_path(&dir)?)?, dir })
     }
 
     /// Keeps a copy for `period`, while its volume is on this node and the disk has room.

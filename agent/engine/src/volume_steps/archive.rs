@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
-use shoal_files::{Packer, SafeDir, Source, Walk, XattrPolicy, mirror};
+use shoal_files::{Packer, SafeDir, Source, Walk, XattrPolicy, tree_sync};
 use shoal_proto::v1::{ExportVolumeRequest, VolumeOperationKind, VolumePhase};
 use tokio::sync::oneshot;
 
@@ -116,7 +116,7 @@ pub(super) async fn extract(job: &Job) -> Result<(), StepError> {
     job.blocking(move |_| {
         let archive = shoal_image::decompress(archive).map_err(io::Error::other)?;
         let mut archive = BufReader::with_capacity(READ_BUFFER_BYTES, archive);
-        Ok(mirror::extract(&SafeDir::from_path(&dir)?, &mut archive)?)
+        Ok(tree_sync::extract(&SafeDir::from_path(&dir)?, &mut archive)?)
     })
     .await
 }

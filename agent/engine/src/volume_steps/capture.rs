@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use shoal_files::SafeDir;
 use shoal_files::free_space::spare_bytes;
-use shoal_files::mirror::LocalMirror;
+use shoal_files::tree_sync::LocalSync;
 use shoal_proto::api::time::std_duration;
 use shoal_proto::v1::{BackupPolicy, Mount, Task};
 use shoal_runtime::RuntimeError;
@@ -54,7 +54,7 @@ pub(crate) enum CaptureError {
 /// A volume's data directory and its copy.
 pub(super) struct Pair<'a> {
     pub(super) source: PathBuf,
-    pub(super) mirror: &'a mut LocalMirror,
+    pub(super) sync: &'a mut LocalSync,
     /// This volume's part of the disk space that [`approach`] has last asked for.
     pub(super) needed_bytes: u64,
     /// This volume's part of the estimate.
@@ -64,8 +64,8 @@ pub(super) struct Pair<'a> {
 }
 
 impl<'a> Pair<'a> {
-    pub(super) fn new(source: PathBuf, mirror: &'a mut LocalMirror) -> Self {
-        Self { source, mirror, needed_bytes: 0, elapsed: Duration::ZERO, is_on_device: false }
+    pub(super) fn new(source: PathBuf, sync: &'a mut LocalSync) -> Self {
+        Self { source, sync, needed_bytes: 0, elapsed: Duration::ZERO, is_on_device: false }
     }
 }
 
@@ -112,7 +112,7 @@ pub(super) fn approach(
         let mut changed = 0;
         for pair in pairs.iter_mut() {
             let started = Instant::now();
-            let survey = pair.mirror.survey(&SafeDir::from_path(&pair.source)?, &check)?;
+            let survey = pair.sync.survey(&SafeDir::from_path(&pair.source)?, &check)?;
             (pair.needed_bytes, pair.elapsed) = (survey.needed_bytes, started.elapsed());
             changed += survey.changed_bytes;
         }
@@ -122,7 +122,7 @@ pub(super) fn approach(
             return Ok(pairs.iter().map(|pair| pair.elapsed).sum());
         }
         for pair in pairs.iter_mut() {
-            pair.elapsed = pair.mirror.approach(&SafeDir::from_path(&pair.source)?, &check)?;
+            pair.elapsed = pair.sync.approach(&SafeDir::from_path(&pair.source)?, &check)?;
         }
         let elapsed: Duration = pairs.iter().map(|pair| pair.elapsed).sum();
         if elapsed < SHORT_PASS.min(limits.max_pause) || elapsed > previous / 2 {
@@ -194,7 +194,7 @@ pub(super) fn complete(
     };
     let copied = pairs
         .iter_mut()
-        .try_for_each(|pair| pair.mirror.complete(&SafeDir::from_path(&pair.source)?, &check));
+        .try_for_each(|pair| pair.sync.complete(&SafeDir::from_path(&pair.source)?, &check));
     if is_late() { Err(CaptureError::Limit(limits.max_pause)) } else { Ok(copied?) }
 }
 

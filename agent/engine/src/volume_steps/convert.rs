@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use shoal_files::SafeDir;
-use shoal_files::mirror::LocalMirror;
+use shoal_files::tree_sync::LocalSync;
 use shoal_proto::v1::VolumePhase;
 
 use super::capture::{self, Limits};
@@ -36,7 +36,7 @@ fn approach(job: &Job, name: String, limits: &Limits) -> Result<(), StepError> {
     let check = || limits.check_canceled();
     let source = SafeDir::from_path(&job.current_dir(&name)?)?;
     let staged = job.node().volumes.staged_data(&job.operation.id, &name);
-    let mut copy = LocalMirror::new(SafeDir::from_path(&staged)?)?;
+    let mut copy = LocalSync::new(SafeDir::from_path(&staged)?)?;
     let mut previous = Duration::MAX;
     loop {
         let changed = copy.survey(&source, &check)?.changed_bytes;
@@ -50,12 +50,7 @@ fn approach(job: &Job, name: String, limits: &Limits) -> Result<(), StepError> {
     }
 }
 
-fn complete(
-    job: &Job,
-    name: &str,
-    mut copy: LocalMirror,
-    limits: &Limits,
-) -> Result<(), StepError> {
+fn complete(job: &Job, name: &str, mut copy: LocalSync, limits: &Limits) -> Result<(), StepError> {
     let (volumes, id) = (&job.node().volumes, &job.operation.id);
     // syncfs(2) reports the write errors since its descriptor was opened.
     let staged = SafeDir::from_path(&volumes.staged_data(id, name))?;

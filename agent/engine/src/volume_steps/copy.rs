@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use shoal_files::mirror::LocalMirror;
+use shoal_files::tree_sync::LocalSync;
 use shoal_files::{SafeDir, atomic};
 
 use super::capture::{self, CaptureError, Limits, Pair};
@@ -26,13 +26,12 @@ pub(super) async fn fill(job: &Job) -> Result<(), StepError> {
         let (volumes, originals) = (&job.node().volumes, &job.operation.originals);
         let roots = dirs.iter().map(|dir| SafeDir::from_path(dir));
         let roots = roots.collect::<io::Result<Vec<_>>>()?;
-        let mirrors = dirs.iter().map(|dir| LocalMirror::new(SafeDir::from_path(dir)?));
-        let mut mirrors = mirrors.collect::<io::Result<Vec<_>>>()?;
+        let syncs = dirs.iter().map(|dir| LocalSync::new(SafeDir::from_path(dir)?));
+        let mut syncs = syncs.collect::<io::Result<Vec<_>>>()?;
         let mut pairs = Vec::new();
-        for ((name, original), mirror) in originals.iter().zip(&mut mirrors) {
+        for ((name, original), sync) in originals.iter().zip(&mut syncs) {
             let is_on_device = job.operation.mirrors.contains_key(name);
-            pairs
-                .push(Pair { is_on_device, ..Pair::new(job.current_dir(&original.name)?, mirror) });
+            pairs.push(Pair { is_on_device, ..Pair::new(job.current_dir(&original.name)?, sync) });
         }
         copy(job, &mut pairs, limits)?;
         for ((name, original), root) in originals.iter().zip(&roots) {
@@ -54,7 +53,7 @@ fn copy(job: &Job, pairs: &mut [Pair<'_>], limits: &Limits) -> Result<(), Captur
     // Only the users of the originals that ask for it are paused.
     let (mut pausing, mut paused, mut live) = (job.clone(), Vec::new(), Vec::new());
     for (original, pair) in job.operation.originals.values().zip(pairs) {
-        let pair = Pair { source: pair.source.clone(), mirror: pair.mirror, ..*pair };
+        let pair = Pair { source: pair.source.clone(), sync: pair.sync, ..*pair };
         if original.policy.as_ref().is_some_and(|policy| policy.pause) {
             paused.push(pair);
         } else {

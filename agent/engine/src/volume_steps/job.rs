@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use shoal_files::mirror::LocalMirror;
+use shoal_files::tree_sync::LocalSync;
 use shoal_proto::v1::{BackupJob, BackupResult, BackupSecrets, VolumeOperation, VolumeStep};
 use shoal_spawn::sync::Mutex;
 use tokio::sync::Notify;
@@ -26,7 +26,7 @@ pub(super) struct OperationState {
     /// The index that the last complete pass wrote, by volume name.
     pub(super) indexes: Mutex<BTreeMap<String, File>>,
     /// The staged copies of a conversion between its steps, by volume name.
-    pub(super) conversions: parking_lot::Mutex<BTreeMap<String, LocalMirror>>,
+    pub(super) conversions: parking_lot::Mutex<BTreeMap<String, LocalSync>>,
     pub(super) upload: Mutex<Option<Upload>>,
     pub(super) upload_arrived: Notify,
     /// The captures from the previous step of an offline backup.

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use futures_util::future::try_join_all;
 use prost::Message;
 use rustix::fs::syncfs;
-use shoal_files::{SafeDir, atomic, mirror};
+use shoal_files::{SafeDir, atomic, tree_sync};
 use shoal_proto::v1::{BackupResult, DumpLoader, VolumeSnapshot};
 use tokio::sync::Semaphore;
 
@@ -114,7 +114,7 @@ fn finish_restore(
 ) -> Result<String, StepError> {
     for dir in dirs {
         let root = SafeDir::from_path(&dir)?;
-        mirror::neutralize_devices(&root)?;
+        tree_sync::neutralize_devices(&root)?;
         syncfs(&root).map_err(io::Error::from)?;
     }
     atomic::replace(marker, |file| file.write_all(snapshot.as_bytes()))?;

@@ -67,7 +67,7 @@ impl Contents {
         let mut job = job.clone();
         job.step.volumes.retain(|name, _| names.contains(name));
         let pairs = dirs.into_iter().zip(self.copies.values_mut());
-        let mut pairs: Vec<_> = pairs.map(|(dir, copy)| Pair::new(dir, &mut copy.mirror)).collect();
+        let mut pairs: Vec<_> = pairs.map(|(dir, copy)| Pair::new(dir, &mut copy.sync)).collect();
         let error = match update(&job, &mut pairs, limits) {
             Ok(pause) => {
                 self.pause = pause;

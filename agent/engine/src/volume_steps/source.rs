@@ -2,7 +2,7 @@
 
 use futures_util::{StreamExt, stream};
 use shoal_files::SafeDir;
-use shoal_files::mirror::{self, Pass};
+use shoal_files::tree_sync::{self, Pass};
 use shoal_proto::NodeId;
 use shoal_proto::v1::{VolumeChunk, VolumeOperation, VolumeOperationKind, VolumePhase};
 
@@ -44,7 +44,7 @@ impl VolumeSteps {
         let changes = chunks::produce(move |output| {
             let _permit = permit;
             let pass = if is_online { Pass::online(&root)? } else { Pass::FINAL };
-            mirror::send(&root, pass, &mut index, output)
+            tree_sync::send(&root, pass, &mut index, output)
         });
         let mut assigned = self.node().volume_steps.subscribe();
         let ended = async move {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use shoal_files::truncate_text::excerpt;
-use shoal_files::{SafeDir, mirror};
+use shoal_files::{SafeDir, tree_sync};
 use shoal_image::{Platform, Reference};
 use shoal_proto::v1::volume_transfer_client::VolumeTransferClient;
 use shoal_proto::v1::{VolumeChunk, VolumePhase};
@@ -122,7 +122,7 @@ async fn copy_volume(
         volumes.set_staged_delivered_files(id, &name, &first.delivered_files)?;
         let root = SafeDir::from_path(&volumes.staged_data(id, &name))?;
         let index = root.create_tmpfile()?;
-        mirror::receive(&root, &mut changes, &mut BufWriter::new(&index))?;
+        tree_sync::receive(&root, &mut changes, &mut BufWriter::new(&index))?;
         Ok(index)
     })
     .await

@@ -6,7 +6,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
 use oci_spec::runtime::Mount as OciMount;
-use shoal_files::{SafeDir, mirror, remove_tree};
+use shoal_files::{SafeDir, remove_tree, tree_sync};
 use shoal_proto::v1::{ContainerSpec, Mount, MountType, Task};
 use shoal_proto::volume::SINGLE_FILE;
 use shoal_runtime::{IdRange, PopulateMode, Rootfs, VolumeFiles, spec};
@@ -121,13 +121,13 @@ impl Mounts<'_> {
         };
         let mut stream = Cursor::new(vec![0; MAX_COPIED_BYTES].into_boxed_slice());
         let read = source.and_then(|root| {
-            mirror::send(&root, mirror::Pass::FINAL, &mut io::empty(), &mut stream)
+            tree_sync::send(&root, tree_sync::Pass::FINAL, &mut io::empty(), &mut stream)
         });
         let dir = state_dir.join("files");
         fs::create_dir(&dir)?;
         if read.is_ok() {
             let mut copied = &stream.get_ref()[..usize::try_from(stream.position())?];
-            mirror::receive(&SafeDir::from_path(&dir)?, &mut copied, &mut io::sink())?;
+            tree_sync::receive(&SafeDir::from_path(&dir)?, &mut copied, &mut io::sink())?;
         } else if mount.subpath.is_empty() {
             fs::set_permissions(&dir, Permissions::from_mode(0o777))?;
             self.initialize(mount, &dir, state_dir)?;

@@ -25,7 +25,7 @@ const MIN_REFLINK_BYTES: u64 = 256 << 10;
 /// Called for each file and block. An error ends the pass.
 pub(super) type Check<'a> = &'a dyn Fn() -> io::Result<()>;
 
-/// The work that the next pass of a [`LocalMirror`] has to do.
+/// The work that the next pass of a [`LocalSync`] has to do.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct Survey {
     /// Disk usage of the files that may have changed.
@@ -35,14 +35,14 @@ pub struct Survey {
 }
 
 /// A copy and its index. After an error in a pass, both must be discarded.
-pub struct LocalMirror {
+pub struct LocalSync {
     copy: SafeDir,
     index: File,
     /// Decides which files get a stamp. None does until the source has been flushed.
     pass: Pass,
 }
 
-impl LocalMirror {
+impl LocalSync {
     /// Starts a copy in an empty directory, which only the caller may be able to modify.
     ///
     /// # Errors

@@ -26,7 +26,7 @@ fn open(dir: &TempDir) -> SafeDir {
 }
 
 /// Runs one pass, checks that the copy is exact and returns the stream.
-fn mirror(source: &TempDir, copy: &TempDir, index: &mut Vec<u8>, pass: Pass) -> Vec<u8> {
+fn sync_pass(source: &TempDir, copy: &TempDir, index: &mut Vec<u8>, pass: Pass) -> Vec<u8> {
     let mut stream = Vec::new();
     send(&open(source), pass, &mut &std::mem::take(index)[..], &mut stream).unwrap();
     receive(&open(copy), &mut &stream[..], index).unwrap();
@@ -77,13 +77,13 @@ fn preserves_every_file_type_and_attribute() {
         let _ = rustix::fs::setxattr(path("dir"), name, acl, XattrFlags::empty());
     }
     fs::set_permissions(path("dir/file"), Permissions::from_mode(0o4750)).unwrap();
-    mirror(&source, &copy, &mut index, SETTLED);
+    sync_pass(&source, &copy, &mut index, SETTLED);
     assert!(fs::metadata(copy.path().join("sparse")).unwrap().blocks() * 512 < 4 << 20);
 
     // The rewritten file must not inherit the directory's default ACL.
     fs::write(path("dir/file"), "two").unwrap();
     let _ = rustix::fs::removexattr(path("dir"), "trusted.overlay.opaque");
-    mirror(&source, &copy, &mut index, Pass::FINAL);
+    sync_pass(&source, &copy, &mut index, Pass::FINAL);
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn resends_only_changed_files_even_if_size_and_mtime_are_equal() {
         let small = File::create(source.path().join("small")).unwrap();
         small.write_all_at(b"old", 0).unwrap();
         let before = small.metadata().unwrap();
-        mirror(&source, &copy, &mut index, SETTLED);
+        sync_pass(&source, &copy, &mut index, SETTLED);
         small.write_all_at(b"new", 0).unwrap();
         let ctime = |meta: &fs::Metadata| (meta.ctime(), meta.ctime_nsec());
         loop {
@@ -103,17 +103,17 @@ fn resends_only_changed_files_even_if_size_and_mtime_are_equal() {
                 break;
             }
         }
-        assert!(mirror(&source, &copy, &mut index, Pass::FINAL).len() < 1000);
+        assert!(sync_pass(&source, &copy, &mut index, Pass::FINAL).len() < 1000);
     }
 }
 
 #[test]
-fn local_mirror_follows_every_change_and_leaves_equal_files_alone() {
+fn local_sync_follows_every_change_and_leaves_equal_files_alone() {
     let (source, copy) = (memory_dir(), memory_dir());
-    let mut mirror = LocalMirror::new(open(&copy)).unwrap();
+    let mut sync = LocalSync::new(open(&copy)).unwrap();
     let mut update = || {
-        let survey = mirror.survey(&open(&source), &|| Ok(())).unwrap();
-        mirror.complete(&open(&source), &|| Ok(())).unwrap();
+        let survey = sync.survey(&open(&source), &|| Ok(())).unwrap();
+        sync.complete(&open(&source), &|| Ok(())).unwrap();
         assert_eq!(describe(&copy), describe(&source));
         survey.needed_bytes
     };
@@ -152,10 +152,10 @@ fn local_mirror_follows_every_change_and_leaves_equal_files_alone() {
 }
 
 #[test]
-fn local_mirror_refuses_to_copy_itself() {
+fn local_sync_refuses_to_copy_itself() {
     let source = memory_dir();
     let copy = tempfile::tempdir_in(source.path()).unwrap();
-    LocalMirror::new(open(&copy)).unwrap().survey(&open(&source), &|| Ok(())).unwrap_err();
+    LocalSync::new(open(&copy)).unwrap().survey(&open(&source), &|| Ok(())).unwrap_err();
 }
 
 #[test]
@@ -205,7 +205,7 @@ fn rejects_truncated_streams_and_survives_corrupt_input() {
     let (source, mut index) = (memory_dir(), Vec::new());
     fs::create_dir(source.path().join("dir")).unwrap();
     fs::write(source.path().join("dir/file"), "data").unwrap();
-    let stream = mirror(&source, &memory_dir(), &mut index, SETTLED);
+    let stream = sync_pass(&source, &memory_dir(), &mut index, SETTLED);
     let corrupt =
         |bytes: &[u8], at: usize| [&bytes[..at], &[!bytes[at]], &bytes[at + 1..]].concat();
     for at in 0..stream.len() {
@@ -298,11 +298,11 @@ proptest! {
                 5 => symlink("b", path),
                 6 => fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path)),
                 _ => {
-                    mirror(&source, &copy, &mut index, SETTLED);
+                    sync_pass(&source, &copy, &mut index, SETTLED);
                     Ok(())
                 }
             };
         }
-        mirror(&source, &copy, &mut index, Pass::FINAL);
+        sync_pass(&source, &copy, &mut index, Pass::FINAL);
     }
 }

@@ -8,7 +8,7 @@
 //! Neither side trusts the other. The sender opens only the files that it finds by walking the
 //! tree, and the receiver never follows a symlink.
 //!
-//! [`LocalMirror`] applies the same differences to a copy on the same host, for backups and clones.
+//! [`LocalSync`] applies the same differences to a copy on the same host, for backups and clones.
 
 mod devices;
 mod diff;
@@ -28,7 +28,7 @@ use std::path::Path;
 
 pub use devices::neutralize_devices;
 pub use extract::extract;
-pub use local::{LocalMirror, Survey};
+pub use local::{LocalSync, Survey};
 pub use receiver::receive;
 pub use sender::send;
 pub use stamp::Pass;
