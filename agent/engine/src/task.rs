@@ -167,7 +167,7 @@ impl Tasks {
         if desired.http_backends.is_none() {
             self.node.ingress.apply(IngressConfig::default()).await;
         }
-        let is_isolated = crate::container::isolation::is_requested(&self.assigned.peers);
+        let is_isolated = crate::container::drill::is_requested(&self.assigned.peers);
         let network_error = match self.node.fabric.set_cluster(desired, is_isolated).await {
             Ok(report) => {
                 for error in report.ports {

@@ -1,13 +1,13 @@
 //! Control API operations on stacks and services. Each is validated and then committed as one
 //! atomic change.
 
+mod clone_overrides;
 mod compose_names;
 mod conflicts;
 mod error;
 mod followed_images;
 mod host_warnings;
 mod implicit_stack;
-mod isolation;
 mod label;
 mod manual_scale;
 mod mirror;
@@ -30,12 +30,12 @@ mod validate;
 mod volume;
 mod writers;
 
+pub(crate) use clone_overrides::CloneNames;
+pub use clone_overrides::isolate_clone;
 pub use error::DeployError;
 pub use followed_images::keep_followed_images;
 pub(crate) use followed_images::set_image;
 pub use implicit_stack::join_labeled_stack;
-pub(crate) use isolation::CloneNames;
-pub use isolation::isolate_clone;
 pub use label::STACK_LABEL;
 pub(crate) use label::STACK_LABELS;
 pub(crate) use mirror::keep_mirrors;

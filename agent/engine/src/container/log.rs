@@ -58,7 +58,7 @@ pub(super) fn prepare(
     match driver.name.as_str() {
         "none" => config.path = PathBuf::new(),
         "journald" => config.journal = journal_fields(&driver, &context, &env)?,
-        name if log::is_remote(name) && !super::isolation::is_active(node) => {
+        name if log::is_remote(name) && !super::drill::is_active(node) => {
             source = Some(LogSource::new(driver, &context, &env, args)?)
         }
         _ => {}

@@ -63,7 +63,7 @@ pub(crate) async fn start<T>(
 ) -> Result<Started<T>, StartError> {
     let rootfs = rootfs(snapshot);
     let CreateParams { id, spec, image, .. } = *params;
-    super::isolation::check(node, spec)?;
+    super::drill::check(node, spec)?;
     prepare_volumes(node, (id, id), spec, image, rootfs.clone(), false).await?;
     let limits = &params.sandbox.image_limits;
     image_mounts::pin(node, id, spec, image, limits).await?;
@@ -127,7 +127,7 @@ pub(crate) async fn attach(
         && runtime_request::capabilities(spec).is_ok_and(|set| capability::has(set, "NET_ADMIN"));
     let mut interfaces = interfaces.to_vec();
     // A LAN interface bypasses the firewall, and has the address of the original's container.
-    interfaces.retain(|one| one.network.lan.is_none() || !super::isolation::is_active(node));
+    interfaces.retain(|one| one.network.lan.is_none() || !super::drill::is_active(node));
     interfaces.iter_mut().for_each(|one| one.settings.is_router = is_router);
     node.network.attach(id, netns, &interfaces).await
 }

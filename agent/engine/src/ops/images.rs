@@ -46,11 +46,7 @@ impl ImageOps {
 
     /// Keeps a drill, whose tasks may have the Docker socket, from writing to a registry.
     fn check_push(&self) -> Result<(), OpError> {
-        if crate::container::isolation::is_active(&self.node) {
-            Err(OpError::Isolated)
-        } else {
-            Ok(())
-        }
+        if crate::container::drill::is_active(&self.node) { Err(OpError::Isolated) } else { Ok(()) }
     }
 }
 

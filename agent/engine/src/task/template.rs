@@ -5,7 +5,7 @@ use shoal_proto::spec::template::{TemplateContext, expand, has_placeholders};
 use shoal_proto::v1::{ContainerSpec, MountType, PayloadKind, Task};
 
 use super::{volume_claims, volumes_from};
-use crate::container::isolation;
+use crate::container::drill;
 use crate::node::Node;
 
 /// Expands templates in the task's environment, hostname and mount sources, applies its volume
@@ -17,7 +17,7 @@ pub(crate) fn expand_templates(node: &Node, task: &mut Task) -> anyhow::Result<(
         Some(container) => {
             expand_settings(container, &context)?;
             volume_claims::bind_mounts(node, &original, container);
-            isolation::apply(node, container);
+            drill::apply(node, container);
             volumes_from::mount(node, &original, container)
         }
         None => Ok(()),

@@ -66,7 +66,7 @@ pub(super) async fn fulfill(
         // A drill has substituted a local volume for the claimed data.
         if kind == MountType::Volume
             && mount.source != claim.name
-            && container::isolation::is_active(node)
+            && container::drill::is_active(node)
         {
             continue;
         }

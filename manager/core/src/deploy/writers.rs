@@ -54,7 +54,7 @@ pub fn check_writers(
         if pending_stack.as_ref().is_none_or(|stack| stack.is_implicit()) {
             let stack = pending_stack.as_ref().or_else(|| Some(&**store.stack(service.stack?)?));
             let stack = stack.map(|stack| Arc::clone(&stack.spec)).unwrap_or_default();
-            super::isolation::check_service(store, &service)?;
+            super::clone_overrides::check_service(store, &service)?;
             check.warnings.extend(super::sharing::check(
                 store,
                 &stack,

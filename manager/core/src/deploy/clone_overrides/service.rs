@@ -6,7 +6,7 @@ use shoal_proto::spec::label::{CLONE_CONFINED_LABEL, CLONE_HOST_ACCESS_LABEL};
 use shoal_proto::spec::namespace::NamespaceMode;
 use shoal_proto::v1::{NetworkAttachmentSpec, PortSpec, ServiceSpec, StackNetwork, TaskSpec};
 
-use super::Isolation;
+use super::Overrides;
 
 /// A service with this label, set to the clone's name, keeps the ports and host names that the
 /// original does not have.
@@ -17,7 +17,7 @@ const PROXY_LABELS: [&str; 2] = ["traefik.", "caddy"];
 const PROXY_VARIABLES: [&str; 3] =
     ["VIRTUAL_HOST=", "VIRTUAL_HOST_MULTIPORTS=", "LETSENCRYPT_HOST="];
 
-impl Isolation<'_> {
+impl Overrides<'_> {
     pub(super) fn service(&mut self, spec: &mut ServiceSpec, networks: &mut Vec<StackNetwork>) {
         let mut notes = self.unpublish(spec);
         if remove_proxy_settings(spec) {

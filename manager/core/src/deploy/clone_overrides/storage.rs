@@ -9,7 +9,7 @@ use shoal_proto::spec::volume;
 use shoal_proto::v1::{Mount, MountType, StackSpec, StackVolume, VolumeOptions, VolumeReplicas};
 use shoal_proto::volume::{SINGLE_FILE, file_name};
 
-use super::Isolation;
+use super::Overrides;
 use crate::volume::{describe, mounts};
 
 /// Host directories with the sockets of the agent and of other daemons.
@@ -28,7 +28,7 @@ fn has_outside_data(options: Option<&VolumeOptions>) -> bool {
     options.is_some_and(|own| volume::source(&own.options).is_ok_and(|source| !source.is_private()))
 }
 
-impl Isolation<'_> {
+impl Overrides<'_> {
     pub(super) fn storage(&mut self, stack: &mut StackSpec) {
         let mut used = Vec::new();
         for spec in stack.services.iter_mut().flat_map(|one| &mut one.spec) {

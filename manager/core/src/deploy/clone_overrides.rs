@@ -49,7 +49,7 @@ pub fn isolate_clone(store: &Store, spec: &mut StackSpec) -> Vec<String> {
     let Some(origin) = spec.clone_origin.clone() else { return Vec::new() };
     let name = spec.name.clone();
     let names = CloneNames { original: &origin.stack, clone: &name };
-    let mut pass = Isolation { store, origin: &origin, names, notes: BTreeSet::new() };
+    let mut pass = Overrides { store, origin: &origin, names, notes: BTreeSet::new() };
     pass.networks(spec);
     pass.storage(spec);
     for service in spec.services.iter_mut().flat_map(|one| &mut one.spec) {
@@ -80,14 +80,14 @@ pub(super) fn check_service(store: &Store, service: &Service) -> Result<(), Depl
     }
 }
 
-struct Isolation<'a> {
+struct Overrides<'a> {
     store: &'a Store,
     origin: &'a CloneOrigin,
     names: CloneNames<'a>,
     notes: BTreeSet<String>,
 }
 
-impl Isolation<'_> {
+impl Overrides<'_> {
     fn note(&mut self, kind: &str, name: &str, text: impl std::fmt::Display) {
         self.notes.insert(format!("{kind} {name}: {text}"));
     }
