@@ -4,7 +4,6 @@
 
 mod alerts;
 mod api;
-pub mod backup;
 mod backup_checks;
 mod bootstrap;
 pub mod ca;
@@ -33,6 +32,7 @@ pub mod raft;
 mod random;
 mod request_stack;
 mod state_backups;
+pub mod state_file;
 mod throttle;
 mod transaction;
 mod transport;

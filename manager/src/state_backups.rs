@@ -19,10 +19,10 @@ use shoal_rpc::client::MAX_MESSAGE;
 use shoal_rpc::dial::{Channel, node_endpoint};
 use tonic::{Code, Response, Status};
 
-use crate::backup::{self, Backup};
 use crate::ca::Credentials;
 use crate::keys::UnlockKey;
 use crate::node_client;
+use crate::state_file::{self, Backup};
 
 /// Number of attempts to reach the node, which rejects calls right after the agent has started.
 const MAX_ATTEMPTS: usize = 30;
@@ -52,7 +52,7 @@ pub(crate) fn client(
 }
 
 fn key_of(request: &ClusterRepositoryRequest) -> UnlockKey {
-    backup::repository_key(&request.secrets.clone().unwrap_or_default().password)
+    state_file::repository_key(&request.secrets.clone().unwrap_or_default().password)
 }
 
 /// Reads the store in the snapshot that `request` names.
@@ -134,7 +134,7 @@ async fn try_save(
         }
         job.images.push(image);
     }
-    let encode = move || StateChunk::split(&backup::encode_with(&state, key));
+    let encode = move || StateChunk::split(&state_file::encode_with(&state, key));
     let encoded = shoal_spawn::blocking(encode).await;
     let mut chunks = encoded.map_err(|error| Status::internal(error.to_string()))?;
     chunks.push(StateChunk { data: Vec::new(), job: Some(job) });

@@ -8,8 +8,8 @@ use shoal_core::node::RESET_HINT;
 use shoal_core::operation::{recovery, restore_point};
 use shoal_core::volume_operation::backup::policy;
 use shoal_engine::{Node, StateRepository};
-use shoal_manager::backup::{self, Backup, BackupError};
 use shoal_manager::keys::UnlockKey;
+use shoal_manager::state_file::{self, Backup, BackupError};
 use shoal_proto::v1::{
     BackupSecrets, ClusterRecovery, RecoveryMode, RestoreClusterRequest, RestoreClusterResponse,
     cluster_restore_server,
@@ -112,7 +112,7 @@ impl RestoreApi {
             true => recovery::candidates(&all, base, request.at),
             false => vec![base],
         };
-        let file_key = backup::repository_key(&secrets.password);
+        let file_key = state_file::repository_key(&secrets.password);
         let (mut opened, mut states) = (Vec::new(), Vec::new());
         for &one in &candidates {
             let file = repository.read_state(&one.snapshot_id).await.map_err(failed)?;
@@ -192,7 +192,7 @@ impl cluster_restore_server::ClusterRestore for RestoreApi {
         // Loading the images may have taken long.
         self.check_empty().await?;
         let file = self.dir.staged_restore_file();
-        shoal_files::atomic::write(&file, backup::encode_with(&backup.store, None))
+        shoal_files::atomic::write(&file, state_file::encode_with(&backup.store, None))
             .map_err(|error| failed(format!("cannot write {}: {error}", file.display())))?;
         tracing::info!("restarting as the manager of the restored cluster");
         turn.forget();

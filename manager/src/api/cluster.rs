@@ -21,7 +21,7 @@ use tonic::Status;
 use super::{Api, alerts};
 use crate::ca::ClusterCa;
 use crate::keys::UnlockKey;
-use crate::{backup, ca_rotation};
+use crate::{ca_rotation, state_file};
 
 /// Maximum bytes of backup data per message.
 const BACKUP_CHUNK_BYTES: usize = 1 << 20;
@@ -70,7 +70,7 @@ pub(super) fn describe(store: &Store) -> Result<GetClusterResponse, Status> {
 pub(super) fn backup(
     store: &Store,
 ) -> Pin<Box<dyn Stream<Item = Result<BackupPart, Status>> + Send>> {
-    let bytes = backup::encode(store);
+    let bytes = state_file::encode(store);
     Box::pin(async_stream::stream! {
         for part in bytes.chunks(BACKUP_CHUNK_BYTES) {
             yield Ok(BackupPart { data: part.to_vec() });

@@ -8,10 +8,10 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, bail};
 use shoal_core::node::raft_id;
 use shoal_core::rules::settings::{CERTIFICATE_VALIDITY, Settings};
-use shoal_manager::backup::{self, Backup};
 use shoal_manager::ca::{ClusterCa, RootCa};
 use shoal_manager::keys;
 use shoal_manager::raft::BootstrapMode;
+use shoal_manager::state_file::{self, Backup};
 use shoal_manager::{Bootstrap, BootstrapNode};
 use shoal_proto::NodeId;
 use shoal_proto::v1::{ClusterRecovery, NodeRole, RecoveryMode};
@@ -94,7 +94,7 @@ pub(super) fn restore(
         "backups and notifiers are paused; run \"ctl cluster resume\" if this cluster replaces the \
          original, or \"ctl cluster drill\" to rehearse"
     );
-    install(config, dir, &backup, &backup::encode(&backup.store), address)
+    install(config, dir, &backup, &state_file::encode(&backup.store), address)
 }
 
 /// Replaces this node's cluster with the state that `ctl cluster restore` has staged. An interrupted
