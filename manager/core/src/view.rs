@@ -112,7 +112,7 @@ pub fn stack_summary(store: &Store, stack: &Stack) -> StackSummary {
         tasks.running += counts.running;
         tasks.desired += counts.desired;
         services += 1;
-        stopped_services += u64::from(manual_stop::is_stopped(store, service));
+        stopped_services += u64::from(manual_stop::is_stopped_by_operator(store, service));
     }
     StackSummary {
         stack: Some(stack.into()),

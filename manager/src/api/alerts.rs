@@ -9,7 +9,7 @@ use reqwest::Url;
 use shoal_core::alert::notifier::{self, NotifierError};
 use shoal_core::alert::outbox::Batch;
 use shoal_core::alert::{archive, silence};
-use shoal_core::orchestrator::manual_stop::is_stopped;
+use shoal_core::orchestrator::manual_stop::is_stopped_by_operator;
 use shoal_core::rules::lookup::{self, LookupError};
 use shoal_core::store::{Alert, Node, Notifier, Object, Store};
 use shoal_proto::StatusExt;
@@ -204,7 +204,8 @@ fn status(store: &Store, unreachable: &BTreeSet<u64>) -> GetClusterStatusRespons
     let is_ready = |node: &Arc<Node>| node.is_connected();
     let is_reachable =
         |node: &Arc<Node>| Some(!unreachable.contains(&node.raft_id?.get()) && is_ready(node));
-    let started = store.services().map(Arc::as_ref).filter(|one| !is_stopped(store, one));
+    let started =
+        store.services().map(Arc::as_ref).filter(|one| !is_stopped_by_operator(store, one));
     let is_healthy = shoal_core::view::service_health(store);
     GetClusterStatusResponse {
         leader: String::new(),
@@ -220,7 +221,7 @@ fn status(store: &Store, unreachable: &BTreeSet<u64>) -> GetClusterStatusRespons
         services: Some(count(started.map(is_healthy))),
         stopped_services: store
             .services()
-            .map(|service| u32::from(is_stopped(store, service)))
+            .map(|service| u32::from(is_stopped_by_operator(store, service)))
             .sum(),
         notes: [
             shoal_core::operation::recovery::drill_notes(store),

@@ -84,7 +84,7 @@ pub(super) fn failed_job(store: &Store, job: &Service) -> String {
 pub(super) fn not_running(store: &Store, service: &Service, task: &Task) -> String {
     if let Some(other) = planned::failed_dependency(store, service, task) {
         let name = &other.spec.name;
-        return match manual_stop::is_stopped(store, other) {
+        return match manual_stop::is_stopped_by_operator(store, other) {
             true => format!("Start its dependency with `ctl service start {name}`."),
             false => format!("Fix its dependency first: see `ctl service ps {name}`."),
         };

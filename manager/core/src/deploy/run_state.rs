@@ -133,7 +133,9 @@ fn affected<'a>(
     if state != RunState::Stopped {
         let needed = dependencies(store, all.values().copied().collect(), |_| true);
         all.extend(
-            needed.into_iter().filter(|(_, service)| manual_stop::is_stopped(store, service)),
+            needed
+                .into_iter()
+                .filter(|(_, service)| manual_stop::is_stopped_by_operator(store, service)),
         );
     }
     all.into_values().collect()

@@ -23,8 +23,9 @@ fn is_in_service(store: &Store, name: &str) -> bool {
     let mut services =
         store.stack_by_name(name).into_iter().flat_map(|one| store.stack_services(one.id));
     store.latest_restore(name).is_none_or(|restore| restore.plan.is_none())
-        && services
-            .any(|one| !manual_stop::is_stopped(store, one) && counts(store, one).desired > 0)
+        && services.any(|one| {
+            !manual_stop::is_stopped_by_operator(store, one) && counts(store, one).desired > 0
+        })
 }
 
 impl Scan<'_> {

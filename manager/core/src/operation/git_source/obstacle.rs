@@ -37,7 +37,7 @@ pub(super) fn obstacle(store: &Store, name: &str) -> Option<Obstacle> {
     if stack.cutover.is_some() {
         return Some(Obstacle::Hold("the stack is being migrated"));
     }
-    let is_stopped = |one: &Service| manual_stop::is_stopped(store, one);
+    let is_stopped = |one: &Service| manual_stop::is_stopped_by_operator(store, one);
     let is_stack_stopped = services().any(|one| is_stopped(one))
         && services().all(|one| is_stopped(one) || counts(store, one).desired == 0);
     if is_stack_stopped {

@@ -46,7 +46,7 @@ fn evict(cluster: &mut Cluster, is_lost: bool) {
 fn stopped_container_keeps_its_slot_and_is_not_expected_to_run() {
     let mut cluster = stopped();
     assert_eq!(render_tasks(&cluster), "1:running");
-    assert!(manual_stop::is_stopped(&cluster.store, &web(&cluster)));
+    assert!(manual_stop::is_stopped_by_operator(&cluster.store, &web(&cluster)));
     for required in [true, false] {
         let wanted = Dependency { service: "web".to_owned(), required, ..Dependency::default() };
         assert_eq!(dependency::is_met(&cluster.store, &wanted), !required);
@@ -83,7 +83,7 @@ fn replacement_inherits_the_stop_and_is_withheld_from_old_nodes() {
         }
         let new = last(&cluster);
         assert_eq!((new.manual_stop, new.desired), (ManualStop::Inherited, expected));
-        assert!(manual_stop::is_stopped(&cluster.store, &web(&cluster)));
+        assert!(manual_stop::is_stopped_by_operator(&cluster.store, &web(&cluster)));
     }
 }
 

@@ -76,7 +76,7 @@ pub(super) fn awaits_start(
                 store.service_tasks(service.id).filter(|task| task.status.is_stopped_by_host());
             let boots = stopped.filter_map(|task| store.node(task.node?)?.status.changed_at);
             let mut starts = boots.chain(service.run.changed_at);
-            manual_stop::is_stopped(store, service)
+            manual_stop::is_stopped_by_operator(store, service)
                 || has_new_primary
                 || starts.any(|at| abs_diff(now, system_time(&at)) < START_PERIOD)
         })

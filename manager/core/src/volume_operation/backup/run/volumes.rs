@@ -227,7 +227,7 @@ fn related_operations<'a>(
 fn feasible(store: &Store, policy: BackupPolicy) -> BackupPolicy {
     let service = policy.dump.as_ref().and_then(|dump| store.service_by_name(&dump.service));
     match service.filter(|one| {
-        manual_stop::is_stopped(store, one)
+        manual_stop::is_stopped_by_operator(store, one)
             || crate::rules::revision::replicas(&one.spec) == Some(0)
     }) {
         Some(_) => BackupPolicy { dump: None, pause: true, ..policy },
