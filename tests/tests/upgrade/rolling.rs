@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use shoal_core::settings::NODE_DOWN_AFTER;
+use shoal_core::rules::settings::NODE_DOWN_AFTER;
 use shoal_tests::traffic_generator::Client;
 use shoal_tests::{Agent, Host, TestCluster, serial_guard, timeout_multiplier, until};
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use shoal_core::store::Change;
-use shoal_manager::backup::{self, Backup};
+use shoal_manager::state_file::{self, Backup};
 use shoal_proto::{OLDEST_DATA_VERSION, PROTOCOL_VERSION};
 use shoal_tests::{Agent, Host, Output, serial_guard, skip, until};
 
@@ -106,7 +106,7 @@ fn older_cluster_state_is_activated_and_newer_state_is_refused() {
         cluster.state.protocol = protocol;
         let change = Change::Put { expected: cluster.meta.version, object: cluster.into() };
         store.apply(store.version() + 1, vec![change]).unwrap();
-        fs::write(&file, backup::encode(&store)).unwrap();
+        fs::write(&file, state_file::encode(&store)).unwrap();
         Agent::on(Host::new(), &["--name", "restored", "--restore", file.to_str().unwrap()])
     };
     let output = Output::of(&mut restoring(PROTOCOL_VERSION + 1).command());
