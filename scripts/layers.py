@@ -15,16 +15,19 @@ import sys
 from pathlib import Path
 
 # The modules of each directory, lowest layer first. A module may use its own layer and those
-# before it. Every module of these directories must be listed.
+# before it. Every module of these directories must be listed. A nested directory counts as
+# one module of its parent, and needs its own entry for the imports inside it to be checked.
 LAYERS = {
-    "manager/core/src": "clock_random text store"
-    " < name lookup settings upgrade revision placement colocation cron_schedule encryption ingress"
-    " cutover floating_address image_policy"
-    " edge host_features host_firewall network_change network_path node_shutdown payload_version raft_membership"
+    "manager/core/src": "clock_random store < rules"
     " < volume allocator scheduler orchestrator mirror volume_operation alert control_loops"
-    " < image image_update secrets_configs network node standalone_container deploy stack_history"
-    " restore_point stack_clone view watch"
-    " < access dispatch git_source recovery stack_restore stack_rollout",
+    " < image secrets_configs network node standalone_container deploy stack view watch"
+    " < access dispatch < operation",
+    "manager/core/src/rules": "name lookup settings version cron_schedule encryption host_features raft_membership"
+    " node_shutdown < image_policy revision payload_version network_change cutover placement colocation"
+    " < edge host_firewall network_path ingress floating_address",
+    "manager/core/src/stack": "history",
+    "manager/core/src/operation": "git_source image_update restore_point < stack_rollout"
+    " < stack_clone stack_restore recovery",
     "agent/src": "host config < cluster < distribution < session metrics < api < server check git_runner < daemon",
     "agent/engine/src": "host client_disconnect directory_size log_driver span"
     " < volume log_shipper task_logs < node"

@@ -4,8 +4,8 @@
 //! random bits are passed in, and changes are returned. The loops never call each other; they
 //! communicate through the store ([`control_loops`] runs them in sequence over a shared view).
 //!
-//! The modules form five layers, store < rules < loops < operations < access, and no import cycle.
-//! `scripts/layers.py` lists and enforces them.
+//! The modules form six layers, store < rules < loops < requests < access < operations, and no
+//! import cycle. `scripts/layers.py` lists and enforces them.
 
 pub mod access;
 pub mod alert;
