@@ -1,5 +1,6 @@
 //! Obtains and renews the certificates of the HTTP ingress while this manager is the leader. This
-//! module only does I/O and cryptography; `shoal_core::rules::ingress::certificates` decides what is due.
+//! module only does I/O and cryptography; `shoal_core::rules::ingress::certificates` decides what
+//! is due.
 
 pub(crate) mod acme;
 mod acme_http;

@@ -1,4 +1,5 @@
-//! Moves the floating addresses and calls their webhook. `shoal_core::rules::floating_address` decides.
+//! Moves the floating addresses and calls their webhook. `shoal_core::rules::floating_address`
+//! decides.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Polls the Git sources and runs their syncs on the leader.
 //!
-//! The decisions are in [`shoal_core::operation::git_source`]. The agent supplies the [`GitRunner`], because a
-//! manager neither runs programs nor builds images.
+//! The decisions are in [`shoal_core::operation::git_source`]. The agent supplies the
+//! [`GitRunner`], because a manager neither runs programs nor builds images.
 
 mod handle;
 mod log;

@@ -107,7 +107,8 @@ impl Backup {
         Ok(Self { store, ca })
     }
 
-    /// Makes the state that of a new, paused instance. See [`shoal_core::operation::recovery::begin`].
+    /// Makes the state that of a new, paused instance. See
+    /// [`shoal_core::operation::recovery::begin`].
     ///
     /// # Errors
     ///

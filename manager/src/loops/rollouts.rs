@@ -1,4 +1,5 @@
-//! Follows stack rollouts to their result. The logic is in [`shoal_core::operation::stack_rollout`].
+//! Follows stack rollouts to their result. The logic is in
+//! [`shoal_core::operation::stack_rollout`].
 
 use std::sync::Arc;
 use std::time::Duration;
