@@ -1,11 +1,37 @@
 #!/usr/bin/env bash
-# Runs the scenarios that are too long for `make test`, or those whose names start with one of the
-# arguments. They are the ignored tests in tests/tests/acceptance.
+# acceptance.sh [FILTER...]: runs the tests that are too slow for `make test`, or those of them whose
+# names contain a filter. They are the tests in tests/tests with the mark #[ignore = "make acceptance"].
 cd "$(dirname "$0")/.."
 . scripts/common.sh
 
+# Prints the full name of each marked test. Test harnesses cannot filter on the reason of #[ignore].
+marked_tests() (
+    cd tests/tests
+    find * -name '*.rs' -exec awk '
+        /^ *#\[ignore = "make acceptance"\]/ { marked = 1 }
+        marked && /^ +(async )?fn / { print FILENAME ": move marked tests out of inline modules" >"/dev/stderr"; exit 1 }
+        marked && /^(async )?fn / {
+            name = FILENAME "/" $0
+            sub(/\.rs\/(async )?fn /, "/", name)
+            sub(/\(.*/, "", name)
+            gsub(/\//, "::", name)
+            print name
+            marked = 0
+        }' {} +
+)
+
+[ $# -gt 0 ] || set -- ""
+marked=$(marked_tests)
+if ! selected=$(grep -F "$(printf '%s\n' "$@")" <<<"$marked"); then
+    [ -d "tests/tests/${1%::}" ] || fail "no acceptance test matches $*"
+    say "${1%::} has no acceptance tests"
+    exit
+fi
+# is_selected MODULE: succeeds if a test of the module is selected.
+is_selected() { grep -q "^$1::" <<<"$selected"; }
+
 need_docker_clients
-pip_install ansible tests/tests/acceptance/ansible/requirements.txt
+pip_install ansible tests/tests/docker_api/current_clients/ansible/requirements.txt
 # The other collections take half a gigabyte.
 find target/test-images/ansible/ansible_collections -mindepth 2 -maxdepth 2 -type d \
     ! -name docker ! -name 'library_inventory*' -exec rm -r {} +
@@ -26,41 +52,35 @@ fi
     micromamba create -q -y -p "$PWD/target/test-images/gitea" --override-channels -c conda-forge gitea=1.25
 [ -e target/test-images/ntfy/bin/ntfy ] ||
     micromamba create -q -y -p "$PWD/target/test-images/ntfy" --override-channels -c conda-forge ntfy=2
-install -Dm644 -t target/test-images/oidc-provider tests/tests/acceptance/single_sign_on/{.npmrc,package*.json}
+install -Dm644 -t target/test-images/oidc-provider tests/tests/ingress/single_sign_on/{.npmrc,package*.json}
 npm_install target/test-images/oidc-provider
 examples/images/pack.sh target/test-images etcd router
 mkdir -p target/hosts
 as_root scripts/hosts.sh bootstrap
 
-[ $# -gt 0 ] || set -- ""
 need rpmbuild rpm
-selected=("$@")
-# is_selected MODULE: succeeds if a test of the module is selected.
-is_selected() {
-    local prefix
-    for prefix in "${selected[@]}"; do
-        if [[ $1 = "$prefix"* || $prefix = "$1"* ]]; then return; fi
-    done
-    return 1
-}
-! is_selected static_client || PROFILE=release-test scripts/cross.sh "$(uname -m)-unknown-linux-musl"
-! is_selected other_platforms || PROFILE=release-test scripts/cross.sh {x86_64,aarch64}-unknown-linux-gnu
+! is_selected install::static_client || PROFILE=release-test scripts/cross.sh "$(uname -m)-unknown-linux-musl"
+! is_selected install::other_platforms || PROFILE=release-test scripts/cross.sh {x86_64,aarch64}-unknown-linux-gnu
 scripts/platform-vm.sh arm64
 scripts/platform-vm.sh debian11
-if is_selected mirror && [ "$(uname -m)" = x86_64 ]; then
+if is_selected mirror::drbd && [ "$(uname -m)" = x86_64 ]; then
     scripts/mirror-vm.sh
     # These scenarios limit the duration of a failover. Emulating unoptimized code adds seconds to it.
     need_to_build
     cargo build --release -p shoal-agent -p shoal-ctl
 fi
 # These scenarios need more CPU time than the tests of `make test`.
-NEXTEST_TEST_THREADS=7 scripts/test.sh --ignored "${@/#/acceptance::}"
+NEXTEST_TEST_THREADS=7 scripts/test.sh --ignored --exact $selected
 [ -z "$1" ] || exit 0
 
 make docker-answers
 
 say "running the network tests again with encryption"
 export SHOAL_TEST_ENCRYPTION=on
-scripts/test.sh networking:: port_ranges:: addresses:: ingress::
-scripts/test.sh --runs=iptables networking::
+network_tests=(
+    network::{cloud_metadata,dual_stack,encryption,host_firewalls,local_network}::
+    network::{overlay,path_check,port_holders,proxy,routing_mesh}::
+)
+scripts/test.sh "${network_tests[@]}" port_ranges:: addresses:: ingress::
+scripts/test.sh --runs=iptables "${network_tests[@]}"
 [ "$(uname -m)" != x86_64 ] || scripts/vm.sh encryption

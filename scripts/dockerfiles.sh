@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Builds C, Rust, Python and JavaScript projects (tests/tests/docker/projects) with Shoal, both
-# Docker builders and podman, and compares the images. Base images and dependencies come from a
-# mirror inside the test's network, cached in target/dockerfiles.
+# Builds C, Rust, Python and JavaScript projects (tests/tests/compatibility/docker/projects) with
+# Shoal, both Docker builders and podman, and compares the images. Base images and dependencies come
+# from a mirror inside the test's network, cached in target/dockerfiles.
 cd "$(dirname "$0")/.."
 . scripts/common.sh
 

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # mirror-vm.sh BINARIES DIR: writes the kernel, the disks and the images for the virtual
-# machines of tests/tests/acceptance/mirror to DIR. BINARIES contains agent and ctl. Run it as root.
+# machines of tests/tests/mirror/drbd to DIR. BINARIES contains agent and ctl. Run it as root.
 # Without arguments, it only downloads what it needs.
 cd "$(dirname "$0")/.."
 . scripts/common.sh
@@ -8,7 +8,7 @@ cd "$(dirname "$0")/.."
 
 programs=$PWD/target/programs/root
 servers=$PWD/target/vm/mirror-programs
-sources=tests/tests/acceptance/mirror
+sources=tests/tests/mirror/drbd
 umask 022
 need_vm
 need tcpdump tcpdump restic restic /usr/share/doc/wireguard-go wireguard-go dmsetup dmsetup cc gcc

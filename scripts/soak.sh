@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# Runs the soak test (tests/tests/soak.rs) against the release binaries. SEED: selects the schedule
-# (random by default). MINUTES: duration (30). STEPS: replaces the schedule. PAUSE=1: keeps the cluster
-# running after a failure. SHOAL_PROFILE: a directory under target with the binaries, which are then not built.
+# Runs the soak test (tests/tests/resilience/soak.rs) against the release binaries.
+# SEED: selects the schedule (random by default). MINUTES: duration (30). STEPS: replaces the schedule.
+# PAUSE=1: keeps the cluster running after a failure.
+# SHOAL_PROFILE: a directory under target with the binaries, which are then not built.
 # REVERT=NAME: applies tests/reverted/NAME.patch, and expects the failure that the patch names.
 cd "$(dirname "$0")/.."
 . scripts/common.sh

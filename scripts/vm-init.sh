@@ -75,7 +75,7 @@ isolation() {
     chmod 1777 /tmp
     /tests/agents --test-threads 1 --exact $(/tests/agents --list "$@" | sed -n 's/^\(isolation::.*\): test$/\1/p') none ||
         stop "the escape tests failed"
-    [ $# != 0 ] || /tests/agents containers::kernel || stop "the tests of containers failed"
+    [ $# != 0 ] || /tests/agents container::kernel || stop "the tests of containers failed"
 }
 
 network() {

@@ -1,4 +1,4 @@
-//! Starts the scenarios of tests/tests/acceptance/mirror, which run DRBD in two virtual machines.
+//! Starts the scenarios of tests/tests/mirror/drbd, which run DRBD in two virtual machines.
 
 use std::process::Command;
 
@@ -9,7 +9,7 @@ use crate::workspace_root;
 #[must_use]
 pub fn command(name: &str) -> Command {
     let mut command = Command::new("python3");
-    command.arg("-B").arg(workspace_root().join("tests/tests/acceptance/mirror/main.py"));
+    command.arg("-B").arg(workspace_root().join("tests/tests/mirror/drbd/main.py"));
     command.arg(name);
     command
 }

@@ -1,8 +1,9 @@
-//! Files and commands that work with Docker Compose give the same results here.
+//! Files and commands that work with Docker and Compose give the same results here.
 
-mod addresses;
-mod layer2;
+pub(crate) mod compose_platforms;
+mod docker;
+mod docker_scripts;
 mod mounts;
-pub(crate) mod names;
-mod port_ranges;
+mod real_world_compose;
 mod semantics;
+mod upstream_issues;

@@ -1,10 +1,11 @@
 //! The Docker Engine API, tested with real Docker clients.
 
-pub(crate) mod build_inputs;
+mod build_inputs;
 mod buildkit;
-pub(crate) mod builds;
-pub(crate) mod containers;
-pub(crate) mod images;
+mod builds;
+mod containers;
+mod current_clients;
+mod images;
 mod network_options;
 mod networks;
 mod python;
@@ -13,4 +14,4 @@ mod scripts;
 mod socket_mount;
 pub(crate) mod stack_containers;
 mod streams;
-pub(crate) mod swarm;
+mod swarm;

@@ -1,12 +1,16 @@
 //! Building, pulling and distributing images with real agents.
 
-pub(crate) mod builds;
-pub(crate) mod cluster_registry;
-pub(crate) mod peer_transfer;
+mod builds;
+mod cluster_registry;
+mod gitea;
+mod peer_crash;
+mod peer_transfer;
 mod platforms;
-pub(crate) mod pull;
-pub(crate) mod registry_auth;
+mod pull;
+mod registry_auth;
+mod registry_throttling;
 mod repair;
-pub(crate) mod replication;
+mod replication;
 mod save_load;
-pub(crate) mod updates;
+mod update_scenarios;
+mod updates;

@@ -1,20 +1,27 @@
 //! The HTTP(S) ingress, with curl, Python's HTTP client and the Pebble ACME server.
 
 mod abuse;
-pub(crate) mod acme;
+mod acme;
 mod addresses;
-pub(crate) mod availability;
-pub(crate) mod backends;
+mod availability;
+mod backend_faults;
+mod backends;
 mod check;
 mod dashboard_domain;
-pub(crate) mod dns01;
+mod dashboard_domain_faults;
+mod dns01;
+mod dns01_faults;
 mod edge_nodes;
 mod failures;
-pub(crate) mod floating_address;
+mod floating_address;
+mod floating_address_faults;
 mod forward_auth;
 mod isolation;
-pub(crate) mod load_balancer;
+mod load_balancer;
+mod load_balancer_faults;
+mod repeated_updates;
 mod routing;
+mod single_sign_on;
 mod site_options;
 mod source_address;
 

@@ -1,44 +1,35 @@
-//! End-to-end tests with real agents, and the simulation. They form one binary to save build time,
-//! so add each new file as a module here.
+//! End-to-end tests with real agents, and the simulations, in one binary. Each module holds the
+//! tests of one feature, so that a filter such as `backup::` selects them.
+//!
+//! Slow tests are marked `#[ignore = "make acceptance"]`. scripts/acceptance.sh finds them by that
+//! mark.
 
 #![allow(clippy::unwrap_used)]
 
-mod acceptance;
 mod access;
-mod api_fuzz;
-mod browser;
+mod backup;
 mod cluster;
 mod compatibility;
-mod container_names;
-mod containers;
-mod data_safety;
-mod docker;
+mod container;
+mod dashboard;
+mod deploy;
 mod docker_api;
-mod docker_scripts;
-mod hostile_worker;
+mod git_source;
 mod image;
 mod ingress;
-mod install_script;
+mod install;
 mod isolation;
-mod managers;
-mod migrate;
+mod migration;
+mod mirror;
 mod monitoring;
-mod network_volumes;
-mod networking;
+mod network;
 mod public_api;
-mod real_world_compose;
-mod remote_names;
 mod resilience;
-mod services;
-mod simulation;
-mod single_node;
-mod soak;
-mod stacks;
-mod tutorial;
 mod upgrade;
-mod upstream_issues;
-mod volumes;
-mod workloads;
+mod volume;
+
+use std::fs;
+use std::path::Path;
 
 #[test]
 #[ignore = "the client that other tests start on their hosts"]
@@ -49,11 +40,27 @@ fn client_on_a_host() {
 /// Test auto-discovery (`autotests`) is disabled, so an unlisted file would never run.
 #[test]
 fn every_file_is_listed() {
-    let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
-    for entry in std::fs::read_dir(root.join("tests")).unwrap() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests");
+    assert_modules_are_listed(&root, &root.join("main.rs"));
+}
+
+/// Asserts that `parent` declares each Rust file in `dir`, and checks their submodules likewise.
+fn assert_modules_are_listed(dir: &Path, parent: &Path) {
+    let source = fs::read_to_string(parent).unwrap();
+    for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
+        let is_rust = path.extension().is_some_and(|extension| extension == "rs");
+        if !is_rust || path == parent {
+            continue;
+        }
+
         let name = path.file_stem().unwrap().to_str().unwrap();
-        let is_module = include_str!("main.rs").contains(&format!("\nmod {name};\n"));
-        assert!(is_module || name == "main", "{name} is not a module of main.rs");
+        let is_listed = source.contains(&format!("mod {name};\n"));
+        assert!(is_listed, "{name} is not a module of {}", parent.display());
+
+        let submodules = dir.join(name);
+        if submodules.is_dir() {
+            assert_modules_are_listed(&submodules, &path);
+        }
     }
 }

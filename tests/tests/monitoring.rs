@@ -1,9 +1,14 @@
 //! Metrics, alerts and log shipping.
 
 mod alerts;
+mod host_problems;
 mod log_retention;
 mod log_shipping;
 mod metrics;
 mod node_check;
 mod notifications;
+mod ntfy;
+mod outage_alerts;
+mod path_alert;
+mod quorum_alert;
 mod stack_filter;

@@ -1,12 +1,19 @@
 //! Container networking on one host and across nodes: DNS, published ports and firewalls.
 
+mod booted_hosts;
 mod cloud_metadata;
-pub(crate) mod dual_stack;
-pub(crate) mod encryption;
-pub(crate) mod host_firewalls;
-pub(crate) mod local_network;
-pub(crate) mod overlay;
+mod dual_stack;
+mod encryption;
+mod encryption_faults;
+mod gateways;
+mod host_firewalls;
+mod layer2;
+mod local_network;
+mod names;
+mod overlay;
 pub(crate) mod path_check;
-pub(crate) mod port_holders;
-pub(crate) mod proxy;
-pub(crate) mod routing_mesh;
+mod port_holders;
+mod port_ranges;
+mod proxy;
+mod routing_mesh;
+mod service_discovery;

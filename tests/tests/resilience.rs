@@ -1,12 +1,16 @@
 //! Behavior under agent restarts, node failures and power loss.
 
-pub(crate) mod data_directory;
-pub(crate) mod host_shutdown;
-pub(crate) mod interrupted_starts;
-pub(crate) mod manager_faults;
-pub(crate) mod paused_loops;
-pub(crate) mod power_loss;
-pub(crate) mod saved_assignments;
-pub(crate) mod session_resumption;
-pub(crate) mod state_persistence;
-pub(crate) mod under_load;
+mod data_directory;
+mod data_disk;
+mod host_shutdown;
+mod interrupted_starts;
+mod manager_faults;
+mod paused_loops;
+mod power_loss;
+mod reboots;
+mod saved_assignments;
+mod session_resumption;
+mod session_stalls;
+mod soak;
+mod state_persistence;
+mod under_load;

@@ -44,23 +44,23 @@ const DOCKERFILE: &str =
     "FROM busybox\nRUN --mount=type=cache,target=/cache mkdir /cache/used && echo own > /own\n";
 
 /// Runs `ctl` with a token. Command lines are split at spaces.
-pub(super) struct TokenUser<'a> {
-    pub(super) agent: &'a Agent,
-    pub(super) token: String,
+pub(crate) struct TokenUser<'a> {
+    pub(crate) agent: &'a Agent,
+    pub(crate) token: String,
 }
 
 impl TokenUser<'_> {
-    pub(super) fn run(&self, line: &str) -> shoal_tests::Output {
+    pub(crate) fn run(&self, line: &str) -> shoal_tests::Output {
         self.agent.ctl_with_token(&self.token, &Vec::from_iter(line.split(' ')))
     }
 
-    pub(super) fn must(&self, line: &str) -> String {
+    pub(crate) fn must(&self, line: &str) -> String {
         let output = self.run(line);
         assert_eq!(output.code, 0, "{line}: {}", output.stderr);
         output.stdout
     }
 
-    pub(super) fn is_denied(&self, line: &str, needed: &str) {
+    pub(crate) fn is_denied(&self, line: &str, needed: &str) {
         let output = self.run(line);
         let names_it =
             output.stderr.contains("permission denied") && output.stderr.contains(needed);

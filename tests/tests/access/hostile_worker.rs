@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use tokio_rustls::TlsAcceptor;
 use tonic::body::Body;
 
-use crate::access::certificate;
+use super::node_port::certificate;
 
 const LIMITS: Limits = Limits::new(Protocol::Grpc);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use shoal_tests::{Agent, serial_guard, skip};
 
-use super::backups::{PASSWORD, ctl, in_volume};
+use super::volume_backups::{PASSWORD, ctl, in_volume};
 
 #[test]
 fn busy_volumes_of_a_service_are_captured_at_one_instant() {

@@ -2,7 +2,7 @@
 
 use shoal_tests::{Agent, serial_guard, skip};
 
-use crate::data_safety::backups::{ctl, deploy, in_volume};
+use super::volume_backups::{ctl, deploy, in_volume};
 
 #[test]
 #[ignore = "make acceptance"]

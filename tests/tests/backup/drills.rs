@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use shoal_tests::{Agent, HttpReceiver, TestCluster, serial_guard, skip, until};
 
-use crate::data_safety::backups::{assert_fails, ctl, deploy, in_volume};
+use super::volume_backups::{assert_fails, ctl, deploy, in_volume};
 
 const COMPOSE: &str = "
 x-base: &base {image: busybox, command: sleep 1000, stop_grace_period: 0s}
@@ -29,7 +29,7 @@ fn shell(agent: &Agent, service: &str, script: &str) -> String {
 }
 
 #[test]
-#[ignore = "runs restic many times"]
+#[ignore = "make acceptance"]
 fn drill_leaves_production_alone_and_resume_replaces_it() {
     let _turn = serial_guard();
     if skip() {
@@ -103,7 +103,7 @@ fn drill_leaves_production_alone_and_resume_replaces_it() {
 }
 
 #[test]
-#[ignore = "waits for a backup schedule"]
+#[ignore = "make acceptance"]
 fn restored_file_neither_replaces_snapshots_nor_sends_alerts() {
     let _turn = serial_guard();
     if skip() {

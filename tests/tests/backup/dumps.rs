@@ -4,7 +4,7 @@ use std::fs;
 
 use shoal_tests::{Agent, serial_guard, skip};
 
-use super::backups::{PASSWORD, ctl, in_volume};
+use super::volume_backups::{PASSWORD, ctl, in_volume};
 
 /// Like the official images, this database is healthy while it initializes, runs the init scripts
 /// once, and only then listens. It saves loaded rows when it stops.

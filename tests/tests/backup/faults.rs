@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use shoal_tests::{Agent, TestCluster, binary, serial_guard, skip, timeout_multiplier, until};
 
-use crate::data_safety::backups::{PASSWORD, assert_fails, ctl, deploy, helper_of, in_volume};
+use super::volume_backups::{PASSWORD, assert_fails, ctl, deploy, helper_of, in_volume};
 
 pub(super) fn repository(agent: &Agent) -> String {
     let dir = agent.dir().join("backups");

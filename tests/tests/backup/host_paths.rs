@@ -2,7 +2,7 @@
 
 use shoal_tests::{Agent, Output, TestCluster, serial_guard, skip, until};
 
-use crate::data_safety::project::*;
+use crate::volume::project::*;
 
 fn on_host(agent: &Agent, script: &str) -> String {
     let done = Output::of(agent.on_node("sh").args(["-ec", script]));

@@ -12,7 +12,7 @@ use shoal_tests::{
     Agent, TestCluster, images_missing, serial_guard, skip, timeout_multiplier, until,
 };
 
-use crate::data_safety::backups::{ctl, deploy, helper_of, in_volume};
+use super::volume_backups::{ctl, deploy, helper_of, in_volume};
 
 const BACKUP: [&str; 3] = ["volume", "backup", "app_data"];
 

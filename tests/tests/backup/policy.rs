@@ -5,8 +5,8 @@ use std::process::Command;
 
 use shoal_tests::{TestCluster, serial_guard, skip, until};
 
-use super::deployer::TokenUser;
-use crate::data_safety::backups::{assert_fails, ctl};
+use super::volume_backups::{assert_fails, ctl};
+use crate::access::deployer::TokenUser;
 
 #[test]
 fn one_policy_covers_a_remote_project_directory_and_keeps_its_key() {

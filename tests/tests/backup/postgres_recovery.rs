@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use shoal_tests::s3::S3Server;
 use shoal_tests::{Agent, TestCluster, example, images_missing, serial_guard, skip, until};
 
-use crate::data_safety::backups::{PASSWORD, ctl};
+use super::volume_backups::{PASSWORD, ctl};
 
 /// Inserts increasing numbers, and prints each number that the server has committed.
 const WRITER: &str = "n=0; while sleep 0.05; do n=$((n+1)); \

@@ -2,7 +2,7 @@
 
 use shoal_tests::{Agent, Host, HttpReceiver, serial_guard, skip};
 
-use super::backups::{assert_fails, ctl, deploy};
+use super::volume_backups::{assert_fails, ctl, deploy};
 
 #[test]
 fn restored_file_pauses_backups_and_notifiers_until_it_is_resumed() {

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use shoal_tests::{Agent, serial_guard, skip, timeout_multiplier};
 
-use super::backup_faults::{entries, repository, wait_for};
-use crate::data_safety::backups::{PASSWORD, assert_fails, ctl, deploy, in_volume};
+use super::faults::{entries, repository, wait_for};
+use super::volume_backups::{PASSWORD, assert_fails, ctl, deploy, in_volume};
 
 fn start() -> Agent {
     let agent = Agent::start();

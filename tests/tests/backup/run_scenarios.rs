@@ -4,9 +4,9 @@ use std::fs;
 
 use shoal_tests::{Agent, TestCluster, serial_guard, skip};
 
-use super::backup_faults::{signal, wait_for};
-use crate::data_safety::backup_runs::set_policy;
-use crate::data_safety::backups::{self, assert_fails, ctl, helper_of, in_volume};
+use super::faults::{signal, wait_for};
+use super::runs::set_policy;
+use super::volume_backups::{self, assert_fails, ctl, helper_of, in_volume};
 
 fn deploy(agent: &Agent, keys: &str) {
     let text = format!(
@@ -215,7 +215,7 @@ fn a_stopped_and_removed_stack_returns_from_its_own_repository() {
     agent.import_busybox();
     let own = agent.dir().join("own");
     fs::create_dir(&own).unwrap();
-    backups::deploy(&agent, &own.display().to_string(), "dump: cat /data/file");
+    volume_backups::deploy(&agent, &own.display().to_string(), "dump: cat /data/file");
     in_volume(&agent, "echo saved >file");
     ctl(&agent, 0, "stack stop app");
     set_policy(&agent, "--keep last=1");

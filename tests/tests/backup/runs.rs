@@ -4,7 +4,7 @@ use std::fs;
 
 use shoal_tests::{Agent, serial_guard, skip};
 
-use super::backups::{assert_fails, ctl};
+use super::volume_backups::{assert_fails, ctl};
 
 /// Sets a cluster policy, which starts the first backup. Returns the recovery key.
 pub(crate) fn set_policy(agent: &Agent, options: &str) -> String {

@@ -6,8 +6,8 @@ use std::process::{Command, Stdio};
 
 use shoal_tests::{Agent, TestCluster, binary, serial_guard, skip, until};
 
-use super::deployer::TokenUser;
-use crate::data_safety::backups::{PASSWORD, ctl, deploy, helper_of, in_volume};
+use super::volume_backups::{PASSWORD, ctl, deploy, helper_of, in_volume};
+use crate::access::deployer::TokenUser;
 
 const REPOSITORY: &str = "s3:http://127.0.0.1:9555/bucket";
 const KEYS: &str = "AWS_ACCESS_KEY_ID=id\nAWS_SECRET_ACCESS_KEY=key\n";

@@ -4,7 +4,7 @@ use std::fs;
 
 use shoal_tests::{Agent, serial_guard, skip, until};
 
-use super::backups::{assert_fails, ctl, deploy, in_volume};
+use super::volume_backups::{assert_fails, ctl, deploy, in_volume};
 
 #[test]
 fn backup_of_a_reset_volume_keeps_the_last_good_snapshot() {

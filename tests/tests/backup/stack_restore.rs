@@ -4,8 +4,8 @@ use std::thread;
 
 use shoal_tests::{Agent, TestCluster, images_missing, serial_guard, skip, until};
 
-use crate::data_safety::backups::{assert_fails, ctl, in_volume};
-use crate::data_safety::dumps::with_dump;
+use super::dumps::with_dump;
+use super::volume_backups::{assert_fails, ctl, in_volume};
 
 /// The client logs what it finds when it starts. The load is slow enough to be interrupted.
 const STACK: &str = r#"

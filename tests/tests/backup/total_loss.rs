@@ -7,7 +7,7 @@ use std::fs;
 use shoal_tests::s3::S3Server;
 use shoal_tests::{Agent, HttpReceiver, TestCluster, images_missing, serial_guard, skip, until};
 
-use crate::data_safety::backups::ctl;
+use super::volume_backups::ctl;
 
 const PROJECT: [(&str, &str); 4] = [
     ("compose.yml", include_str!("total_loss/compose.yml")),

@@ -7,8 +7,6 @@
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
-mod mirrors;
-
 use std::io::{Read, Seek};
 use std::panic::catch_unwind;
 use std::time::Instant;
@@ -98,7 +96,7 @@ fn env_number(name: &str) -> Option<u64> {
 }
 
 /// Runs one part of the `fixed` seeds, or an equal share of those that the environment selects.
-fn run_seeds(simulate: fn(u64), fixed: &[&[u64]], part: usize) {
+pub(crate) fn run_seeds(simulate: fn(u64), fixed: &[&[u64]], part: usize) {
     let (mut seeds, mut max_seconds) = (fixed[part].to_vec(), None);
     if let Some(count) = env_number("SHOAL_SEEDS") {
         let first = env_number("SHOAL_FIRST_SEED").unwrap_or(1);

@@ -7,19 +7,19 @@ use std::process::{Command, Stdio};
 
 use shoal_tests::{Host, Output, TestCluster, images_missing, serial_guard, skip, test_artifact};
 
-use crate::docker::engine::Docker;
+use super::docker::engine::Docker;
 
 const PROJECT: &str = "app";
 
 /// A running project named `app`.
-pub(super) enum Deployment<'a> {
+pub(crate) enum Deployment<'a> {
     Compose(&'a Docker),
     Shoal(&'a TestCluster),
 }
 
 /// Deploys `compose` on Docker Compose, and on a Shoal cluster of each size in `node_counts`. Calls
 /// `check` each time that all services are healthy. `images` are names from examples/images.
-pub(super) fn on_each_platform(
+pub(crate) fn on_each_platform(
     compose: &str,
     images: &[&str],
     node_counts: &[u8],
@@ -81,7 +81,7 @@ fn succeeded(output: Output) -> String {
 
 impl Deployment<'_> {
     /// Runs a shell script in the first container of a service.
-    pub(super) fn exec(&self, service: &str, script: &str) -> Output {
+    pub(crate) fn exec(&self, service: &str, script: &str) -> Output {
         match self {
             Self::Compose(docker) => run(
                 docker,
@@ -97,12 +97,12 @@ impl Deployment<'_> {
 
     /// Runs a script like [`Self::exec`], asserts that it succeeds and returns its stdout.
     #[track_caller]
-    pub(super) fn must(&self, service: &str, script: &str) -> String {
+    pub(crate) fn must(&self, service: &str, script: &str) -> String {
         succeeded(self.exec(service, script))
     }
 
     /// Returns the hosts. On every platform, 192.0.2.2 is another machine on their LAN.
-    pub(super) fn hosts(&self) -> Vec<&Host> {
+    pub(crate) fn hosts(&self) -> Vec<&Host> {
         match self {
             Self::Compose(docker) => vec![&docker.host],
             Self::Shoal(cluster) => cluster.agents().into_iter().map(|one| &one.host).collect(),

@@ -256,7 +256,7 @@ fn projects_build_identically_across_engines() {
         dir.path().display(),
         program("podman")
     );
-    let projects = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/docker/projects");
+    let projects = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compatibility/docker/projects");
     // A separate mount namespace cleans up Podman's mounts on exit.
     let mut compare = docker.host.command("unshare");
     compare.args(["-m", "bash", &format!("{projects}/compare.sh")]).current_dir(dir.path());

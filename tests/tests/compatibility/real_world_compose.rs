@@ -73,7 +73,7 @@ fn unpack(into: &Path) -> Vec<PathBuf> {
     let dir = into.join("field");
     let copied = Command::new("cp")
         .arg("-r")
-        .arg(own.join("tests/real_world_compose/rest"))
+        .arg(own.join("tests/compatibility/real_world_compose/rest"))
         .arg(&dir)
         .status();
     assert!(copied.unwrap().success());

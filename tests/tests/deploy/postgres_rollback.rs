@@ -4,7 +4,7 @@ use std::fs;
 
 use shoal_tests::{Agent, TestCluster, images_missing, serial_guard, skip, until};
 
-use crate::data_safety::backups::{assert_fails, ctl};
+use crate::backup::volume_backups::{assert_fails, ctl};
 
 fn query(manager: &Agent, sql: &str) -> String {
     let run = || manager.ctl(&["exec", "app_db", "psql", "-h", "/tmp", "-Atc", sql]);
@@ -31,7 +31,7 @@ fn deploys_and_rollbacks_fail_no_request() {
     };
     let file = write("compose.yml", include_str!("postgres_rollback/compose.yml"));
     write("migrate.py", include_str!("postgres_rollback/migrate.py"));
-    write("server.py", include_str!("../soak/server.py"));
+    write("server.py", include_str!("../resilience/soak/server.py"));
     write("password", "first\n");
     let deploy = |variables: &str| {
         write(".env", variables);
@@ -44,7 +44,7 @@ fn deploys_and_rollbacks_fail_no_request() {
 
     let ca = until("the CA exists", || manager.ctl(&["ingress", "ca"]), |ca| ca.code == 0);
     let (ca, journal) = (write("ca.pem", &ca.stdout), write("journal", ""));
-    let mut args = vec!["-c", include_str!("../soak/client.py"), &ca, &journal];
+    let mut args = vec!["-c", include_str!("../resilience/soak/client.py"), &ca, &journal];
     // Each address starts a client, and each client writes four times per second.
     args.extend(cluster.agents().into_iter().flat_map(|agent| [agent.host.address(); 4]));
     let host = cluster.switch.host(50);

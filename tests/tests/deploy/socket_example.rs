@@ -2,7 +2,7 @@
 
 use shoal_tests::until;
 
-use crate::stacks::examples::{assert_clean_removal, deploy_cleanly, host, setup};
+use super::examples::{assert_clean_removal, deploy_cleanly, host, setup};
 
 #[test]
 #[ignore = "make acceptance"]

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use shoal_tests::{TestCluster, serial_guard, skip, until};
 
-use crate::public_api::project_files::laptop;
+use super::stored_projects::laptop;
 
 const PROJECT: &str = "
 services:

@@ -9,7 +9,7 @@ use shoal_tests::{
     images_missing, serial_guard, skip, until,
 };
 
-use crate::stacks::git_commands::webhook_headers;
+use super::commands::webhook_headers;
 
 const PAGE: &str = "deploy/web/index.html";
 const DOCKERFILE: &str = "deploy/web/Dockerfile";

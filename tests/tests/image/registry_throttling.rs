@@ -2,7 +2,7 @@
 
 use shoal_tests::{serial_guard, skip};
 
-use crate::image::cluster_registry::{request, start_with_registry};
+use super::cluster_registry::{request, start_with_registry};
 
 #[test]
 #[ignore = "make acceptance"]

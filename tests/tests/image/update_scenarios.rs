@@ -5,7 +5,7 @@ use shoal_tests::{
     Agent, BrowserLab, GitServer, HttpReceiver, Registry, TestCluster, serial_guard, skip, until,
 };
 
-use crate::image::updates::push;
+use super::updates::push;
 
 const REGISTRY: &str = "192.0.2.17:5998";
 const COMPOSE: &str = r#"

@@ -1,4 +1,4 @@
-//! Services that follow a tag in a real registry. `acceptance::image_updates` has three nodes.
+//! Services that follow a tag in a real registry. `update_scenarios` has three nodes.
 
 #![allow(clippy::unwrap_used)]
 

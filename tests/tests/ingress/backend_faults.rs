@@ -2,8 +2,8 @@
 
 use shoal_tests::{TestCluster, images_missing, ingress_failover, serial_guard, skip};
 
-use crate::ingress::Curl;
-use crate::ingress::backends::deploy;
+use super::Curl;
+use super::backends::deploy;
 
 #[test]
 #[ignore = "make acceptance"]

@@ -2,8 +2,8 @@
 
 use shoal_tests::{Agent, TestCluster, serial_guard, skip, until};
 
-use crate::ingress::acme::pebble;
-use crate::ingress::{Curl, self_signed};
+use super::acme::pebble;
+use super::{Curl, self_signed};
 
 const HOST: &str = "shoal.example.com";
 

@@ -2,7 +2,7 @@
 
 use shoal_tests::until;
 
-use crate::ingress::dns01::{DnsLab, KEY};
+use super::dns01::{DnsLab, KEY};
 
 #[test]
 #[ignore = "make acceptance"]

@@ -8,7 +8,7 @@ use shoal_tests::{
     Agent, HttpReceiver, TestCluster, serial_guard, skip, timeout_multiplier, until,
 };
 
-use crate::ingress::floating_address::{IPV4, IPV6, expect_served, has, set_up};
+use super::floating_address::{IPV4, IPV6, expect_served, has, set_up};
 
 /// Waits until one node has both addresses and no other has any, and returns its index.
 fn holder(cluster: &TestCluster) -> usize {

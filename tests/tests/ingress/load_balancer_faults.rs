@@ -4,9 +4,9 @@ use std::thread;
 
 use shoal_tests::{Agent, Host, Output, TestCluster, images_missing, serial_guard, skip, until};
 
-use crate::ingress::acme::pebble;
-use crate::ingress::load_balancer::{HEALTH_PATH, haproxy};
-use crate::ingress::{Curl, deploy, self_signed, until_listed};
+use super::acme::pebble;
+use super::load_balancer::{HEALTH_PATH, haproxy};
+use super::{Curl, deploy, self_signed, until_listed};
 
 const STACK: &str = "services:
   web:

@@ -3,11 +3,11 @@
 #[test]
 #[ignore = "make acceptance"]
 fn no_request_fails_during_ten_updates() {
-    crate::ingress::availability::update_and_restart(10, false);
+    super::availability::update_and_restart(10, false);
 }
 
 #[test]
 #[ignore = "make acceptance"]
 fn no_request_to_private_nodes_fails() {
-    crate::ingress::availability::update_and_restart(2, true);
+    super::availability::update_and_restart(2, true);
 }

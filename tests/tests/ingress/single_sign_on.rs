@@ -12,6 +12,6 @@ fn browser_logs_in_through_oauth2_proxy() {
     let Some(lab) = BrowserLab::start(0) else { return };
     let manager = &lab.cluster.managers[0];
     manager.import_packed("python");
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/acceptance/single_sign_on/login.js");
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/ingress/single_sign_on/login.js");
     lab.run(script, &[manager.host.address(), lab.host.address()]);
 }

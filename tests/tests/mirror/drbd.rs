@@ -1,4 +1,4 @@
-//! Mirrored volumes on the kernel's DRBD. The scenarios are in the Python modules of `mirror/`.
+//! Mirrored volumes on the kernel's DRBD. The scenarios are in the Python modules of `drbd/`.
 
 use shoal_prereq::lacks;
 use shoal_tests::{mirror_lab, serial_guard, skip};

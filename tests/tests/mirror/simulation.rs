@@ -3,7 +3,7 @@
 use shoal_tests::sim::mirrors::returns::{self, Loss};
 use shoal_tests::sim::mirrors::{Check, availability, disks, hazards, random, recovery};
 
-use super::run_seeds;
+use crate::cluster::simulation::run_seeds;
 
 const RANDOM_SEEDS: [&[u64]; 2] = [&[1, 2, 3, 4, 5, 6], &[7, 8, 9, 10, 11, 12]];
 const SCENARIO_SEEDS: [&[u64]; 1] = [&[1, 2]];

@@ -1,4 +1,4 @@
-//! `x-shoal-mirror` on one node, which cannot protect a volume. See `acceptance` for replication.
+//! `x-shoal-mirror` on one node, which cannot protect a volume. See `drbd` for replication.
 
 use shoal_tests::{Agent, skip};
 

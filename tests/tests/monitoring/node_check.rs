@@ -1,5 +1,5 @@
 //! `ctl node check` and `agent --check`. Failing checks wait for timeouts, so their tests are in
-//! `acceptance/hosts/check.rs`.
+//! `host_problems`.
 
 use std::process::Command;
 

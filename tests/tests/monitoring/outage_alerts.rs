@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use shoal_tests::{Agent, Output, images_missing, serial_guard, skip, until};
 
-use crate::data_safety::backups;
+use crate::backup::volume_backups;
 use crate::ingress::self_signed;
 
 const MODES: [&str; 5] = ["working", "writes", "tls", "hung", "local"];
@@ -85,13 +85,13 @@ fn backup_that_stops_a_service_raises_no_alert() {
     agent.import_busybox();
     let repository = agent.dir().join("backups");
     std::fs::create_dir(&repository).unwrap();
-    backups::deploy(&agent, repository.to_str().unwrap(), "stop: true");
+    volume_backups::deploy(&agent, repository.to_str().unwrap(), "stop: true");
     // The service ignores SIGTERM, so the backup interrupts it for the whole grace period.
-    backups::ctl(&agent, 0, "service update --stop-grace-period 45s app_db");
+    volume_backups::ctl(&agent, 0, "service update --stop-grace-period 45s app_db");
     let status = || agent.ctl(&["status"]).stdout;
     until("the service is healthy", status, |status| status.contains("1/1 healthy"));
     std::thread::scope(|scope| {
-        scope.spawn(|| backups::ctl(&agent, 0, "volume backup app_data"));
+        scope.spawn(|| volume_backups::ctl(&agent, 0, "volume backup app_data"));
         until("the service is stopping", status, |status| status.contains("0/1 healthy"));
         // Exceed the grace period of a task that has no node.
         std::thread::sleep(Duration::from_secs(25));

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use shoal_tests::{TestCluster, serial_guard, skip, until};
 
-use crate::networking::path_check::block_udp;
+use crate::network::path_check::block_udp;
 
 /// A lower bound of the alert's delay. The rest fits into the polling deadline.
 const MIN_ALERT_DELAY: Duration = Duration::from_secs(30);

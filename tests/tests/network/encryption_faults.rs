@@ -6,7 +6,7 @@ use std::thread;
 
 use shoal_tests::{TestCluster, serial_guard, skip, until};
 
-use crate::networking::encryption::fixture::{
+use super::encryption::fixture::{
     Capture, Connection, Container, create_network, mode, set_encryption,
 };
 

@@ -3,7 +3,7 @@
 use shoal_tests::connectivity::get;
 use shoal_tests::until;
 
-use super::platforms::on_each_platform;
+use crate::compatibility::compose_platforms::on_each_platform;
 
 #[test]
 #[ignore = "make acceptance"]

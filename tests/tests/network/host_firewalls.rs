@@ -1,5 +1,5 @@
 //! Tests coexistence with the firewall rules of Docker, ufw and nftables. The real programs, and
-//! firewalld, are tested in `acceptance/hosts`.
+//! firewalld, are tested in `booted_hosts`.
 
 #![allow(clippy::unwrap_used)]
 

@@ -2,8 +2,8 @@
 
 use shoal_tests::until;
 
-use super::platforms::on_each_platform;
-use crate::compatibility::names;
+use super::names;
+use crate::compatibility::compose_platforms::on_each_platform;
 
 #[test]
 #[ignore = "make acceptance"]

@@ -2,7 +2,7 @@
 
 use shoal_tests::{TestCluster, serial_guard, skip};
 
-use crate::public_api::guide::Shell;
+use super::guide::Shell;
 
 #[test]
 #[ignore = "make acceptance"]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use shoal_tests::{System, SystemLab, until};
 
-use crate::resilience::host_shutdown::STACK;
+use super::host_shutdown::STACK;
 
 /// Servers that close their listener on SIGTERM, and a client of their virtual IPs.
 const SITES: &str = r#"

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use shoal_tests::{Agent, TestCluster, serial_guard, skip, until};
 
-use crate::resilience::manager_faults::inject_faults;
-use crate::resilience::session_resumption::{METRICS, sessions};
+use super::manager_faults::inject_faults;
+use super::session_resumption::{METRICS, sessions};
 
 /// Length of a fault. It exceeds the node timeout and the shortest fencing lease.
 const STALL: Duration = Duration::from_secs(5);

@@ -4,7 +4,7 @@ use shoal_tests::{Agent, serial_guard};
 
 use super::mixed_cluster::Release::{New, Old};
 use super::mixed_cluster::{MixedCluster, skip_unless_from};
-use crate::public_api::sessions::Browser;
+use crate::dashboard::sessions::Browser;
 
 /// The stages of an upgrade, as inactive_features.txt names them.
 const STAGES: [&str; 4] = ["nothing", "agent", "managers", "nodes"];

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use shoal_tests::{Agent, TestCluster, binary, serial_guard, skip, until};
 
-use crate::data_safety::moves::{
+use super::moves::{
     assert_moved, assert_refused, data, deploy_writer, log, must, wait_for_cleanup, wait_for_writes,
 };
 

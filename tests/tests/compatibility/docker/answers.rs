@@ -37,7 +37,7 @@ impl Answers {
     /// Writes the answers for `cases` to the source tree, and drops all others.
     pub(super) fn save(mut self, cases: &[Case]) {
         self.0.retain(|recorded, _| cases.iter().any(|(name, _)| name == recorded));
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/docker/answers.json");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compatibility/docker/answers.json");
         fs::write(path, serde_json::to_string_pretty(&self.0).unwrap() + "\n").unwrap();
     }
 }

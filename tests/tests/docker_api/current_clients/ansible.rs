@@ -15,7 +15,10 @@ fn ansible_modules_report_no_change_on_a_second_run() {
     docker.configure(&mut ansible);
     ansible.env("PYTHONPATH", test_artifact("ansible")).env("HOME", agent.dir());
     ansible.envs([("ANSIBLE_PIPELINING", "1"), ("LC_ALL", "C.UTF-8")]);
-    let playbook = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/acceptance/ansible/playbook.yml");
+    let playbook = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/docker_api/current_clients/ansible/playbook.yml"
+    );
     let output = Output::of(ansible.args(["-m", "ansible.cli.playbook", "--diff", playbook]));
     assert_eq!(output.code, 0, "{}\n{}", output.stdout, output.stderr);
 }

@@ -50,7 +50,7 @@ fn buildx_and_compose_build_with_default_settings() {
         || agent.ctl(&["build", &url]),
         |built| built.stderr.contains("404"),
     );
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/acceptance/buildx.sh");
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/docker_api/current_clients/buildx.sh");
     let setup = format!("SITE={site} URL={url} REGISTRY={}; . {script}", registry.address());
     let mut failures = String::new();
     for case in CASES.split(' ') {

@@ -1,4 +1,4 @@
-// Manages a stack from the repository that tests/tests/acceptance/git.rs serves.
+// Manages a stack from the repository that tests/tests/git_source/pushes.rs serves.
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";

@@ -2,9 +2,9 @@
 
 use shoal_tests::until;
 
-use crate::soak::lab::must;
-use crate::soak::model::{Promise, Release};
-use crate::soak::{Soak, alerts};
+use crate::resilience::soak::lab::must;
+use crate::resilience::soak::model::{Promise, Release};
+use crate::resilience::soak::{Soak, alerts};
 
 const DEPLOY: [&str; 2] = ["stack deploy app", "stack deploy app --rollback-on-failure"];
 /// A broken image exits, never listens, or responds to every request with an error.

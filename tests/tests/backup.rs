@@ -1,0 +1,22 @@
+//! Backups and restores of volumes, stacks and the cluster state.
+
+mod booted_hosts;
+mod capture;
+mod clones;
+mod cluster_state;
+mod drills;
+mod dumps;
+mod faults;
+mod host_paths;
+mod pauses;
+mod policy;
+mod postgres_recovery;
+mod recovery;
+mod repositories;
+mod run_scenarios;
+mod runs;
+mod secrets;
+mod snapshots;
+mod stack_restore;
+mod total_loss;
+pub(crate) mod volume_backups;

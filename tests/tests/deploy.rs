@@ -1,0 +1,19 @@
+//! Stacks and services: deploys, updates, rollbacks and project files.
+
+mod build_on_deploy;
+mod compose_attributes;
+mod container_names;
+mod examples;
+mod postgres_rollback;
+mod progress;
+mod project_files;
+mod round_trips;
+mod services;
+mod socket_example;
+mod stack_drift;
+mod stack_history;
+mod stack_source;
+mod stopped_containers;
+mod stored_projects;
+mod workloads;
+mod writable_files;

@@ -1,0 +1,5 @@
+//! Moving a Compose project from Docker with `ctl migrate`.
+
+mod command;
+mod cutover;
+mod postgres;

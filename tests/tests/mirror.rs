@@ -1,0 +1,5 @@
+//! Mirrored volumes.
+
+mod drbd;
+mod simulation;
+mod single_node;
