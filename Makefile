@@ -4,36 +4,43 @@
 .PHONY: check test-all docker-answers test-fresh soak release
 
 help:
-	@echo "make demo          build, start a single-node cluster, deploy the example, show it working"
-	@echo "make demo-down     stop and remove the demo"
-	@echo "make check         run the unit, golden and simulation tests; needs no root and installs nothing"
-	@echo "make test          also run the tests with real agents, clients and the browser"
-	@echo "make test-all      also run the network tests with iptables, the virtual machine and the package test"
-	@echo "make acceptance    run the long scenarios with real databases and clients (ONLY=NAME selects some)"
-	@echo "make docker-answers record Docker's answers for the comparison tests (ONLY=WORD selects cases)"
-	@echo "make field         deploy the third-party compose files and verify the resulting containers"
-	@echo "make dockerfiles   build projects in C, Rust, Python and JavaScript, also with Docker and podman, and compare the images"
-	@echo "make kills         kill pulls, pushes, commits and builds at many moments, and check the store each time"
-	@echo "make escapes       run the container escape tests, with and without the defenses"
-	@echo "make test-vm       run the runtime and escape tests in a virtual machine with cgroup v2"
-	@echo "make test-package  install, upgrade and remove the package in a bootstrapped Debian system"
-	@echo "make test-fresh    run \"make demo\" and \"make test\" in a new Debian root that has only Rust and make"
-	@echo "make soak          mix operator commands and faults for MINUTES (30); SEED or STEPS selects them"
-	@echo "make test-upgrade  upgrade a loaded five-node cluster (FROM=REV, or a directory with old binaries)"
-	@echo "make sim           run the simulation over SEEDS seeds (1000), from FIRST_SEED on"
-	@echo "make fuzz          fuzz the image, compose, Dockerfile, request and response parsers for SECONDS_EACH (60) seconds each; GUIDED=1 uses AFL++"
-	@echo "make lint          check formatting, layering, clippy lints, licenses and the documentation"
-	@echo "make docs          build the documentation site in target/book"
-	@echo "make docs-generate regenerate the API and CLI references and the Compose support matrix"
-	@echo "make bench         run the benchmarks and regenerate their page (ONLY=PART or targets, FROM=REV)"
-	@echo "make proto         regenerate the Rust code for the .proto files"
-	@echo "make dashboard     check the dashboard's sources and rebuild its bundle"
-	@echo "make screenshots   save every dashboard view in target/screenshots, and update the README's"
-	@echo "make picture       render the README's terminal picture from the running demo"
-	@echo "make package       build a .deb or .rpm and an archive for this host in target/package"
-	@echo "make release       cross-build all packages and clients into target/dist (ONLY=WORD selects targets)"
-	@echo "make install       install the binaries, man pages, systemd unit and /etc/shoal (PREFIX, DESTDIR)"
-	@echo "make uninstall     remove the installed files and keep the data"
+	@echo "To get started:"
+	@echo "  make demo           build, start a single-node cluster, deploy the example, show it working"
+	@echo "  make demo-down      stop and remove the demo"
+	@echo "  make check          run the unit, golden and simulation tests; needs no root and installs nothing"
+	@echo "  make test           also run the tests with real agents, clients and the browser (ONLY=backup:: selects a feature)"
+	@echo "  make lint           check formatting, layering, clippy lints, licenses and the documentation"
+	@echo
+	@echo "More tests:"
+	@echo "  make test-all       also run the network tests with iptables, the virtual machine and the package test"
+	@echo "  make acceptance     run the slow tests, with real databases and clients (ONLY=backup:: selects a feature)"
+	@echo "  make docker-answers record Docker's answers for the comparison tests (ONLY=WORD selects cases)"
+	@echo "  make field          deploy the third-party compose files and verify the resulting containers"
+	@echo "  make dockerfiles    build projects in C, Rust, Python and JavaScript, also with Docker and podman, and compare the images"
+	@echo "  make kills          kill pulls, pushes, commits and builds at many moments, and check the store each time"
+	@echo "  make escapes        run the container escape tests, with and without the defenses"
+	@echo "  make test-vm        run the runtime and escape tests in a virtual machine with cgroup v2"
+	@echo "  make test-package   install, upgrade and remove the package in a bootstrapped Debian system"
+	@echo "  make test-fresh     run \"make demo\" and \"make test\" in a new Debian root that has only Rust and make"
+	@echo "  make soak           mix operator commands and faults for MINUTES (30); SEED or STEPS selects them"
+	@echo "  make test-upgrade   upgrade a loaded five-node cluster (FROM=REV, or a directory with old binaries)"
+	@echo "  make sim            run the simulation over SEEDS seeds (1000), from FIRST_SEED on"
+	@echo "  make fuzz           fuzz the image, compose, Dockerfile, request and response parsers for SECONDS_EACH (60) seconds each; GUIDED=1 uses AFL++"
+	@echo "  make bench          run the benchmarks and regenerate their page (ONLY=PART or targets, FROM=REV)"
+	@echo
+	@echo "Documentation and generated files:"
+	@echo "  make docs           build the documentation site in target/book"
+	@echo "  make docs-generate  regenerate the API and CLI references and the Compose support matrix"
+	@echo "  make proto          regenerate the Rust code for the .proto files"
+	@echo "  make dashboard      check the dashboard's sources and rebuild its bundle"
+	@echo "  make screenshots    save every dashboard view in target/screenshots, and update the README's"
+	@echo "  make picture        render the README's terminal picture from the running demo"
+	@echo
+	@echo "Packaging:"
+	@echo "  make package        build a .deb or .rpm and an archive for this host in target/package"
+	@echo "  make release        cross-build all packages and clients into target/dist (ONLY=WORD selects targets)"
+	@echo "  make install        install the binaries, man pages, systemd unit and /etc/shoal (PREFIX, DESTDIR)"
+	@echo "  make uninstall      remove the installed files and keep the data"
 
 demo:
 	@scripts/demo.sh
@@ -45,7 +52,7 @@ check:
 	@scripts/test.sh --runs=check
 
 test:
-	@scripts/test.sh
+	@scripts/test.sh $(ONLY)
 
 test-all:
 	@scripts/test.sh --runs=tests,iptables,vm,package
