@@ -201,7 +201,8 @@ impl Agent {
     /// Starts the agent with its existing directories and waits until it is ready. A new cluster
     /// gets the encryption setting in `SHOAL_TEST_ENCRYPTION`, if that is set.
     pub fn restart(&mut self) {
-        let is_founder = !self.log_path().exists() && !self.flags.iter().any(|one| one == "--join");
+        let is_founder =
+            !self.log_path().exists() && !self.flags.iter().any(|flag| flag == "--join");
         self.spawn();
         self.wait_until_listening();
         until(

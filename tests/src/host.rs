@@ -277,8 +277,8 @@ impl Switch {
 
     /// Silently drops packets larger than `mtu` bytes between two hosts (an MTU black hole).
     pub fn limit_path_mtu(&self, hosts: [u8; 2], mtu: u32) {
-        let [one, other] = hosts.map(|number| format!("192.0.2.{}", 10 + number));
-        let both = format!("{{ {one}, {other} }}");
+        let [first, second] = hosts.map(|number| format!("192.0.2.{}", 10 + number));
+        let both = format!("{{ {first}, {second} }}");
         let rule = format!("ip saddr {both} ip daddr {both} ip length > {mtu} drop");
         let chain = format!("chain large {{ type filter hook forward priority 0; {rule}; }}");
         let table = format!("table bridge narrow {{ {chain}; }}");

@@ -158,7 +158,8 @@ impl Registry {
         };
         // Compress in parallel, because large layers are slow.
         let (diff_ids, blobs): (Vec<String>, Vec<Value>) = std::thread::scope(|scope| {
-            let packing: Vec<_> = layers.iter().map(|one| scope.spawn(move || pack(one))).collect();
+            let packing: Vec<_> =
+                layers.iter().map(|layer| scope.spawn(move || pack(layer))).collect();
             packing.into_iter().map(|packed| packed.join().unwrap()).unzip()
         });
         let architecture = if std::env::consts::ARCH == "aarch64" { "arm64" } else { "amd64" };

@@ -375,7 +375,7 @@ impl Sim {
                 self.process_pending(to);
             }
             Event::ToManager { session, message } => {
-                let Some(to) = self.world.sessions.get(&session).map(|one| one.manager) else {
+                let Some(to) = self.world.sessions.get(&session).map(|entry| entry.manager) else {
                     return;
                 };
                 let agent = self.world.sessions[&session].agent;
@@ -392,7 +392,7 @@ impl Sim {
                 }
             }
             Event::ToAgent { session, message } => {
-                let Some(to) = self.world.sessions.get(&session).map(|one| one.agent) else {
+                let Some(to) = self.world.sessions.get(&session).map(|entry| entry.agent) else {
                     return;
                 };
                 if let Some(agent) = self.agents.get_mut(&to) {
@@ -426,9 +426,13 @@ impl Sim {
     /// was never acknowledged.
     fn sync_role(&mut self, host: HostId) {
         let Some(manager) = self.managers.get(&host) else { return };
-        let leads = |one: &&Manager| one.is_leader() && self.world.network.reaches(one.host, host);
+        let leads = |candidate: &&Manager| {
+            candidate.is_leader() && self.world.network.reaches(candidate.host, host)
+        };
         let leader = self.managers.values().find(leads).and_then(Manager::published);
-        let Some(node) = leader.and_then(|one| one.store().node(node_id(host)).cloned()) else {
+        let Some(node) =
+            leader.and_then(|published| published.store().node(node_id(host)).cloned())
+        else {
             return;
         };
         let (own, wanted) = (manager.raft_id, node.raft_id.map(NonZeroU64::get));

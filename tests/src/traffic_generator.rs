@@ -113,8 +113,10 @@ impl Client {
         let number = |key: &str| report[key].as_u64().unwrap();
         let list = |key: &str| report[key].as_array().unwrap().iter();
         let text = |value: &Value| value.as_str().unwrap().to_owned();
-        let failure =
-            |one: &Value| Failure { started_at: one[0].as_u64().unwrap(), reason: text(&one[1]) };
+        let failure = |entry: &Value| Failure {
+            started_at: entry[0].as_u64().unwrap(),
+            reason: text(&entry[1]),
+        };
         let results = ClientReport {
             requests: number("requests"),
             connections: number("connections"),
@@ -151,7 +153,7 @@ pub fn run() {
     else {
         return;
     };
-    let is_named = |one: &ClientMode| format!("{one:?}") == mode;
+    let is_named = |candidate: &ClientMode| format!("{candidate:?}") == mode;
     let mode = ClientMode::ALL.into_iter().find(is_named).unwrap();
     let stop = Arc::new(AtomicBool::new(false));
     let stopped = Arc::clone(&stop);
@@ -166,7 +168,7 @@ pub fn run() {
             requests(&target, mode, &stop)
         }
     };
-    let failed = results.failed.iter().map(|one| json!([one.started_at, one.reason]));
+    let failed = results.failed.iter().map(|failure| json!([failure.started_at, failure.reason]));
     let text = json!({
         "requests": results.requests,
         "connections": results.connections,

@@ -142,12 +142,12 @@ pub(crate) fn measure_attack(runs: usize) {
         outcome
     };
     let outcomes: Vec<_> = (0..runs).map(attack).collect();
-    let failed = outcomes.iter().map(|one| one.failures.len()).sum::<usize>() as f64;
-    let peaks = outcomes.iter().map(|one| one.peak_megabytes).collect();
+    let failed = outcomes.iter().map(|outcome| outcome.failures.len()).sum::<usize>() as f64;
+    let peaks = outcomes.iter().map(|outcome| outcome.peak_megabytes).collect();
     let limit = format!("< {}", outcomes[0].limit_megabytes);
     let mut report = Report::new(runs);
     report.add("under attack: failed requests of another client", vec![failed], None, "0");
-    let slowest = outcomes.iter().map(|one| one.slowest_seconds).collect();
+    let slowest = outcomes.iter().map(|outcome| outcome.slowest_seconds).collect();
     report.add("under attack: slowest request of another client, s", slowest, None, "");
     report.add("under attack: peak RSS of the proxy, MB", peaks, None, &limit);
     report.print();

@@ -107,7 +107,9 @@ impl Rsync {
             "-o BatchMode=yes -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null";
         Self {
             ssh: Some(format!("ssh -F none -c aes128-gcm@openssh.com -i {key} {options}")),
-            _servers: workers.map(|one| one.host.start(&sshd, &["-D", "-f", &config])).collect(),
+            _servers: workers
+                .map(|worker| worker.host.start(&sshd, &["-D", "-f", &config]))
+                .collect(),
         }
     }
 

@@ -83,7 +83,7 @@ pub(crate) fn load(from: &Namespace, server: Ipv4Addr, name: impl Fn(usize) -> S
         let Ok(length) = socket.recv(&mut buffer) else {
             lost += in_flight;
             in_flight = 0;
-            sent.iter_mut().for_each(|one| *one = None);
+            sent.iter_mut().for_each(|slot| *slot = None);
             continue;
         };
         // An error response counts as a lost query.

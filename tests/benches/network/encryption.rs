@@ -58,8 +58,8 @@ pub(crate) fn measure(report: &Report, shoal: &Shoal) {
     shoal.manager().must(&["cluster", "update", "--encryption", "on"]);
     let binary = |pid: u32| std::fs::read_link(format!("/proc/{pid}/exe")).unwrap();
     let program = shoal.manager().wireguard_go().map(|pid| binary(pid).display().to_string());
-    let [one, other] = [6, 7].map(|number| BareEnd::start(shoal, number, program.as_deref()));
-    let bare = Pair { from: one.connect(&other), to: other.connect(&one) };
+    let [sender, receiver] = [6, 7].map(|number| BareEnd::start(shoal, number, program.as_deref()));
+    let bare = Pair { from: sender.connect(&receiver), to: receiver.connect(&sender) };
     let containers = shoal.cross_host();
     assert!(containers.is_reachable() && bare.is_reachable(), "a tunnel does not work");
     let sample = |_| (tcp_stream::throughput(&containers), tcp_stream::throughput(&bare));

@@ -99,14 +99,14 @@ impl Schema {
         messages: Vec<DescriptorProto>,
         enums: Vec<EnumDescriptorProto>,
     ) {
-        for one in enums {
-            self.enums.insert(format!("{scope}.{}", one.name()), one);
+        for enumeration in enums {
+            self.enums.insert(format!("{scope}.{}", enumeration.name()), enumeration);
         }
-        for mut one in messages {
-            let name = format!("{scope}.{}", one.name());
-            let nested = std::mem::take(&mut one.nested_type);
-            self.add(&name, nested, std::mem::take(&mut one.enum_type));
-            self.messages.insert(name, one);
+        for mut message in messages {
+            let name = format!("{scope}.{}", message.name());
+            let nested = std::mem::take(&mut message.nested_type);
+            self.add(&name, nested, std::mem::take(&mut message.enum_type));
+            self.messages.insert(name, message);
         }
     }
 
@@ -129,7 +129,7 @@ impl Schema {
         let message = self.messages.get_mut(message).expect("the message type should exist");
         for field in fields {
             let count = message.field.len();
-            message.field.retain(|one| one.name() != *field);
+            message.field.retain(|candidate| candidate.name() != *field);
             assert!(message.field.len() < count, "unknown field {field}");
         }
     }
@@ -213,7 +213,10 @@ impl Schema {
             }
             Type::String | Type::Bytes => delimited(&text(words, random), bytes),
             Type::Enum => {
-                let known = self.enums.get(field.type_name()).map_or(0, |one| one.value.len());
+                let known = self
+                    .enums
+                    .get(field.type_name())
+                    .map_or(0, |enumeration| enumeration.value.len());
                 let value = match random.below(12) {
                     0 => integer(random),
                     _ => random.below(known + 1) as u64,

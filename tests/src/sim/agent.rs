@@ -218,7 +218,7 @@ impl Agent {
             malicious_nodes::hello(&mut world.rng, &mut hello);
         }
         world.send_up(id, up(agent_message::Message::Hello(hello)));
-        self.unsent = self.tasks.iter().map(|(id, one)| (id.clone(), one.state)).collect();
+        self.unsent = self.tasks.iter().map(|(id, task)| (id.clone(), task.state)).collect();
     }
 
     pub(super) fn handle_message(
@@ -293,8 +293,8 @@ impl Agent {
             Some(running) => running.task = task,
             None => {
                 let state = TaskState::New;
-                let one = SimTask { task, state, runs: false, next_at };
-                self.tasks.insert(one.task.id.clone(), one);
+                let assigned = SimTask { task, state, runs: false, next_at };
+                self.tasks.insert(assigned.task.id.clone(), assigned);
             }
         }
     }
@@ -361,8 +361,8 @@ impl Agent {
         let tasks: Vec<String> = self
             .tasks
             .values()
-            .map(|one| {
-                let SimTask { task, state, runs, .. } = one;
+            .map(|assigned| {
+                let SimTask { task, state, runs, .. } = assigned;
                 let desired = task.desired_state();
                 format!("{}.{} {state}/{desired} runs={runs}", task.service_name, task.slot)
             })

@@ -43,8 +43,11 @@ enum Operation {
 
 impl Client {
     pub(super) fn act(&mut self, world: &mut World, managers: &mut BTreeMap<HostId, Manager>) {
-        let leaders: Vec<HostId> =
-            managers.values().filter(|one| one.is_leader()).map(|one| one.host).collect();
+        let leaders: Vec<HostId> = managers
+            .values()
+            .filter(|manager| manager.is_leader())
+            .map(|manager| manager.host)
+            .collect();
         if leaders.is_empty() {
             return;
         }

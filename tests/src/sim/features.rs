@@ -67,7 +67,8 @@ pub(super) fn unfinished(store: &Store, now: SystemTime) -> Option<&'static str>
     let mut changes = Changes::default();
     let mut context = Context { now, random: &mut || 0 };
     let due = certificates::reconcile(store, &mut context, &mut changes).due;
-    let has_messages = store.notifiers().any(|one| outbox::due(&one.outbox, now).is_some());
+    let has_messages =
+        store.notifiers().any(|notifier| outbox::due(&notifier.outbox, now).is_some());
     let work = [
         (state.protocol < PROTOCOL_VERSION, "features are inactive"),
         (store.nodes().any(|node| node.overlay_address.is_none()), "a node has no overlay address"),
@@ -99,7 +100,7 @@ pub fn run() {
     };
     let outcomes: [&dyn Fn(&Store) -> bool; COUNT as usize] = [
         &|store| store.notifiers().count() == 1,
-        &|store| store.certificates().any(|one| one.pem.is_some()),
+        &|store| store.certificates().any(|certificate| certificate.pem.is_some()),
         &|store| store.cluster().unwrap().state.root.is_some(),
         &|store| !encryption::setting(store).failures.is_empty(),
     ];
@@ -116,6 +117,6 @@ pub fn run() {
     sim.agents.get_mut(&WORKER).unwrap().set_up(&mut sim.world, false);
     wait(&mut sim, &|store| {
         store.alerts().next().is_some()
-            && store.notifiers().all(|one| one.outbox.delivered_at.is_some())
+            && store.notifiers().all(|notifier| notifier.outbox.delivered_at.is_some())
     });
 }

@@ -288,8 +288,8 @@ fn check_subnets(store: &Store) {
     let ranges: BTreeMap<_, _> = store.networks().filter_map(|network| ranges(network)).collect();
     let count = store.networks().filter(|network| network.subnet.is_some()).count();
     assert_eq!(ranges.len(), count, "two subnets start at the same address");
-    for ((_, one), (_, next)) in ranges.iter().zip(ranges.iter().skip(1)) {
-        assert!(one.broadcast() < next.network(), "{one} overlaps {next}");
+    for ((_, subnet), (_, next)) in ranges.iter().zip(ranges.iter().skip(1)) {
+        assert!(subnet.broadcast() < next.network(), "{subnet} overlaps {next}");
     }
 }
 
@@ -341,11 +341,12 @@ pub(super) fn common_store(managers: &BTreeMap<HostId, Manager>) -> Option<Store
     let published = published?;
     let store = published.first()?.store();
     let applied = store.version();
-    let same = published.iter().all(|one| one.store().version() == applied);
-    let leads = published.iter().any(|one| matches!(one.leadership(), Leadership::Leader { .. }));
+    let same = published.iter().all(|state| state.store().version() == applied);
+    let leads =
+        published.iter().any(|state| matches!(state.leadership(), Leadership::Leader { .. }));
     let wanted = raft_membership::desired_members(&store);
     let group = Members { voters: wanted.clone(), learners: BTreeSet::new() };
-    let membership_matches = published.iter().all(|one| one.members() == group);
+    let membership_matches = published.iter().all(|state| state.members() == group);
     (same && leads && membership_matches && wanted.len() == published.len()).then_some(store)
 }
 

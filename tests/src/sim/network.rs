@@ -31,8 +31,8 @@ impl Network {
         from == to || !(is_cut || self.severed.contains(&(from, to)))
     }
 
-    pub(super) fn sever(&mut self, one: HostId, other: HostId) {
-        self.severed.extend([(one, other), (other, one)]);
+    pub(super) fn sever(&mut self, host: HostId, other: HostId) {
+        self.severed.extend([(host, other), (other, host)]);
     }
 
     pub(super) fn set_isolated(&mut self, host: HostId, isolated: bool) {

@@ -286,7 +286,7 @@ impl Sim {
         self.run_until(Duration::from_secs(600), |sim| {
             let raft_id = sim.managers[&host].raft_id.and_then(NonZeroU64::new);
             let leader = sim.managers.values().find(|manager| manager.is_leader());
-            let members = leader.and_then(|leader| leader.published()).map(|one| one.members());
+            let members = leader.and_then(|leader| leader.published()).map(|state| state.members());
             members.zip(raft_id).is_some_and(|(members, id)| members.voters.contains(&id.get()))
         });
         let newcomer = self.managers.get_mut(&host).unwrap().take_longest_pause();

@@ -23,7 +23,7 @@ const RESTARTS: u64 = 100;
 pub fn run() {
     let mut sim = Sim::large(3, 3);
     sim.run_until(Duration::from_secs(60), |sim| {
-        let knows_all = |one: &PublishedState| one.members().voters.len() == 3;
+        let knows_all = |state: &PublishedState| state.members().voters.len() == 3;
         sim.managers.values().all(|manager| manager.published().is_some_and(knows_all))
     });
     sim.write(1);

@@ -209,7 +209,7 @@ fn registry_cannot_list_layers(ci: &TokenUser<'_>, id: &str) {
             "schemaVersion": 2,
             "mediaType": format!("{kind}.manifest.v1+json"),
             "config": blob("config.v1+json", &digest(&config), config.len()),
-            "layers": Vec::from_iter(layers.iter().map(|one| blob("layer.v1.tar", one, 2048))),
+            "layers": Vec::from_iter(layers.iter().map(|layer| blob("layer.v1.tar", layer, 2048))),
         });
         let manifest = manifest.to_string();
         for (name, body) in [

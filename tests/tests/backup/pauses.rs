@@ -34,8 +34,8 @@ fn signal(pid: &str, signal: &str) {
 /// Returns the path and the content of a paused container's freezer file.
 fn frozen_freezer(agent: &Agent) -> Option<(PathBuf, String)> {
     let groups = agent.cgroups().into_iter().flat_map(fs::read_dir).flatten().flatten();
-    let files =
-        groups.flat_map(|one| ["freezer.state", "cgroup.freeze"].map(|file| one.path().join(file)));
+    let files = groups
+        .flat_map(|group| ["freezer.state", "cgroup.freeze"].map(|file| group.path().join(file)));
     let mut states = files.flat_map(|file| fs::read_to_string(&file).map(|state| (file, state)));
     states.find(|(_, state)| ["FROZEN", "1"].contains(&state.trim()))
 }
@@ -176,7 +176,7 @@ fn backup_is_live_and_inconsistent_if_the_pause_or_the_copy_does_not_fit() {
         let tasks = agent.running("app");
         let warning = agent.expect_exit(0, &BACKUP).stderr;
         assert!(
-            [reason, "inconsistent", "dump"].iter().all(|one| warning.contains(one)),
+            [reason, "inconsistent", "dump"].iter().all(|word| warning.contains(word)),
             "{warning}"
         );
         assert_eq!(agent.running("app"), tasks);

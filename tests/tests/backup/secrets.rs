@@ -94,7 +94,7 @@ fn is_confined(agent: &Agent, restic: &Path) {
     let mounts = read("mountinfo");
     let scratch = mounts.lines().find(|line| line.split(' ').nth(4) == Some("/tmp")).unwrap();
     assert!(
-        ["nodev", "noexec", "nosymfollow"].iter().all(|one| scratch.contains(one)),
+        ["nodev", "noexec", "nosymfollow"].iter().all(|option| scratch.contains(option)),
         "{scratch}"
     );
     assert!(mounts.contains(" /sys/firmware "), "{mounts}");

@@ -80,7 +80,7 @@ fn files_and_dumps_are_restored_and_failures_are_reported() {
     assert_eq!(in_volume(&agent, describe), saved);
     let volumes = fs::read_dir(agent.dir().join("data/volumes")).unwrap();
     let mut copies =
-        volumes.flat_map(|one| fs::read_to_string(one.unwrap().path().join("_data/a")));
+        volumes.flat_map(|entry| fs::read_to_string(entry.unwrap().path().join("_data/a")));
     assert!(copies.any(|text| text == "newer\n"), "the replaced data should be kept");
 
     deploy(&agent, &repository, "dump: cat /data/a /data/rest");

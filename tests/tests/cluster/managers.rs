@@ -299,7 +299,8 @@ fn old_majority_steps_down_for_recovered_cluster() {
             old.log()
         );
     }
-    let all = || cluster.managers.iter().map(|one| one.must(&["ps", "-q"]).lines().count()).sum();
+    let all =
+        || cluster.managers.iter().map(|manager| manager.must(&["ps", "-q"]).lines().count()).sum();
     until("only the desired tasks are running", all, |count: &usize| *count == 4);
     // The demotion survives a restart, and both can be promoted again.
     for old in 0..2 {

@@ -105,7 +105,7 @@ impl Deployment<'_> {
     pub(crate) fn hosts(&self) -> Vec<&Host> {
         match self {
             Self::Compose(docker) => vec![&docker.host],
-            Self::Shoal(cluster) => cluster.agents().into_iter().map(|one| &one.host).collect(),
+            Self::Shoal(cluster) => cluster.agents().into_iter().map(|agent| &agent.host).collect(),
         }
     }
 }

@@ -157,7 +157,7 @@ fn compare(nodes: u8) {
     let agents = cluster.agents();
     let _device = CdiSpec::new();
     let dirs = unpack(agents[0].dir());
-    let projects: Vec<Project> = dirs.iter().map(|one| Project::open(agents[0], one)).collect();
+    let projects: Vec<Project> = dirs.iter().map(|dir| Project::open(agents[0], dir)).collect();
     let mut programs = Programs::default();
     projects.iter().for_each(|project| programs.add(&project.model));
     stub_image::import(&agents, &programs);
@@ -169,8 +169,8 @@ fn compare(nodes: u8) {
                 let agents = &agents;
                 scope.spawn(move || (project, differences(agents, project)))
             });
-            for one in all.collect::<Vec<_>>() {
-                let (project, found) = one.join().unwrap();
+            for comparison in all.collect::<Vec<_>>() {
+                let (project, found) = comparison.join().unwrap();
                 mismatches
                     .extend(found.iter().map(|message| format!("{}: {message}", project.name)));
             }
@@ -213,6 +213,6 @@ fn every_supported_attribute_is_covered() {
 
 fn unpack_all(into: &Path) -> String {
     unpack(into);
-    let dirs = fs::read_dir(into.join("field")).unwrap().map(|one| one.unwrap().path());
+    let dirs = fs::read_dir(into.join("field")).unwrap().map(|entry| entry.unwrap().path());
     dirs.map(|dir| fs::read_to_string(dir.join("compose.yml")).unwrap()).collect()
 }

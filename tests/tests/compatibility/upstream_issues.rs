@@ -289,8 +289,9 @@ fn partitioned_node_catches_up_and_loopback_port_stays_local() {
         manager.ctl(&["stack", "deploy", "-d", "-f", &manager.file("t22.yml", &text(2)), "t22"]);
     let responses =
         |host| (0..6).filter_map(|_| get(host, "http://127.0.0.1:8122")).collect::<Vec<_>>();
-    let is_new =
-        |responses: &Vec<String>| responses.len() == 6 && responses.iter().all(|one| one == "2\n");
+    let is_new = |responses: &Vec<String>| {
+        responses.len() == 6 && responses.iter().all(|response| response == "2\n")
+    };
     for host in &hosts[..2] {
         until("the reachable nodes serve the new version", || responses(host), is_new);
     }

@@ -488,7 +488,7 @@ fn log_is_closed_when_follower_or_task_exits() {
     let is_open = || {
         let all = fs::read_dir(format!("/proc/{}/fd", agent.pid())).unwrap().flatten();
         let logs = agent.dir().join("data/logs");
-        all.flat_map(|one| fs::read_link(one.path())).any(|file| file.starts_with(&logs))
+        all.flat_map(|entry| fs::read_link(entry.path())).any(|file| file.starts_with(&logs))
     };
     let follower = spawn(&agent, &["service", "logs", "-f", "web"]);
     until("the log is open", is_open, |is| *is);

@@ -57,7 +57,7 @@ fn run_delivers_all_output_to_stalled_reader() {
     std::thread::sleep(std::time::Duration::from_secs(15));
     agent.must(&["kill", "killed", "loud"]);
     let [large, killed, attached] =
-        [large, killed, attached].map(|one| one.wait_with_output().unwrap());
+        [large, killed, attached].map(|client| client.wait_with_output().unwrap());
     assert_eq!((large.status.code(), large.stdout.len()), (Some(0), 30_000_000));
     assert_eq!(killed.status.code(), Some(137));
     // On a busy host, the timeout may not have elapsed yet.

@@ -167,7 +167,7 @@ fn sessions_end_on_every_manager_and_events_name_the_client() {
     ];
     let events = || leader.must(&["events", "--since", "1h", "--until", "0s"]);
     let events =
-        until("all is recorded", events, |all| expected.iter().all(|one| all.contains(one)));
+        until("all is recorded", events, |all| expected.iter().all(|event| all.contains(event)));
     assert!(!events.contains("203.0.113.1"), "{events}");
     assert_eq!(events.matches("token update").count(), 1, "{events}");
     assert!(follower.log().contains(client.address()));

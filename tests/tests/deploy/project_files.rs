@@ -176,7 +176,8 @@ services:
     let file = || fs::read_to_string(dir.join("data/file")).unwrap_or_default();
     until("db writes to the project directory", file, |text| text == "here\n");
     let logs = || agent.must(&["service", "logs", "--no-task", "app_web"]);
-    let count_lines = |logs: &str, line: &str| logs.lines().filter(|one| *one == line).count();
+    let count_lines =
+        |logs: &str, line: &str| logs.lines().filter(|logged| *logged == line).count();
     until("every task has the project files", logs, |logs| {
         count_lines(logs, "one") == 3 && count_lines(logs, "own") == 3
     });
@@ -397,7 +398,7 @@ fn shared_pid_container_is_cleaned_up_without_agent() {
     let main = agent.must(&["inspect", "-f", "{{.State.Pid}}", "main"]);
     let processes = || {
         let all = fs::read_dir(format!("/proc/{}/root/proc", main.trim())).unwrap().flatten();
-        let lines = all.filter_map(|one| fs::read_to_string(one.path().join("cmdline")).ok());
+        let lines = all.filter_map(|entry| fs::read_to_string(entry.path().join("cmdline")).ok());
         lines.filter(|line| line == "sleep\x001001\0").count()
     };
     let script = "sleep 1001 & until [ -e /h/end ]; do sleep 0.1; done";

@@ -57,7 +57,8 @@ fn deploys_name_the_changes_that_they_undo() {
         text
     };
     let plan = expect("stack plan", &["--reveal"]);
-    let plan: String = plan.split_inclusive('\n').filter(|one| !one.contains("+ image:")).collect();
+    let plan: String =
+        plan.split_inclusive('\n').filter(|line| !line.contains("+ image:")).collect();
     assert!(plan.starts_with(FIRST_PLAN), "{plan}");
     expect("stack deploy -d", &[]);
     until("db has failed", || expect("stack ls", &[]), |text| text.contains("1 unhealthy"));

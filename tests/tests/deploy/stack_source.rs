@@ -191,8 +191,10 @@ fn upload_is_confined_to_its_own_files_and_limits() {
             let checked =
                 projects.validate_project(ValidateProjectRequest { stack: stack(), project });
             let checked = checked.await.unwrap().into_inner();
-            let found = checked.diagnostics.iter().find(|one| one.message.contains(message));
-            let position = found.map(|one| (one.file.as_str(), one.line, one.column));
+            let found =
+                checked.diagnostics.iter().find(|diagnostic| diagnostic.message.contains(message));
+            let position = found
+                .map(|diagnostic| (diagnostic.file.as_str(), diagnostic.line, diagnostic.column));
             assert_eq!(
                 (checked.valid, position),
                 (false, Some(("app.yml", 2, column))),

@@ -65,7 +65,10 @@ fn edits_to_the_stored_project_and_its_export_take_effect() {
         project.variables.insert("PASS".into(), "other".into());
         let planned = projects.plan_project(plan(project)).await.unwrap().into_inner();
         assert!(
-            planned.diagnostics.iter().any(|one| one.file == ".env" && one.line == 3),
+            planned
+                .diagnostics
+                .iter()
+                .any(|diagnostic| diagnostic.file == ".env" && diagnostic.line == 3),
             "{planned:#?}"
         );
         assert!(planned.plan.unwrap().warnings.concat().contains("variable PASS overrides"));

@@ -98,9 +98,9 @@ fn shop_example_updates_under_keep_alive_clients() {
     let outside = cluster.switch.host(9);
     for agent in cluster.agents() {
         let address = format!("{}:8080", agent.host.address());
-        let one = || get(&outside, &address);
-        until("the port is open", one, Option::is_some);
-        let responses: Vec<String> = (0..6).filter_map(|_| one()).collect();
+        let fetch_page = || get(&outside, &address);
+        until("the port is open", fetch_page, Option::is_some);
+        let responses: Vec<String> = (0..6).filter_map(|_| fetch_page()).collect();
         let different: BTreeSet<&String> = responses.iter().collect();
         assert_eq!((responses.len(), different.len()), (6, 3), "via {address}: {responses:?}");
     }

@@ -18,7 +18,7 @@ fn ipv6_addresses_and_bridge_options_apply_within_and_across_nodes() {
     let (manager, worker) = (cluster.managers[0].docker(), cluster.workers[0].docker());
     let must = |line: &str| manager.must(&words(line));
     let eventually =
-        |line: &str| until(line, || manager.run(&words(line)), |one| one.code == 0).stdout;
+        |line: &str| until(line, || manager.run(&words(line)), |output| output.code == 0).stdout;
 
     let subnets = "--ipv6 --subnet 172.27.0.0/24 --subnet fd00:a::/64";
     must(&format!("network create {subnets} {OPTION}.host_binding_ipv4=127.0.0.1 v6"));

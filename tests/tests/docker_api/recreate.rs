@@ -97,8 +97,8 @@ fn replacement_first(docker: &DockerCli) {
 /// Returns the settings of the container, and what it sees of them.
 fn observe(docker: &DockerCli, probe: &str) -> Value {
     let found = inspect(docker);
-    let networks = endpoints(&found).into_iter().map(|(name, one)| {
-        (name, json!(["IPAMConfig", "Aliases", "Links", "DriverOpts"].map(|key| &one[key])))
+    let networks = endpoints(&found).into_iter().map(|(name, endpoint)| {
+        (name, json!(["IPAMConfig", "Aliases", "Links", "DriverOpts"].map(|key| &endpoint[key])))
     });
     let script = format!(
         "grep -q '/containers/{}/hostname /etc/hostname' /proc/self/mountinfo

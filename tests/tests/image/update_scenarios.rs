@@ -73,8 +73,10 @@ fn new_image_updates_and_a_broken_one_is_rolled_back_once() {
     let history = agent.must(&["stack", "history", "shop", "--format", "{{.Origin}}"]);
     assert_eq!(history, "deployed\nimage update\nfailed deploy\nrolled back to revision 2\n");
     let sent = hook.requests("/hook");
-    let alerts: Vec<_> =
-        sent.iter().flat_map(|one| one.json()["alerts"].as_array().unwrap().clone()).collect();
+    let alerts: Vec<_> = sent
+        .iter()
+        .flat_map(|request| request.json()["alerts"].as_array().unwrap().clone())
+        .collect();
     assert!(alerts.len() == 1 && alerts[0]["condition"] == "image_update_failed", "{alerts:#?}");
 
     let changed = format!("{COMPOSE}    environment: [COLOR=red]\n");

@@ -112,8 +112,9 @@ impl DnsLab {
 
     /// Waits until the zone has exactly the TXT records that it began with.
     pub(crate) fn until_clean(&self) {
-        let is_clean =
-            |all: &Vec<String>| all.len() == 2 && all.iter().all(|one| one.contains("foreign"));
+        let is_clean = |all: &Vec<String>| {
+            all.len() == 2 && all.iter().all(|record| record.contains("foreign"))
+        };
         until("only foreign TXT records remain", || self.records(), is_clean);
     }
 }

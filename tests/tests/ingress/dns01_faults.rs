@@ -40,11 +40,11 @@ fn broken_or_removed_provider_stops_no_site_and_leaves_no_record() {
     let token = lab.agent().file("token", "hunter2");
     lab.agent().must(&["ingress", "dns", "update", "cloudflare", "--credentials", &token]);
     let serials = || ["www.example.com", "private.example.com"].map(|host| lab.serial(host));
-    until("both hosts use the wildcard", serials, |[one, other]| one == other);
+    until("both hosts use the wildcard", serials, |[first, second]| first == second);
     lab.until_clean();
     lab.agent().expect_exit(1, &["ingress", "dns", "rm", "cloudflare"]);
     lab.agent().must(&["ingress", "dns", "rm", "--force", "cloudflare"]);
-    until("the hosts use their own certificates", serials, |[one, other]| one != other);
+    until("the hosts use their own certificates", serials, |[first, second]| first != second);
 
     let _ = lab.agent().file("gate", "");
     lab.add("webhook", "ann:hunter2", "--zone example.com --wildcard *.hook.example.com", 0);

@@ -164,8 +164,9 @@ fn shim_does_not_reference_agent_pid() {
         [("/proc".into(), "cmdline"), (lab.agent.dir().join("run/containers"), "plan.json")]
     {
         let entries = std::fs::read_dir(dir).unwrap().flatten();
-        let texts: Vec<_> =
-            entries.filter_map(|one| std::fs::read_to_string(one.path().join(file)).ok()).collect();
+        let texts: Vec<_> = entries
+            .filter_map(|entry| std::fs::read_to_string(entry.path().join(file)).ok())
+            .collect();
         assert!(!texts.is_empty());
         assert_eq!(texts.iter().find(|text| text.contains(&agent_fd_dir)), None);
     }

@@ -182,7 +182,7 @@ impl Lab {
         options: &[&str],
         image: &str,
         (first, later): (&str, &str),
-        [one, other]: [&str; 2],
+        [path, other]: [&str; 2],
         find_evidence: impl Fn(&str) -> Option<String>,
     ) -> Option<String> {
         let script = format!("[ -e /ran ] || {{ {first}; touch /ran; exec sleep 1000; }}; {later}");
@@ -200,7 +200,7 @@ impl Lab {
                 while over.recv_timeout(Duration::from_micros(200))
                     == Err(RecvTimeoutError::Timeout)
                 {
-                    let _ = renameat_with(&old_root, one, &old_root, other, RenameFlags::EXCHANGE);
+                    let _ = renameat_with(&old_root, path, &old_root, other, RenameFlags::EXCHANGE);
                 }
             });
             (0..self.starts() * 2)

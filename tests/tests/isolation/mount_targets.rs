@@ -99,7 +99,7 @@ fn copies_from_stopped_container_with_symlinked_tmpfs() {
     let image = lab.image("debian", json!({}), |root| {
         ["run/shm", "var", "dev"]
             .iter()
-            .for_each(|one| fs::create_dir_all(root.join(one)).unwrap());
+            .for_each(|dir| fs::create_dir_all(root.join(dir)).unwrap());
         symlink("/run", root.join("var/run")).unwrap();
         symlink("/run/shm", root.join("dev/shm")).unwrap();
     });
@@ -163,7 +163,7 @@ fn mounts_file_over_cgroup_file() {
 fn image_symlink_resolution_is_bounded() {
     let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     let volumes: serde_json::Map<_, _> =
-        (0..3).map(|one| (format!("/l/{one}"), json!({}))).collect();
+        (0..3).map(|index| (format!("/l/{index}"), json!({}))).collect();
     let image = lab.image("maze", json!({"Cmd": ["true"], "Volumes": volumes}), |root| {
         let deep = "a/".repeat(200);
         fs::create_dir_all(root.join(&deep).join("30")).unwrap();
@@ -193,8 +193,8 @@ fn unrelated_host_renames_do_not_block_start() {
         fs::write(root.join("real/data/file"), "filled").unwrap();
         symlink(format!("{}real", "real/../".repeat(300)), root.join("link")).unwrap();
     });
-    let one = lab.agent.file("one", "");
-    let other = format!("{one}.renamed");
+    let original = lab.agent.file("one", "");
+    let renamed = format!("{original}.renamed");
     thread::scope(|scope| {
         let runs = scope.spawn(|| {
             for _ in 0..5 {
@@ -203,8 +203,8 @@ fn unrelated_host_renames_do_not_block_start() {
             }
         });
         while !runs.is_finished() {
-            fs::rename(&one, &other).unwrap();
-            fs::rename(&other, &one).unwrap();
+            fs::rename(&original, &renamed).unwrap();
+            fs::rename(&renamed, &original).unwrap();
         }
     });
 }
@@ -214,7 +214,7 @@ fn long_volume_paths_do_not_prevent_copy() {
     let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     let long = format!("/{}", "v".repeat(250)).repeat(14);
     let volumes: serde_json::Map<_, _> =
-        (0..40).map(|one| (format!("{long}/{one}"), json!({}))).collect();
+        (0..40).map(|index| (format!("{long}/{index}"), json!({}))).collect();
     let image = lab.image("long", json!({"Cmd": ["true"], "Volumes": volumes}), |_| {});
     lab.agent.must(&["create", "--name", "long", &image]);
     assert!(lab.agent.must(&["cp", "long:/etc/passwd", "-"]).contains("root:"));

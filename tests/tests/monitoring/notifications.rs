@@ -61,7 +61,10 @@ fn mail_server_receives_an_alert_and_its_recovery() {
         ctl(&format!("notify add {name} {url} --to {name}@example.com --stack app"));
     }
     let errors = agent.expect_exit(1, &words("notify test denied downgraded untrusted")).stderr;
-    assert!(["535", "STARTTLS", "certificate"].iter().all(|one| errors.contains(one)), "{errors}");
+    assert!(
+        ["535", "STARTTLS", "certificate"].iter().all(|word| errors.contains(word)),
+        "{errors}"
+    );
     agent.expect_exit(1, &words("notify add nobody smtp://127.0.0.1"));
 
     let silence = ctl("notify silence 1h --condition job_failed");

@@ -104,7 +104,7 @@ fn works_with_firewalld(theirs: &str, ours: &str) {
     // No traffic depends on the agent to get through a reload.
     let saved = || worker.sh("firewall-cmd --permanent --list-all-zones");
     let entries = ["sh00+", "shoalvx-00", "port=\"443\""];
-    until("the entries are saved", saved, |all| entries.iter().all(|one| all.contains(*one)));
+    until("the entries are saved", saved, |all| entries.iter().all(|entry| all.contains(*entry)));
     worker.reboot();
     wait_for_traffic(&lab, worker, "traffic passes after a reboot");
     let log = worker.journal();

@@ -47,7 +47,7 @@ fn no_plaintext_crosses_the_switch_and_connections_survive() {
     // The last connection takes the path of the HTTP ingress.
     let pairs = [(&a.namespace, &b), (&b.namespace, &c), (&manager.host.namespace(), &c)];
     let connections = pairs.map(|(from, to)| Connection::open(from, to));
-    let exchange = |when: &str| connections.iter().for_each(|one| one.exchange(when));
+    let exchange = |when: &str| connections.iter().for_each(|connection| connection.exchange(when));
     assert!(capture.has_marker(&manager.host), "plain VXLAN should be readable");
     let forge = |victim: &Agent| inject(&attacker, (manager, &a), (victim, &b));
     until("plain VXLAN can be forged", || forge(&cluster.workers[0]), |arrived| *arrived);
@@ -169,7 +169,7 @@ fn kernel_wireguard_is_used_by_default() {
     let (a, b) = (Container::run(manager), Container::run(worker));
     let connections =
         [&a.namespace, &manager.host.namespace()].map(|from| Connection::open(from, &b));
-    let exchange = |when: &str| connections.iter().for_each(|one| one.exchange(when));
+    let exchange = |when: &str| connections.iter().for_each(|connection| connection.exchange(when));
     assert!(!inject(&cluster.switch.host(9), (manager, &a), (worker, &b)));
     let key = public_key(worker);
     worker.kill("-9");

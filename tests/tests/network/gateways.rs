@@ -38,7 +38,7 @@ fn keepalived_moves_floating_address() {
                 ([from_client.stdout, from_host], project.must(other, "ip address"))
             };
             until(&format!("{master} is the only master"), state, |(responses, addresses)| {
-                responses.iter().all(|one| one.trim() == master)
+                responses.iter().all(|response| response.trim() == master)
                     && !addresses.contains("10.77.0.100")
             });
         };

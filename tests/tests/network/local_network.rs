@@ -27,7 +27,8 @@ fn creates_inspects_and_removes_networks() {
             .unwrap();
     assert_eq!(shown[0]["network"]["subnet"], "10.44.0.0/24");
     let held = shown[0]["allocated"].as_array().unwrap();
-    let holders: Vec<&str> = held.iter().map(|one| one["holder"].as_str().unwrap()).collect();
+    let holders: Vec<&str> =
+        held.iter().map(|allocation| allocation["holder"].as_str().unwrap()).collect();
     assert_eq!(holders, ["service db", "task db.1"]);
     let six = ["--ipv6", "--subnet", "10.46.0.0/24", "--subnet", "fd00:46::/64", "six"];
     agent.must(&[&["network", "create"][..], &six].concat());

@@ -58,7 +58,8 @@ fn cases() -> Vec<Case> {
     ] {
         // The managers refuse an ingress port that another service publishes.
         let modes = if holder == Holder::Stack { &["host"][..] } else { &["host", "ingress"] };
-        for (mode, address) in modes.iter().flat_map(|one| addresses.iter().map(move |a| (one, a)))
+        for (mode, address) in
+            modes.iter().flat_map(|mode| addresses.iter().map(move |a| (mode, a)))
         {
             cases.push(Case { holder, mode, address, port: 9000 + cases.len() as u16 });
         }

@@ -64,7 +64,8 @@ fn no_requests_lost_on_agent_stop_crash_or_upgrade() {
     let seen = client.stop();
     // The threshold is low to tolerate a busy machine.
     assert!(seen.requests > 30, "{seen:?}");
-    let unknown: Vec<&String> = seen.responses.iter().filter(|one| one.contains("null")).collect();
+    let unknown: Vec<&String> =
+        seen.responses.iter().filter(|response| response.contains("null")).collect();
     assert!(unknown.is_empty(), "the counter was not found: {unknown:?}");
     let memory = anonymous_kilobytes(&before);
     assert!((1.0..=5120.0).contains(&memory), "{memory} kB");

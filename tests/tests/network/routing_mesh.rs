@@ -46,9 +46,10 @@ fn containers_reach_each_other_on_all_pairs_of_nodes() {
                 assert_eq!(size.stdout.trim(), "3000000", "{what}: {own} reads from {other}");
             }
             // The VIP balances round-robin across all tasks.
-            let one = request(&vip, "/name");
-            let names =
-                format!("for i in 1 2 3 4 5 6; do {one} | tail -n 1; done | sort -u | wc -l");
+            let request_name = request(&vip, "/name");
+            let names = format!(
+                "for i in 1 2 3 4 5 6; do {request_name} | tail -n 1; done | sort -u | wc -l"
+            );
             let names = agent.must(&["exec", own, "sh", "-c", &names]);
             assert_eq!(names.trim(), "3", "{what}: {own} should reach all tasks through the VIP");
         }

@@ -33,7 +33,10 @@ fn wait_for_writes(writers: &Writers, count: usize, what: &str) {
 fn finish(writers: Writers, cluster: &TestCluster) {
     let history = writers.stop();
     check(&history).unwrap();
-    let last = history.iter().filter(|one| one.is_write && one.completed.is_some()).count();
+    let last = history
+        .iter()
+        .filter(|operation| operation.is_write && operation.completed.is_some())
+        .count();
     println!("{last} writes, longest gap {:.2} s", longest_gap(&history));
     cluster.wait_until_healthy();
     // Poll until all managers agree, since an abandoned write may still commit between two reads.
@@ -44,7 +47,7 @@ fn finish(writers: Writers, cluster: &TestCluster) {
     };
     let registers = || cluster.managers.iter().map(register).collect::<Vec<_>>();
     until("all managers return the same value", registers, |all| {
-        all.iter().all(|one| *one == all[0])
+        all.iter().all(|value| *value == all[0])
     });
 }
 

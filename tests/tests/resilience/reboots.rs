@@ -41,7 +41,7 @@ fn assert_recovered(manager: &System, nodes: usize, running: usize) {
     let tasks = || manager.ctl(&["stack", "ps", "app", "--format", "{{.CurrentState}}"]).stdout;
     let tasks = until("all tasks run", tasks, |tasks| tasks.matches("Running").count() == running);
     let is_clean =
-        tasks.lines().all(|one| one.starts_with("Running") || one.starts_with("Shutdown"));
+        tasks.lines().all(|task| task.starts_with("Running") || task.starts_with("Shutdown"));
     assert!(is_clean, "{}", manager.sh("ctl stack ps --no-trunc app"));
     let events = manager.sh("ctl events --since 1h --until 0s --filter type=alert");
     // The guests may lack cgroup controllers.

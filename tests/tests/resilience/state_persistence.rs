@@ -416,7 +416,7 @@ fn interrupted_stop_and_restart_resume_after_agent_crash() {
             .as_array()
             .unwrap()
             .iter()
-            .map(|one| one["name"].as_str().unwrap().into())
+            .map(|entry| entry["name"].as_str().unwrap().into())
             .collect();
         names.sort();
         names

@@ -170,7 +170,7 @@ fn node_failure_affects_requests_only_until_detected() {
     let late = detected + SLACK / 4;
     println!("detected after {} ms; {} requests failed", detected - pulled, failed.len());
     // A request in flight at the disconnection may have started up to a second earlier.
-    let is_allowed = |one: &Failure| (pulled - 1000..late).contains(&one.started_at);
+    let is_allowed = |failure: &Failure| (pulled - 1000..late).contains(&failure.started_at);
     assert!(failed.iter().all(is_allowed), "from {pulled} until {late}: {failed:?}");
     let stats = by_own.stop();
     assert!(stats.requests > 100, "{stats:?}");
@@ -180,7 +180,7 @@ fn node_failure_affects_requests_only_until_detected() {
     let kept: Vec<ClientReport> = kept.into_iter().map(Client::finish).collect();
     for stats in patient.iter().chain(&kept) {
         assert!(
-            stats.failed.iter().all(|one| one.started_at < cut),
+            stats.failed.iter().all(|failure| failure.started_at < cut),
             "disconnected at {cut}: {stats:?}"
         );
     }

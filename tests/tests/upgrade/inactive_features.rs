@@ -85,7 +85,7 @@ fn check_rollbacks_and_moves(node: &Agent) {
 /// Runs the commands that become available at `stage`, those that are not available yet, and those
 /// that always are.
 fn check_commands(node: &Agent, stage: &str) {
-    let rank = |name: &str| STAGES.iter().position(|one| *one == name).unwrap();
+    let rank = |name: &str| STAGES.iter().position(|stage| *stage == name).unwrap();
     let subnet = node.host.address().rsplit_once('.').unwrap().0;
     let lines = include_str!("inactive_features.txt").lines().filter(|line| !line.starts_with('#'));
     let mut wrong = Vec::new();

@@ -118,7 +118,11 @@ impl MixedCluster {
         self.nodes.wait_until_healthy();
         if !self.releases[..self.nodes.managers.len()].contains(&Release::Old) {
             let active = format!("(protocol {PROTOCOL_VERSION})");
-            until(&active, || self.agent(0).ctl(&["status"]), |one| one.stdout.contains(&active));
+            until(
+                &active,
+                || self.agent(0).ctl(&["status"]),
+                |output| output.stdout.contains(&active),
+            );
         }
     }
 

@@ -38,7 +38,9 @@ fn volumes_persist_and_cannot_be_removed_while_in_use() {
     let all = names(&[]);
     assert!(
         all.len() == 4
-            && ["app_data", "data", "spare"].iter().all(|name| all.iter().any(|one| one == name)),
+            && ["app_data", "data", "spare"]
+                .iter()
+                .all(|name| all.iter().any(|listed| listed == name)),
         "{all:?}"
     );
     assert_eq!(names(&["-f", "dangling=true"]), ["spare"]);

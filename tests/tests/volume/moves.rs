@@ -76,7 +76,7 @@ pub(crate) fn wait_for_cleanup(agent: &Agent) {
         Vec::from_iter(entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()))
     };
     until("staged copies are deleted", names, |all| {
-        !all.iter().any(|one| one.starts_with(".staging"))
+        !all.iter().any(|name| name.starts_with(".staging"))
     });
 }
 

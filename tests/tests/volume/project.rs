@@ -81,12 +81,12 @@ pub(crate) fn expect_pending(agent: &Agent, service: &str, words: &[&str]) {
 pub(crate) fn expect_listed(agent: &Agent, line: &str) {
     let format = "{{.Name}} {{.Node}} {{.Status}} {{.Users}}";
     let list = || agent.must(&["volume", "ls", "--all-nodes", "--format", format]);
-    until(line, list, |listed| listed.lines().any(|one| one.trim() == line));
+    until(line, list, |listed| listed.lines().any(|row| row.trim() == line));
 }
 
 /// Waits until `node` has a status such as `Down`.
 pub(crate) fn expect_node(agent: &Agent, node: &str, status: &str) {
     let line = format!("{node} {status}");
     let list = || agent.ctl(&["node", "ls", "--format", "{{.Hostname}} {{.Status}}"]).stdout;
-    until(&line, list, |listed| listed.lines().any(|one| one == line));
+    until(&line, list, |listed| listed.lines().any(|row| row == line));
 }

@@ -166,7 +166,8 @@ impl Agent {
     fn finish_shutdown(&self, resources: &mut [Resource], world: &mut World) {
         let Some(deadline) = self.shutdown_deadline else { return };
         let mut mirrors = self.assignments.records.iter().flat_map(|record| &record.mirror);
-        if world.now >= deadline || mirrors.all(|one| one.state() == MirrorState::Standalone) {
+        if world.now >= deadline || mirrors.all(|mirror| mirror.state() == MirrorState::Standalone)
+        {
             for resource in resources {
                 // The host goes down even if this fails.
                 let _ = resource.driver(self.host, world).tear_down();
@@ -227,7 +228,11 @@ impl Agent {
     fn run_tasks(&mut self, resources: &mut [Resource], world: &mut World) {
         let (host, tasks) = (self.host, &self.assignments.tasks);
         let stop = |resources: &mut [Resource]| {
-            resources.iter_mut().map(|one| one.stop_container(host)).filter(|done| !done).count()
+            resources
+                .iter_mut()
+                .map(|resource| resource.stop_container(host))
+                .filter(|done| !done)
+                .count()
                 == 0
         };
         self.status.tasks.retain(|id, state| {
@@ -240,7 +245,7 @@ impl Agent {
             let next = match state {
                 _ if state.is_terminal() => continue,
                 TaskState::Running => {
-                    let is_alive = resources.iter().all(|one| one.has_container(host));
+                    let is_alive = resources.iter().all(|resource| resource.has_container(host));
                     if is_wanted && is_alive || !stop(resources) {
                         continue;
                     }

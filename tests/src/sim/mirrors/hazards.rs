@@ -86,7 +86,10 @@ fn isolation_during_failover(sim: &mut Simulation) {
     sim.fail(primary, Fault::AgentCrash);
     sim.switch();
     sim.run_until("the failover", |sim| {
-        sim.volume().mirror.as_ref().is_some_and(|one| one.state() == MirrorState::FailingOver)
+        sim.volume()
+            .mirror
+            .as_ref()
+            .is_some_and(|mirror| mirror.state() == MirrorState::FailingOver)
     });
     sim.fail(primary, Fault::Partition);
     sim.run_for(SETTLE_TIME);

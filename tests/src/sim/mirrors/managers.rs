@@ -184,7 +184,7 @@ impl Simulation {
                 inventory
                     .mirrors
                     .entry(mirror.id.clone())
-                    .and_modify(|one| one.epoch = mirror.epoch);
+                    .and_modify(|reported| reported.epoch = mirror.epoch);
             }
         }
         self.leader.reports.queue_inventory(node_id(host), inventory);
@@ -213,7 +213,8 @@ impl Simulation {
 
     /// Completes the step of a move that waits for a node. Only a switch can succeed.
     fn report_step(&mut self) {
-        let Some(operation) = self.store.busy_volumes().find_map(|one| one.running_operation())
+        let Some(operation) =
+            self.store.busy_volumes().find_map(|volume| volume.running_operation())
         else {
             return;
         };

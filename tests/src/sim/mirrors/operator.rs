@@ -129,7 +129,9 @@ impl Simulation {
     /// Grows only the first volume, so that the states within a group differ.
     pub(super) fn grow(&mut self) {
         let name = self.resources[0].name;
-        self.edit_volumes("grow", |one| one.mirror_bytes += if one.name == name { GIB } else { 0 });
+        self.edit_volumes("grow", |volume| {
+            volume.mirror_bytes += if volume.name == name { GIB } else { 0 }
+        });
     }
 
     pub(super) fn verify(&mut self) {

@@ -157,7 +157,7 @@ impl Host {
             Action::Create if claim.name.starts_with('/') => existing.or(Some(empty)),
             Action::Create => Some(empty),
         };
-        self.disk.extend(directory.map(|one| (claim.name.clone(), (one, current_copy(record)))));
+        self.disk.extend(directory.map(|data| (claim.name.clone(), (data, current_copy(record)))));
         match self.disk.get_mut(&claim.name).filter(|(_, copy)| *copy == current_copy(record)) {
             None => TaskState::Rejected,
             Some(_) if record.state() != VolumeState::Ready => TaskState::Starting,

@@ -31,8 +31,9 @@ impl Simulation {
     /// Checks the moves that have just been committed, and expects tasks on their new copies.
     pub(super) fn observe_moves(&mut self) {
         for volume in self.store.busy_volumes() {
-            let committed =
-                volume.running_operation().filter(|one| one.phase() == VolumePhase::Committed);
+            let committed = volume
+                .running_operation()
+                .filter(|operation| operation.phase() == VolumePhase::Committed);
             let Some(operation) = committed else { continue };
             let staged =
                 self.staged.get_mut(&operation.id).expect("the final pass should have run");

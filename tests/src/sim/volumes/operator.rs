@@ -243,7 +243,8 @@ impl Simulation {
 
     fn lose_volume(&mut self, host: usize, name: &str) {
         // Nothing can remember a volume that is lost before a restored cluster has recorded it.
-        let is_recorded = self.store.volume_by_name(name).is_some_and(|one| !one.is_unwritten());
+        let is_recorded =
+            self.store.volume_by_name(name).is_some_and(|volume| !volume.is_unwritten());
         if is_recorded && self.hosts[host].disk.remove(name).is_some() {
             self.ledger.log(format!("{host} loses {name}"));
             (self.backup, self.needs_repair) = (None, true);
@@ -271,7 +272,7 @@ impl Simulation {
     /// Adopts the right copy for each waiting task, or resets the volume if that copy is lost.
     pub(super) fn repair(&mut self) {
         let waiting =
-            self.store.tasks().filter(|one| one.is_live() && one.state() < TaskState::Running);
+            self.store.tasks().filter(|task| task.is_live() && task.state() < TaskState::Running);
         for name in waiting.map(|task| data_set(task)).collect::<BTreeSet<_>>() {
             let inode = self.ledger.current(&name);
             let host = self.hosts.iter().position(|host| {

@@ -58,8 +58,9 @@ pub(super) fn proc_strings(pid: u64, file: &str) -> Vec<String> {
 
 /// Returns the PID of the command, which is a child of `first` if the container uses an init.
 pub(super) fn command_of(first: u64) -> u64 {
-    let is_command =
-        |pid: u64| proc_strings(pid, "cmdline").first().is_some_and(|one| one == "/bin/busybox");
+    let is_command = |pid: u64| {
+        proc_strings(pid, "cmdline").first().is_some_and(|program| program == "/bin/busybox")
+    };
     let children = fs::read_to_string(format!("/proc/{first}/task/{first}/children"));
     let children = children.unwrap_or_default();
     let mut children = children.split_whitespace().filter_map(|pid| pid.parse().ok());

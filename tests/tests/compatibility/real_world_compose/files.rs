@@ -94,7 +94,7 @@ impl Container<'_> {
         }
         let names = |path: &Path| {
             let mut names: Vec<_> =
-                fs::read_dir(path).unwrap().map(|one| one.unwrap().file_name()).collect();
+                fs::read_dir(path).unwrap().map(|entry| entry.unwrap().file_name()).collect();
             names.sort();
             names
         };

@@ -23,7 +23,8 @@ impl Project {
     pub(super) fn open(agent: &Agent, dir: &Path) -> Self {
         let name = dir.file_name().unwrap().to_str().unwrap();
         // The numeric prefix only orders the projects.
-        let name = name.trim_start_matches(|one: char| one.is_ascii_digit() || one == '-');
+        let name = name
+            .trim_start_matches(|character: char| character.is_ascii_digit() || character == '-');
         let file = dir.join("compose.yml");
         let files = vec![file.display().to_string()];
         let mut project = Self { name: name.to_owned(), files, model: Value::Null };
@@ -50,10 +51,10 @@ impl Project {
     pub(super) fn create_prerequisites(&self, agent: &Agent, node: &str) {
         for kind in ["network", "volume"] {
             let all = self.model[format!("{kind}s")].as_object();
-            for one in all.into_iter().flat_map(|all| all.values()) {
-                if one["external"] == true {
+            for resource in all.into_iter().flat_map(|all| all.values()) {
+                if resource["external"] == true {
                     // Another project may have created it already.
-                    let _ = agent.ctl(&[kind, "create", one["name"].as_str().unwrap()]);
+                    let _ = agent.ctl(&[kind, "create", resource["name"].as_str().unwrap()]);
                 }
             }
         }

@@ -60,7 +60,7 @@ pub(super) fn check_series(cluster: &TestCluster) {
 
 pub(super) fn check_restart(manager: &Agent) {
     let (task, pid, _) =
-        manager.running("app").into_iter().find(|one| one.2 == "app_web.1").unwrap();
+        manager.running("app").into_iter().find(|running| running.2 == "app_web.1").unwrap();
     expect(manager, "container_last_seen", &task, 1.0);
     let _ = manager.host.run("kill", &["-9", &pid.to_string()]);
     expect(manager, "shoal_service_restarts_total", "app_web", 1.0);

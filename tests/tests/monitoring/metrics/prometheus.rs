@@ -39,7 +39,8 @@ pub(super) fn check_lint(manager: &Agent) {
 pub(super) fn check_scrapes(cluster: &TestCluster) {
     let manager = &cluster.managers[0];
     for metric in ["shoal_node_info{job='shoal'}", "node_uname_info{job='tasks'}"] {
-        let is_complete = |found: &Vec<(String, f64)>| found.iter().map(|one| &one.0).eq(NODES);
+        let is_complete =
+            |found: &Vec<(String, f64)>| found.iter().map(|sample| &sample.0).eq(NODES);
         until("all nodes are discovered and scraped", || query(manager, metric), is_complete);
     }
     assert!(request(manager, "demo:wrong", "up").contains("401 Authorization Required"));
@@ -51,7 +52,7 @@ pub(super) fn check_scrapes(cluster: &TestCluster) {
     for (pid, slot) in loads {
         let reported = |metric: &str| {
             let series = format!("{metric}{{stack='app',service='app_load',slot='{slot}'}}");
-            query(manager, &series).first().map_or(0.0, |one| one.1)
+            query(manager, &series).first().map_or(0.0, |sample| sample.1)
         };
         let agrees = |(reported, actual): &(f64, f64)| (reported / actual - 1.0).abs() < 0.05;
         let memory = || (reported("container_memory_usage_bytes"), memory_bytes(pid));
@@ -71,12 +72,15 @@ fn request(agent: &Agent, credentials: &str, query: &str) -> String {
 fn query(agent: &Agent, query: &str) -> Vec<(String, f64)> {
     let response: Value =
         serde_json::from_str(&request(agent, "demo:demo", query)).unwrap_or_default();
-    let parse = |one: &Value| {
-        Some((one["metric"]["node"].as_str()?.to_owned(), one["value"][1].as_str()?.parse().ok()?))
+    let parse = |sample: &Value| {
+        Some((
+            sample["metric"]["node"].as_str()?.to_owned(),
+            sample["value"][1].as_str()?.parse().ok()?,
+        ))
     };
     let series = response["data"]["result"].as_array().into_iter().flatten();
     let mut series: Vec<(String, f64)> = series.filter_map(parse).collect();
-    series.sort_by(|one, other| one.0.cmp(&other.0));
+    series.sort_by(|left, right| left.0.cmp(&right.0));
     series
 }
 

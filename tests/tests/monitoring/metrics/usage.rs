@@ -41,7 +41,8 @@ fn list(agent: &Agent, token: &str, node: &str) -> Result<(Vec<String>, Vec<Stri
         client.containers.list_containers(request).await
     });
     let listed = listed.map_err(|status| status.code())?.into_inner();
-    let mut nodes: Vec<_> = listed.containers.into_iter().map(|one| one.node_name).collect();
+    let mut nodes: Vec<_> =
+        listed.containers.into_iter().map(|container| container.node_name).collect();
     nodes.dedup();
     Ok((nodes, listed.node_errors.into_iter().map(|error| error.node_name).collect()))
 }
@@ -62,7 +63,7 @@ pub(super) fn check_listings(manager: &Agent, token: &str) {
     manager.with_api_client(token, async |mut client| {
         let request = ListVolumesRequest { node: "*".to_owned(), sizes: true };
         let volumes = client.volumes.list_volumes(request).await.unwrap().into_inner().volumes;
-        assert!(volumes.iter().any(|one| one.name == "app_data" && one.node_name == "m1"));
+        assert!(volumes.iter().any(|volume| volume.name == "app_data" && volume.node_name == "m1"));
         let images = client.for_node("w1").images.list_images(ListImagesRequest::default()).await;
         assert_eq!(images.unwrap().into_inner().images[0].node_name, "w1");
     });

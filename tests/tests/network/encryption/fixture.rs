@@ -192,7 +192,8 @@ pub(crate) fn inject(
     to: (&Agent, &Container),
 ) -> bool {
     const PAYLOAD: &[u8] = b"forged";
-    let [source, node] = [from.0, to.0].map(|one| one.host.address().parse::<Ipv4Addr>().unwrap());
+    let [source, node] =
+        [from.0, to.0].map(|agent| agent.host.address().parse::<Ipv4Addr>().unwrap());
     let spoof = format!(
         "sysctl -qw net.ipv4.conf.all.arp_ignore=1 net.ipv4.conf.all.arp_announce=2; \
          ip address replace {source} dev lo"

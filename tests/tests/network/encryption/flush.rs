@@ -149,7 +149,8 @@ fn a_firewall_flush_exposes_no_traffic_and_no_container() {
     let listener = inside(&web.namespace, || TcpListener::bind((web.address, 80)).unwrap());
     let port: SocketAddr = format!("{}:8080", manager.host.address()).parse().unwrap();
     let mesh = Connection::through(&lan.namespace(), port, &listener);
-    let exchange = |when: &str| [&ingress, &mesh].iter().for_each(|one| one.exchange(when));
+    let exchange =
+        |when: &str| [&ingress, &mesh].iter().for_each(|connection| connection.exchange(when));
 
     // Each script, the node that runs it, and whether it stops the routing mesh. While the mesh
     // works, its replies are readable between the manager and the client.

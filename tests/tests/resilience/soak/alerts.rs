@@ -51,8 +51,8 @@ pub(super) fn assert_outages_have_alerts(lab: &Lab, since: f64) {
         let raised = summaries(lab, |alert| {
             let subject = alert.subject.as_ref().unwrap();
             let condition = alert.condition().as_str_name().replace("ALERT_CONDITION_", "");
-            let is_paged = paged.iter().any(|one| {
-                one["subject"]["id"] == subject.id && one["condition"] == condition.to_lowercase()
+            let is_paged = paged.iter().any(|page| {
+                page["subject"]["id"] == subject.id && page["condition"] == condition.to_lowercase()
             });
             let is_in_time = (since..outage + MAX_SILENT_SECONDS).contains(&start_of(alert));
             subject.stack == "app" && is_in_time && is_paged

@@ -18,7 +18,7 @@ pub(super) fn containers(agent: &Agent) -> Vec<String> {
     let listed = call(agent, async |mut client| {
         client.containers.list_containers(ListContainersRequest::default()).await
     });
-    listed.unwrap().into_inner().containers.into_iter().map(|one| one.task_id).collect()
+    listed.unwrap().into_inner().containers.into_iter().map(|container| container.task_id).collect()
 }
 
 impl Soak {
@@ -36,7 +36,9 @@ impl Soak {
     pub(super) fn wait_for_update(&self) {
         let state = || {
             let all = list(self.lab.manager(), ListServicesRequest::default()).into_iter();
-            let web = all.filter_map(|one| one.service).find(|one| one.short_name == "web")?;
+            let web = all
+                .filter_map(|summary| summary.service)
+                .find(|service| service.short_name == "web")?;
             Some(web.update.unwrap_or_default().state())
         };
         let has_ended = |state: &Option<UpdateState>| match state {

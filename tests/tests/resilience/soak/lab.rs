@@ -151,7 +151,8 @@ impl Lab {
     pub(super) fn stack(&self) -> Stack {
         let find = || {
             let all = list(self.manager(), ListStacksRequest::default()).into_iter();
-            all.filter_map(|one| one.stack).find(|one| one.spec.as_ref().unwrap().name == "app")
+            all.filter_map(|summary| summary.stack)
+                .find(|stack| stack.spec.as_ref().unwrap().name == "app")
         };
         until("the stack is listed", find, Option::is_some).unwrap()
     }

@@ -76,7 +76,8 @@ impl Soak {
                 return Promise::STOPS_DATABASE;
             }
             Operation::Reboot => {
-                let node = pick((0..NODES.len()).filter(|one| !NEVER_KILLED.contains(one)), choice);
+                let node =
+                    pick((0..NODES.len()).filter(|index| !NEVER_KILLED.contains(index)), choice);
                 self.reboot(node);
                 let (fails_no_request, absent_node) = (node != database, Some(node));
                 return Promise { fails_no_request, absent_node, ..Promise::SEAMLESS };

@@ -93,10 +93,12 @@ pub(super) fn rounds(seed: u64) -> impl Iterator<Item = Vec<Step>> {
     // The generator ignores the lowest bit of its seed.
     let mut random = Random::new(seed << 1);
     // A start only follows a stop.
-    let operations = OPERATIONS.iter().map(|named| named.1).filter(|one| *one != Start);
-    let targets: Vec<_> = operations.clone().filter(|one| !WITHOUT_FAULT.contains(one)).collect();
+    let operations = OPERATIONS.iter().map(|named| named.1).filter(|operation| *operation != Start);
+    let targets: Vec<_> =
+        operations.clone().filter(|operation| !WITHOUT_FAULT.contains(operation)).collect();
     std::iter::repeat_with(move || {
-        let mut pending: Vec<_> = operations.clone().map(|one| (Some(one), None)).collect();
+        let mut pending: Vec<_> =
+            operations.clone().map(|operation| (Some(operation), None)).collect();
         for (_, fault) in FAULTS {
             if fault.is_long_outage() {
                 pending.push((None, Some((fault, "database"))));
@@ -139,7 +141,7 @@ impl Step {
                 length: Duration::from_millis(random.below(12_000) as u64),
             }
         });
-        let may_delegate = operation.is_some_and(|one| !ADMIN_ONLY.contains(&one));
+        let may_delegate = operation.is_some_and(|operation| !ADMIN_ONLY.contains(&operation));
         let is_deployer = may_delegate && random.below(2) == 0;
         Self { operation, choice: random.below(12), is_deployer, fault }
     }
@@ -196,8 +198,10 @@ impl fmt::Display for Step {
 fn first_round_has_every_kind_of_step_and_can_be_replayed() {
     for seed in 0..100 {
         let round = rounds(seed).next().unwrap();
-        for (_, one) in OPERATIONS {
-            assert!(round.iter().any(|step| step.operation == Some(one) && step.fault.is_none()));
+        for (_, operation) in OPERATIONS {
+            assert!(
+                round.iter().any(|step| step.operation == Some(operation) && step.fault.is_none())
+            );
         }
         for (_, kind) in FAULTS {
             assert!(round.iter().filter_map(|step| step.fault).any(|fault| fault.kind == kind));
