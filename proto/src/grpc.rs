@@ -1,7 +1,7 @@
 //! The code behind every generated gRPC method.
 //!
 //! tonic's framing is generic over the message types, so it would be compiled again for each
-//! method, in each crate that calls or serves it (docs/internals/decisions/0079). The generated
+//! method, in each crate that calls or serves it (docs/internals/decisions/0016). The generated
 //! methods call this module instead, which passes boxed messages to tonic and takes bytes from it.
 //! Only incoming streams keep their type, because callers receive a [`tonic::Streaming`].
 

@@ -1,5 +1,5 @@
 //! Starts tokio tasks without compiling tokio's task machinery again for each call site
-//! (docs/internals/decisions/0079), and shares state between tasks.
+//! (docs/internals/decisions/0016), and shares state between tasks.
 //! It may depend on `shoal-proto` and `shoal-lock` only.
 //!
 //! These functions box their work. Where a task starts for each proxied request or packet, call
