@@ -2,6 +2,7 @@
 
 mod assignment_queue;
 mod connection;
+mod inventory;
 mod logs;
 mod takeover;
 
@@ -13,24 +14,27 @@ use anyhow::{Context, anyhow, bail};
 use prost::Message as _;
 use shoal_core::dispatch::resume::Received;
 use shoal_core::node::{REJOIN_HINT, RESET_HINT};
+use shoal_core::rules::version;
 use shoal_engine::{Node, Tasks};
-use shoal_manager::ca::Credentials;
+use shoal_manager::ca::{Credentials, NodeCertificate};
 use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::api::time::std_duration;
 use shoal_proto::v1::dispatcher_client::DispatcherClient;
 use shoal_proto::v1::manager_message::Message;
 use shoal_proto::v1::{
-    AgentMessage, Assignments, AssignmentsAck, Heartbeat, Hello, Inventory, NodeMembership,
-    NodeRole, PortConflict, PortProtocol, StatusUpdate, agent_message,
+    AgentMessage, Assignments, AssignmentsAck, Heartbeat, Hello, ManagerMessage, NodeDescription,
+    NodeMembership, NodeRole, StatusUpdate, agent_message,
 };
 use shoal_spawn::sync::Mutex;
 use tokio::sync::{mpsc, watch};
+use tokio::time::{Interval, MissedTickBehavior};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Status;
+use tonic::{Status, Streaming};
 
 use self::assignment_queue::{AppliedSequence, AssignmentQueue};
 use self::connection::Connection;
+use self::inventory::InventoryWatcher;
 use self::takeover::Contact;
 use crate::cluster::is_removed;
 use crate::cluster::managers::{Managers, SessionCounters};
@@ -50,6 +54,8 @@ const MAX_REDIRECTS: usize = 3;
 /// Number of queued outbound messages.
 const BACKLOG: usize = 16;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+/// Lower bound for the heartbeat interval that a manager requests.
+const MIN_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a new session waits for the disk before it reports the volumes that it knows.
 const RESCAN_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -76,6 +82,7 @@ pub(crate) async fn run(
     let mut redirects = 0;
     let mut tries = 0;
     let mut inbox = Inbox { queue: AssignmentQueue::new(tasks), received: Received::default() };
+
     loop {
         match try_next_manager(&node, &mut inbox, managers, credentials, dir, &mut backoff).await {
             Ok(SessionEnd::Redirected) if redirects < MAX_REDIRECTS => {
@@ -95,16 +102,19 @@ pub(crate) async fn run(
                 }
             }
         }
+
         redirects = 0;
         tries += 1;
         // Back off only after trying every manager, since the next one may be the leader.
         if tries < managers.addresses().len() {
             continue;
         }
+
         tries = 0;
-        let last = if managers.is_removed() { MAX_RETRY_DELAY_REMOVED } else { MAX_RETRY_DELAY };
+        let max_delay =
+            if managers.is_removed() { MAX_RETRY_DELAY_REMOVED } else { MAX_RETRY_DELAY };
         tokio::time::sleep(backoff.retry).await;
-        backoff.retry = (backoff.retry * 2).min(last);
+        backoff.retry = (backoff.retry * 2).min(max_delay);
     }
 }
 
@@ -183,6 +193,7 @@ async fn try_next_manager(
     }
 }
 
+/// Connects to a manager, introduces this node, and exchanges messages until the session ends.
 async fn run_session(
     node: &Node,
     inbox: &mut Inbox,
@@ -197,6 +208,7 @@ async fn run_session(
     let connection = Connection::open(&contact.address, credentials)
         .await
         .with_context(|| format!("cannot reach the manager at {}", contact.address))?;
+
     // The list of known assignments can be large, so only a leader that can use it receives it.
     let known = match connection.find_leader(None).await {
         Ok(Some(leader)) if leader.is_leader => {
@@ -213,153 +225,211 @@ async fn run_session(
         Ok(None) => None,
         Err(status) => return Err(rejected(&status, inbox, managers)),
     };
+
     let channel = connection.channel.clone();
     let mut client = DispatcherClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE);
     rescan_volumes(node).await;
-    let mut volumes = node.volumes.last_inventory();
-    let mut unschedulable_reason = node.unschedulable_reason.subscribe();
-    let mut announcement = managers.announcement();
-    let mut warnings = node.warnings.subscribe();
-    let mut hosts = node.peer_addresses.subscribe();
-    let mut conflicts = node.network.port_conflicts();
-    conflicts.mark_changed();
-    let mut encryption = node.network.encryption();
-    let mut addresses = node.network.host_addresses();
-    let mut floating = node.addresses.reports();
-    let mut mirror_reports = node.volumes.mirror_reports();
-    let mut capability = shoal_engine::check::mirror_capability();
-    let mut log_services = node.task_logs.services();
-    let mut description = node.describe();
-    description.volumes = volumes.borrow_and_update().clone();
-    let metrics = node.metrics_listen.filter(|address| !address.ip().is_loopback());
-    description.metrics_port = metrics.map_or(0, |address| address.port().into());
-    description.agent_ports = node.ports.of_agent().to_vec();
-    description.host_routes =
-        node.network.host_routes().await?.iter().map(ToString::to_string).collect();
-    // Also keep the managers from allocating the node-local subnet.
-    description.host_routes.push(node.fabric.network().subnet.to_string());
-    description.set_wireguard(shoal_network::wireguard_kind());
-    description.trusted_roots = credentials.current().trusted_roots();
+    let mut inventory = InventoryWatcher::new(node, managers);
+    let peer_addresses = node.peer_addresses.subscribe();
+
+    let description = describe(node, credentials, &mut inventory).await?;
     let mut advertised = node.advertised.clone();
-    let announced = announcement.borrow().clone();
+    let unschedulable_reason = inventory.report_unschedulable_reason();
     let hello = Hello {
         node_name: node.name.clone(),
         advertise_address: advertised.borrow_and_update().clone(),
         description: Some(description),
         protocol: PROTOCOL_VERSION,
         known,
-        unschedulable_reason: announced.or(unschedulable_reason.borrow_and_update().clone()),
+        unschedulable_reason,
     };
+
     let (outbound, stream) = mpsc::channel(BACKLOG);
     outbound.send(wrap(agent_message::Message::Hello(hello))).await?;
     let begun = client.session(ReceiverStream::new(stream)).await;
     let mut inbound = begun.map_err(|status| rejected(&status, inbox, managers))?.into_inner();
     node.reports.resend_all();
     let _uplink = node.leader_client.open(channel);
-    let mut logs = logs::Publishers::new(node.clone(), connection.endpoint.clone());
-    let mut heartbeat = tokio::time::interval(HEARTBEAT_INTERVAL);
-    heartbeat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut number = 0;
-    let mut images = image_p2p::ImageReporter::new(&node.images);
-    node.lease.start_session();
-    let (applied_tx, mut applied) = watch::channel(0);
-    // The last acknowledged heartbeat, and whether this session's first assignments have been
-    // applied.
-    let (mut acked, mut is_synced) = (None, false);
-    let mut protocol = None;
-    loop {
-        tokio::select! {
-            _ = heartbeat.tick() => {
-                number += 1;
-                node.lease.sent(number, shoal_runtime::uptime());
-                let beat = Heartbeat { number };
-                outbound.send(wrap(agent_message::Message::Heartbeat(beat))).await?;
-            }
-            updates = node.reports.take() => {
-                let update = StatusUpdate { updates };
-                outbound.send(wrap(agent_message::Message::Status(update))).await?;
-            }
-            () = any_changed(&mut volumes, &mut unschedulable_reason, &mut conflicts) => {
-                let volumes = volumes.borrow_and_update().clone();
-                let unschedulable_reason = unschedulable_reason.borrow_and_update().clone();
-                let unschedulable_reason = announcement.borrow().clone().or(unschedulable_reason);
-                let port_conflicts = conflicts.borrow_and_update().iter().map(port_conflict).collect();
-                let warnings = Some(warnings.borrow().clone());
-                let warnings = warnings.filter(|warnings| *warnings != Default::default());
-                let encryption = encryption.borrow().clone();
-                let host_addresses = addresses.borrow().iter().map(ToString::to_string).collect();
-                let log_service_ids = log_services.borrow().iter().cloned().collect();
-                let floating_addresses = floating.borrow().clone();
-                let (mirrors, mirror_capability) = (mirror_reports.borrow().clone(), capability.borrow().clone());
-                let inventory = Inventory { mirrors, mirror_capability, floating_addresses, log_service_ids, encryption, warnings, volumes, unschedulable_reason, port_conflicts, host_addresses };
-                outbound.send(wrap(agent_message::Message::Inventory(inventory))).await?;
-            }
-            // The next iteration sends the inventory.
-            Ok(()) = encryption.changed() => conflicts.mark_changed(),
-            Ok(()) = log_services.changed() => conflicts.mark_changed(),
-            Ok(()) = addresses.changed() => conflicts.mark_changed(),
-            Ok(()) = floating.changed() => conflicts.mark_changed(),
-            Ok(()) = mirror_reports.changed() => conflicts.mark_changed(),
-            Ok(()) = capability.changed() => conflicts.mark_changed(),
-            Ok(()) = warnings.changed() => conflicts.mark_changed(),
-            Ok(()) = announcement.changed() => conflicts.mark_changed(),
-            report = images.next() => {
-                outbound.send(wrap(agent_message::Message::Images(report))).await?;
-            }
-            message = inbound.next() => {
-                let Some(message) = message.transpose()? else { return Ok(SessionEnd::Closed) };
-                match message.message {
-                    Some(Message::Welcome(welcome)) => {
-                        backoff.reset();
-                        managers.set_removed(false);
-                        update_membership(managers, dir, node, welcome.membership);
-                        managers.try_last(&contact.address);
-                        if let Some(period) = &welcome.heartbeat_period {
-                            heartbeat = tokio::time::interval(std_duration(period).max(Duration::from_millis(100)));
-                            heartbeat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-                        }
-                    }
-                    Some(Message::Assignments(assignments)) => {
-                        count(managers.session_counters(), &assignments);
-                        inbox.queue.push(inbox.received.record(assignments)?, &applied_tx);
-                    }
-                    Some(Message::LogSubscription(subscription)) => logs.handle(subscription),
-                    Some(Message::DiscardLogs(removed)) => {
-                        node.task_logs.discard(&removed.service_ids, SystemTime::now());
-                    }
-                    Some(Message::Redirect(redirect)) => {
-                        managers.redirect(Some(redirect.address));
-                        return Ok(SessionEnd::Redirected);
-                    }
-                    Some(Message::Membership(membership)) => {
-                        // Managers store more of the inventory once the cluster is upgraded.
-                        if protocol.replace(membership.cluster_protocol) != Some(membership.cluster_protocol) {
-                            conflicts.mark_changed();
-                        }
-                        update_membership(managers, dir, node, Some(membership));
-                    }
-                    Some(Message::HeartbeatAck(ack)) => {
-                        contact.touch();
-                        acked = Some(ack.number);
-                    }
-                    None => {}
+
+    let mut session = Session {
+        node,
+        managers,
+        dir,
+        contact,
+        inbox,
+        backoff,
+        inventory,
+        peer_addresses,
+        advertised,
+        renewed,
+        logs: logs::Publishers::new(node.clone(), connection.endpoint.clone()),
+        heartbeat: heartbeat_timer(HEARTBEAT_INTERVAL),
+        acked_heartbeat: None,
+        cluster_protocol: None,
+    };
+    session.exchange(&outbound, &mut inbound).await
+}
+
+/// Returns the description of this node for its [`Hello`].
+async fn describe(
+    node: &Node,
+    credentials: &Credentials,
+    inventory: &mut InventoryWatcher,
+) -> anyhow::Result<NodeDescription> {
+    let mut description = node.describe();
+    description.volumes = inventory.report_volumes();
+
+    let metrics = node.metrics_listen.filter(|address| !address.ip().is_loopback());
+    description.metrics_port = metrics.map_or(0, |address| address.port().into());
+    description.agent_ports = node.ports.of_agent().to_vec();
+
+    description.host_routes =
+        node.network.host_routes().await?.iter().map(ToString::to_string).collect();
+    // Also keep the managers from allocating the node-local subnet.
+    description.host_routes.push(node.fabric.network().subnet.to_string());
+
+    description.set_wireguard(shoal_network::wireguard_kind());
+    description.trusted_roots = credentials.current().trusted_roots();
+    Ok(description)
+}
+
+/// An open session with a manager.
+struct Session<'a> {
+    node: &'a Node,
+    managers: &'a Managers,
+    dir: &'a NodeDir,
+    contact: &'a Contact,
+    inbox: &'a mut Inbox,
+    backoff: &'a mut Backoff,
+    inventory: InventoryWatcher,
+    /// Changes when a peer's address changes.
+    peer_addresses: watch::Receiver<()>,
+    /// This node's address. A change ends the session.
+    advertised: watch::Receiver<String>,
+    /// This node's certificate. A renewal ends the session.
+    renewed: watch::Receiver<NodeCertificate>,
+    logs: logs::Publishers,
+    heartbeat: Interval,
+    /// The last acknowledged heartbeat, until it has renewed the lease.
+    acked_heartbeat: Option<u64>,
+    /// The cluster's protocol version in the last membership message.
+    cluster_protocol: Option<u32>,
+}
+
+impl Session<'_> {
+    /// Sends this node's reports and handles the manager's messages until the session ends.
+    async fn exchange(
+        &mut self,
+        outbound: &mpsc::Sender<AgentMessage>,
+        inbound: &mut Streaming<ManagerMessage>,
+    ) -> anyhow::Result<SessionEnd> {
+        let node = self.node;
+        let mut images = image_p2p::ImageReporter::new(&node.images);
+        node.lease.start_session();
+
+        let mut heartbeat_number = 0;
+        let (applied_tx, mut applied) = watch::channel(0);
+        // Whether this session's first assignments have been applied.
+        let mut is_synced = false;
+
+        loop {
+            tokio::select! {
+                _ = self.heartbeat.tick() => {
+                    heartbeat_number += 1;
+                    node.lease.sent(heartbeat_number, shoal_runtime::uptime());
+                    let beat = Heartbeat { number: heartbeat_number };
+                    outbound.send(wrap(agent_message::Message::Heartbeat(beat))).await?;
                 }
+                updates = node.reports.take() => {
+                    let update = StatusUpdate { updates };
+                    outbound.send(wrap(agent_message::Message::Status(update))).await?;
+                }
+                () = self.inventory.changed() => {
+                    let inventory = self.inventory.report();
+                    outbound.send(wrap(agent_message::Message::Inventory(inventory))).await?;
+                }
+                report = images.next() => {
+                    outbound.send(wrap(agent_message::Message::Images(report))).await?;
+                }
+
+                message = inbound.next() => {
+                    let Some(message) = message.transpose()? else { return Ok(SessionEnd::Closed) };
+                    if let Some(end) = self.handle(message, &applied_tx)? {
+                        return Ok(end);
+                    }
+                }
+                Ok(()) = applied.changed() => {
+                    let ack = AssignmentsAck { sequence: *applied.borrow_and_update() };
+                    is_synced = true;
+                    outbound.send(wrap(agent_message::Message::Ack(ack))).await?;
+                }
+
+                Ok(()) = self.peer_addresses.changed() => self.inbox.queue.reapply(),
+                Ok(()) = self.advertised.changed() => return Ok(SessionEnd::Outdated),
+                _ = self.renewed.changed() => return Ok(SessionEnd::Outdated),
             }
-            Ok(()) = applied.changed() => {
-                let sequence = *applied.borrow_and_update();
-                is_synced = true;
-                outbound.send(wrap(agent_message::Message::Ack(AssignmentsAck { sequence }))).await?;
+
+            // Renew an expired lease only after applying new assignments, because a fenced task may
+            // now run elsewhere.
+            let acked = self.acked_heartbeat.take_if(|_| is_synced || !node.lease.is_expired());
+            if let Some(number) = acked {
+                node.lease.acknowledge(number);
             }
-            Ok(()) = hosts.changed() => inbox.queue.reapply(),
-            Ok(()) = advertised.changed() => return Ok(SessionEnd::Outdated),
-            _ = renewed.changed() => return Ok(SessionEnd::Outdated),
-        }
-        // Renew an expired lease only after applying new assignments, because a fenced task may now
-        // run elsewhere.
-        if let Some(number) = acked.take_if(|_| is_synced || !node.lease.is_expired()) {
-            node.lease.acknowledge(number);
         }
     }
+
+    /// Handles a message from the manager. Returns the reason if it ends the session.
+    fn handle(
+        &mut self,
+        message: ManagerMessage,
+        applied: &AppliedSequence,
+    ) -> anyhow::Result<Option<SessionEnd>> {
+        match message.message {
+            Some(Message::Welcome(welcome)) => {
+                self.backoff.reset();
+                self.managers.set_removed(false);
+                update_membership(self.managers, self.dir, self.node, welcome.membership);
+                self.managers.try_last(&self.contact.address);
+                if let Some(period) = &welcome.heartbeat_period {
+                    self.heartbeat =
+                        heartbeat_timer(std_duration(period).max(MIN_HEARTBEAT_INTERVAL));
+                }
+            }
+            Some(Message::Assignments(assignments)) => {
+                count(self.managers.session_counters(), &assignments);
+                let assignments = self.inbox.received.record(assignments)?;
+                self.inbox.queue.push(assignments, applied);
+            }
+            Some(Message::LogSubscription(subscription)) => self.logs.handle(subscription),
+            Some(Message::DiscardLogs(removed)) => {
+                self.node.task_logs.discard(&removed.service_ids, SystemTime::now());
+            }
+            Some(Message::Redirect(redirect)) => {
+                self.managers.redirect(Some(redirect.address));
+                return Ok(Some(SessionEnd::Redirected));
+            }
+            Some(Message::Membership(membership)) => {
+                // Managers store more of the inventory once the cluster is upgraded.
+                let protocol = membership.cluster_protocol;
+                if self.cluster_protocol.replace(protocol) != Some(protocol) {
+                    self.inventory.mark_changed();
+                }
+                update_membership(self.managers, self.dir, self.node, Some(membership));
+            }
+            Some(Message::HeartbeatAck(ack)) => {
+                self.contact.touch();
+                self.acked_heartbeat = Some(ack.number);
+            }
+            None => {}
+        }
+        Ok(None)
+    }
+}
+
+fn heartbeat_timer(period: Duration) -> Interval {
+    let mut timer = tokio::time::interval(period);
+    timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    timer
 }
 
 /// Updates the inventory of volumes. A node whose disk has stalled needs its session to report that.
@@ -378,34 +448,6 @@ fn count(counters: &SessionCounters, assignments: &Assignments) {
     }
 }
 
-/// Waits until any of the three channels changes. Their senders live as long as the node.
-async fn any_changed<A, B, C>(
-    one: &mut watch::Receiver<A>,
-    other: &mut watch::Receiver<B>,
-    third: &mut watch::Receiver<C>,
-) {
-    tokio::select! {
-        _ = one.changed() => {}
-        _ = other.changed() => {}
-        _ = third.changed() => {}
-    }
-}
-
-fn port_conflict(conflicts: &shoal_network::PortConflict) -> PortConflict {
-    let protocol = match conflicts.protocol {
-        shoal_network::Protocol::Tcp => PortProtocol::Tcp,
-        shoal_network::Protocol::Udp => PortProtocol::Udp,
-        shoal_network::Protocol::Sctp => PortProtocol::Sctp,
-    };
-    PortConflict {
-        port: conflicts.port.into(),
-        protocol: protocol.into(),
-        holder: conflicts.holder.clone().unwrap_or_default(),
-        loopback: conflicts.loopback,
-        service_id: conflicts.service_id.clone(),
-    }
-}
-
 fn update_membership(
     managers: &Managers,
     dir: &NodeDir,
@@ -413,7 +455,11 @@ fn update_membership(
     membership: Option<NodeMembership>,
 ) {
     let Some(membership) = membership else { return };
-    node.leader_client.set_cluster_protocol(membership.cluster_protocol);
+    let manager_count = membership.manager_ids.len();
+    if let Err(error) = version::check_upgrade(membership.cluster_protocol, manager_count) {
+        tracing::error!(%error, "this cluster has a manager of an unsupported version");
+    }
+
     node.lease.set_length(membership.lease.as_ref().map(std_duration));
     if managers.update(&membership)
         && let Err(error) = dir.save_managers(&membership.managers)

@@ -28,6 +28,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::BoxFuture;
 use shoal_findings::HostCheck;
 use shoal_ingress::IngressConfig;
+use shoal_network::Desired;
 use shoal_proto::lookup::{self, LookupError, TaskNames};
 use shoal_proto::v1::{Assignments, Network, Task, TaskState};
 use shoal_spawn::sync::Modify as _;
@@ -59,7 +60,8 @@ pub(crate) fn find(node: &Node, text: &str) -> Result<Task, LookupError> {
         let named = TaskNames {
             id: task.id.clone(),
             service: &task.service_name,
-            short: service.map_or_else(|| names::short_name(task), |one| one.short_name.as_str()),
+            short: service
+                .map_or_else(|| names::short_name(task), |frontend| frontend.short_name.as_str()),
             container: spec.map_or("", |spec| &spec.name),
             slot: task.slot,
             desired: task.desired_state(),
@@ -68,6 +70,7 @@ pub(crate) fn find(node: &Node, text: &str) -> Result<Task, LookupError> {
         };
         (named, task)
     });
+
     lookup::resolve_name(text, named).cloned()
 }
 
@@ -137,36 +140,92 @@ impl Tasks {
     }
 
     async fn reconcile(&mut self, assignments: Vec<Assignments>) {
-        let (epoch, was_encrypted) = (self.assigned.epoch, self.assigned.is_encrypted());
+        let epoch = self.assigned.epoch;
+        let mirror_epochs = self.assigned.mirror_epochs();
+        let is_replaced = assignments.iter().any(|message| message.full);
+        self.merge(assignments);
+
+        self.update_network(is_replaced).await;
+        self.remove_unassigned(self.assigned.epoch != epoch).await;
+
+        // Save before starting workers, so that they do not allocate a port that a service has just
+        // published.
+        self.save();
+        // A device ignores older records, so it would not start after a reboot without managers.
+        if self.assigned.mirror_epochs() != mirror_epochs {
+            self.sync();
+        }
+
+        self.update_volumes().await;
+        self.update_workers();
+        if is_replaced {
+            self.node.is_synced.send_replace(true);
+        }
+
+        self.standby.assign(&self.node, &self.assigned.standby_tasks);
+        self.release_layers().await;
+    }
+
+    /// Merges the managers' messages into the node's assignments.
+    fn merge(&mut self, assignments: Vec<Assignments>) {
         let own = self.node.id.to_string();
+        let epoch = self.assigned.epoch;
+        let was_encrypted = self.assigned.is_encrypted();
         let was_private = self.assigned.is_private(&own);
         let blocked_metadata = self.assigned.blocks_cloud_metadata();
-        let mirror_epochs = self.assigned.mirror_epochs();
-        let is_replaced = assignments.iter().any(|one| one.full);
-        assignments.into_iter().for_each(|one| self.assigned.update(one));
+
+        for message in assignments {
+            self.assigned.update(message);
+        }
         self.assigned.merge_terminal_statuses(|task| self.node.statuses.status(task));
         self.store_payloads();
+
         // Once the node has reported that it encrypts, a reboot must not resume in plaintext.
         // Neither must it open the cloud metadata service, or the ports that a private node closed.
-        let is_stricter = (self.assigned.is_encrypted() && !was_encrypted)
-            || (self.assigned.blocks_cloud_metadata() && !blocked_metadata)
-            || (self.assigned.is_private(&own) && !was_private);
+        let starts_encrypting = self.assigned.is_encrypted() && !was_encrypted;
+        let starts_blocking_metadata = self.assigned.blocks_cloud_metadata() && !blocked_metadata;
+        let becomes_private = self.assigned.is_private(&own) && !was_private;
+        let is_stricter = starts_encrypting || starts_blocking_metadata || becomes_private;
         if is_stricter && self.assigned.epoch == epoch {
             self.save();
             self.sync();
         }
+    }
 
+    /// Updates the cluster's networks, the ingress proxy and the floating addresses. `is_replaced`
+    /// is set after a full snapshot of the assignments.
+    async fn update_network(&mut self, is_replaced: bool) {
         let allocated = |task: &str| self.node.ports.get(task);
         self.node.peer_addresses.retain(self.assigned.peer_addresses());
         let find = |host: &str| self.node.peer_addresses.address(host);
         let desired = self.network.update(&self.assigned, self.node.address(), allocated, find);
         self.node.ingress_drain.update(self.assigned.routed_tasks(), &desired);
         routed_ports::assign(&self.node, &self.assigned);
+
         // The ingress proxy stops before its firewall rules are removed, and starts after they are
         // added.
         if desired.http_backends.is_none() {
             self.node.ingress.apply(IngressConfig::default()).await;
         }
+        self.apply_cluster_network(desired).await;
+        if *self.node.peers.borrow() != *self.assigned.peers {
+            self.node.peers.send_replace(BTreeMap::clone(&self.assigned.peers));
+        }
+        if let Some(config) = self.network.ingress_config(self.node.fabric.network(), find) {
+            self.node.ingress.apply(config).await;
+        }
+
+        // An address attracts clients, so it follows the ports and the proxy.
+        if is_replaced || self.assigned.ingress.is_some() {
+            self.assign_floating_addresses();
+        }
+        if *self.node.cluster.borrow() != *self.network.view() {
+            self.node.cluster.send_replace(self.network.view().clone());
+        }
+    }
+
+    /// Applies `desired` to the host, and publishes the error that impairs connectivity, if any.
+    async fn apply_cluster_network(&self, desired: Desired) {
         let is_isolated = crate::container::drill::is_requested(&self.assigned.peers);
         let network_error = match self.node.fabric.set_cluster(desired, is_isolated).await {
             Ok(report) => {
@@ -179,6 +238,7 @@ impl Tasks {
             }
             Err(error) => Some(format!("cannot configure the node's network: {error}")),
         };
+
         let fix = "correct the cause, and run \"systemctl restart shoal\"";
         let finding = network_error.as_ref().map(|problem| HostCheck::Network.error(problem, fix));
         shoal_findings::set("cluster-network", finding);
@@ -186,43 +246,45 @@ impl Tasks {
             tracing::error!(error = network_error, "cannot apply the cluster's networks");
         }
         self.node.network_error.send_replace(network_error);
-        if *self.node.peers.borrow() != *self.assigned.peers {
-            self.node.peers.send_replace(BTreeMap::clone(&self.assigned.peers));
-        }
-        if let Some(config) = self.network.ingress_config(self.node.fabric.network(), find) {
-            self.node.ingress.apply(config).await;
-        }
-        // An address attracts clients, so it follows the ports and the proxy.
-        if is_replaced || self.assigned.ingress.is_some() {
-            let settings = self.assigned.ingress.iter().filter(|_| !self.assigned.is_private(&own));
-            self.node
-                .addresses
-                .assign(settings.flat_map(|one| one.address_assignments.clone()).collect());
-        }
-        if *self.node.cluster.borrow() != *self.network.view() {
-            self.node.cluster.send_replace(self.network.view().clone());
-        }
-        let removed = self.workers.iter().filter(|(id, _)| self.assigned.task(id).is_none());
-        let removed: Vec<Task> = removed.map(|(_, worker)| worker.with_desired_state()).collect();
-        if self.assigned.epoch != epoch {
+    }
+
+    fn assign_floating_addresses(&self) {
+        let is_private = self.assigned.is_private(&self.node.id.to_string());
+        let settings = self.assigned.ingress.iter().filter(|_| !is_private);
+        let addresses = settings.flat_map(|ingress| ingress.address_assignments.clone());
+        self.node.addresses.assign(addresses.collect());
+    }
+
+    /// Stops and deletes the tasks that are no longer assigned to this node.
+    async fn remove_unassigned(&mut self, is_new_epoch: bool) {
+        let removed: Vec<Task> = self
+            .workers
+            .iter()
+            .filter(|(id, _)| self.assigned.task(id).is_none())
+            .map(|(_, worker)| worker.with_desired_state())
+            .collect();
+
+        if is_new_epoch {
             orphaned::keep_volumes(&self.node, &removed, &self.assigned).await;
         }
         for task in removed {
             self.remove(&task.id);
         }
-        // Save before starting workers, so that they do not allocate a port that a service has just
-        // published.
-        self.save();
-        // A device ignores older records, so it would not start after a reboot without managers.
-        if self.assigned.mirror_epochs() != mirror_epochs {
-            self.sync();
-        }
+    }
+
+    /// Applies the volume records, and publishes the steps of the running volume operations.
+    async fn update_volumes(&self) {
         volume_claims::apply_records(&self.node, BTreeMap::clone(&self.assigned.volumes)).await;
+
         // Steps rely on the records to keep containers off their volumes, so they come second.
         let steps = self.assigned.volume_steps().filter(|_| self.shutdown.is_none());
         if *self.node.volume_steps.borrow() != steps {
             self.node.volume_steps.send_replace(steps);
         }
+    }
+
+    /// Starts a worker for each new task, and passes the desired state to the other workers.
+    fn update_workers(&mut self) {
         for task in self.assigned.tasks() {
             let desired = storage_reuse::desired(task);
             match self.workers.get(&task.id) {
@@ -232,16 +294,11 @@ impl Tasks {
                     worker.desired.modify_if(|old| std::mem::replace(old, desired) != desired);
                 }
                 None => {
-                    let worker = start(self.node.clone(), task.clone(), &self.assigned);
+                    let worker = start_worker(self.node.clone(), task.clone(), &self.assigned);
                     self.workers.insert(task.id.clone(), worker);
                 }
             }
         }
-        if is_replaced {
-            self.node.is_synced.send_replace(true);
-        }
-        self.standby.assign(&self.node, &self.assigned.standby_tasks);
-        self.release_layers().await;
     }
 
     fn save(&self) {
@@ -291,6 +348,7 @@ impl Tasks {
         let Some(worker) = self.workers.remove(id) else { return };
         worker.desired.send_replace(TaskState::Remove);
         self.node.task_commands.close(id);
+
         let node = self.node.clone();
         let id = id.to_owned();
         node.leaving().insert(id.clone(), worker.task);
@@ -332,13 +390,20 @@ impl Tasks {
     }
 }
 
-fn start(node: Node, mut task: Task, assigned: &Assigned) -> Worker {
+/// Spawns the worker that drives `task` through its states.
+fn start_worker(node: Node, mut task: Task, assigned: &Assigned) -> Worker {
     let fixed = assigned.fixed_host_ports(&task);
     task.ports.retain(|port| !port.is_fixed_host_port());
     task.ports.extend(fixed);
+
+    let networks = task
+        .networks
+        .iter()
+        .filter_map(|attachment| assigned.networks.get(&attachment.network_id))
+        .map(|network| (network.id.clone(), Network::clone(network)))
+        .collect();
+
     let (desired, wanted) = watch::channel(storage_reuse::desired(&task));
-    let networks = task.networks.iter().filter_map(|one| assigned.networks.get(&one.network_id));
-    let networks = networks.map(|one| (one.id.clone(), Network::clone(one))).collect();
     let commands = node.task_commands.open(&task.id);
     let run = worker::run(node, task.clone(), networks, wanted, commands);
     let handle = shoal_spawn::task(run.instrument(span(&task)));

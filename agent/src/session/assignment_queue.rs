@@ -47,7 +47,7 @@ async fn apply_queued(tasks: Arc<Mutex<Tasks>>, mut queue: mpsc::UnboundedReceiv
     while queue.recv_many(&mut batch, usize::MAX).await > 0 {
         let (all, sessions): (Vec<Assignments>, Vec<AppliedSequence>) =
             batch.drain(..).flatten().unzip();
-        let sequences: Vec<u64> = all.iter().map(|one| one.sequence).collect();
+        let sequences: Vec<u64> = all.iter().map(|assignments| assignments.sequence).collect();
         tasks.lock().await.apply(all).await;
         for (session, sequence) in sessions.into_iter().zip(sequences) {
             session.send_replace(sequence);

@@ -8,6 +8,7 @@ use anyhow::{anyhow, bail};
 use oci_spec::image::ImageConfiguration;
 use oci_spec::runtime::Mount as OciMount;
 use rustix::fs::FileType;
+use shoal_files::symlink_safe_path::TracedPath;
 use shoal_files::truncate_text::excerpt;
 use shoal_files::{MAX_PATH, remove_tree};
 use shoal_files::{SafeDir, device, kind, split};
@@ -55,11 +56,13 @@ pub(crate) fn effective_mounts(
         }
         mounts.insert(target, mount.clone());
     }
+
     let volumes = image.config().as_ref().and_then(|own| own.volumes().clone());
     for text in volumes.unwrap_or_default() {
         let target = target(&text).map_err(|error| anyhow!("the image's volume: {error}"))?;
         mounts.entry(target).or_default();
     }
+
     let mut mounts: Vec<(PathBuf, Mount)> = mounts.into_iter().collect();
     mounts.sort_by_key(|(target, _)| target.components().count());
     let placed = |(target, mount): (PathBuf, Mount)| {
@@ -111,7 +114,8 @@ pub(crate) fn rootfs(snapshot: Snapshot) -> Rootfs {
 /// even if they are mounted read-only.
 pub(crate) async fn prepare_volumes(
     node: &Node,
-    (id, holder): (&str, &str),
+    id: &str,
+    holder: &str,
     spec: &ContainerSpec,
     image: &ImageConfiguration,
     rootfs: Rootfs,
@@ -121,55 +125,96 @@ pub(crate) async fn prepare_volumes(
     if all.iter().all(|mount| mount.r#type() != MountType::Volume) {
         return Ok(());
     }
-    let in_userns = uses_userns(node, spec);
-    let (node, id, holder) = (node.clone(), id.to_owned(), holder.to_owned());
+
+    let node = node.clone();
+    let id = id.to_owned();
+    let holder = holder.to_owned();
     let spec = spec.clone();
     let provide = move || {
-        let volumes =
-            all.iter().filter_map(|mount| Some((mount, volume(&node.volumes, &id, mount)?)));
-        let volumes = volumes.map(|(mount, name)| {
-            let existed = node.volumes.dir(&name).exists();
-            let files = node.volumes.acquire(&name, mount, &holder)?;
-            if !existed {
-                node.events.add_volume("create", &name, &[]);
-            }
-            Ok((mount, files, name))
-        });
-        let volumes = volumes.collect::<anyhow::Result<Vec<_>>>()?;
+        let volumes = acquire_volumes(&node, &id, &holder, &all)?;
         let sources = MountSources::resolve(&node, &id, &all, &spec)?;
         sources.record(&id)?;
-        let mut held = Vec::new();
-        let provided = volumes.into_iter().map(|(mount, mut files, name)| {
-            // Populate through an open descriptor of the verified source directory.
-            if let Some(source) = sources.find(mount)? {
-                let opened = source.open().map_err(|error| anyhow!("volume {name}: {error}"))?;
-                files = format!("/proc/self/fd/{}", opened.as_raw_fd()).into();
-                held.push(opened);
-            }
-            let source = node.volumes.source(&name)?;
-            let noted = node.volumes.add_user(&name, &id, mount);
-            noted.map_err(|error| anyhow!("volume {name}: {error}"))?;
-            if source.is_read_only() {
-                return Ok(None);
-            }
-            let populate = match is_new {
-                // A subpath must already exist, so it is never populated.
-                _ if mount.no_copy || !mount.subpath.is_empty() => PopulateMode::Never,
-                // Files meant for the container's root would be owned by the host's root.
-                _ if in_userns && node.volumes.is_host_visible(&name) => PopulateMode::Never,
-                true => PopulateMode::IfEmpty,
-                false => PopulateMode::IfInterrupted,
-            };
-            let (state_dir, target) =
-                (node.volumes.content_dir(&name), PathBuf::from(&mount.target));
-            let is_private = source.is_private();
-            anyhow::Ok(Some(VolumeFiles { files, state_dir, target, populate, is_private }))
-        });
-        let provided = provided.filter_map(Result::transpose).collect::<Result<Vec<_>, _>>()?;
-        Ok(node.runtime.populate_volumes(&rootfs, &provided, remove_tree)?)
+        populate_volumes(&node, &id, &spec, volumes, &sources, &rootfs, is_new)
     };
     let provided = span::spawn_blocking(provide).await;
     provided.unwrap_or_else(|error| Err(anyhow!("preparing volumes failed unexpectedly: {error}")))
+}
+
+/// A volume that exists and is mounted on the host.
+struct AcquiredVolume<'a> {
+    mount: &'a Mount,
+    name: String,
+    /// The directory with the volume's data.
+    files: PathBuf,
+}
+
+/// Acquires the volumes among `mounts` for `holder`, creating those that are missing.
+fn acquire_volumes<'a>(
+    node: &Node,
+    id: &str,
+    holder: &str,
+    mounts: &'a [Mount],
+) -> anyhow::Result<Vec<AcquiredVolume<'a>>> {
+    let mut acquired = Vec::new();
+    for mount in mounts {
+        let Some(name) = volume(&node.volumes, id, mount) else { continue };
+        let existed = node.volumes.dir(&name).exists();
+        let files = node.volumes.acquire(&name, mount, holder)?;
+        if !existed {
+            node.events.add_volume("create", &name, &[]);
+        }
+        acquired.push(AcquiredVolume { mount, name, files });
+    }
+    Ok(acquired)
+}
+
+/// Records the container as a user of `volumes`, and populates the writable ones from its image.
+fn populate_volumes(
+    node: &Node,
+    id: &str,
+    spec: &ContainerSpec,
+    volumes: Vec<AcquiredVolume<'_>>,
+    sources: &MountSources<'_>,
+    rootfs: &Rootfs,
+    is_new: bool,
+) -> anyhow::Result<()> {
+    let in_userns = uses_userns(node, spec);
+    let mut held = Vec::new();
+    let mut provided = Vec::new();
+
+    for AcquiredVolume { mount, name, mut files } in volumes {
+        // Populate through an open descriptor of the verified source directory.
+        if let Some(source) = sources.find(mount)? {
+            let opened = source.open().map_err(|error| anyhow!("volume {name}: {error}"))?;
+            files = format!("/proc/self/fd/{}", opened.as_raw_fd()).into();
+            held.push(opened);
+        }
+
+        let source = node.volumes.source(&name)?;
+        let noted = node.volumes.add_user(&name, id, mount);
+        noted.map_err(|error| anyhow!("volume {name}: {error}"))?;
+        if source.is_read_only() {
+            continue;
+        }
+
+        let populate = match is_new {
+            // A subpath must already exist, so it is never populated.
+            _ if mount.no_copy || !mount.subpath.is_empty() => PopulateMode::Never,
+            // Files meant for the container's root would be owned by the host's root.
+            _ if in_userns && node.volumes.is_host_visible(&name) => PopulateMode::Never,
+            true => PopulateMode::IfEmpty,
+            false => PopulateMode::IfInterrupted,
+        };
+        provided.push(VolumeFiles {
+            files,
+            state_dir: node.volumes.content_dir(&name),
+            target: PathBuf::from(&mount.target),
+            populate,
+            is_private: source.is_private(),
+        });
+    }
+
+    Ok(node.runtime.populate_volumes(rootfs, &provided, remove_tree)?)
 }
 
 /// Returns whether the container runs in a user namespace.
@@ -198,7 +243,8 @@ pub(crate) async fn create_volumes(
             );
         }
     }
-    prepare_volumes(node, (id, id), spec, image, rootfs(snapshot.clone()), true).await
+
+    prepare_volumes(node, id, id, spec, image, rootfs(snapshot.clone()), true).await
 }
 
 /// Returns whether the image has a regular file at `target`. Does not follow symlinks, which could
@@ -222,6 +268,7 @@ pub(crate) fn stopped_files(
 ) -> anyhow::Result<StoppedFiles> {
     let mut all = effective_mounts(spec, image)?;
     SocketMounts::extract(node, &mut all);
+
     let is_persistent =
         |mount: &Mount| !matches!(mount.r#type(), MountType::Tmpfs | MountType::Image);
     let kept = all.iter().filter_map(|mount| {
@@ -229,19 +276,21 @@ pub(crate) fn stopped_files(
             return Some(mount.clone());
         }
         // Keep hiding whatever this mount covers in a volume or bind mount.
-        let hides = all
-            .iter()
-            .any(|one| is_persistent(one) && Path::new(&mount.target).starts_with(&one.target));
+        let hides = all.iter().any(|outer| {
+            is_persistent(outer) && Path::new(&mount.target).starts_with(&outer.target)
+        });
         let target = mount.target.clone();
         hides.then(|| Mount { r#type: MountType::Tmpfs.into(), target, ..Mount::default() })
     });
     let mounts: Vec<Mount> = kept.collect();
+
     // A symlink in the image can redirect any remaining target into one of those mounts.
-    let others = all.iter().filter(|one| mounts.iter().all(|kept| kept.target != one.target));
+    let others = all.iter().filter(|mount| mounts.iter().all(|kept| kept.target != mount.target));
     let covered = others
-        .map(|one| PathBuf::from(&one.target))
+        .map(|mount| PathBuf::from(&mount.target))
         .chain(secret_config_paths::targets(spec))
         .collect();
+
     let users = super::userns::stopped_id_mapping(node, id, spec)?;
     let sources = prepare_sources(node, id, &mounts, &all, spec)?;
     let mounts = build(node, id, &mounts, &sources)?;
@@ -287,16 +336,18 @@ pub(super) fn prepare_sources<'a>(
     spec: &ContainerSpec,
 ) -> anyhow::Result<MountSources<'a>> {
     let mut binds: Vec<&Mount> =
-        requested.iter().filter(|one| one.r#type() == MountType::Bind).collect();
+        requested.iter().filter(|mount| mount.r#type() == MountType::Bind).collect();
     // Create outer directories first, because a host symlink may point to one.
-    binds.sort_by_key(|one| Path::new(&one.source).components().count());
+    binds.sort_by_key(|mount| Path::new(&mount.source).components().count());
+
     for mount in binds {
         let path = normalize(PathBuf::from(&mount.source));
         // Do not create the target of a dangling symlink, which may be on an unmounted disk.
-        let nearest = path.ancestors().find(|one| one.symlink_metadata().is_ok());
+        let nearest = path.ancestors().find(|ancestor| ancestor.symlink_metadata().is_ok());
         if nearest.is_none_or(|existing| existing == path || !existing.exists()) {
             continue;
         }
+
         let source = MountSources::resolve(node, container, all, spec)?.find(mount)?;
         let source =
             source.filter(|_| mount.create_host_path).ok_or_else(|| {
@@ -314,6 +365,7 @@ pub(super) fn prepare_sources<'a>(
         }
         source.create_dirs().map_err(|error| anyhow!("{}: {error}", mount.source))?;
     }
+
     MountSources::resolve(node, container, all, spec)
 }
 
@@ -356,88 +408,28 @@ pub(super) fn build(
     requested: &[Mount],
     sources: &MountSources<'_>,
 ) -> anyhow::Result<Vec<OciMount>> {
-    requested.iter().map(|mount| build_one(node, container, mount, sources)).collect()
+    requested.iter().map(|mount| build_mount(node, container, mount, sources)).collect()
 }
 
-fn build_one(
+fn build_mount(
     node: &Node,
     container: &str,
     mount: &Mount,
     sources: &MountSources<'_>,
 ) -> anyhow::Result<OciMount> {
-    let target = Path::new(&mount.target);
     let host_source = sources.find(mount)?;
     let is_device = host_source
         .as_ref()
         .is_some_and(|traced| is_harmless_device(&clean(&traced.resolved.join(&mount.subpath))));
     let access = if mount.read_only || is_device { "ro" } else { "rw" };
-    let bind = |(source, extra): (PathBuf, Vec<String>), options: &[&str]| {
-        let options = options.iter().copied().chain(extra.iter().map(String::as_str));
-        spec::mount("bind", &source, target, &options.collect::<Vec<_>>())
-    };
-    let built = match mount.r#type() {
-        MountType::Volume => {
-            let name = volume(&node.volumes, container, mount).unwrap_or_default();
-            let backing = node.volumes.source(&name)?;
-            let depth = if backing.is_non_recursive_bind() { "bind" } else { "rbind" };
-            let mut options = vec![depth, "rprivate", access];
-            match host_source {
-                // Do not idmap host directories, where the container's root would act as the host's
-                // root.
-                Some(_) => options.extend(backing.restrictions()),
-                None if node.volumes.is_host_visible(&name) => {}
-                None => options.push("idmap"),
-            }
-            let own = node.volumes.path(&name);
-            match host_source {
-                Some(traced) => bind(sources.source_and_options(mount, traced)?, &options),
-                None => bind((own.clone(), sources.subpath_options(mount, &own)?), &options),
-            }
-        }
-        MountType::Bind => {
-            let traced = host_source
-                .filter(|traced| traced.resolved.exists())
-                .ok_or_else(|| missing(mount))?;
-            let propagation = match mount.propagation.as_str() {
-                "" => "rprivate",
-                known @ ("private" | "rprivate" | "shared" | "rshared" | "slave" | "rslave") => {
-                    known
-                }
-                other => bail!("mount propagation {other:?} is unknown"),
-            };
-            let depth = match mount.recursive.as_str() {
-                "" => ["rbind", access].to_vec(),
-                "disabled" => ["bind", access].to_vec(),
-                "writable" => ["rbind", access, spec::NON_RECURSIVE_READ_ONLY].to_vec(),
-                other => bail!("bind recursive: {other:?} is unknown"),
-            };
-            bind(sources.source_and_options(mount, traced)?, &[&depth[..], &[propagation]].concat())
-        }
-        MountType::Tmpfs => {
-            for option in &mount.tmpfs_options {
-                tmpfs::set(&mut Mount::default(), option)?;
-            }
-            // Apply Docker's default options unless they are explicitly negated.
-            let defaults = ["nosuid", "nodev", "noexec"].into_iter();
-            let applies = |option: &&str| {
-                let opposite = option.strip_prefix("no");
-                mount.tmpfs_options.iter().all(|requested| opposite != Some(requested.as_str()))
-            };
-            let mut options: Vec<String> =
-                defaults.filter(applies).chain([access]).map(str::to_owned).collect();
-            options.extend(mount.tmpfs_options.iter().cloned());
-            if mount.tmpfs_size_bytes > 0 {
-                options.push(format!("size={}", mount.tmpfs_size_bytes));
-            }
-            if mount.tmpfs_mode > 0 {
-                options.push(format!("mode={:o}", mount.tmpfs_mode));
-            }
-            let options: Vec<&str> = options.iter().map(String::as_str).collect();
-            spec::mount("tmpfs", Path::new("tmpfs"), target, &options)
-        }
+
+    let mut built = match mount.r#type() {
+        MountType::Volume => volume_mount(node, container, mount, host_source, access, sources)?,
+        MountType::Bind => bind_mount(mount, host_source, access, sources)?,
+        MountType::Tmpfs => tmpfs_mount(mount, access)?,
         MountType::Image => return image_mounts::mount(node, container, mount),
     };
-    let mut built = built?;
+
     if is_device && !mount.read_only {
         spec::add_option(&mut built, spec::PRIVATE_DEVICE);
     }
@@ -445,6 +437,97 @@ fn build_one(
         spec::add_option(&mut built, spec::TRUSTED_SYMLINKS);
     }
     Ok(built)
+}
+
+fn volume_mount(
+    node: &Node,
+    container: &str,
+    mount: &Mount,
+    host_source: Option<TracedPath>,
+    access: &str,
+    sources: &MountSources<'_>,
+) -> anyhow::Result<OciMount> {
+    let name = volume(&node.volumes, container, mount).unwrap_or_default();
+    let backing = node.volumes.source(&name)?;
+
+    let depth = if backing.is_non_recursive_bind() { "bind" } else { "rbind" };
+    let mut options = vec![depth, "rprivate", access];
+    match host_source {
+        // Do not idmap host directories, where the container's root would act as the host's root.
+        Some(_) => options.extend(backing.restrictions()),
+        None if node.volumes.is_host_visible(&name) => {}
+        None => options.push("idmap"),
+    }
+
+    let own = node.volumes.path(&name);
+    let (source, extra) = match host_source {
+        Some(traced) => sources.source_and_options(mount, traced)?,
+        None => (own.clone(), sources.subpath_options(mount, &own)?),
+    };
+    oci_bind(&source, mount, &options, &extra)
+}
+
+fn bind_mount(
+    mount: &Mount,
+    host_source: Option<TracedPath>,
+    access: &str,
+    sources: &MountSources<'_>,
+) -> anyhow::Result<OciMount> {
+    let traced =
+        host_source.filter(|traced| traced.resolved.exists()).ok_or_else(|| missing(mount))?;
+
+    let propagation = match mount.propagation.as_str() {
+        "" => "rprivate",
+        known @ ("private" | "rprivate" | "shared" | "rshared" | "slave" | "rslave") => known,
+        other => bail!("mount propagation {other:?} is unknown"),
+    };
+    let mut options = match mount.recursive.as_str() {
+        "" => vec!["rbind", access],
+        "disabled" => vec!["bind", access],
+        "writable" => vec!["rbind", access, spec::NON_RECURSIVE_READ_ONLY],
+        other => bail!("bind recursive: {other:?} is unknown"),
+    };
+    options.push(propagation);
+
+    let (source, extra) = sources.source_and_options(mount, traced)?;
+    oci_bind(&source, mount, &options, &extra)
+}
+
+/// Returns an OCI bind mount of `source` at the target of `mount`.
+fn oci_bind(
+    source: &Path,
+    mount: &Mount,
+    options: &[&str],
+    extra: &[String],
+) -> anyhow::Result<OciMount> {
+    let all: Vec<&str> = options.iter().copied().chain(extra.iter().map(String::as_str)).collect();
+    Ok(spec::mount("bind", source, Path::new(&mount.target), &all)?)
+}
+
+fn tmpfs_mount(mount: &Mount, access: &str) -> anyhow::Result<OciMount> {
+    for option in &mount.tmpfs_options {
+        tmpfs::set(&mut Mount::default(), option)?;
+    }
+
+    // Apply Docker's default options unless they are explicitly negated.
+    let defaults = ["nosuid", "nodev", "noexec"].into_iter();
+    let applies = |option: &&str| {
+        let opposite = option.strip_prefix("no");
+        mount.tmpfs_options.iter().all(|requested| opposite != Some(requested.as_str()))
+    };
+    let mut options: Vec<String> =
+        defaults.filter(applies).chain([access]).map(str::to_owned).collect();
+
+    options.extend(mount.tmpfs_options.iter().cloned());
+    if mount.tmpfs_size_bytes > 0 {
+        options.push(format!("size={}", mount.tmpfs_size_bytes));
+    }
+    if mount.tmpfs_mode > 0 {
+        options.push(format!("mode={:o}", mount.tmpfs_mode));
+    }
+
+    let options: Vec<&str> = options.iter().map(String::as_str).collect();
+    Ok(spec::mount("tmpfs", Path::new("tmpfs"), Path::new(&mount.target), &options)?)
 }
 
 /// Returns whether `path` is a harmless device such as /dev/null. These are mounted read-only to
@@ -492,7 +575,9 @@ mod tests {
         let shown = |spec: &ContainerSpec, volumes: &[&str]| {
             let mounts = effective_mounts(spec, &image(volumes))?.into_iter();
             anyhow::Ok(
-                mounts.map(|one| format!("{}:{}", one.source, one.target)).collect::<Vec<_>>(),
+                mounts
+                    .map(|mount| format!("{}:{}", mount.source, mount.target))
+                    .collect::<Vec<_>>(),
             )
         };
         let all: Vec<String> = shown(&spec, &["/data", "/log/./", "/a"]).unwrap();

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{anyhow, bail};
 use oci_spec::image::ImageConfiguration;
-use oci_spec::runtime::{HookBuilder, Hooks, HooksBuilder, Mount as OciMount};
+use oci_spec::runtime::{HookBuilder, Hooks, HooksBuilder, Mount as OciMount, Spec};
 use shoal_files::truncate_text::excerpt;
 use shoal_network::Network;
 use shoal_proto::net::resolver;
 use shoal_proto::spec::signal;
-use shoal_proto::v1::{ContainerSpec, ImageLimit};
+use shoal_proto::v1::{ContainerSpec, ImageLimit, Mount};
 use shoal_runtime::security::capability;
 use shoal_runtime::spec::{self, ContainerOptions};
 use shoal_runtime::{AppArmor, CreateRequest, Namespace, Namespaces, Rootfs, Seccomp, Streams};
@@ -19,6 +19,7 @@ use shoal_runtime::{AppArmor, CreateRequest, Namespace, Namespaces, Rootfs, Secc
 use super::docker_socket::SocketMounts;
 use super::mount_sources::MountSources;
 use super::namespaces::{UnknownMode, namespaces};
+use super::security::Security;
 use super::selinux::{Labels, relabel};
 use super::{cdi, devices, etc_files, limits, log, mounts, security, userns};
 use crate::node::Node;
@@ -111,6 +112,7 @@ pub(crate) fn check(
     let requested = mounts::effective_mounts(spec, image)?;
     let sources = MountSources::resolve(node, "check", &requested, spec)?;
     let options = options(node, spec, image, "check", &edits, &sources)?;
+
     let namespaces = namespaces(spec, |name| Ok::<_, UnknownMode>(name.to_owned()))?;
     check_sysctls(options.sysctls.keys(), &namespaces)?;
     if namespaces.uts != Namespace::Private && !spec.hostname.is_empty() {
@@ -123,6 +125,7 @@ pub(crate) fn check(
     if options.args.is_empty() {
         bail!("no command specified, and the image has no default command");
     }
+
     spec::build(options)?;
     let security = security::parse(&spec.security)?;
     Labels::of("check", spec)?;
@@ -171,95 +174,47 @@ pub(crate) fn build(
     rootfs: Rootfs,
 ) -> anyhow::Result<CreateRequest> {
     let CreateParams { id, spec, image, sandbox, console_size, .. } = *wanted;
-    let own = image.config().clone().unwrap_or_default();
     let security = security::parse(&spec.security)?;
     let edits = cdi::edits(&spec.cdi_devices)?;
-    // As in Docker, a container that shares a network also takes the hostname in the shared
-    // /etc/hosts.
-    let shared = match &sandbox.namespaces.network {
-        Namespace::Container(other) if spec.hostname.is_empty() => {
-            etc_files::hostname(&node.etc_dir(other))
-        }
-        _ => None,
-    };
-    let hostname = shared.as_ref().unwrap_or(&sandbox.hostname);
+    let shared_hostname = shared_hostname(node, spec, sandbox);
+    let hostname = shared_hostname.as_ref().unwrap_or(&sandbox.hostname);
+
     let mut requested = mounts::effective_mounts(spec, image)?;
     let docker_socket = SocketMounts::extract(node, &mut requested);
     let cdi_mounts: Vec<_> = edits.mounts.iter().map(cdi::Bind::as_mount).collect();
     let all = [&requested[..], &cdi_mounts].concat();
     let sources = mounts::prepare_sources(node, id, &requested, &all, spec)?;
+
     let mut options = options(node, spec, image, hostname, &edits, &sources)?;
     options.console_size = console_size;
-    check_sysctls(options.sysctls.keys(), &sandbox.namespaces)?;
-    if sandbox.namespaces.network == Namespace::Private {
-        for (name, value) in DEFAULT_NET_SYSCTLS {
-            options.sysctls.entry(name.to_owned()).or_insert_with(|| value.to_owned());
-        }
-    }
-    let mut etc_files = network_files(node, wanted)?;
-    let mut mounts = shared_memory(&sandbox.namespaces.ipc)?;
-    super::host_sockets::check(spec, &requested, &sources)?;
-    let mut built = mounts::build(node, id, &requested, &sources)?;
-    let (labels, mut files) = (Labels::of(id, spec)?, sandbox.files.clone());
-    for (mount, built) in requested.iter().zip(&mut built) {
-        relabel(built, labels.for_source(node, id, mount, &sources)?);
-    }
-    files.iter_mut().for_each(|file| relabel(file, labels.private.as_deref()));
-    // Containers that join this network use the same /etc files.
-    etc_files.iter_mut().for_each(|file| relabel(file, labels.shared.as_deref()));
-    sources.log_symlinks(id, spec);
-    sources.record(id)?;
-    mounts.extend(mounts::with_etc_files(mounts::with_files(built, &files), etc_files));
+    fit_to_namespaces(&mut options, &sandbox.namespaces)?;
+
+    let (mut mounts, labels) = labeled_mounts(node, wanted, &requested, &sources)?;
     if let Some(socket) = &docker_socket {
         mounts.extend(socket.mounts(node, id)?);
     }
     for (bind, mount) in edits.mounts.iter().zip(&cdi_mounts) {
-        let traced =
-            sources.find(mount)?.ok_or_else(|| anyhow!("a device's mount has no source"))?;
-        let (source, extra) = sources.source_and_options(mount, traced)?;
-        let options: Vec<&str> = bind.options.iter().chain(&extra).map(String::as_str).collect();
-        mounts.push(spec::mount("bind", &source, &bind.container_path, &options)?);
+        mounts.push(device_mount(bind, mount, &sources)?);
     }
     options.mounts = mounts;
-    if sandbox.namespaces.uts != Namespace::Private {
-        // Never change the names in a shared UTS namespace.
-        options.hostname.clear();
-        options.domainname.clear();
-    }
+
     let log_dir = node.log_dir(id);
     std::fs::create_dir_all(&log_dir)
         .map_err(|error| anyhow!("cannot create {}: {error}", log_dir.display()))?;
-    let user = match spec.user.as_str() {
-        "" => own.user().clone().unwrap_or_default(),
-        user => user.to_owned(),
-    };
+
+    let user = effective_user(spec, image);
     let capabilities = capabilities(spec)?;
-    let (mut seccomp, mut apparmor) = (security.seccomp, security.apparmor);
-    if spec.privileged {
-        // Explicit profiles still apply to privileged containers.
-        if seccomp == Seccomp::Default {
-            seccomp = Seccomp::Unconfined;
-        }
-        if apparmor == AppArmor::Default {
-            apparmor = AppArmor::Unconfined;
-        }
-    }
+    let (seccomp, apparmor) = security_profiles(security, spec.privileged);
     let mut namespaces = sandbox.namespaces.clone();
     namespaces.user = userns::id_mapping(node, id, spec, &sandbox.namespaces)?;
     let mut groups = spec.group_add.clone();
     groups.extend(edits.groups.iter().map(u32::to_string));
+
     let log = log::prepare(node, wanted, &options.args)?;
     let mut built = spec::build(options)?;
     built.set_hooks(hooks(&edits)?);
-    for mount in built.mounts_mut().iter_mut().flatten() {
-        // This file system belongs to the IPC namespace, so it takes no label as a mount option.
-        if mount.typ().as_deref() == Some("mqueue") && namespaces.ipc == Namespace::Private {
-            relabel(mount, labels.private.as_deref());
-        }
-    }
-    if let Some(linux) = built.linux_mut() {
-        linux.set_mount_label(labels.private);
-    }
+    set_mount_label(&mut built, labels.private, &namespaces);
+
     let socket = docker_socket.map(|mounts| mounts.socket(node, &rootfs, &user, namespaces.user));
     Ok(CreateRequest {
         held_socket: socket.transpose()?,
@@ -284,6 +239,112 @@ pub(crate) fn build(
     })
 }
 
+/// Returns the hostname of the container whose network this container joins. As in Docker, a
+/// container without a hostname of its own takes the name in the shared /etc/hosts.
+fn shared_hostname(node: &Node, spec: &ContainerSpec, sandbox: &Sandbox) -> Option<String> {
+    match &sandbox.namespaces.network {
+        Namespace::Container(other) if spec.hostname.is_empty() => {
+            etc_files::hostname(&node.etc_dir(other))
+        }
+        _ => None,
+    }
+}
+
+/// Adds the defaults of a private network namespace, and keeps the sysctls and the names from
+/// changing a shared namespace.
+fn fit_to_namespaces(
+    options: &mut ContainerOptions,
+    namespaces: &Namespaces,
+) -> anyhow::Result<()> {
+    check_sysctls(options.sysctls.keys(), namespaces)?;
+    if namespaces.network == Namespace::Private {
+        for (name, value) in DEFAULT_NET_SYSCTLS {
+            options.sysctls.entry(name.to_owned()).or_insert_with(|| value.to_owned());
+        }
+    }
+
+    if namespaces.uts != Namespace::Private {
+        options.hostname.clear();
+        options.domainname.clear();
+    }
+    Ok(())
+}
+
+/// Returns the mounts for shared memory, the `requested` mounts, the injected files and the /etc
+/// files. Also returns the container's SELinux labels, which the mounts carry.
+fn labeled_mounts(
+    node: &Node,
+    wanted: &CreateParams<'_>,
+    requested: &[Mount],
+    sources: &MountSources<'_>,
+) -> anyhow::Result<(Vec<OciMount>, Labels)> {
+    let CreateParams { id, spec, sandbox, .. } = *wanted;
+    let mut etc_files = network_files(node, wanted)?;
+    let mut mounts = shared_memory(&sandbox.namespaces.ipc)?;
+    super::host_sockets::check(spec, requested, sources)?;
+    let mut built = mounts::build(node, id, requested, sources)?;
+    let mut files = sandbox.files.clone();
+
+    let labels = Labels::of(id, spec)?;
+    for (mount, built) in requested.iter().zip(&mut built) {
+        relabel(built, labels.for_source(node, id, mount, sources)?);
+    }
+    files.iter_mut().for_each(|file| relabel(file, labels.private.as_deref()));
+    // Containers that join this network use the same /etc files.
+    etc_files.iter_mut().for_each(|file| relabel(file, labels.shared.as_deref()));
+
+    sources.log_symlinks(id, spec);
+    sources.record(id)?;
+    mounts.extend(mounts::with_etc_files(mounts::with_files(built, &files), etc_files));
+    Ok((mounts, labels))
+}
+
+/// Converts a CDI device's `bind`, whose source was resolved as `mount`.
+fn device_mount(
+    bind: &cdi::Bind,
+    mount: &Mount,
+    sources: &MountSources<'_>,
+) -> anyhow::Result<OciMount> {
+    let traced = sources.find(mount)?.ok_or_else(|| anyhow!("a device's mount has no source"))?;
+    let (source, extra) = sources.source_and_options(mount, traced)?;
+    let options: Vec<&str> = bind.options.iter().chain(&extra).map(String::as_str).collect();
+    Ok(spec::mount("bind", &source, &bind.container_path, &options)?)
+}
+
+/// Returns the spec's user, or else the image's.
+fn effective_user(spec: &ContainerSpec, image: &ImageConfiguration) -> String {
+    match spec.user.as_str() {
+        "" => image.config().as_ref().and_then(|config| config.user().clone()).unwrap_or_default(),
+        user => user.to_owned(),
+    }
+}
+
+/// Returns the seccomp and AppArmor profiles. A privileged container loses the default profiles,
+/// but explicit profiles still apply.
+fn security_profiles(security: Security, is_privileged: bool) -> (Seccomp, AppArmor) {
+    let Security { mut seccomp, mut apparmor, .. } = security;
+    if is_privileged && seccomp == Seccomp::Default {
+        seccomp = Seccomp::Unconfined;
+    }
+    if is_privileged && apparmor == AppArmor::Default {
+        apparmor = AppArmor::Unconfined;
+    }
+    (seccomp, apparmor)
+}
+
+/// Sets the SELinux label of the file systems that the runtime mounts for the container.
+fn set_mount_label(built: &mut Spec, label: Option<String>, namespaces: &Namespaces) {
+    for mount in built.mounts_mut().iter_mut().flatten() {
+        // This file system belongs to the IPC namespace, so it takes no label as a mount option.
+        if mount.typ().as_deref() == Some("mqueue") && namespaces.ipc == Namespace::Private {
+            relabel(mount, label.as_deref());
+        }
+    }
+    if let Some(linux) = built.linux_mut() {
+        linux.set_mount_label(label);
+    }
+}
+
 fn options(
     node: &Node,
     spec: &ContainerSpec,
@@ -295,6 +356,7 @@ fn options(
     let own = image.config().clone().unwrap_or_default();
     let limits = spec.limits();
     let security = security::parse(&spec.security)?;
+
     let cwd = match spec.working_dir.as_str() {
         "" => own.working_dir().clone().unwrap_or_default(),
         cwd => cwd.to_owned(),
@@ -302,6 +364,7 @@ fn options(
     if !cwd.is_empty() && !cwd.starts_with('/') {
         bail!("working directory {:?} is not an absolute path", excerpt(&cwd));
     }
+
     let mut options = ContainerOptions {
         args: command(spec, own.entrypoint().as_deref(), own.cmd().as_deref()),
         env: environment(
@@ -335,6 +398,7 @@ fn hooks(edits: &cdi::ContainerEdits) -> anyhow::Result<Option<Hooks>> {
     if edits.hooks.is_empty() {
         return Ok(None);
     }
+
     let hook = |wanted: &cdi::Hook| {
         let hook = HookBuilder::default().path(&wanted.path).args(wanted.args.clone());
         let hook = hook.env(wanted.env.clone());
@@ -343,6 +407,7 @@ fn hooks(edits: &cdi::ContainerEdits) -> anyhow::Result<Option<Hooks>> {
             None => hook.build(),
         }
     };
+
     let hooks: Result<Vec<_>, _> = edits.hooks.iter().map(hook).collect();
     let built = hooks.and_then(|hooks| HooksBuilder::default().create_container(hooks).build());
     Ok(built.map(Some)?)
@@ -387,12 +452,14 @@ fn environment(image: &[String], spec: &ContainerSpec, hostname: &str) -> Vec<St
     if spec.tty {
         variables.insert("TERM", Some("xterm"));
     }
+
     for entry in image.iter().chain(&spec.env) {
         match entry.split_once('=') {
             Some((name, value)) => variables.insert(name, Some(value)),
             None => variables.insert(entry, None),
         };
     }
+
     let set = variables.into_iter().filter_map(|(name, value)| Some(format!("{name}={}", value?)));
     set.collect()
 }
@@ -422,14 +489,17 @@ fn network_files(node: &Node, wanted: &CreateParams<'_>) -> anyhow::Result<Vec<O
     let bind = |path: &Path, target: &str| {
         Ok(spec::mount("bind", path, Path::new(target), &["bind", "rprivate", "idmap", access])?)
     };
+
     if let Namespace::Container(other) = &sandbox.namespaces.network {
         // Containers that share a network also share these files.
-        let (own, other_dir) = (node.etc_dir(id), node.etc_dir(other));
+        let own = node.etc_dir(id);
+        let other_dir = node.etc_dir(other);
         let files = etc_files::share(&other_dir, &own).map_err(|error| {
             anyhow!("cannot share the /etc files of container {other}: {error}")
         })?;
         return files.into_iter().map(|(path, target)| bind(&path, target)).collect();
     }
+
     let dir = node.etc_dir(id);
     let names = etc_config(spec, sandbox);
     let files = etc_files::write(&dir, &names)
@@ -459,7 +529,8 @@ pub(crate) fn update_etc_files(
     before: &Sandbox,
     now: &Sandbox,
 ) -> std::io::Result<()> {
-    let (before, now) = (etc_config(spec, before), etc_config(spec, now));
+    let before = etc_config(spec, before);
+    let now = etc_config(spec, now);
     etc_files::update(&node.etc_dir(id), &before, &now)
 }
 

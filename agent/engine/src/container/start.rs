@@ -7,7 +7,7 @@ use shoal_image::Snapshot;
 use shoal_network::{AttachRequest, NetworkError};
 use shoal_proto::v1::ContainerSpec;
 use shoal_runtime::security::capability;
-use shoal_runtime::{ContainerState, Namespace, Runtime, RuntimeError};
+use shoal_runtime::{ContainerState, CreateRequest, Namespace, Runtime, RuntimeError};
 use tokio::sync::oneshot;
 
 use super::mounts::{prepare_volumes, rootfs};
@@ -64,15 +64,37 @@ pub(crate) async fn start<T>(
     let rootfs = rootfs(snapshot);
     let CreateParams { id, spec, image, .. } = *params;
     super::drill::check(node, spec)?;
-    prepare_volumes(node, (id, id), spec, image, rootfs.clone(), false).await?;
-    let limits = &params.sandbox.image_limits;
-    image_mounts::pin(node, id, spec, image, limits).await?;
+    prepare_volumes(node, id, id, spec, image, rootfs.clone(), false).await?;
+    image_mounts::pin(node, id, spec, image, &params.sandbox.image_limits).await?;
+
     // This blocks on host filesystem access and pairwise mount checks.
     let request = tokio::task::block_in_place(|| runtime_request::build(node, params, rootfs))?;
     duplicate_service::refuse(node, params).await?;
-    let has_socket = request.held_socket.is_some();
     let args = request.spec.process().as_ref().and_then(|process| process.args().clone());
-    let (runtime, id) = (node.runtime.clone(), params.id.to_owned());
+
+    create(node, params, request, interfaces).await?;
+    super::mirror_fence::watch(node, id, spec).await?;
+    let prepared = prepared.await.map_err(Into::into)?;
+
+    let runtime = node.runtime.clone();
+    let id = id.to_owned();
+    let pid = blocking(move || runtime.start(&id)).await?;
+    tracing::debug!(pid, "started");
+    Ok(Started { pid, args: args.unwrap_or_default(), prepared })
+}
+
+/// Creates the container and connects it to its networks, without starting its command.
+async fn create(
+    node: &Node,
+    params: &CreateParams<'_>,
+    request: CreateRequest,
+    interfaces: &[AttachRequest],
+) -> Result<(), StartError> {
+    let CreateParams { spec, image, .. } = *params;
+    let has_socket = request.held_socket.is_some();
+
+    let runtime = node.runtime.clone();
+    let id = params.id.to_owned();
     let (on_network, network) = oneshot::channel();
     let creating =
         blocking(move || runtime.create_with(&id, request, |netns| drop(on_network.send(netns))));
@@ -82,13 +104,9 @@ pub(crate) async fn start<T>(
         Some(attach(node, params.id, spec, &netns.path(), interfaces).await)
     };
     let (created, attached) = tokio::join!(creating, attaching);
-    let created = created.map_err(|error| match error.into() {
-        StartError::Setup(message) => {
-            StartError::Setup(disk::explain_failure(&node.data_dir, message))
-        }
-        error @ StartError::Exec { .. } => error,
-    })?;
+    let created = created.map_err(|error| creation_error(node, error))?;
     tracing::debug!("container created");
+
     let image_signal = image.config().as_ref().and_then(|config| config.stop_signal().as_deref());
     let signal = super::stop_signal(spec, image_signal);
     node.runtime.save_stop_settings(params.id, signal, super::grace(spec))?;
@@ -96,6 +114,7 @@ pub(crate) async fn start<T>(
         // If the agent is stopping, its successor finds the socket.
         let _ = node.docker_sockets.created.send(params.id.to_owned());
     }
+
     if params.sandbox.namespaces.network == Namespace::Private {
         let attached = match attached {
             Some(attached) => attached,
@@ -104,14 +123,17 @@ pub(crate) async fn start<T>(
         attached.map_err(|error| StartError::Setup(error.to_string()))?;
     }
     let registered = dns_clients::register(node, params, &created.netns.path()).await;
-    registered.map_err(|error| StartError::Setup(error.to_string()))?;
-    drop(created);
-    super::mirror_fence::watch(node, params.id, spec).await?;
-    let prepared = prepared.await.map_err(Into::into)?;
-    let (runtime, id) = (node.runtime.clone(), params.id.to_owned());
-    let pid = blocking(move || runtime.start(&id)).await?;
-    tracing::debug!(pid, "started");
-    Ok(Started { pid, args: args.unwrap_or_default(), prepared })
+    registered.map_err(|error| StartError::Setup(error.to_string()))
+}
+
+/// Converts the runtime's error, and adds an explanation if the disk is the likely cause.
+fn creation_error(node: &Node, error: RuntimeError) -> StartError {
+    match StartError::from(error) {
+        StartError::Setup(message) => {
+            StartError::Setup(disk::explain_failure(&node.data_dir, message))
+        }
+        error @ StartError::Exec { .. } => error,
+    }
 }
 
 /// Reconciles a container's interfaces. A container with `NET_ADMIN` outside a user namespace may
@@ -125,10 +147,12 @@ pub(crate) async fn attach(
 ) -> Result<(), NetworkError> {
     let is_router = matches!(node.userns.range(spec), Ok(None))
         && runtime_request::capabilities(spec).is_ok_and(|set| capability::has(set, "NET_ADMIN"));
+
     let mut interfaces = interfaces.to_vec();
     // A LAN interface bypasses the firewall, and has the address of the original's container.
-    interfaces.retain(|one| one.network.lan.is_none() || !super::drill::is_active(node));
-    interfaces.iter_mut().for_each(|one| one.settings.is_router = is_router);
+    interfaces
+        .retain(|interface| interface.network.lan.is_none() || !super::drill::is_active(node));
+    interfaces.iter_mut().for_each(|interface| interface.settings.is_router = is_router);
     node.network.attach(id, netns, &interfaces).await
 }
 
@@ -138,7 +162,8 @@ pub(crate) async fn attach(
 ///
 /// Returns an error if the container does not exist or its shim does not respond.
 pub(crate) async fn state(runtime: &Runtime, id: &str) -> Result<ContainerState, RuntimeError> {
-    let (runtime, id) = (runtime.clone(), id.to_owned());
+    let runtime = runtime.clone();
+    let id = id.to_owned();
     blocking(move || runtime.state(&id)).await
 }
 

@@ -69,12 +69,12 @@ impl Assigned {
                 task.volume_claims.iter().filter_map(|claim| self.volumes.get(&claim.volume_id));
             records.any(|record| record.mirror.is_some())
         };
-        let joins =
-            |one: &Task, other: &Task| one.colocated_tasks.iter().any(|to| to.task_id == other.id);
-        uses_mirror(task)
-            || self
-                .tasks()
-                .any(|other| uses_mirror(other) && (joins(task, other) || joins(other, task)))
+        let joins = |joiner: &Task, other: &Task| {
+            joiner.colocated_tasks.iter().any(|to| to.task_id == other.id)
+        };
+        let is_colocated = |other: &Task| joins(task, other) || joins(other, task);
+
+        uses_mirror(task) || self.tasks().any(|other| uses_mirror(other) && is_colocated(other))
     }
 
     /// Returns the running volume operations by ID, if they are known.
@@ -151,20 +151,34 @@ impl Assigned {
     /// Applies one change.
     pub(crate) fn apply(&mut self, change: Change) {
         match change {
-            Change::Task(one) => _ = self.tasks.insert(one.id.clone(), one.into()),
-            Change::Network(one) => _ = self.networks.insert(one.id.clone(), one.into()),
-            Change::Frontend(one) => self.set_frontend(one.service_id.clone(), Some(one)),
-            Change::Endpoint(one) => _ = self.endpoints.insert(one.task_id.clone(), one.into()),
-            Change::Payload(one) => _ = self.payloads.insert(one.id.clone(), one.into()),
-            Change::Container(one) => _ = self.containers.insert(one.id.clone(), one.into()),
-            Change::Peer(one) => {
-                _ = Arc::make_mut(&mut self.peers).insert(one.node_id.clone(), one)
+            Change::Task(task) => _ = self.tasks.insert(task.id.clone(), task.into()),
+            Change::Network(network) => {
+                _ = self.networks.insert(network.id.clone(), network.into())
             }
-            Change::Volume(one) => _ = Arc::make_mut(&mut self.volumes).insert(one.id.clone(), one),
+            Change::Frontend(frontend) => {
+                self.set_frontend(frontend.service_id.clone(), Some(frontend))
+            }
+            Change::Endpoint(endpoint) => {
+                _ = self.endpoints.insert(endpoint.task_id.clone(), endpoint.into())
+            }
+            Change::Payload(payload) => {
+                _ = self.payloads.insert(payload.id.clone(), payload.into())
+            }
+            Change::Container(container) => {
+                _ = self.containers.insert(container.id.clone(), container.into())
+            }
+            Change::Peer(peer) => {
+                _ = Arc::make_mut(&mut self.peers).insert(peer.node_id.clone(), peer)
+            }
+            Change::Volume(volume) => {
+                _ = Arc::make_mut(&mut self.volumes).insert(volume.id.clone(), volume)
+            }
             Change::VolumeSteps(all) => self.volume_steps = Some(all.steps.into()),
             Change::StandbyTasks(all) => self.standby_tasks = all.tasks.into(),
             Change::IngressSettings(settings) => self.ingress = Some(settings),
-            Change::Certificate(one) => _ = self.certificates.insert(one.id.clone(), one.into()),
+            Change::Certificate(certificate) => {
+                _ = self.certificates.insert(certificate.id.clone(), certificate.into())
+            }
             Change::RemoveTask(id) => _ = self.tasks.remove(&id),
             Change::RemoveNetwork(id) => _ = self.networks.remove(&id),
             Change::RemoveFrontend(id) => self.set_frontend(id, None),

@@ -71,6 +71,6 @@ impl StandaloneContainers {
             spec: Some(TaskSpec { container: Some(spec.clone()), ..TaskSpec::default() }),
             ..Task::default()
         };
-        secrets_configs::inject(node, &task, spec, (user, range), &|used| self.payload(used))
+        secrets_configs::inject(node, &task, spec, user, range, &|used| self.payload(used))
     }
 }

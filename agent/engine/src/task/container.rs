@@ -4,17 +4,18 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::time::{Duration, Instant};
 
-use shoal_image::{Image, ImageError, Platform, Reference, RegistryCredentials};
+use oci_spec::runtime::Mount as OciMount;
+use shoal_image::{Image, ImageError, Platform, Reference, RegistryCredentials, Snapshot};
 use shoal_network::{AttachRequest, InterfaceSettings, NetworkError};
 use shoal_proto::api::time::std_duration;
 use shoal_proto::net::mac;
 use shoal_proto::spec::label::STACK_LABEL;
 use shoal_proto::spec::namespace::NamespaceMode;
 use shoal_proto::v1::{
-    ContainerSpec, GenericResource, InterfaceSpec, MountType, Network, PortSpec, PullPolicy, Task,
-    TaskSpec, TaskState,
+    ContainerSpec, GenericResource, InterfaceSpec, MountType, Network, NetworkAttachment, PortSpec,
+    PullPolicy, Task, TaskSpec, TaskState,
 };
-use shoal_runtime::ContainerState;
+use shoal_runtime::{ContainerState, Namespaces};
 use tokio::sync::watch;
 
 use super::worker::TaskError;
@@ -39,9 +40,13 @@ pub(super) async fn claim_ports(
     task: &Task,
     ports: &[PortSpec],
 ) -> Result<(), NetworkError> {
-    let (assigned, own) = (node.statuses.assignments(), node.id.to_string());
-    let ports: Vec<_> =
-        ports.iter().filter(|one| assigned.may_open(&own, one)).filter_map(port).collect();
+    let assigned = node.statuses.assignments();
+    let own = node.id.to_string();
+    let ports: Vec<_> = ports
+        .iter()
+        .filter(|port_spec| assigned.may_open(&own, port_spec))
+        .filter_map(port)
+        .collect();
     node.network.claim_ports(&task.id, &assignments::port_holder(task), &ports).await
 }
 
@@ -51,15 +56,17 @@ fn container_spec(task: &Task) -> ContainerSpec {
     let spec = task.spec();
     let mut container = spec.container().clone();
     container.env.extend(task.generic_resources.iter().map(variable));
+
     let limits = container.limits.get_or_insert_default();
     if limits.memory_reservation_bytes == 0 {
         limits.memory_reservation_bytes = spec.reservations.unwrap_or_default().memory_bytes;
     }
+
     let modes = [&mut container.network_mode, &mut container.ipc_mode, &mut container.pid_mode];
     for mode in modes {
         let shared = NamespaceMode::parse(mode).service();
         let mut companions = task.colocated_tasks.iter();
-        if let Some(companion) = companions.find(|one| Some(one.service.as_str()) == shared) {
+        if let Some(companion) = companions.find(|other| Some(other.service.as_str()) == shared) {
             *mode = NamespaceMode::Container(&companion.task_id).to_string();
         }
     }
@@ -80,10 +87,12 @@ pub(super) async fn prepare(node: &Node, task: &Task) -> Result<Image, TaskError
     if let Some(message) = network_error {
         return Err(TaskError::Rejected(message));
     }
+
     let image = image(node, task).await?;
     for name in container::image_mounts::mounted(&container_spec(task)) {
         container::image_mounts::ensure(node, name, &credentials(node, task, name)).await?;
     }
+
     if !task.ports.is_empty() {
         // A restarted agent must first learn who holds the sockets that it adopted.
         node.fabric.ensure_applied().await.map_err(rejected)?;
@@ -102,8 +111,11 @@ pub(super) fn check_mounts(node: &Node, task: &Task, image: &Image) -> Result<St
 /// Returns the service's platform that best matches this node, or `None` to use the node's default.
 fn platform(spec: &TaskSpec, own: &Platform) -> Option<Platform> {
     let requested = spec.placement.iter().flat_map(|placement| &placement.platforms);
-    let requested = requested.filter(|one| !one.architecture.is_empty()).map(Platform::from);
-    requested.filter(|one| own.runs(one)).min_by_key(|one| own.rank(one).unwrap_or(u8::MAX))
+    let requested =
+        requested.filter(|candidate| !candidate.architecture.is_empty()).map(Platform::from);
+    requested
+        .filter(|candidate| own.runs(candidate))
+        .min_by_key(|candidate| own.rank(candidate).unwrap_or(u8::MAX))
 }
 
 /// Returns the credentials with which the task reads the image `name`.
@@ -115,18 +127,24 @@ pub(super) fn credentials(node: &Node, task: &Task, name: &str) -> RegistryCrede
 async fn image(node: &Node, task: &Task) -> Result<Image, TaskError> {
     // Reuse the image of an earlier attempt with the same spec, even if the tag has moved, because
     // its writable layer is reused.
-    let earlier = task.predecessors.iter().filter(|one| one.same_spec).map(|one| &one.task_id);
+    let earlier = task
+        .predecessors
+        .iter()
+        .filter(|predecessor| predecessor.same_spec)
+        .map(|predecessor| &predecessor.task_id);
     for attempt in [&task.id].into_iter().chain(earlier) {
         if let Some(image) = image_of(node, attempt).await {
             return Ok(image);
         }
     }
+
     let mut first_failure = None;
     loop {
         let error = match image_with(node, task, node.task_registry_auth(task)).await {
             Ok(image) => return Ok(image),
             Err(error) => error,
         };
+
         let reference = Reference::from_str(&task.spec().container().image).ok();
         let cause = error.downcast_ref::<ImageError>().zip(reference);
         let may_recover = cause.is_some_and(|(cause, image)| cause.is_cluster_outage(&image))
@@ -146,15 +164,19 @@ pub(crate) async fn image_with(
     auth: RegistryCredentials,
 ) -> anyhow::Result<Image> {
     let spec = task.spec();
-    let (pull, after) = (spec.pull(), spec.pull_after.as_ref().map(std_duration));
+    let pull = spec.pull();
+    let max_age = spec.pull_after.as_ref().map(std_duration);
     let platform = platform(spec, &host::platform());
     let origin = spec.image_origin();
     let name = spec.container().image.clone();
+
     let local = container::image_mounts::resolve_local(node, &name).await?;
-    let matches_platform =
-        |image: &Image| platform.as_ref().is_none_or(|one| one.rank(&image.platform).is_some());
+    let matches_platform = |image: &Image| {
+        platform.as_ref().is_none_or(|wanted| wanted.rank(&image.platform).is_some())
+    };
     let local = local.filter(matches_platform);
     let is_new = local.is_none();
+
     let reference = || Reference::from_str(&name);
     let credentials =
         container::image_mounts::limited(auth, &task.image_limits, &name).for_origin(origin);
@@ -165,7 +187,7 @@ pub(crate) async fn image_with(
         (_, Some(image)) => {
             let is_usable = pull != PullPolicy::Always || {
                 let age = node.images.pulled_at(&reference()?).and_then(|at| at.elapsed().ok());
-                after.zip(age).is_some_and(|(after, age)| age < after)
+                max_age.zip(age).is_some_and(|(max_age, age)| age < max_age)
             };
             if is_usable {
                 node.images.authorize(&image.id, &name, &credentials).await?;
@@ -174,6 +196,7 @@ pub(crate) async fn image_with(
         }
         (PullPolicy::Missing | PullPolicy::Always, None) => {}
     }
+
     let platform = platform.unwrap_or_else(Platform::host);
     let reference = reference()?;
     let image = node.images.pull(&reference, &platform, &credentials, |_| {}).await?;
@@ -201,10 +224,11 @@ pub(super) async fn pick_ports(node: &Node, task: &Task) -> Result<Vec<PortSpec>
     // The old task's socket may have hidden a host process from the first claim.
     let fixed = task.ports.iter().filter(|port| port.is_fixed_host_port());
     claim_ports(node, task, &Vec::from_iter(fixed.cloned())).await.map_err(rejected)?;
-    let left = task.ports.iter().filter(|port| port.is_node_assigned());
-    let left: Vec<PortSpec> = left.cloned().collect();
+
+    let unnumbered: Vec<PortSpec> =
+        task.ports.iter().filter(|port| port.is_node_assigned()).cloned().collect();
     let holder = assignments::port_holder(task);
-    node.ports.allocate(node, &task.id, &holder, &left, &[]).await.map_err(rejected)
+    node.ports.allocate(node, &task.id, &holder, &unnumbered, &[]).await.map_err(rejected)
 }
 
 /// Creates and starts the task's container. Returns its PID.
@@ -221,55 +245,24 @@ pub(super) async fn start(
     if let Some(service) = volumes_from::missing_service(node, task) {
         return Err(TaskError::Failed(missing_companion(service), 137));
     }
-    // Use the overlay MTU, so that containers do not depend on path MTU discovery.
-    let mtu = match node.address() {
-        Some(own) => Some(node.network.overlay_mtu(own).await.map_err(rejected)?),
-        None => None,
-    };
-    let interfaces = interfaces(task, networks, mtu)?;
-    // Check the rules again, because the task may have become ready long ago or before an agent
-    // restart.
-    if !interfaces.is_empty() {
-        node.fabric.ensure_applied().await.map_err(rejected)?;
-    }
+
+    let interfaces = prepare_network(node, task, networks).await?;
+
     let mut spec = container_spec(task);
     let snapshot = node.images.prepare_snapshot(&task.id, &image).await.map_err(rejected)?;
-    let companion = |id: &str| match task.colocated_tasks.iter().any(|one| one.task_id == id) {
-        true => Ok(id.to_owned()),
-        false => Err(NamespaceError::NotColocated),
-    };
-    let namespaces = container::namespaces(&spec, companion).map_err(rejected)?;
-    let ids = container::id_mapping(node, &task.id, &spec, &namespaces)?;
-    let user = secrets_configs::user(node, &spec, &image.config, &snapshot).await;
-    let sent = |used: &_| secrets_configs::assigned_payload(node, used);
-    let files = secrets_configs::inject(node, task, &mut spec, (user, ids), &sent)?;
-    volume_claims::fulfill(node, task, (&spec, MountType::Volume), desired).await?;
-    super::volume_files::deliver(node, task).await?;
-    // Skip volume population if an earlier attempt already initialized this writable layer.
-    if !snapshot.is_initialized() {
-        container::create_volumes(node, &task.id, &spec, &image.config, &snapshot).await?;
-        snapshot.set_initialized().map_err(rejected)?;
-    }
-    // Only now is it known that no missing source stands for a file of the image.
-    volume_claims::fulfill(node, task, (&spec, MountType::Bind), desired).await?;
+    let namespaces = resolve_namespaces(task, &spec).map_err(rejected)?;
+    let files = inject_payloads(node, task, &mut spec, &image, &snapshot, &namespaces).await?;
+    prepare_storage(node, task, &spec, &image, &snapshot, desired).await?;
     let syncing = sync_in_background(node.clone(), task.id.clone());
-    let networks = interfaces.iter().map(|one| (&one.network, one.address));
-    let mut sandbox = Sandbox::new(container::uts_name(&task.id, &spec), networks);
-    (sandbox.files, sandbox.namespaces) = (files, namespaces);
+
+    let addresses = interfaces.iter().map(|interface| (&interface.network, interface.address));
+    let mut sandbox = Sandbox::new(container::uts_name(&task.id, &spec), addresses);
+    sandbox.files = files;
+    sandbox.namespaces = namespaces;
     sandbox.image_limits.clone_from(&task.image_limits);
-    let modes = [&spec.network_mode, &spec.ipc_mode, &spec.pid_mode];
-    let is_within =
-        |id: &str| modes.iter().any(|mode| NamespaceMode::parse(mode).container() == Some(id));
-    // Only shared namespaces need a running container. Shared volumes outlive it.
-    for companion in task.colocated_tasks.iter().filter(|one| is_within(&one.task_id)) {
-        // If the other task has just exited, both are recreated. Fail rather than reject, since
-        // this task's spec is valid.
-        let state = container::state(&node.runtime, &companion.task_id).await;
-        if !matches!(state, Ok(ContainerState::Running { .. })) {
-            return Err(TaskError::Failed(missing_companion(&companion.service), 137));
-        }
-    }
-    let wanted = CreateParams {
+    check_namespace_owners(node, task, &spec).await?;
+
+    let params = CreateParams {
         id: &task.id,
         name: &name(task),
         spec: &spec,
@@ -279,39 +272,150 @@ pub(super) async fn start(
         sandbox: &sandbox,
         console_size: (0, 0),
     };
-    let is_unwanted = |desired: &TaskState| *desired > TaskState::Running;
-    let lease = async {
-        // The sync logs its own errors.
-        let _ = syncing.await;
-        if task.spec.as_ref().is_some_and(|spec| spec.fenced) {
-            let mut desired = desired.clone();
-            tokio::select! {
-                begun = fencing::grant(&node.lease, &node.runtime, &task.id) => begun?,
-                true = async { desired.wait_for(is_unwanted).await.is_ok() } => {}
-            }
-        }
-        // A reconnected node learns of a shutdown before it gets a lease. A replacement may already
-        // be running elsewhere.
-        match is_unwanted(&desired.borrow()) {
-            true => Err(StartError::Setup("the task was shut down before it started".to_owned())),
-            false => super::start_marker::remove(node, &task.id).map_err(|error| {
-                StartError::Setup(format!("cannot record the start of the task: {error}"))
-            }),
-        }
-    };
+    let confirmed = confirm_start(node, task, desired, syncing);
     node.task_logs.register(task, &node.log_driver, std::time::SystemTime::now());
-    let started = container::start(node, &wanted, snapshot, &interfaces, lease).await;
-    if started.is_ok() {
-        super::mount_changes::record_sources(node, &task.id, &spec).await;
+
+    match container::start(node, &params, snapshot, &interfaces, confirmed).await {
+        Ok(started) => {
+            super::mount_changes::record_sources(node, &task.id, &spec).await;
+            Ok(started.pid)
+        }
+        Err(error) => Err(task_error(error, &image, desired)),
     }
-    started.map(|started| started.pid).map_err(|error| match error {
+}
+
+/// Returns the container's interfaces, once the node's network rules are in place.
+async fn prepare_network(
+    node: &Node,
+    task: &Task,
+    networks: &BTreeMap<String, Network>,
+) -> Result<Vec<AttachRequest>, TaskError> {
+    // Use the overlay MTU, so that containers do not depend on path MTU discovery.
+    let mtu = match node.address() {
+        Some(own) => Some(node.network.overlay_mtu(own).await.map_err(rejected)?),
+        None => None,
+    };
+    let interfaces = interfaces(task, networks, mtu)?;
+
+    // Check the rules again, because the task may have become ready long ago or before an agent
+    // restart.
+    if !interfaces.is_empty() {
+        node.fabric.ensure_applied().await.map_err(rejected)?;
+    }
+    Ok(interfaces)
+}
+
+/// Resolves the task's namespaces. It can share only those of its co-located tasks.
+fn resolve_namespaces(task: &Task, spec: &ContainerSpec) -> Result<Namespaces, NamespaceError> {
+    let companion = |id: &str| match task.colocated_tasks.iter().any(|other| other.task_id == id) {
+        true => Ok(id.to_owned()),
+        false => Err(NamespaceError::NotColocated),
+    };
+    container::namespaces(spec, companion)
+}
+
+/// Writes the task's secrets, configs and project files, and returns their mounts.
+async fn inject_payloads(
+    node: &Node,
+    task: &Task,
+    spec: &mut ContainerSpec,
+    image: &Image,
+    snapshot: &Snapshot,
+    namespaces: &Namespaces,
+) -> anyhow::Result<Vec<OciMount>> {
+    let ids = container::id_mapping(node, &task.id, spec, namespaces)?;
+    let user = secrets_configs::user(node, spec, &image.config, snapshot).await;
+    let sent = |used: &_| secrets_configs::assigned_payload(node, used);
+    secrets_configs::inject(node, task, spec, user, ids, &sent)
+}
+
+/// Provides the task's volumes and the sources of its bind mounts.
+async fn prepare_storage(
+    node: &Node,
+    task: &Task,
+    spec: &ContainerSpec,
+    image: &Image,
+    snapshot: &Snapshot,
+    desired: &watch::Receiver<TaskState>,
+) -> Result<(), TaskError> {
+    volume_claims::fulfill(node, task, spec, MountType::Volume, desired).await?;
+    super::volume_files::deliver(node, task).await?;
+
+    // Skip volume population if an earlier attempt already initialized this writable layer.
+    if !snapshot.is_initialized() {
+        container::create_volumes(node, &task.id, spec, &image.config, snapshot).await?;
+        snapshot.set_initialized().map_err(rejected)?;
+    }
+
+    // Only now is it known that no missing source stands for a file of the image.
+    volume_claims::fulfill(node, task, spec, MountType::Bind, desired).await
+}
+
+/// Checks that the tasks whose namespaces this task joins are running. Shared volumes need no such
+/// check, because they outlive their container.
+async fn check_namespace_owners(
+    node: &Node,
+    task: &Task,
+    spec: &ContainerSpec,
+) -> Result<(), TaskError> {
+    let modes = [&spec.network_mode, &spec.ipc_mode, &spec.pid_mode];
+    let is_joined =
+        |id: &str| modes.iter().any(|mode| NamespaceMode::parse(mode).container() == Some(id));
+
+    for companion in task.colocated_tasks.iter().filter(|other| is_joined(&other.task_id)) {
+        // If the other task has just exited, both are recreated. Fail rather than reject, since
+        // this task's spec is valid.
+        let state = container::state(&node.runtime, &companion.task_id).await;
+        if !matches!(state, Ok(ContainerState::Running { .. })) {
+            return Err(TaskError::Failed(missing_companion(&companion.service), 137));
+        }
+    }
+    Ok(())
+}
+
+/// Runs between the creation of the container and the start of its command. Waits until the task's
+/// state is on disk and a fenced task has its lease, and fails if the task is no longer wanted.
+async fn confirm_start(
+    node: &Node,
+    task: &Task,
+    desired: &watch::Receiver<TaskState>,
+    syncing: shoal_spawn::Blocking<()>,
+) -> Result<(), StartError> {
+    // The sync logs its own errors.
+    let _ = syncing.await;
+
+    if task.spec.as_ref().is_some_and(|spec| spec.fenced) {
+        let mut desired = desired.clone();
+        tokio::select! {
+            begun = fencing::grant(&node.lease, &node.runtime, &task.id) => begun?,
+            true = async { desired.wait_for(is_unwanted).await.is_ok() } => {}
+        }
+    }
+
+    // A reconnected node learns of a shutdown before it gets a lease. A replacement may already be
+    // running elsewhere.
+    match is_unwanted(&desired.borrow()) {
+        true => Err(StartError::Setup("the task was shut down before it started".to_owned())),
+        false => super::start_marker::remove(node, &task.id).map_err(|error| {
+            StartError::Setup(format!("cannot record the start of the task: {error}"))
+        }),
+    }
+}
+
+fn is_unwanted(desired: &TaskState) -> bool {
+    *desired > TaskState::Running
+}
+
+/// Decides whether a failed start shuts down, fails or rejects the task.
+fn task_error(error: StartError, image: &Image, desired: &watch::Receiver<TaskState>) -> TaskError {
+    match error {
         StartError::Setup(_) if is_unwanted(&desired.borrow()) => TaskError::Shutdown,
         StartError::Exec { code, message } => match host::platform_mismatch(&image.platform) {
             Some(mismatch) => TaskError::Failed(format!("{mismatch}: {message}"), code),
             None => TaskError::Failed(message, code),
         },
         StartError::Setup(message) => TaskError::Rejected(message),
-    })
+    }
 }
 
 /// Starts syncing the task's status and snapshot metadata, so that they survive a power failure.
@@ -361,6 +465,7 @@ pub(crate) fn labels(
         ("com.docker.swarm.task.id", task.id.clone()),
         ("com.docker.swarm.task.name", name(task)),
     ];
+
     let service = in_stack.filter(|_| !stack.is_empty());
     // Without com.docker.compose.config-hash, `docker compose` leaves these containers alone.
     let compose = service.into_iter().flat_map(|name| {
@@ -370,6 +475,7 @@ pub(crate) fn labels(
             ("com.docker.compose.oneoff", "False".to_owned()),
         ]
     });
+
     let own = own.into_iter().chain(compose);
     labels.extend(own.map(|(name, value)| (name.to_owned(), value)));
     labels
@@ -380,31 +486,37 @@ fn interfaces(
     networks: &BTreeMap<String, Network>,
     mtu: Option<u32>,
 ) -> Result<Vec<AttachRequest>, TaskError> {
-    let attach = |allocated: &shoal_proto::v1::NetworkAttachment| {
-        let known = networks.get(&allocated.network_id)?;
-        let network = assignments::network(known)?;
-        let address: ipnet::Ipv4Net = allocated.address.parse().ok()?;
-        let mtu = assignments::mtu(
-            assignments::configured_mtu(known),
-            mtu.filter(|_| network.lan.is_none()),
-        );
-        let attached = task.spec.iter().flat_map(|spec| &spec.networks);
-        let attached = attached.into_iter().find(|one| one.network_id == allocated.network_id);
-        let interface = attached.and_then(|attached| attached.interface.clone());
-        let settings = settings(interface.unwrap_or_default());
-        Some(AttachRequest { network, address: address.addr(), mtu, settings })
-    };
-    let wanted = task.networks.iter();
-    wanted
-        .map(|allocated| {
-            attach(allocated).ok_or_else(|| {
-                TaskError::Rejected(format!(
-                    "network {} is not known on this node",
-                    allocated.network_id
-                ))
-            })
-        })
-        .collect()
+    let mut interfaces = Vec::new();
+    for allocated in &task.networks {
+        let Some(interface) = attach_request(task, allocated, networks, mtu) else {
+            let message = format!("network {} is not known on this node", allocated.network_id);
+            return Err(TaskError::Rejected(message));
+        };
+        interfaces.push(interface);
+    }
+    Ok(interfaces)
+}
+
+/// Returns the interface for one of the task's addresses, or `None` if its network is unknown.
+fn attach_request(
+    task: &Task,
+    allocated: &NetworkAttachment,
+    networks: &BTreeMap<String, Network>,
+    overlay_mtu: Option<u32>,
+) -> Option<AttachRequest> {
+    let known = networks.get(&allocated.network_id)?;
+    let network = assignments::network(known)?;
+    let address: ipnet::Ipv4Net = allocated.address.parse().ok()?;
+    let mtu = assignments::mtu(
+        assignments::configured_mtu(known),
+        overlay_mtu.filter(|_| network.lan.is_none()),
+    );
+
+    let mut requested = task.spec.iter().flat_map(|spec| &spec.networks);
+    let attached = requested.find(|attached| attached.network_id == allocated.network_id);
+    let interface = attached.and_then(|attached| attached.interface.clone());
+    let settings = settings(interface.unwrap_or_default());
+    Some(AttachRequest { network, address: address.addr(), mtu, settings })
 }
 
 /// Converts an interface spec. Invalid values are ignored because the API has already rejected
@@ -437,10 +549,10 @@ mod tests {
     #[test]
     fn selects_best_matching_service_platform() {
         let of = |platforms: &[&str]| {
-            let platforms = platforms.iter().map(|one| one.parse::<Platform>().unwrap().into());
+            let platforms = platforms.iter().map(|text| text.parse::<Platform>().unwrap().into());
             let placement = Placement { platforms: platforms.collect(), ..Placement::default() };
             let spec = TaskSpec { placement: Some(placement), ..TaskSpec::default() };
-            platform(&spec, &"linux/arm/v7".parse().unwrap()).map(|one| one.to_string())
+            platform(&spec, &"linux/arm/v7".parse().unwrap()).map(|best| best.to_string())
         };
         assert_eq!(of(&["linux/arm/v6"]).as_deref(), Some("linux/arm/v6"));
         assert_eq!(

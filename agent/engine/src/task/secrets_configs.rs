@@ -47,9 +47,11 @@ pub(crate) async fn user(
     if !container.payloads.iter().any(needs_owner) {
         return (0, 0);
     }
+
     let own = image.config().as_ref().and_then(|image| image.user().clone());
     let user = Some(container.user.clone()).filter(|user| !user.is_empty()).or(own);
-    let (runtime, rootfs) = (node.runtime.clone(), rootfs(snapshot.clone()));
+    let runtime = node.runtime.clone();
+    let rootfs = rootfs(snapshot.clone());
     let found = blocking(move || runtime.resolve_user(&rootfs, &user.unwrap_or_default())).await;
     // An unknown user is reported when the container starts.
     found.unwrap_or_default()
@@ -73,12 +75,14 @@ pub(crate) fn inject(
     node: &Node,
     task: &Task,
     container: &mut ContainerSpec,
-    (user, range): ((u32, u32), Option<IdRange>),
+    user: (u32, u32),
+    range: Option<IdRange>,
     source: PayloadSource<'_>,
 ) -> anyhow::Result<Vec<Mount>> {
     let dir = node.payloads.task_dir(&task.id);
     let mut mounts = Vec::new();
     let mut secret_env = String::new();
+
     for (number, used) in
         container.payloads.clone().iter().enumerate().filter(|(_, used)| !used.merge)
     {
@@ -93,33 +97,24 @@ pub(crate) fn inject(
             }
             continue;
         }
+
         let what = format!("{} {}", used.kind(), used.name);
         let target = target(used);
         if target == Path::new("/") {
             bail!("{what}: target {:?} must not be the root directory", used.target);
         }
+
         if used.kind() == PayloadKind::Files {
-            let tree = FileTree::decode(&*data)
-                .map_err(|error| anyhow!("invalid project files for {}: {error}", used.target))?;
             // Read-only files stay in the tmpfs. Writable copies go to disk, so that a container
             // cannot fill the host's memory.
-            let (dir, options) = match used.writable {
-                true => (node.copies_dir(&task.id), READ_WRITE),
-                false => (dir.clone(), READ_ONLY),
-            };
+            let dir = if used.writable { node.copies_dir(&task.id) } else { dir.clone() };
             let path = dir.join(number.to_string());
-            // A container that is started again keeps what it has written.
-            if !mount_changes::original(&path).exists() {
-                project_files::write(&tree, &path, range)
-                    .and_then(|()| match used.writable {
-                        true => project_files::write(&tree, &mount_changes::original(&path), None),
-                        false => Ok(()),
-                    })
-                    .map_err(|error| anyhow!("cannot write {}: {error}", path.display()))?;
-            }
+            write_project_files(used, &data, &path, range)?;
+            let options = if used.writable { READ_WRITE } else { READ_ONLY };
             mounts.push(spec::mount("bind", &path, &target, &options)?);
             continue;
         }
+
         let path = dir.join(number.to_string());
         let owner = owner(used, user, range)?;
         let mode = if used.mode == 0 { DEFAULT_MODE } else { used.mode };
@@ -127,12 +122,36 @@ pub(crate) fn inject(
             .map_err(|error| anyhow!("{what}: cannot write {}: {error}", path.display()))?;
         mounts.push(spec::mount("bind", &path, &target, &READ_ONLY)?);
     }
+
     if !secret_env.is_empty() {
         let path = node.payloads.env_file(&task.id);
         write(&path, secret_env.as_bytes(), (0, 0), 0o600)
             .map_err(|error| anyhow!("cannot write {}: {error}", path.display()))?;
     }
     Ok(mounts)
+}
+
+/// Unpacks the encoded project files in `data` to `path`.
+fn write_project_files(
+    used: &PayloadReference,
+    data: &[u8],
+    path: &Path,
+    range: Option<IdRange>,
+) -> anyhow::Result<()> {
+    let tree = FileTree::decode(data)
+        .map_err(|error| anyhow!("invalid project files for {}: {error}", used.target))?;
+
+    // A container that is started again keeps what it has written.
+    let original = mount_changes::original(path);
+    if original.exists() {
+        return Ok(());
+    }
+
+    let mut written = project_files::write(&tree, path, range);
+    if used.writable {
+        written = written.and_then(|()| project_files::write(&tree, &original, None));
+    }
+    written.map_err(|error| anyhow!("cannot write {}: {error}", path.display()))
 }
 
 /// Converts payload data to an environment variable value.

@@ -41,43 +41,77 @@ pub(super) async fn take_over(
     task: &Task,
     image: &Image,
 ) -> anyhow::Result<Inheritance> {
-    let local = task.predecessors.iter();
-    let local = local.filter_map(|one| Some((one, node.statuses.status(&one.task_id)?)));
-    let local: Vec<(&Predecessor, TaskStatus)> = local.collect();
-    let is_free = |lineage: &u64| {
-        let mut own = local.iter().filter(|(_, status)| status.lineage == *lineage);
-        own.all(|(one, status)| match status.state() {
-            // The task was shut down to be replaced.
-            TaskState::Shutdown => true,
-            state => state.is_terminal() && !one.start_first,
-        })
-    };
-    let lineages = local.iter().map(|(_, status)| status.lineage);
-    let lineage = lineages.filter(|lineage| *lineage != NO_LINEAGE).find(is_free);
+    let local: Vec<(&Predecessor, TaskStatus)> = task
+        .predecessors
+        .iter()
+        .filter_map(|older| Some((older, node.statuses.status(&older.task_id)?)))
+        .collect();
+    let lineage = free_lineage(&local);
+
     // A task without a lineage may have been interrupted while taking over the storage.
     let is_source = |status: &TaskStatus| {
         status.state().is_terminal() && [lineage, Some(NO_LINEAGE)].contains(&Some(status.lineage))
     };
-    let finished: Vec<&Predecessor> =
-        local.iter().filter(|(_, status)| is_source(status)).map(|(one, _)| *one).collect();
+    let finished: Vec<&Predecessor> = local
+        .iter()
+        .filter(|(_, status)| is_source(status))
+        .map(|(predecessor, _)| *predecessor)
+        .collect();
     let mut others = local.iter().filter(|(_, status)| status.lineage != NO_LINEAGE);
-    let concurrent = others.find(|_| lineage.is_none()).map(|(one, _)| *one);
-    let sources = concurrent.iter().chain(&finished).map(|one| one.task_id.clone());
+    let concurrent = others.find(|_| lineage.is_none()).map(|(predecessor, _)| *predecessor);
+    let sources = concurrent.iter().chain(&finished).map(|predecessor| predecessor.task_id.clone());
+
     for older in interim_task(node, task).into_iter().chain(sources) {
-        let (volumes, from, to) = (node.clone(), older.clone(), task.id.clone());
-        let handed_over = span::spawn_blocking(move || volumes.volumes.hand_over(&from, &to)).await;
-        let handed_over = handed_over.map_err(std::io::Error::from).flatten();
-        handed_over
-            .map_err(|error| anyhow!("cannot take over the volumes of task {older}: {error}"))?;
+        hand_over_volumes(node, &older, &task.id).await?;
     }
+
     let mounts = container::effective_mounts(&super::effective_spec(node, task)?, &image.config)?;
-    let anonymous = mounts.iter().filter(|one| is_anonymous(one));
+    let anonymous = mounts.iter().filter(|mount| is_anonymous(mount));
     let anonymous_volumes =
-        anonymous.map(|one| node.volumes.anonymous_at(&task.id, &one.target)).collect();
+        anonymous.map(|mount| node.volumes.anonymous_at(&task.id, &mount.target)).collect();
     update_volumes(node, task, mounts).await?;
+
+    take_over_layer(node, task, image, &finished).await?;
+
+    let own = task.meta.map_or(NO_LINEAGE, |meta| meta.created_version);
+    let were_volumes_used = local.iter().any(|(_, status)| !status.anonymous_volumes.is_empty());
+    Ok(Inheritance { lineage: lineage.unwrap_or(own), anonymous_volumes, were_volumes_used })
+}
+
+/// Returns the first lineage of the `local` predecessors that no task still uses.
+fn free_lineage(local: &[(&Predecessor, TaskStatus)]) -> Option<u64> {
+    let is_free = |lineage: &u64| {
+        let mut own = local.iter().filter(|(_, status)| status.lineage == *lineage);
+        own.all(|(predecessor, status)| match status.state() {
+            // The task was shut down to be replaced.
+            TaskState::Shutdown => true,
+            state => state.is_terminal() && !predecessor.start_first,
+        })
+    };
+    let lineages = local.iter().map(|(_, status)| status.lineage);
+    lineages.filter(|lineage| *lineage != NO_LINEAGE).find(is_free)
+}
+
+/// Passes the anonymous volumes of the task `older` to the task `newer`.
+async fn hand_over_volumes(node: &Node, older: &str, newer: &str) -> anyhow::Result<()> {
+    let node = node.clone();
+    let from = older.to_owned();
+    let to = newer.to_owned();
+    let handed_over = span::spawn_blocking(move || node.volumes.hand_over(&from, &to)).await;
+    let handed_over = handed_over.map_err(std::io::Error::from).flatten();
+    handed_over.map_err(|error| anyhow!("cannot take over the volumes of task {older}: {error}"))
+}
+
+/// Reuses the first suitable writable layer of the `finished` predecessors, and removes the others.
+async fn take_over_layer(
+    node: &Node,
+    task: &Task,
+    image: &Image,
+    finished: &[&Predecessor],
+) -> anyhow::Result<()> {
     let mut reused = false;
-    for older in &finished {
-        let files = |error| {
+    for older in finished {
+        let explain = |error| {
             anyhow!("cannot take over the writable layer of task {}: {error}", older.task_id)
         };
         if older.same_spec && !reused {
@@ -85,14 +119,12 @@ pub(super) async fn take_over(
                 .images
                 .rename_snapshot(&older.task_id, &task.id, image)
                 .await
-                .map_err(files)?;
+                .map_err(explain)?;
         }
         // Remove layers that are older or belong to another spec or image.
-        container::remove_layer(node, &older.task_id).await.map_err(files)?;
+        container::remove_layer(node, &older.task_id).await.map_err(explain)?;
     }
-    let own = task.meta.map_or(NO_LINEAGE, |meta| meta.created_version);
-    let were_volumes_used = local.iter().any(|(_, status)| !status.anonymous_volumes.is_empty());
-    Ok(Inheritance { lineage: lineage.unwrap_or(own), anonymous_volumes, were_volumes_used })
+    Ok(())
 }
 
 fn is_anonymous(mount: &Mount) -> bool {
@@ -105,7 +137,7 @@ async fn update_volumes(node: &Node, task: &Task, mounts: Vec<Mount>) -> anyhow:
     let (node, id) = (node.clone(), task.id.clone());
     let (service, slot) = (task.service_name.clone(), task.slot);
     let marked = span::spawn_blocking(move || {
-        for mount in mounts.iter().filter(|one| is_anonymous(one)) {
+        for mount in mounts.iter().filter(|mount| is_anonymous(mount)) {
             node.volumes.adopt_slot_volume(&service, slot, &mount.target, &id)?;
         }
         let mounted =
@@ -123,28 +155,28 @@ fn interim_task(node: &Node, task: &Task) -> Option<String> {
     if task.predecessors.is_empty() {
         return None;
     }
-    let is_later = |one: &Task| {
-        is_same_slot(one, task)
-            && created_version(one) > created_version(task)
-            && desired(one) < TaskState::Remove
-            && node.statuses.status(&one.id).is_some_and(|status| status.lineage != NO_LINEAGE)
+    let is_later = |other: &Task| {
+        is_same_slot(other, task)
+            && created_version(other) > created_version(task)
+            && desired(other) < TaskState::Remove
+            && node.statuses.status(&other.id).is_some_and(|status| status.lineage != NO_LINEAGE)
     };
     let assigned = node.statuses.assignments();
-    let later = assigned.tasks().filter(|one| is_later(one));
-    later.max_by_key(|one| created_version(one)).map(|one| one.id.clone())
+    let later = assigned.tasks().filter(|other| is_later(other));
+    later.max_by_key(|other| created_version(other)).map(|other| other.id.clone())
 }
 
 /// Returns whether this is a job retry whose slot and iteration already completed on this node.
 pub(super) fn completed_locally(node: &Node, task: &Task) -> bool {
-    let is_complete = |one: &Task| {
-        node.statuses.status(&one.id).is_some_and(|status| status.state() == TaskState::Complete)
+    let is_complete = |other: &Task| {
+        node.statuses.status(&other.id).is_some_and(|status| status.state() == TaskState::Complete)
     };
     let is_retry = task.job_iteration > 0 && !task.predecessors.is_empty();
-    is_retry && super::all(node).iter().any(|one| is_same_slot(one, task) && is_complete(one))
+    is_retry && super::all(node).iter().any(|other| is_same_slot(other, task) && is_complete(other))
 }
 
-pub(super) fn is_same_slot(one: &Task, other: &Task) -> bool {
-    (&one.service_id, one.slot, one.job_iteration)
+pub(super) fn is_same_slot(task: &Task, other: &Task) -> bool {
+    (&task.service_id, task.slot, task.job_iteration)
         == (&other.service_id, other.slot, other.job_iteration)
 }
 
@@ -157,7 +189,8 @@ pub(super) fn created_version(task: &Task) -> u64 {
 /// writable volumes, and its layer is about to be removed.
 pub(super) async fn leaves_no_data(node: &Node, task: &Task, desired: TaskState) -> bool {
     let discards_layer = |successor: &Task| {
-        let is_task = |one: &Predecessor| one.task_id == task.id && !one.same_spec;
+        let is_task =
+            |predecessor: &Predecessor| predecessor.task_id == task.id && !predecessor.same_spec;
         successor.desired_state() <= TaskState::Running
             && successor.predecessors.iter().any(is_task)
     };

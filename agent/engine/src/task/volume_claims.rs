@@ -30,17 +30,18 @@ fn claim_of<'a>(task: &'a Task, mount: &Mount) -> Option<&'a VolumeClaim> {
 /// Points the mounts at the claimed volumes, and keeps missing sources from being created where the
 /// task expects data.
 pub(super) fn bind_mounts(node: &Node, task: &Task, container: &mut ContainerSpec) {
-    let mut earlier = task.predecessors.iter().filter(|one| one.same_spec);
-    let is_failover =
-        earlier.next().is_some_and(|one| node.statuses.status(&one.task_id).is_none());
+    let mut earlier = task.predecessors.iter().filter(|predecessor| predecessor.same_spec);
+    let is_failover = earlier
+        .next()
+        .is_some_and(|predecessor| node.statuses.status(&predecessor.task_id).is_none());
+
     for mount in &mut container.mounts {
+        let expects_local_data = is_failover && mount.read_only && mount.is_node_local();
         match claim_of(task, mount) {
             Some(claim) if mount.r#type() == MountType::Volume => {
                 mount.source.clone_from(&claim.name)
             }
-            None if mount.shared_storage
-                || (is_failover && mount.read_only && mount.is_node_local()) =>
-            {
+            None if mount.shared_storage || expects_local_data => {
                 mount.create_host_path = false;
             }
             _ => {}
@@ -53,12 +54,15 @@ pub(super) fn bind_mounts(node: &Node, task: &Task, container: &mut ContainerSpe
 pub(super) async fn fulfill(
     node: &Node,
     task: &Task,
-    (spec, kind): (&ContainerSpec, MountType),
+    spec: &ContainerSpec,
+    kind: MountType,
     desired: &watch::Receiver<TaskState>,
 ) -> Result<(), TaskError> {
-    let mut mounts: Vec<&Mount> = spec.mounts.iter().filter(|one| one.r#type() == kind).collect();
+    let mut mounts: Vec<&Mount> =
+        spec.mounts.iter().filter(|mount| mount.r#type() == kind).collect();
     // Create outer directories first, because a host symlink may point to one.
     mounts.sort_by_key(|mount| mount.source.matches('/').count());
+
     let mut records = node.volumes.records();
     let mut provided = Vec::new();
     for mount in mounts {
@@ -70,13 +74,18 @@ pub(super) async fn fulfill(
         {
             continue;
         }
+
         let record = current(&records.borrow(), claim)?;
-        let (node, id, spec, mount) = (node.clone(), task.id.clone(), spec.clone(), mount.clone());
+        let node = node.clone();
+        let id = task.id.clone();
+        let spec = spec.clone();
+        let mount = mount.clone();
         let work = span::spawn_blocking(move || provide(&node, &id, &spec, mount, &record));
         if work.await.map_err(|error| TaskError::Rejected(error.to_string()))?? {
             provided.push(claim);
         }
     }
+
     let mut desired = desired.clone();
     for claim in provided {
         while current(&records.borrow_and_update(), claim)?.state() != VolumeState::Ready {

@@ -65,28 +65,34 @@ pub(super) async fn run(
         leaves_data: true,
         commands: manual::Commands::new(commands),
     };
+
     if worker.status.state().is_terminal() {
         // The task finished before this agent started, but the manager may not know yet.
         worker.node.reports.put(&worker.task.id, worker.status.clone());
         return;
     }
     tracing::debug!(slot = worker.task.slot, state = %worker.status.state(), "assigned");
+
     // Renew the lease in every state, because hooks and stopping can outlast it.
-    let (node, id, is_fenced) = (worker.node.clone(), worker.task.id.clone(), worker.is_fenced());
+    let node = worker.node.clone();
+    let id = worker.task.id.clone();
+    let is_fenced = worker.is_fenced();
     let outcome = tokio::select! {
         outcome = worker.execute() => outcome,
         never = fencing::keep_renewed(&node.lease, &node.runtime, &id), if is_fenced => match never {},
     };
+
     if matches!(outcome, Ok(StopReason::Manual)) {
         // The host is shutting down. The next agent resumes the task with its container stopped.
         return;
     }
-    if node.stopping.is_cancelled()
-        && matches!(outcome, Err(TaskError::Rejected(_)) | Ok(StopReason::Exited(None)))
-    {
+    let was_cut_short =
+        matches!(outcome, Err(TaskError::Rejected(_)) | Ok(StopReason::Exited(None)));
+    if node.stopping.is_cancelled() && was_cut_short {
         // The agent's own stop breaks pulls and runtime calls. The next agent repeats them.
         return std::future::pending().await;
     }
+
     volume_files::restore_after(&node, &worker.task).await;
     worker.finish(outcome).await;
     // Make the final status durable, because no manager may be reachable. Otherwise, the managers
@@ -165,12 +171,15 @@ impl Worker {
 
     fn publish(&self) {
         self.save();
-        let (reports, status) = (&self.node.reports, self.status.clone());
+
         // The managers act on the desired state, on a started command and on a starting job.
+        let status = self.status.clone();
         let awaited = TaskState::Running.min(*self.desired.borrow());
-        match status.state() < awaited && status.pid == 0 && self.task.job_iteration == 0 {
-            true => reports.put_progress(&self.task.id, status),
-            false => reports.put(&self.task.id, status),
+        let is_progress =
+            status.state() < awaited && status.pid == 0 && self.task.job_iteration == 0;
+        match is_progress {
+            true => self.node.reports.put_progress(&self.task.id, status),
+            false => self.node.reports.put(&self.task.id, status),
         }
     }
 

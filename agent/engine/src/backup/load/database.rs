@@ -100,7 +100,7 @@ impl Database {
             let mounts =
                 Mounts { node, task: &task, staged: &staged, scratch, rootfs: &rootfs, user, ids };
             let mut files = mounts.replace(&mut spec).context("cannot prepare its volumes")?;
-            files.extend(secrets_configs::inject(node, &task, &mut spec, (user, ids), &sent)?);
+            files.extend(secrets_configs::inject(node, &task, &mut spec, user, ids, &sent)?);
             anyhow::Ok(files)
         })?;
         // The writable layer takes the place of anonymous volumes.

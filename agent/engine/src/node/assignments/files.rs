@@ -97,7 +97,8 @@ fn has_same_work(old: &Assigned, new: &Assigned) -> bool {
 
 fn own_work(assigned: &Assigned) -> Assignments {
     let peers = assigned.peers.values().cloned().map(Change::Peer);
-    let networks = assigned.networks.values().map(|one| Change::Network(Network::clone(one)));
+    let networks =
+        assigned.networks.values().map(|network| Change::Network(Network::clone(network)));
     let volumes = assigned.volumes.values().cloned().map(Change::Volume);
     let payloads = assigned.payloads.keys().map(|id| Change::Payload(stub(id)));
     let tasks = assigned.tasks().cloned().map(Change::Task);

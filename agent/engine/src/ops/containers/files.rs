@@ -93,8 +93,8 @@ async fn start(
             }
             let own = rootfs.clone();
             let holder = &guard.insert(VolumeGuard::new(node)).holder;
-            let ids = (target.id(), holder.as_str());
-            container::prepare_volumes(node, ids, &spec, &image, own, false).await?;
+            container::prepare_volumes(node, target.id(), holder, &spec, &image, own, false)
+                .await?;
         }
         let (own, has_volumes, mut has_exited) = (rootfs.clone(), guard.is_some(), false);
         let stopped = || {

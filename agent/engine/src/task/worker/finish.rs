@@ -22,40 +22,75 @@ impl Worker {
     /// which frees its address. Saving comes first because the exit status is otherwise lost if the
     /// agent restarts.
     pub(super) async fn finish(&mut self, outcome: Result<StopReason, TaskError>) {
-        let exit = match &outcome {
+        let exit = self.exit_status(&outcome).await;
+        let from = self.status.state();
+        let command_failed = has_command_failed(&outcome);
+        self.record_exit(exit, outcome.is_ok());
+
+        // A former primary can kill the container before the task's shutdown arrives.
+        let is_unwanted = *self.desired.borrow() > TaskState::Running
+            || volume_claims::has_lost_mirror(&self.node, &self.task);
+        let was_restarted = self.node.restarts.take(&self.task.id);
+        let outcome = self.record_host_shutdown(outcome, exit);
+        let (state, message, error) = self.terminal_state(outcome, is_unwanted, was_restarted);
+
+        let ended_at = exit.map_or_else(SystemTime::now, |exit| exit.finished_at);
+        self.status.failed_during_startup =
+            state == TaskState::Failed && command_failed && self.was_starting_up(ended_at);
+        let since = self.status.since.filter(|_| from == TaskState::Running);
+        let run_time = since.and_then(|at| ended_at.duration_since(system_time(&at)).ok());
+        self.status.run_seconds = run_time.map_or(0, |time| time.as_secs() as u32);
+
+        self.status.error = error;
+        shorten(&mut self.status);
+        tracing::debug!(exit_code = self.status.exit_code, error = self.status.error, "{message}");
+        self.set(SystemTime::now(), state, TaskActivity::None, message);
+        self.save();
+
+        cleanup::release_run(&self.node, &self.task.id).await;
+        let desired = *self.desired.borrow();
+        storage_reuse::release_layer(&self.node, &self.task, desired).await;
+
+        self.log(from);
+        self.node.reports.put(&self.task.id, self.status.clone());
+    }
+
+    async fn exit_status(&self, outcome: &Result<StopReason, TaskError>) -> Option<ExitStatus> {
+        match outcome {
             Ok(StopReason::Exited(exit) | StopReason::Interrupted(exit)) => *exit,
             // Collect the exit status of the stopped container.
             Ok(StopReason::Shutdown | StopReason::Unhealthy(_)) => {
                 self.node.runtime.wait(&self.task.id).await.unwrap_or_default()
             }
             Ok(StopReason::Manual) | Err(_) => None,
-        };
-        let from = self.status.state();
-        let ran = outcome.is_ok();
-        let command_failed = match &outcome {
-            Ok(StopReason::Exited(Some(exit))) => {
-                exit.oom_killed || startup::is_own_failure(exit.code)
-            }
-            Err(TaskError::Failed(_, code)) => startup::is_own_failure(*code),
-            _ => false,
-        };
+        }
+    }
+
+    /// Records in the status that the container's process is gone.
+    fn record_exit(&mut self, exit: Option<ExitStatus>, has_run: bool) {
         if !self.status.is_stopped_manually() {
             self.status.set_manual_state(ManualState::Unspecified);
-            self.status.exit_code = exit.map(|exit| exit.code).or(ran.then_some(UNKNOWN_EXIT_CODE));
+            self.status.exit_code =
+                exit.map(|exit| exit.code).or(has_run.then_some(UNKNOWN_EXIT_CODE));
         }
         self.status.oom_killed = exit.is_some_and(|exit| exit.oom_killed);
         self.status.pid = 0;
         self.status.ports.clear();
-        // A former primary can kill the container before the task's shutdown arrives.
-        let unwanted = *self.desired.borrow() > TaskState::Running
-            || volume_claims::has_lost_mirror(&self.node, &self.task);
-        let restarted = self.node.restarts.take(&self.task.id);
+    }
+
+    /// Records whether a host shutdown has interrupted the task, and returns the resulting outcome.
+    fn record_host_shutdown(
+        &mut self,
+        outcome: Result<StopReason, TaskError>,
+        exit: Option<ExitStatus>,
+    ) -> Result<StopReason, TaskError> {
         // A command that succeeded before it got the stop signal must not run again.
         let has_succeeded = matches!(outcome, Ok(StopReason::Exited(Some(exit))) if exit.code == 0);
         let outcome = match self.is_host_stopping() && !has_succeeded {
             true => Ok(StopReason::Interrupted(exit)),
             false => outcome,
         };
+
         if matches!(outcome, Ok(StopReason::Interrupted(_))) {
             // The routed ports remain, to show that the task was a server.
             self.status.set_host_shutdown(HostShutdownStep::Stop);
@@ -63,18 +98,29 @@ impl Worker {
             self.status.set_host_shutdown(HostShutdownStep::Unspecified);
             self.status.routed_ports.clear();
         }
-        let (state, message, error) = match outcome {
+        outcome
+    }
+
+    /// Returns the task's terminal state, message and error. Also records the exit code of a failed
+    /// start.
+    fn terminal_state(
+        &mut self,
+        outcome: Result<StopReason, TaskError>,
+        is_unwanted: bool,
+        was_restarted: bool,
+    ) -> (TaskState, &'static str, String) {
+        match outcome {
             Ok(StopReason::Interrupted(_)) => {
                 (TaskState::Shutdown, "stopped by a host shutdown", String::new())
             }
             Ok(StopReason::Shutdown | StopReason::Manual) | Err(TaskError::Shutdown) => {
                 (TaskState::Shutdown, "shut down", String::new())
             }
-            Ok(StopReason::Exited(_)) if unwanted => {
+            Ok(StopReason::Exited(_)) if is_unwanted => {
                 (TaskState::Shutdown, "shut down", String::new())
             }
             // A shutdown that the managers did not request makes them replace the task.
-            Ok(StopReason::Exited(_)) if restarted => {
+            Ok(StopReason::Exited(_)) if was_restarted => {
                 (TaskState::Shutdown, "restarted manually", String::new())
             }
             // A failover ignores the restart policy. A reboot that is quicker must do so too.
@@ -100,25 +146,25 @@ impl Worker {
                 (TaskState::Failed, "failed", error)
             }
             Err(TaskError::Rejected(error)) => (TaskState::Rejected, "rejected", error),
-        };
-        let ended_at = exit.map_or_else(SystemTime::now, |exit| exit.finished_at);
-        self.status.failed_during_startup = state == TaskState::Failed
-            && command_failed
-            && !self.commands.has_restarted
-            && (self.was_never_healthy || startup::is_in_progress(&self.status, ended_at));
-        let since = self.status.since.filter(|_| from == TaskState::Running);
-        let run_time = since.and_then(|at| ended_at.duration_since(system_time(&at)).ok());
-        self.status.run_seconds = run_time.map_or(0, |time| time.as_secs() as u32);
-        self.status.error = error;
-        shorten(&mut self.status);
-        tracing::debug!(exit_code = self.status.exit_code, error = self.status.error, "{message}");
-        self.set(SystemTime::now(), state, TaskActivity::None, message);
-        self.save();
-        cleanup::release_run(&self.node, &self.task.id).await;
-        let desired = *self.desired.borrow();
-        storage_reuse::release_layer(&self.node, &self.task, desired).await;
-        self.log(from);
-        self.node.reports.put(&self.task.id, self.status.clone());
+        }
+    }
+
+    /// Returns whether the container's first run had not finished starting up at `ended_at`.
+    fn was_starting_up(&self, ended_at: SystemTime) -> bool {
+        if self.commands.has_restarted {
+            return false;
+        }
+        self.was_never_healthy || startup::is_in_progress(&self.status, ended_at)
+    }
+}
+
+/// Returns whether the command itself failed, rather than being terminated by an operator or a host
+/// shutdown.
+fn has_command_failed(outcome: &Result<StopReason, TaskError>) -> bool {
+    match outcome {
+        Ok(StopReason::Exited(Some(exit))) => exit.oom_killed || startup::is_own_failure(exit.code),
+        Err(TaskError::Failed(_, code)) => startup::is_own_failure(*code),
+        _ => false,
     }
 }
 

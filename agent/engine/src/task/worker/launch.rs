@@ -5,6 +5,7 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
+use shoal_image::Image;
 use shoal_proto::spec::image_name;
 use shoal_proto::v1::{TaskActivity, TaskState};
 use shoal_runtime::ContainerState;
@@ -33,6 +34,7 @@ impl Worker {
                 end => break end,
             }
         };
+
         // Unused volumes must not pin the slot to a node that cannot start it.
         if end.is_err() && !were_volumes_used {
             self.status.anonymous_volumes.clear();
@@ -43,7 +45,8 @@ impl Worker {
     /// Returns whether one of the task's mirrors has refused access since `began`. A mirror pauses
     /// whenever its standby leaves, which must not fail a task that is starting.
     pub(super) fn was_mirror_unavailable(&self, began: Instant) -> bool {
-        let (node, own) = (&self.node, self.node.id.to_string());
+        let node = &self.node;
+        let own = node.id.to_string();
         container::effective_spec(node, &self.task).is_ok_and(|spec| {
             spec.mounts.iter().any(|mount| node.volumes.was_refused(&own, &mount.source, began))
         })
@@ -55,59 +58,23 @@ impl Worker {
             return Err(TaskError::Shutdown);
         }
         self.discard_attempt().await;
-        // Saved assignments are not enough: the task may have been replaced since, and it needs the
-        // managers for its secrets and to find its image.
-        let mut is_synced = self.node.is_synced.subscribe();
-        tokio::select! {
-            biased;
-            () = Self::until_shutdown(&mut self.desired) => return Err(TaskError::Shutdown),
-            _ = async { is_synced.wait_for(|is_synced| *is_synced).await.is_ok() } => {}
-        }
+        self.until_synced().await?;
         self.report(TaskState::Accepted, "accepted");
-        let image = self.spec().image;
-        let shown = image_name::without_digest(&image);
-        self.report_activity(
-            TaskState::Preparing,
-            TaskActivity::PullingImage,
-            format!("pulling image {shown}"),
-        );
-        let mut desired = self.desired.clone();
-        let prepared = tokio::select! {
-            prepared = Box::pin(container::prepare(&self.node, &self.task)) => prepared?,
-            () = Self::until_shutdown(&mut desired) => return Err(TaskError::Shutdown),
-        };
-        tracing::debug!(image, image.id = %prepared.id, "image ready");
-        self.node.events.set_image_labels(&self.task.id, &prepared.config);
-        Box::pin(self.until_mounted()).await?;
-        // An update stops the old task as soon as this task is ready.
-        self.status.mount_warning = container::check_mounts(&self.node, &self.task, &prepared)?;
-        volume_files::warn(&self.node, &self.task, &mut self.status.mount_warning).await;
+
+        let image = self.prepare().await?;
         self.report(TaskState::Ready, "ready");
-        let go = self.desired.wait_for(|state| *state >= TaskState::Running).await;
-        match go.map(|state| *state) {
-            Ok(TaskState::Running) => {}
-            Ok(_) => return Err(TaskError::Shutdown),
-            // The agent is stopping. The task resumes from here after a restart.
-            Err(_) => std::future::pending().await,
-        }
-        tokio::select! {
-            () = orphaned::wait_for_orphans(&self.node, &self.task) => {}
-            () = Self::until_shutdown(&mut desired) => return Err(TaskError::Shutdown),
-        }
-        if storage_reuse::completed_locally(&self.node, &self.task)
-            && tokio::time::timeout(JOB_RETRY_DELAY, Self::until_shutdown(&mut desired))
-                .await
-                .is_ok()
-        {
-            return Err(TaskError::Shutdown);
-        }
+
+        self.until_told_to_run().await?;
+        self.until_earlier_tasks_settle().await?;
         self.until_on_disk().await?;
+
         // Save the ports before starting, so that the task keeps them across an agent restart.
         self.status.ports = container::pick_ports(&self.node, &self.task).await?;
         self.report(TaskState::Starting, "starting");
         self.until_on_disk().await?;
+
         if self.status.container_id.is_empty() {
-            let inherited = storage_reuse::take_over(&self.node, &self.task, &prepared).await?;
+            let inherited = storage_reuse::take_over(&self.node, &self.task, &image).await?;
             // From here on this task owns the storage, even if it fails.
             self.status.lineage = inherited.lineage;
             self.status.anonymous_volumes = inherited.anonymous_volumes;
@@ -115,8 +82,9 @@ impl Worker {
             *were_volumes_used = inherited.were_volumes_used;
         }
         if self.inherits_stop() {
-            return Box::pin(self.create_stopped(&prepared)).await;
+            return Box::pin(self.create_stopped(&image)).await;
         }
+
         start_marker::create(&self.node, &self.task.id);
         self.save();
         // Boxing frees the large state of a step when it ends, rather than when the task exits.
@@ -124,11 +92,12 @@ impl Worker {
             &self.node,
             &self.task,
             &self.networks,
-            prepared,
+            image,
             &self.desired,
         ))
         .await?;
         *were_volumes_used = true;
+
         let started_at = SystemTime::now();
         match self.post_start().await? {
             Some(end) => Ok(end),
@@ -139,7 +108,8 @@ impl Worker {
     /// Removes what an earlier attempt has set up for the task, except for the storage that the task
     /// may have taken over from its predecessor.
     async fn discard_attempt(&self) {
-        let (node, id) = (&self.node, &self.task.id);
+        let node = &self.node;
+        let id = &self.task.id;
         if self.status.state() == TaskState::Starting {
             // The container may be the only proof that the command has not run.
             start_marker::create(node, id);
@@ -149,12 +119,50 @@ impl Worker {
         }
     }
 
+    /// Waits until a manager has sent the assignments. Saved assignments are not enough: the task may
+    /// have been replaced since, and it needs the managers for its secrets and to find its image.
+    async fn until_synced(&mut self) -> Result<(), TaskError> {
+        let mut is_synced = self.node.is_synced.subscribe();
+        tokio::select! {
+            biased;
+            () = Self::until_shutdown(&mut self.desired) => Err(TaskError::Shutdown),
+            _ = async { is_synced.wait_for(|is_synced| *is_synced).await.is_ok() } => Ok(()),
+        }
+    }
+
+    /// Pulls the task's image, and waits for and checks its mounts.
+    async fn prepare(&mut self) -> Result<Image, TaskError> {
+        let name = self.spec().image;
+        let shown = image_name::without_digest(&name);
+        self.report_activity(
+            TaskState::Preparing,
+            TaskActivity::PullingImage,
+            format!("pulling image {shown}"),
+        );
+
+        let mut desired = self.desired.clone();
+        let image = tokio::select! {
+            image = Box::pin(container::prepare(&self.node, &self.task)) => image?,
+            () = Self::until_shutdown(&mut desired) => return Err(TaskError::Shutdown),
+        };
+        tracing::debug!(image = name, image.id = %image.id, "image ready");
+        self.node.events.set_image_labels(&self.task.id, &image.config);
+
+        Box::pin(self.until_mounted()).await?;
+        // An update stops the old task as soon as this task is ready.
+        self.status.mount_warning = container::check_mounts(&self.node, &self.task, &image)?;
+        volume_files::warn(&self.node, &self.task, &mut self.status.mount_warning).await;
+        Ok(image)
+    }
+
     /// Waits for the filesystems of the task's host paths.
     async fn until_mounted(&mut self) -> Result<(), TaskError> {
-        let (node, mut desired) = (self.node.clone(), self.desired.clone());
+        let node = self.node.clone();
+        let mut desired = self.desired.clone();
         let spec = container::effective_spec(&node, &self.task).unwrap_or_else(|_| self.spec());
         // A rejected task can move to another node that has the shared storage.
         let waits_for_repair = !spec.mounts.iter().any(|mount| mount.shared_storage);
+
         let mut report = |path: &str| {
             self.report(TaskState::Preparing, format!("waiting for {path} to be mounted"));
         };
@@ -163,10 +171,40 @@ impl Worker {
             mirrored_volumes::wait(&node, &spec, true, &mut report).await?;
             host_mounts::wait(&node, &spec, waits_for_repair, report).await
         };
+
         tokio::select! {
             mounted = wait => Ok(mounted?),
             () = Self::until_shutdown(&mut desired) => Err(TaskError::Shutdown),
         }
+    }
+
+    /// Waits until the managers want the ready task to run.
+    async fn until_told_to_run(&mut self) -> Result<(), TaskError> {
+        let go = self.desired.wait_for(|state| *state >= TaskState::Running).await;
+        match go.map(|state| *state) {
+            Ok(TaskState::Running) => Ok(()),
+            Ok(_) => Err(TaskError::Shutdown),
+            // The agent is stopping. The task resumes from here after a restart.
+            Err(_) => std::future::pending().await,
+        }
+    }
+
+    /// Waits for the task's orphaned predecessors, and delays the retry of a job that has already
+    /// completed on this node.
+    async fn until_earlier_tasks_settle(&self) -> Result<(), TaskError> {
+        let mut desired = self.desired.clone();
+        tokio::select! {
+            () = orphaned::wait_for_orphans(&self.node, &self.task) => {}
+            () = Self::until_shutdown(&mut desired) => return Err(TaskError::Shutdown),
+        }
+
+        if storage_reuse::completed_locally(&self.node, &self.task) {
+            let shutdown = Self::until_shutdown(&mut desired);
+            if tokio::time::timeout(JOB_RETRY_DELAY, shutdown).await.is_ok() {
+                return Err(TaskError::Shutdown);
+            }
+        }
+        Ok(())
     }
 
     /// Waits until the task's state is on disk. Its files would otherwise be garbage collected
@@ -175,6 +213,7 @@ impl Worker {
         if self.node.statuses.is_on_disk() {
             return Ok(());
         }
+
         self.report_activity(
             self.status.state(),
             TaskActivity::AwaitingDiskSpace,
@@ -194,6 +233,7 @@ impl Worker {
         if hooks.is_empty() {
             return Ok(None);
         }
+
         self.report_activity(
             TaskState::Starting,
             TaskActivity::PostStartHooks,
@@ -205,6 +245,7 @@ impl Worker {
             () = Self::until_shutdown(&mut desired) => None,
             request = self.commands.next_stop() => return Ok(Box::pin(self.handle(request)).await),
         };
+
         let error = match done {
             Some(Ok(())) => return Ok(None),
             Some(Err(error)) => error,
@@ -213,6 +254,7 @@ impl Worker {
                 return Ok(Some(StopReason::Shutdown));
             }
         };
+
         match self.state().await {
             Ok(ContainerState::Running { .. }) => {
                 stop(&self.node, &self.task, None, None).await;

@@ -23,31 +23,18 @@ impl Worker {
         if matches!(self.status.manual_state(), ManualState::Stopped | ManualState::Restarting) {
             return Box::pin(self.resume_stop()).await;
         }
+
         let is_interrupted =
             self.status.is_stopped_by_host() || self.node.runtime.was_terminated(&self.task.id);
         let ended = if is_interrupted { StopReason::Interrupted } else { StopReason::Exited };
+
         match self.state().await {
             Ok(ContainerState::Running { pid, started_at }) => {
                 self.status.pid = pid;
                 self.status.set_host_shutdown(HostShutdownStep::Unspecified);
-                // An interrupted commit or backup may have left the container paused.
-                if self.node.runtime.is_paused(&self.task.id)
-                    && self.status.manual_state() != ManualState::Paused
-                    && let Err(error) = self.node.runtime.pause(&self.task.id, false)
-                {
-                    tracing::warn!(task.id = self.task.id, %error, "cannot unpause the container");
-                }
-                for port in self.status.host_ports(&self.task.ports) {
-                    let port = std::slice::from_ref(port);
-                    if let Err(error) = container::claim_ports(&self.node, &self.task, port).await {
-                        tracing::warn!(
-                            task.id = self.task.id,
-                            %error,
-                            fix = "free the port and restart the service",
-                            "cannot reopen a published port of the task"
-                        );
-                    }
-                }
+                self.undo_interrupted_pause();
+                self.reclaim_ports().await;
+
                 // The shim knows which hooks have run, and does not repeat them.
                 let was_interrupted = self.status.state() == TaskState::Starting
                     && self.status.activity() != TaskActivity::AwaitingHealthCheck;
@@ -66,6 +53,31 @@ impl Worker {
             }
             Ok(ContainerState::Created { .. } | ContainerState::Dead) => Ok(ended(None)),
             Err(error) => Err(TaskError::Failed(error.to_string(), 137)),
+        }
+    }
+
+    /// Unpauses a container that an interrupted commit or backup has left paused.
+    fn undo_interrupted_pause(&self) {
+        if self.node.runtime.is_paused(&self.task.id)
+            && self.status.manual_state() != ManualState::Paused
+            && let Err(error) = self.node.runtime.pause(&self.task.id, false)
+        {
+            tracing::warn!(task.id = self.task.id, %error, "cannot unpause the container");
+        }
+    }
+
+    /// Claims the host ports of a running container again.
+    async fn reclaim_ports(&self) {
+        for port in self.status.host_ports(&self.task.ports) {
+            let port = std::slice::from_ref(port);
+            if let Err(error) = container::claim_ports(&self.node, &self.task, port).await {
+                tracing::warn!(
+                    task.id = self.task.id,
+                    %error,
+                    fix = "free the port and restart the service",
+                    "cannot reopen a published port of the task"
+                );
+            }
         }
     }
 }

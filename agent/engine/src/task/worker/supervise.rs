@@ -21,40 +21,13 @@ impl Worker {
         &mut self,
         started_at: SystemTime,
     ) -> Result<StopReason, TaskError> {
-        let image = container::image_of(&self.node, &self.task.id).await;
-        if let Some(image) = &image {
-            // A previous agent may have started the container.
-            self.node.events.set_image_labels(&self.task.id, &image.config);
-        }
-        let image = image.as_ref().and_then(|image| image.health_check.as_ref());
-        let check = health::Check::resolve(&self.spec(), image);
-        let is_restart = self.status.manual_state() == ManualState::Restarting;
-        if is_restart {
-            self.status.set_manual_state(ManualState::Unspecified);
-        }
-        match &check {
-            // A previous agent already reported it as running, so keep that timestamp.
-            _ if self.status.state() == TaskState::Running && !is_restart => self.publish(),
-            None => {
-                self.report_since(started_at, TaskState::Running, TaskActivity::None, "running")
-            }
-            Some(_) => {
-                self.status.set_health(Health::Starting);
-                let message = "waiting for its first health check";
-                self.report_since(
-                    started_at,
-                    TaskState::Starting,
-                    TaskActivity::AwaitingHealthCheck,
-                    message,
-                );
-            }
-        }
-        if is_restart {
-            self.complete_start();
-        }
+        let check = self.resolve_health_check().await;
+        self.report_start(started_at, check.is_some());
+
         let node = self.node.clone();
         let id = self.task.id.clone();
         let mut desired = self.desired.clone();
+
         let (verdicts, mut inbox) = mpsc::channel(1);
         let command = check.as_ref().map(health::Check::command).unwrap_or_default();
         let mut ports = PortWatcher::new(&node);
@@ -63,8 +36,10 @@ impl Worker {
             .map(|run| AbortOnDropHandle::new(shoal_spawn::task(run.in_current_span())));
         let exit = node.runtime.wait(&id);
         tokio::pin!(exit);
+
         let end = loop {
-            let (pid, is_running) = (self.status.pid, self.status.state() == TaskState::Running);
+            let pid = self.status.pid;
+            let is_running = self.status.state() == TaskState::Running;
             tokio::select! {
                 exit = &mut exit => break StopReason::Exited(exit.ok().flatten()),
                 () = Self::until_shutdown(&mut desired) => break StopReason::Shutdown,
@@ -92,22 +67,9 @@ impl Worker {
             }
         };
         drop(checks);
+
         if matches!(end, StopReason::Shutdown) {
-            // Record the cause first, in case the host does not wait for the exit.
-            if self.is_host_stopping() {
-                self.report_host_shutdown(HostShutdownStep::Stop).await;
-            }
-            tokio::select! {
-                () = node.ingress_drain.wait(&id, self.status.pid) => {}
-                () = host_shutdown::drain_deadline(&node) => {}
-            }
-            let desired = *self.desired.borrow();
-            if !self.is_host_stopping()
-                && Box::pin(storage_reuse::leaves_no_data(&node, &self.task, desired)).await
-            {
-                self.leaves_data = false;
-                node.runtime.defer_unmount(&id);
-            }
+            self.prepare_shutdown().await;
         }
         match end {
             StopReason::Exited(_) if self.commands.was_signaled => {
@@ -122,11 +84,71 @@ impl Worker {
         Ok(end)
     }
 
+    /// Returns the health check from the task's spec or from its image.
+    async fn resolve_health_check(&self) -> Option<health::Check> {
+        let image = container::image_of(&self.node, &self.task.id).await;
+        if let Some(image) = &image {
+            // A previous agent may have started the container.
+            self.node.events.set_image_labels(&self.task.id, &image.config);
+        }
+        let of_image = image.as_ref().and_then(|image| image.health_check.as_ref());
+        health::Check::resolve(&self.spec(), of_image)
+    }
+
+    /// Reports the task as running, or as waiting for its first health check.
+    fn report_start(&mut self, started_at: SystemTime, has_health_check: bool) {
+        let is_restart = self.status.manual_state() == ManualState::Restarting;
+        if is_restart {
+            self.status.set_manual_state(ManualState::Unspecified);
+        }
+
+        if self.status.state() == TaskState::Running && !is_restart {
+            // A previous agent already reported it as running, so keep that timestamp.
+            self.publish();
+        } else if has_health_check {
+            self.status.set_health(Health::Starting);
+            self.report_since(
+                started_at,
+                TaskState::Starting,
+                TaskActivity::AwaitingHealthCheck,
+                "waiting for its first health check",
+            );
+        } else {
+            self.report_since(started_at, TaskState::Running, TaskActivity::None, "running");
+        }
+
+        if is_restart {
+            self.complete_start();
+        }
+    }
+
+    /// Drains the task's ingress connections, and decides whether its data is still needed.
+    async fn prepare_shutdown(&mut self) {
+        // Record the cause first, in case the host does not wait for the exit.
+        if self.is_host_stopping() {
+            self.report_host_shutdown(HostShutdownStep::Stop).await;
+        }
+
+        tokio::select! {
+            () = self.node.ingress_drain.wait(&self.task.id, self.status.pid) => {}
+            () = host_shutdown::drain_deadline(&self.node) => {}
+        }
+
+        let desired = *self.desired.borrow();
+        if !self.is_host_stopping()
+            && Box::pin(storage_reuse::leaves_no_data(&self.node, &self.task, desired)).await
+        {
+            self.leaves_data = false;
+            self.node.runtime.defer_unmount(&self.task.id);
+        }
+    }
+
     /// Reports a health check's verdict. Returns a stop reason if the container must be stopped.
     fn update_health(&mut self, verdict: health::HealthUpdate) -> Option<StopReason> {
         let is_running =
             self.status.state() == TaskState::Running && self.status.health() != Health::Starting;
         let action = self.task.spec.as_ref().map(|spec| spec.on_unhealthy()).unwrap_or_default();
+
         let (health, message) = match (verdict, action) {
             (health::HealthUpdate::Starting(output), _) => {
                 if !is_running {
@@ -148,6 +170,7 @@ impl Worker {
             }
             (health::HealthUpdate::Healthy, _) => (Health::Healthy, "running".to_owned()),
         };
+
         // Report only transitions, because every report is written to the Raft log.
         if health == self.status.health() {
             return None;
@@ -155,6 +178,7 @@ impl Worker {
         tracing::debug!("{}", if health == Health::Healthy { "healthy" } else { "unhealthy" });
         self.status.set_health(health);
         self.was_never_healthy = !is_running && health == Health::Unhealthy;
+
         if is_running {
             self.status.message = message;
             self.publish();
