@@ -60,7 +60,8 @@ fn isolates_node(finding: &Finding, cluster_port: u16) -> bool {
 /// Returns the error with which a starting agent would refuse its data directory.
 fn check_data_dir(config: &Config) -> anyhow::Result<()> {
     data_record::verify(config)?;
-    data_version::check(&config.data_dir)?;
+    let version = data_version::check(&config.data_dir)?;
+    crate::cluster::membership::check_upgrade(config, version)?;
     if config.data_dir.exists() {
         dir_permissions::check(&config.data_dir, "--data-dir")?;
     }

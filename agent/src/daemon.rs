@@ -61,7 +61,8 @@ pub(crate) enum Exit {
 pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
     wait_for_data_dir(&config).await?;
     // Check before locking, which writes to the directory.
-    data_version::check(&config.data_dir)?;
+    let version = data_version::check(&config.data_dir)?;
+    membership::check_upgrade(&config, version)?;
     host::raise_sysctl_limits();
     // Fails only if a provider is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();

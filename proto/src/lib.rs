@@ -46,5 +46,8 @@ pub use api::id::{
     NotifierId, PayloadId, ServiceId, StackId, TaskId, TokenId, VolumeId, docker_id, native_id,
 };
 pub use prost_types::{Duration as ProtoDuration, Timestamp};
-pub use protocol::{Feature, OLDEST_DATA_VERSION, PROTOCOL_VERSION, stable_hash};
+pub use protocol::{
+    Feature, OLDEST_DATA_VERSION, OLDEST_NODE_PROTOCOL, PROTOCOL_VERSION, RELEASE_0_1_PROTOCOL,
+    stable_hash,
+};
 pub use units::bytesize::ByteSize;

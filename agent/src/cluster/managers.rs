@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
-use shoal_proto::Feature;
 use shoal_proto::v1::{NodeCondition, NodeMembership, NodeRole, UnschedulableReason};
 use tokio::sync::watch;
 
@@ -130,7 +129,7 @@ impl Managers {
         let is_useful = self.membership().borrow().as_ref().is_some_and(|known| {
             // No other node could mark the only manager down.
             let is_only_manager = known.role() == NodeRole::Manager && known.manager_ids.len() == 1;
-            Feature::RestartAnnouncements.is_in(known.cluster_protocol) && !is_only_manager
+            !is_only_manager
         });
         if !is_useful || self.is_removed() {
             return;
@@ -142,13 +141,12 @@ impl Managers {
 
     /// Tells the managers that the host shuts down, and waits briefly for their confirmation.
     pub(crate) async fn announce_host_shutdown(&self) {
-        let protocol = self.membership().borrow().as_ref().map(|known| known.cluster_protocol);
-        let message = "the node stops its containers and is expected to return";
-        if protocol.is_some_and(|one| Feature::HostShutdowns.is_in(one)) && !self.is_removed() {
-            self.announce(NodeCondition::HostShutdown.with_message(message)).await;
+        let reason = NodeCondition::HostShutdown
+            .with_message("the node stops its containers and is expected to return");
+        let had_session = self.membership().borrow().is_some();
+        if had_session && !self.is_removed() {
+            self.announce(reason).await;
         } else {
-            // Older managers at least keep replacements off this node.
-            let reason = NodeCondition::Unspecified.with_message("the host is shutting down");
             self.shared.announcement.send_replace(Some(reason));
         }
     }

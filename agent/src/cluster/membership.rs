@@ -10,10 +10,12 @@ use std::num::NonZeroU64;
 
 use anyhow::{Context, bail};
 use shoal_core::node::{REJOIN_HINT, RESET_HINT};
+use shoal_core::rules::version;
 use shoal_manager::Bootstrap;
 use shoal_manager::ca::NodeCertificate;
 use shoal_manager::keys::{self, KeyError, UnlockKey};
 use shoal_manager::raft::{BootstrapMode, DataKey};
+use shoal_proto::OLDEST_NODE_PROTOCOL;
 use shoal_proto::v1::NodeRole;
 
 use crate::config::{Config, prompt_for_token};
@@ -48,6 +50,21 @@ pub(crate) enum LoadOutcome {
     Member(Box<Membership>),
     /// A manager whose data key is sealed.
     Locked,
+}
+
+/// Rejects a manager that would skip a release while it has peers. `data_version` is that of the data
+/// directory before its migration. Writes nothing, so that the skipped release can still use it.
+pub(crate) fn check_upgrade(config: &Config, data_version: Option<u32>) -> anyhow::Result<()> {
+    let Some(found) = data_version.filter(|found| *found < OLDEST_NODE_PROTOCOL) else {
+        return Ok(());
+    };
+    let dir = NodeDir::new(&config.data_dir);
+    if dir.raft_id()?.is_none() || config.force_new_cluster {
+        return Ok(());
+    }
+
+    version::check_upgrade(found, dir.managers()?.len())
+        .context("this manager cannot skip a release; nothing was changed")
 }
 
 /// Returns the node's identity. On the first start, creates, restores or joins a cluster.

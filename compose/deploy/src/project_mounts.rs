@@ -45,27 +45,30 @@ const MAX_TOTAL_BYTES: usize = 15 << 20;
 
 /// Reports the mount sources that do not exist and cannot be created as directories.
 pub(crate) fn missing_sources(source: &impl ProjectSource, stack: &Stack) -> Vec<Diagnostic> {
-    let errors = stack.paths.iter().filter_map(|path| {
-        let is_missing =
-            source.is_dir(&path.path).is_err_and(|error| error.kind() == ErrorKind::NotFound);
-        let mount = mount_of(&stack.spec, path)?;
-        let may_create = mount.create_host_path
-            && !looks_like_file(&path.path)
-            && !looks_like_file(&path.target);
-        // Shared storage need not be mounted on this host.
-        (is_missing && !may_create && !mount.shared_storage).then(|| {
-            let why = if mount.create_host_path { " and looks like a file" } else { "" };
-            let fix = match source.git_sync() {
-                Some(_) => "commit it, store it with the source (--secret-file PATH=FILE)",
-                None => "create it with \"touch\" for a file or \"mkdir -p\" for a directory",
-            };
-            path.diagnostic(format!(
-                "{} does not exist{why}; {fix}, or remove the mount",
-                path.path
-            ))
-        })
-    });
-    errors.collect()
+    stack.paths.iter().filter_map(|path| missing_source(source, stack, path)).collect()
+}
+
+fn missing_source(
+    source: &impl ProjectSource,
+    stack: &Stack,
+    path: &ProjectPath,
+) -> Option<Diagnostic> {
+    let is_missing =
+        source.is_dir(&path.path).is_err_and(|error| error.kind() == ErrorKind::NotFound);
+    let mount = mount_of(&stack.spec, path)?;
+    let may_create =
+        mount.create_host_path && !looks_like_file(&path.path) && !looks_like_file(&path.target);
+    // Shared storage need not be mounted on this host.
+    if !is_missing || may_create || mount.shared_storage {
+        return None;
+    }
+
+    let why = if mount.create_host_path { " and looks like a file" } else { "" };
+    let fix = match source.git_sync() {
+        Some(_) => "commit it, store it with the source (--secret-file PATH=FILE)",
+        None => "create it with \"touch\" for a file or \"mkdir -p\" for a directory",
+    };
+    Some(path.diagnostic(format!("{} does not exist{why}; {fix}, or remove the mount", path.path)))
 }
 
 fn service_of<'a>(spec: &'a StackSpec, path: &ProjectPath) -> Option<&'a ServiceSpec> {
@@ -110,13 +113,12 @@ pub(crate) struct Cluster<'a> {
     previous: &'a [SourceMount],
     /// Whether to leave the data in a node's checkout behind.
     relocates: bool,
-    /// Whether the nodes can deliver changed files to volumes.
-    delivers_files: bool,
 }
 
 impl<'a> Cluster<'a> {
     pub(crate) fn new(state: &'a DeployState, is_local: bool, relocates: bool) -> Self {
-        let (id, name) = (state.info.node_id.clone(), state.info.node_name.clone());
+        let id = state.info.node_id.clone();
+        let name = state.info.node_name.clone();
         Self {
             home: is_local.then_some(LocalNode { id, name }),
             is_single_node: state.info.nodes == 1,
@@ -124,7 +126,6 @@ impl<'a> Cluster<'a> {
             records: state.stack.volumes.clone(),
             previous: state.stack.source.as_ref().map_or(&[], |source| &source.mounts),
             relocates,
-            delivers_files: state.stack.delivers_files,
         }
     }
 
@@ -200,77 +201,103 @@ fn deliver(
     stack: &mut Stack,
     cluster: &Cluster<'_>,
 ) -> Result<ResolvedMounts, DeployError> {
-    let (mut plan, mut errors) = (plan::plan(source, stack, cluster), Errors::default());
+    let mut plan = plan::plan(source, stack, cluster);
     // These paths start empty on each node, and receive no files.
-    let per_node = plan.iter().filter(|(_, delivery)| matches!(delivery, Delivery::EachNode));
-    let per_node: Vec<String> = per_node.map(|(path, _)| path.path.clone()).collect();
+    let per_node: Vec<String> = plan
+        .iter()
+        .filter(|(_, delivery)| matches!(delivery, Delivery::EachNode))
+        .map(|(path, _)| path.path.clone())
+        .collect();
     let seeds = remote::store_paths(source, stack, cluster, &mut plan)
         .map_err(|errors| DeployError::InvalidProject { errors })?;
-    let mut merges = Merges::default();
     let mut notices = summary::summarize(&stack.spec, &plan, cluster);
+
+    let mut errors = Errors::default();
+    let mut merges = Merges::default();
     let mut delivered = Vec::new();
     for (path, delivery) in plan {
-        let mut record = SourceMount {
-            service: service_of(&stack.spec, &path).map(|one| one.name.clone()).unwrap_or_default(),
-            target: path.target.clone(),
-            path: relative(source.load_options(None).working_dir, &path.path),
-            is_file: source.is_dir(&path.path).is_ok_and(|is_dir| !is_dir),
-            read_only: mount_of(&stack.spec, &path).is_some_and(|mount| mount.read_only),
-            ..SourceMount::default()
-        };
-        let mut files = None;
-        let is_inherited = matches!(delivery, Delivery::Inherited(_));
+        let mut record = new_record(source, stack, &path);
         let old = cluster.previous.iter().find(|old| old.path == record.path);
-        if is_inherited
-            && source.inherited(&path.path).is_some()
-            && old.is_some_and(|old| !old.stored_digest.is_empty())
-        {
+
+        let is_omitted =
+            matches!(delivery, Delivery::Inherited(_)) && source.inherited(&path.path).is_some();
+        let was_stored = old.is_some_and(|old| !old.stored_digest.is_empty());
+        if is_omitted && was_stored {
             notices.push(Event::PathOmitted { path: path.path.clone() });
         }
+
+        let mut files = None;
         match (delivery, &cluster.home) {
             (Delivery::Copy(tree), _) => {
-                (record.digest, files) = (tree_digest(&tree), Some(tree.encode_to_vec()))
+                record.digest = tree_digest(&tree);
+                files = Some(tree.encode_to_vec());
             }
             (Delivery::Direct(_), Some(home)) => {
                 record.digest = job_input_digest(source, stack, &path).unwrap_or_default();
-                (record.host_path, record.node_id) = (path.path.clone(), home.id.clone());
+                record.host_path.clone_from(&path.path);
+                record.node_id.clone_from(&home.id);
             }
             (Delivery::Direct(Some(reason)), None) => errors.push(undeliverable(&path, &reason)),
             (Delivery::EachNode | Delivery::Direct(None), _) => {
                 record.host_path.clone_from(&path.path)
             }
             (Delivery::Stored(Location::Host { path: host_path, node_id }), _) => {
-                (record.host_path, record.node_id) = (host_path, node_id);
+                record.host_path = host_path;
+                record.node_id = node_id;
                 merges.add_host_path(source, stack, &path, old);
             }
             (Delivery::Stored(Location::Volume { name, subpath }), _) => {
-                (record.volume, record.subpath) = (name, subpath);
+                record.volume = name;
+                record.subpath = subpath;
                 if !per_node.iter().any(|outer| below(outer, &path.path).is_some()) {
                     files = merges.add(source, stack, cluster, &path, &mut record, &mut notices);
                 }
             }
             (Delivery::Stored(Location::Snapshot { name, subpath }), _) => {
-                (record.volume, record.subpath) = (name, subpath)
+                record.volume = name;
+                record.subpath = subpath;
             }
             (Delivery::Inherited(old), _) => {
                 let SourceMount { service, target, read_only, .. } = record;
                 record = SourceMount { service, target, read_only, ..*old };
             }
         }
+
         rewrite::apply(&mut stack.spec, &path, &record, files);
         delivered.push(record);
     }
+
     backup::move_policies(stack, &delivered, &mut errors);
     if !errors.as_slice().is_empty() {
         return Err(DeployError::InvalidProject { errors });
     }
+    check_total_size(&stack.spec)?;
+    Ok(ResolvedMounts { notices, delivered, seeds, merges, deleted: Vec::new() })
+}
+
+/// Describes the mount of `path`, without the fields that depend on its delivery.
+fn new_record(source: &impl ProjectSource, stack: &Stack, path: &ProjectPath) -> SourceMount {
+    SourceMount {
+        service: service_of(&stack.spec, path)
+            .map(|service| service.name.clone())
+            .unwrap_or_default(),
+        target: path.target.clone(),
+        path: relative(source.load_options(None).working_dir, &path.path),
+        is_file: source.is_dir(&path.path).is_ok_and(|is_dir| !is_dir),
+        read_only: mount_of(&stack.spec, path).is_some_and(|mount| mount.read_only),
+        ..SourceMount::default()
+    }
+}
+
+/// Fails if the copied project files exceed [`MAX_TOTAL_BYTES`].
+fn check_total_size(stack: &StackSpec) -> Result<(), DeployError> {
     let is_copy = |spec: &PayloadSpec| spec.kind() == PayloadKind::Files;
-    let copies = stack.spec.payloads.iter().filter(|one| one.spec.as_ref().is_some_and(is_copy));
+    let copies = stack.payloads.iter().filter(|payload| payload.spec.as_ref().is_some_and(is_copy));
     let size: usize = copies.map(|payload| payload.data.len()).sum();
     if size > MAX_TOTAL_BYTES {
         return Err(DeployError::MountsTooLarge { size: size >> 20, max: MAX_TOTAL_BYTES >> 20 });
     }
-    Ok(ResolvedMounts { notices, delivered, seeds, merges, deleted: Vec::new() })
+    Ok(())
 }
 
 /// Returns a tree's SHA-256 digest. Timestamps are excluded so that a fresh checkout has the same
@@ -284,8 +311,9 @@ pub fn tree_digest(tree: &FileTree) -> String {
 /// Returns whether `service` is a job, or another service waits for it to complete.
 fn runs_to_completion(spec: &StackSpec, service: &ServiceSpec) -> bool {
     let services = spec.services.iter().filter_map(|service| service.spec.as_ref());
-    let awaits_service = |one: &Dependency| {
-        one.service == service.name && one.condition() == DependencyCondition::Completed
+    let awaits_service = |dependency: &Dependency| {
+        dependency.service == service.name
+            && dependency.condition() == DependencyCondition::Completed
     };
     matches!(mode_of(service), Some(Mode::ReplicatedJob(_) | Mode::GlobalJob(_)))
         || services.flat_map(|service| &service.depends_on).any(awaits_service)

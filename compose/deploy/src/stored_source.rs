@@ -25,12 +25,7 @@ pub(crate) const ENV_FILE: &str = ".env";
 pub(crate) const DISABLE_ENV_FILE: &str = "COMPOSE_DISABLE_ENV_FILE";
 
 /// Returns the source of `stack` without its mounts. Only built images may be pinned so far.
-/// Unless `is_complete`, it has only what release 0.1 stores.
-pub(crate) fn capture(
-    source: &impl ProjectSource,
-    stack: &Stack,
-    is_complete: bool,
-) -> StackSource {
+pub(crate) fn capture(source: &impl ProjectSource, stack: &Stack) -> StackSource {
     let dir = source.load_options(None).working_dir;
     let payload_files = stack.files.iter().filter_map(|file| {
         Some((payload_key(stack.spec.payloads.get(file.payload)?), relative(dir, &file.path)))
@@ -40,9 +35,11 @@ pub(crate) fn capture(
         digest: built_digest(stack, build).unwrap_or_default().to_owned(),
         inputs: source.build_inputs(build).unwrap_or_default().to_owned(),
     });
-    let project = project(source, stack, is_complete);
+
+    let project = project(source, stack);
     let mut file_variables = stack.used_variables();
-    file_variables.retain(|name, _| is_complete && !project.variables.contains_key(name));
+    file_variables.retain(|name, _| !project.variables.contains_key(name));
+
     StackSource {
         project: Some(project),
         file_variables,
@@ -56,11 +53,12 @@ pub(crate) fn capture(
     }
 }
 
-fn project(source: &impl ProjectSource, stack: &Stack, is_complete: bool) -> ComposeProject {
+fn project(source: &impl ProjectSource, stack: &Stack) -> ComposeProject {
     let options = source.load_options(None);
     let texts =
         stack.texts.iter().map(|(path, text)| (relative(options.working_dir, path), text.clone()));
     let mut texts: BTreeMap<String, String> = texts.collect();
+
     let mut compose_files = Vec::new();
     for file in source.compose_files() {
         // The location of a top-level file has no effect, and may be relative to any directory.
@@ -75,14 +73,15 @@ fn project(source: &impl ProjectSource, stack: &Stack, is_complete: bool) -> Com
         texts.insert(name.clone(), file.text.to_string());
         compose_files.push(name);
     }
-    let mut sources = source.env_files();
+
+    let sources = source.env_files();
     let name = |file: &SourceFile| relative(options.working_dir, &file.path);
-    sources.retain(|file| is_complete || name(file) == ENV_FILE && texts.contains_key(ENV_FILE));
     texts.extend(sources.iter().map(|file| (name(file), file.text.to_string())));
     let mut env_files: Vec<String> = sources.iter().map(name).collect();
     if env_files == [ENV_FILE] {
         env_files.clear();
     }
+
     let (variables, profiles) = variables::to_store(source, stack, &sources, &texts);
     let files = texts.into_iter().map(|(path, text)| ProjectFile {
         path,
@@ -143,7 +142,8 @@ pub fn absolute(dir: &str, path: &str) -> String {
 /// Replaces the project directory `dir` with `.` in the paths of a message.
 #[must_use]
 pub fn shorten_paths(dir: &str, message: &str) -> String {
-    let (mut short, mut copied) = (String::new(), 0);
+    let mut short = String::new();
+    let mut copied = 0;
     let is_boundary = |next: Option<char>, all: &str| next.is_none_or(|next| all.contains(next));
     for (start, _) in message.match_indices(dir).filter(|_| dir.len() > 1) {
         let end = start + dir.len();

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use shoal_compose::Stack;
-use shoal_proto::Feature;
 use shoal_proto::spec::image_name;
 use shoal_proto::v1::{
     DeployStackRequest, DeployStackResponse, GetDeployStateRequest, GetDeployStateResponse,
@@ -31,7 +30,7 @@ pub struct DeployOptions {
     pub cutover: Option<shoal_proto::v1::StackCutover>,
     /// When to resolve image tags to digests.
     pub resolve: ResolvePolicy,
-    /// How the leader judges the deploy. Requires [`DeployState::follows_rollouts`].
+    /// How the leader judges the deploy.
     pub rollout: Option<shoal_proto::v1::RolloutOptions>,
     /// The choice for secrets that were rotated by hand.
     pub secrets: shoal_proto::v1::SecretChoice,
@@ -66,12 +65,6 @@ pub struct DeployState {
 }
 
 impl DeployState {
-    /// Returns whether the leader follows rollouts. It does not while a manager runs release 0.1.
-    #[must_use]
-    pub fn follows_rollouts(&self) -> bool {
-        shoal_proto::Feature::StackRollouts.is_in(self.stack.cluster_protocol)
-    }
-
     /// Reads the state for the stack `name`, which need not exist.
     ///
     /// # Errors
@@ -198,7 +191,7 @@ async fn prepare(
 ) -> Result<Prepared, DeployError> {
     let credentials = |image: &str| source.credentials(image);
     crate::build::pin_unbuilt(source, stack);
-    let mut stored = stored_source::capture(source, stack, state.stack.delivers_files);
+    let mut stored = stored_source::capture(source, stack);
     let targets = pin_targets(&mut stack.spec, state);
     let (private, changes) = tokio::join!(
         resolve_digests(
@@ -217,13 +210,9 @@ async fn prepare(
     let checked = mounts.merges.check(client, &stored.directory, stack, &cluster, &options.files);
     mounts.notices.extend(checked.await?);
     stored.mounts = std::mem::take(&mut mounts.delivered);
-    if Feature::StackDrift.is_in(state.stack.cluster_protocol) {
-        stored.uploaded = options.is_upload;
-        stack.mark_omitted_replicas();
-    }
-    if state.stack.delivers_files {
-        stored_source::mounted::store(source, stack, &mut stored);
-    }
+    stored.uploaded = options.is_upload;
+    stack.mark_omitted_replicas();
+    stored_source::mounted::store(source, stack, &mut stored);
     let registry_auths = match options.send_credentials {
         true => credentials_by_service(&stack.spec, &credentials, events),
         false => BTreeMap::new(),

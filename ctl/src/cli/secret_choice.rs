@@ -4,11 +4,10 @@ use std::io::IsTerminal;
 
 use anyhow::bail;
 use clap::Args;
-use shoal_proto::v1::{ErrorReason, ListNodesRequest, ManagerState, SecretChoice};
-use shoal_proto::{Feature, StatusExt};
+use shoal_proto::StatusExt;
+use shoal_proto::v1::{ErrorReason, SecretChoice};
 use tonic::Status;
 
-use crate::client::Client;
 use crate::ui::output;
 
 #[derive(Debug, Args)]
@@ -33,32 +32,6 @@ pub(crate) fn from_flags(keep: bool, replace: bool) -> SecretChoice {
         (_, true) => SecretChoice::Replace,
         _ => SecretChoice::Unspecified,
     }
-}
-
-/// Returns whether the leader runs release 0.1, which restores secrets without asking.
-pub(crate) async fn has_old_leader(client: &Client) -> anyhow::Result<bool> {
-    let nodes = client.list(ListNodesRequest::default()).await?;
-    let leaders = nodes.iter().filter(|node| node.manager() == ManagerState::Leader);
-    Ok(leaders
-        .flat_map(|node| &node.description)
-        .any(|one| !Feature::StackRollouts.is_in(one.protocol)))
-}
-
-/// Returns the only choice that such a leader accepts.
-///
-/// # Errors
-/// Fails if the rollback would restore the secret `changed` without the user's consent.
-pub(crate) fn for_old_leader(
-    choice: SecretChoice,
-    changed: Option<&str>,
-) -> anyhow::Result<SecretChoice> {
-    if let Some(name) = changed.filter(|_| choice != SecretChoice::Replace) {
-        bail!(
-            "the rollback can restore an earlier value of secret {name}, and the leader is too old \
-             to keep the current value; pass --restore-secrets, or run \"ctl cluster upgrade\" first"
-        );
-    }
-    Ok(SecretChoice::Unspecified)
 }
 
 /// Asks about the secrets for which a rollback was refused. Returns the rollback's target revision

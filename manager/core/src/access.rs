@@ -35,7 +35,7 @@ use std::collections::BTreeMap;
 
 use shoal_proto::StackId;
 use shoal_proto::api::git_source;
-use shoal_proto::api::grant::{LEGACY_GRANTS, missing_grant_message};
+use shoal_proto::api::grant::missing_grant_message;
 use shoal_proto::v1::{Access, UserRole};
 
 pub use grant::{Grant, GrantError, GrantKind};
@@ -200,11 +200,9 @@ impl<'a> Policy<'a> {
         found
     }
 
-    /// Returns the user's grants. An older manager forwards a call without the implicit grants.
+    /// Returns the user's grants.
     fn grants(&self) -> impl Iterator<Item = Grant> {
-        let implicit = token::is_legacy_cluster(self.store).then_some(LEGACY_GRANTS);
-        let own = self.access.grants.iter().map(|text| text.parse());
-        own.chain(implicit.into_iter().flatten().map(str::parse)).flatten()
+        self.access.grants.iter().filter_map(|text| text.parse().ok())
     }
 
     /// Checks that the user has a grant for `value`, which `subject` needs.

@@ -116,6 +116,7 @@ impl Evaluator {
         };
         let elapsed = self.last_pass.and_then(|at| now.duration_since(at).ok()).unwrap_or_default();
         next.recoveries.retain(|_, (_, at)| abs_diff(now, *at) < FLAP_RESET_PERIOD);
+
         let mut active: BTreeMap<_, _> = store.alerts().map(|alert| (key(alert), alert)).collect();
         let problems = if self.reads_only_nodes {
             conditions::scan_nodes(store, &active, unreachable, now)
@@ -123,40 +124,30 @@ impl Evaluator {
             next.interruptions = self.interruptions.updated(store, now);
             conditions::scan(store, &active, unreachable, &next.interruptions, now)
         };
+
         let mut notifications = Vec::new();
         for (key, problem) in problems {
             let has_news = active.get(&key).is_some_and(|old| problem.has_news(old));
-            let conditions::Problem { mut alert, grace_period, is_expected, .. } = problem;
+            let conditions::Problem { alert, grace_period, is_expected, .. } = problem;
             let excused = if is_expected { elapsed } else { Duration::ZERO };
             let since = self.first_seen.get(&key).map_or(now, |since| now.min(*since + excused));
+
             match active.remove(&key) {
                 _ if changes.as_slice().len() >= MAX_CHANGES => {}
                 Some(old) => {
-                    (alert.id, alert.meta) = (old.id, old.meta.clone());
-                    alert.silenced = old.silenced && silence::covers(store, &alert, now);
-                    let is_new = is_per_version(alert.condition) && alert.summary != old.summary;
-                    let is_due = old.silenced || is_new || has_news;
-                    if is_due && !silence::covers(store, &alert, now) {
-                        notifications.push(outbox::raised(&alert));
-                    }
-                    if alert != **old {
-                        changes.update(context, alert);
-                    }
+                    notifications.extend(refresh(store, old, alert, has_news, context, changes))
                 }
                 None if !is_expected && abs_diff(now, since) >= grace_period => {
-                    alert.id = AlertId::from_random(context.bits());
-                    alert.meta.created_at = context.stamp();
-                    alert.silenced = silence::covers(store, &alert, now);
-                    notifications.extend((!alert.silenced).then(|| outbox::raised(&alert)));
-                    changes.create(context, alert);
+                    notifications.extend(raise(store, alert, context, changes));
                 }
                 None => {}
             }
             next.first_seen.insert(key, since);
         }
+
         for (key, alert) in active.into_iter().take(MAX_CHANGES) {
             changes.delete(&Object::Alert(Arc::clone(alert)));
-            archive::add(store, alert, context, changes);
+            archive::add(alert, context, changes);
             if alert.silenced {
                 continue;
             }
@@ -166,6 +157,7 @@ impl Evaluator {
                 ..outbox::raised(alert)
             });
         }
+
         outbox::publish(store, &notifications, context, changes);
         next
     }
@@ -181,6 +173,47 @@ impl Evaluator {
         let delay = RECOVERY_DELAYS[earlier.min(RECOVERY_DELAYS.len() - 1)];
         (delay > 0).then(|| now + Duration::from_secs(delay))
     }
+}
+
+/// Replaces the active alert `old` with `alert`. Returns a notification if the alert must be
+/// announced now, because its silence has ended or it has something new to say.
+fn refresh(
+    store: &Store,
+    old: &Alert,
+    mut alert: Alert,
+    has_news: bool,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) -> Option<Notification> {
+    alert.id = old.id;
+    alert.meta = old.meta.clone();
+    let is_covered = silence::covers(store, &alert, context.now);
+    alert.silenced = old.silenced && is_covered;
+
+    let is_new = is_per_version(alert.condition) && alert.summary != old.summary;
+    let is_due = old.silenced || is_new || has_news;
+    let notification = (is_due && !is_covered).then(|| outbox::raised(&alert));
+
+    if alert != *old {
+        changes.update(context, alert);
+    }
+    notification
+}
+
+/// Stores a new alert. Returns its notification, unless it is silenced.
+fn raise(
+    store: &Store,
+    mut alert: Alert,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> Option<Notification> {
+    alert.id = AlertId::from_random(context.bits());
+    alert.meta.created_at = context.stamp();
+    alert.silenced = silence::covers(store, &alert, context.now);
+
+    let notification = (!alert.silenced).then(|| outbox::raised(&alert));
+    changes.create(context, alert);
+    notification
 }
 
 #[cfg(test)]

@@ -5,18 +5,18 @@ pub mod local;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use shoal_proto::NetworkId;
 use shoal_proto::api::time::system_time;
 use shoal_proto::net::dual_stack::{self, AddressPairs, DualStackError};
 use shoal_proto::net::{bridge, ip_range, lan, mtu};
 use shoal_proto::spec::label::matches_labels;
 use shoal_proto::v1::{NetworkSpec, PruneNetworksRequest};
-use shoal_proto::{Feature, NetworkId};
 
 use crate::allocator;
 use crate::clock_random::Context;
 use crate::rules::encryption::{self, EncryptionError};
 use crate::rules::name::{NAME_RULE, is_name};
-use crate::rules::{revision, version};
+use crate::rules::revision;
 use crate::store::{Changes, Key, Network, Object, Stack, Store, is_implicit};
 
 /// An invalid field in a network spec.
@@ -60,9 +60,6 @@ pub enum FieldError {
     /// The bridge options are invalid.
     #[error(transparent)]
     Bridge(bridge::BridgeError),
-    /// A node would ignore a setting.
-    #[error("upgrade Shoal on all nodes to use these bridge options or IPv6 settings")]
-    Outdated,
     /// An auxiliary address is invalid.
     #[error("aux_addresses: {name}: {source}")]
     AuxAddress {
@@ -176,15 +173,7 @@ fn check_new(store: &Store, spec: &NetworkSpec) -> Result<(), NetworkError> {
     if store.network_by_name(&spec.name).is_some() {
         return Err(NetworkError::AlreadyExists { name: spec.name.clone() });
     }
-    require_support(store, spec)
-}
-
-/// Fails if a node would ignore a setting of the network.
-pub(crate) fn require_support(store: &Store, spec: &NetworkSpec) -> Result<(), NetworkError> {
-    match spec.needs_network_options() && !version::is_everywhere(store, Feature::NetworkOptions) {
-        true => Err(NetworkError::Field { name: spec.name.clone(), rule: FieldError::Outdated }),
-        false => Ok(()),
-    }
+    Ok(())
 }
 
 /// Records the creation of `networks` with their subnets allocated, so that the commit claims the

@@ -160,7 +160,8 @@ pub fn update(
                 return Err(NodeError::Down { name: node.spec.name.clone() });
             }
             check_manager_limit(store)?;
-            version::check_node(store, node.description.protocol, NodeRole::Manager)?;
+            version::check_promotion(store, node)?;
+
             serialize_role_change(store, context, changes);
             new.spec.set_role(NodeRole::Manager);
             // A node whose demotion has not completed keeps its Raft ID.
@@ -172,6 +173,7 @@ pub fn update(
             serialize_role_change(store, context, changes);
         }
     }
+
     if let Some(availability) = update.availability {
         new.spec.set_availability(availability);
     }
@@ -185,6 +187,7 @@ pub fn update(
         new.spec.labels.remove(name);
     }
     new.spec.stands_in_for.retain(|former| !update.remove_stand_ins.contains(&former.name));
+
     edge::check_change(store, node, Some(&new), changes)?;
     if new != *node {
         changes.update(context, new);
@@ -231,6 +234,7 @@ pub(crate) fn remove_entry(
             return Err(NodeError::Manager { name });
         }
     }
+
     // The other managers may need its vote to commit its removal.
     if node.raft_id.is_some() && node.is_connected() {
         return Err(NodeError::LiveManager { name });
@@ -241,6 +245,7 @@ pub(crate) fn remove_entry(
     if !force && status::may_run_fenced_tasks(store, node, context.now) {
         return Err(NodeError::Fenced { name });
     }
+
     release_tasks(store, node, context, changes);
     for container in store.containers().filter(|container| container.node == node.id) {
         changes.delete(&Object::Container(container.clone()));
@@ -302,10 +307,11 @@ pub fn longest_validity(store: &Store) -> Duration {
 fn revoke_certificate(store: &Store, node: &Node, context: &Context<'_>, changes: &mut Changes) {
     let Some(cluster) = store.cluster() else { return };
     let mut new = (**cluster).clone();
-    let good = |removed: &RemovedNode| {
+    let is_unexpired = |removed: &RemovedNode| {
         removed.until.as_ref().is_some_and(|until| system_time(until) > context.now)
     };
-    new.state.removed.retain(good);
+    new.state.removed.retain(is_unexpired);
+
     let until = context.now + longest_validity(store);
     let until = Some(timestamp(until));
     new.state.removed.push(RemovedNode {
@@ -347,11 +353,13 @@ fn check_quorum_without(store: &Store, node: &Node) -> Result<(), NodeError> {
     let name = node.spec.name.clone();
     let others = store.nodes().filter(|other| other.id != node.id);
     let others = others.filter(|other| other.spec.role() == NodeRole::Manager);
-    let (mut left, mut reachable) = (0, 0);
+    let mut left = 0;
+    let mut reachable = 0;
     for other in others {
         left += 1;
         reachable += usize::from(other.is_connected());
     }
+
     let needed = left / 2 + 1;
     match (left, reachable) {
         (0, _) => Err(NodeError::LastManager { name }),

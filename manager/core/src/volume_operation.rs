@@ -93,8 +93,9 @@ fn start_group(
         if volume.running_operation().is_some() && machine::reads_volume(operation.kind()) {
             return Err(OperationError::NoData(name));
         }
-        group::check_storage(store, volume, operation)?;
+        group::check_storage(volume, operation)?;
     }
+
     let source = volumes.iter().find_map(|volume| volume.node);
     let mut operation = VolumeOperation {
         source_node_id: source.map(|node| node.to_string()).unwrap_or_default(),
@@ -104,6 +105,7 @@ fn start_group(
     let target = machine::check_nodes(store, volumes, &operation)?;
     group::check_target(store, volumes, target)?;
     operation.mirrors = mirrored::new_devices(store, volumes, (operation.kind(), target), context)?;
+
     for volume in volumes {
         let volume = Volume { operation: Some(operation.clone()), ..(**volume).clone() };
         changes.put(context, volume);
@@ -126,6 +128,7 @@ pub fn report(
         {
             continue;
         }
+
         let mut new = old.clone();
         let results = report.results.iter().filter(|(name, _)| old.jobs.contains_key(*name));
         new.results.extend(results.map(|(name, result)| (name.clone(), bounded(result))));
@@ -133,6 +136,7 @@ pub fn report(
         if old.captured && new.results.is_empty() && report.error.is_empty() {
             continue;
         }
+
         new.step_done = report.error.is_empty();
         new.error = truncate(&report.error, MAX_TEXT_LEN);
         if !report.outcome.is_empty() {
@@ -226,7 +230,9 @@ fn by_operation<'a>(volumes: impl Iterator<Item = &'a Arc<Volume>>) -> Vec<Group
 }
 
 fn find<'a>(store: &'a Store, id: &str) -> Result<Group<'a>, OperationError> {
-    let has_id = |volume: &&Arc<Volume>| volume.operation.as_ref().is_some_and(|one| one.id == id);
+    let has_id = |volume: &&Arc<Volume>| {
+        volume.operation.as_ref().is_some_and(|operation| operation.id == id)
+    };
     by_operation(store.volumes().filter(has_id)).pop().ok_or(OperationError::Unknown)
 }
 

@@ -204,7 +204,7 @@ fn refused(error: impl ToString) -> Status {
 
 fn to_status(error: PolicyError) -> Status {
     match error {
-        PolicyError::OutdatedManagers | PolicyError::NoClusterPolicy => refused(error),
+        PolicyError::NoClusterPolicy => refused(error),
         _ => Status::invalid_argument(error.to_string()),
     }
 }

@@ -8,7 +8,6 @@ use shoal_core::node::longest_validity;
 use shoal_core::rules::edge::{self, EdgeError};
 use shoal_core::rules::encryption::{self, EncryptionError};
 use shoal_core::rules::settings::Settings;
-use shoal_core::rules::version::check_metadata_blocking;
 use shoal_core::store::{Cluster, Store};
 use shoal_proto::api::time::{proto_duration, std_duration};
 use shoal_proto::v1::{
@@ -40,11 +39,9 @@ fn edge_status(error: EdgeError) -> Status {
         EdgeError::Syntax(_) | EdgeError::TooLarge | EdgeError::SelfReported(_) => {
             Status::invalid_argument(error.to_string())
         }
-        EdgeError::OutdatedNodes(_)
-        | EdgeError::Inactive
-        | EdgeError::Unserved(_)
-        | EdgeError::NoMatch(_)
-        | EdgeError::LastNode { .. } => Status::failed_precondition(error.to_string()),
+        EdgeError::Unserved(_) | EdgeError::NoMatch(_) | EdgeError::LastNode { .. } => {
+            Status::failed_precondition(error.to_string())
+        }
     }
 }
 
@@ -105,7 +102,7 @@ impl Api {
         let before = self.shared.raft.store();
         let (unlock_key, store) = self
             .change_cluster(|store, state| {
-                sender::configure(store, state, request.name.as_deref(), url.as_deref())
+                sender::configure(state, request.name.as_deref(), url.as_deref())
                     .map_err(alerts::to_status)?;
                 let mut settings = Settings::from_store(store);
                 let set = |to: &mut _, from: &Option<_>| {
@@ -122,10 +119,6 @@ impl Api {
                 set(&mut settings.rebalance_interval, &request.rebalance_interval);
                 settings.autolock = request.autolock.unwrap_or(settings.autolock);
                 settings.rebalance = request.rebalance.unwrap_or(settings.rebalance);
-                if request.block_cloud_metadata == Some(true) {
-                    check_metadata_blocking(store)
-                        .map_err(|error| Status::failed_precondition(error.to_string()))?;
-                }
                 settings.block_cloud_metadata =
                     request.block_cloud_metadata.unwrap_or(settings.block_cloud_metadata);
                 settings.check().map_err(|error| Status::invalid_argument(error.to_string()))?;

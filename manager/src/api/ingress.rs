@@ -30,9 +30,6 @@ impl Ingress for Api {
         };
         let ports = ingress::settings(&store).ports().map(|port| format!("{port}/tcp"));
         let node_errors = shoal_core::rules::edge::nodes(&store).filter_map(|node| {
-            if let Some(error) = ingress::compatibility::node_error(&store, node) {
-                return Some((node.spec.name.clone(), error));
-            }
             let error = Some(node.status.warnings.as_ref()?.ingress.clone());
             let blocked = ports.iter().find_map(|port| host_firewall::blocking(node, port));
             let blocked = blocked.map(|finding| finding.summary());
@@ -172,7 +169,6 @@ fn to_status(error: IngressError) -> Status {
         IngressError::PortTaken { .. }
         | IngressError::Domain(_)
         | IngressError::DashboardHost(_)
-        | IngressError::ProxyProtocolUnsupported
         | IngressError::NoTrustedProxy => Status::failed_precondition(message),
         IngressError::UnknownHost(_) => Status::not_found(message),
     }

@@ -11,7 +11,7 @@ use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::{
     LogEntry, LogOptions, LogSubscription, LoggedService, LogsRequest, TaskState,
 };
-use shoal_proto::{Feature, NodeId, ServiceId, StackId, TaskId};
+use shoal_proto::{NodeId, ServiceId, StackId, TaskId};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::Instant;
 use tokio_stream::Stream;
@@ -277,10 +277,7 @@ impl LogReader {
             by_node.entry(*node).or_default();
         }
         for (node, requests) in by_node {
-            // An older node does not mark the end of the stored lines in a followed log.
-            let protocol = store.node(node).map_or(0, |node| node.description.protocol);
-            let is_merged = self.is_first_round
-                && (!self.options.follow || Feature::LogRetention.is_in(protocol));
+            let is_merged = self.is_first_round;
             let send = |request| subscription.request(node, request, is_merged);
             match self.send_requests(node, requests, send) {
                 Some(()) => drop(self.unreachable.remove(&node)),

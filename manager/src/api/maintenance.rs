@@ -44,7 +44,6 @@ fn to_status(error: MaintenanceError) -> Status {
     match error {
         MaintenanceError::Lookup(error) => not_found(error),
         MaintenanceError::UnknownHost { .. } => Status::not_found(message),
-        MaintenanceError::Outdated(_) => Status::failed_precondition(message),
         MaintenanceError::Invalid(_)
         | MaintenanceError::SharedHost(_)
         | MaintenanceError::TooLarge => Status::invalid_argument(message),

@@ -49,10 +49,9 @@ fn to_status(error: CloneError) -> Status {
     match error {
         CloneError::Name(_) | CloneError::Prefix(..) => Status::invalid_argument(message),
         CloneError::Exists(_) | CloneError::VolumeExists(_) => Status::already_exists(message),
-        CloneError::OutdatedManagers
-        | CloneError::Empty(_)
-        | CloneError::NoSnapshot(_)
-        | CloneError::SameVolume(_) => Status::failed_precondition(message),
+        CloneError::Empty(_) | CloneError::NoSnapshot(_) | CloneError::SameVolume(_) => {
+            Status::failed_precondition(message)
+        }
         CloneError::Lookup(error) => not_found(error),
         CloneError::Deploy(error) => deploy_status(error),
         CloneError::Operation(error) => operation_status(error),

@@ -224,7 +224,8 @@ fn deploy_state(store: &Store, name: &str, local_node: NodeId) -> GetDeployState
         .map(|volume| ClusterVolume { operation: None, ..volume.without_secret() })
         .collect();
     let cluster_protocol = shoal_core::rules::version::cluster_protocol(store);
-    let delivers_files = shoal_core::rules::version::delivers_files(store);
+    // Clients of release 0.2 send project files only if this is set.
+    let delivers_files = true;
     let Some(stack) = store.stack_by_name(name) else {
         return GetDeployStateResponse {
             volumes,

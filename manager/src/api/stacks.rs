@@ -8,16 +8,15 @@ use shoal_core::deploy;
 use shoal_core::deploy::{DeployError, DeploySummary, WriterOptions};
 use shoal_core::image::registry_auth;
 use shoal_core::operation::{git_source, stack_rollout};
-use shoal_core::rules::version::cluster_protocol;
 use shoal_core::rules::{cutover, lookup};
 use shoal_core::stack::history::{self, Cause, PlanOptions, RollbackOptions, drift};
 use shoal_core::store::{Changes, Conflict, StackRevision, Store};
+use shoal_proto::StatusExt;
 use shoal_proto::v1::{
     AwaitedService, DeployStackRequest, DeployStackResponse, PlanStackResponse, RemoveStackRequest,
     RemoveStackResponse, RenamedService, RollbackStackRequest, RollbackStackResponse,
     RolloutOptions, SecretChoice, StackRollout, StackSource,
 };
-use shoal_proto::{Feature, StatusExt};
 use tokio::sync::Semaphore;
 use tonic::Status;
 
@@ -92,7 +91,6 @@ impl StackChange {
             Self::Deploy(request) => decide_deploy(store, request, context, changes),
             Self::Rollback { target, expected, request, .. } => {
                 check_revision(store, self.stack(), Some(*expected))?;
-                check_available(store, request.skip_jobs, "skipping jobs")?;
                 if !request.after_failure && !request.dry_run {
                     let names = history::changed_secrets(store, target);
                     deploy::check_secret_rollback(names, target.id.number, request.secrets())
@@ -134,16 +132,6 @@ impl StackChange {
     }
 }
 
-/// Rejects an option that is in use while a manager would ignore it.
-fn check_available(store: &Store, is_used: bool, option: &str) -> Result<(), Status> {
-    match is_used && !stack_rollout::is_available(store) {
-        true => Err(Status::failed_precondition(format!(
-            "{option} is not available until all managers are upgraded; see \"ctl status\""
-        ))),
-        false => Ok(()),
-    }
-}
-
 pub(super) fn decide_deploy(
     store: &Store,
     request: &DeployStackRequest,
@@ -151,14 +139,6 @@ pub(super) fn decide_deploy(
     changes: &mut Changes,
 ) -> Result<DeploySummary, Status> {
     let spec = request.spec.as_ref().ok_or_else(|| Status::invalid_argument("spec is required"))?;
-    let tracks_drift = spec.services.iter().any(|service| service.replicas_omitted.is_some())
-        || request.source.as_ref().is_some_and(|source| source.uploaded);
-    if tracks_drift && !Feature::StackDrift.is_in(cluster_protocol(store)) {
-        return Err(Status::failed_precondition(
-            "cannot use replicas_omitted or uploaded until all managers are upgraded",
-        ));
-    }
-    check_project_files(store, request)?;
     let options = WriterOptions {
         replicas: request.volume_replicas(),
         relocate_paths: request.relocate_paths,
@@ -166,7 +146,6 @@ pub(super) fn decide_deploy(
     };
     let to_status =
         |error: DeployError| with_source_path(error.source_path(spec), deploy_status(error));
-    check_available(store, request.rollout.is_some(), "setting rollout options")?;
     let mut merged = spec.clone();
     merged.clone_origin = None;
     // Rotated secrets are found by name, and a clone has its own names.
@@ -209,20 +188,6 @@ fn check_revision(store: &Store, name: &str, expected: Option<u64>) -> Result<()
              its history and try again"
         ))),
         _ => Ok(()),
-    }
-}
-
-/// Refuses project files that an older manager would drop from its store.
-fn check_project_files(store: &Store, request: &DeployStackRequest) -> Result<(), Status> {
-    let services = request.spec.iter().flat_map(|spec| &spec.services).flat_map(|one| &one.spec);
-    let mut used = services.flat_map(|spec| &spec.task).flat_map(|task| &task.container().payloads);
-    let has_files = used.any(|used| used.merge)
-        || request.source.iter().any(|source| !source.mounted_files.is_empty());
-    match has_files && !Feature::ProjectFiles.is_in(cluster_protocol(store)) {
-        true => Err(Status::failed_precondition(
-            "cannot store mounted project files; upgrade all managers first",
-        )),
-        false => Ok(()),
     }
 }
 

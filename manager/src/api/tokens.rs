@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use shoal_core::access::token::{self, TokenError};
-use shoal_core::access::user;
 use shoal_core::store::{Meta, Object, Store, Token};
 use shoal_proto::api::time::{std_duration, timestamp};
 use shoal_proto::v1::tokens_server::Tokens;
@@ -14,7 +13,6 @@ use tonic::{Request, Response, Status};
 
 use super::Api;
 use super::error::not_found;
-use super::users::user_status;
 use crate::ca::{ClusterCa, ca_digests};
 
 /// Returns the digest of the root CA that a new token pins.
@@ -26,9 +24,7 @@ pub(crate) fn ca_digest(store: &Store) -> Result<String, Status> {
 
 pub(super) fn invalid(error: TokenError) -> Status {
     match error {
-        TokenError::Inactive(_) | TokenError::Changed => {
-            Status::failed_precondition(error.to_string())
-        }
+        TokenError::Changed => Status::failed_precondition(error.to_string()),
         _ => Status::invalid_argument(error.to_string()),
     }
 }
@@ -46,7 +42,6 @@ impl Tokens for Api {
             return Err(Status::invalid_argument("a token's lifetime must be longer than 0s"));
         }
         let created = self.change(|store, context, changes| {
-            token::check_active(store, &access.grants).map_err(invalid)?;
             if store.token_by_name(&name).is_some() {
                 let message =
                     format!("token {name} already exists; revoke it or choose another name");
@@ -67,11 +62,10 @@ impl Tokens for Api {
                 expires_at: lifetime.map(|lifetime| timestamp(context.now + lifetime)),
                 created_by: self.author().map(|author| author.user.clone()).unwrap_or_default(),
                 hash: secret.hash(),
-                is_legacy: token::is_legacy_cluster(store),
                 sessions: Vec::new(),
                 user: None,
             };
-            changes.create(context, token.with_legacy_grants());
+            changes.create(context, token);
             Ok(secret)
         });
         let (secret, store) = created.await?;
@@ -97,13 +91,10 @@ impl Tokens for Api {
         let request = request.into_inner();
         let updated = self.change_token(|store, context, changes| {
             let old = token::find(store, &request.token).map_err(not_found)?;
-            if request.access.is_some() {
-                user::check_active(store).map_err(user_status)?;
-            }
             let access = request.access.as_ref().unwrap_or(&old.access);
             let new = token::with_access(old, access, request.previous_access.as_ref());
             let new = new.map_err(invalid)?;
-            let new = token::with_grants(store, &new, &request.add_grants, &request.remove_grants);
+            let new = token::with_grants(&new, &request.add_grants, &request.remove_grants);
             changes.update(context, new.map_err(invalid)?);
             Ok(old.id)
         });

@@ -38,10 +38,9 @@ pub(super) fn user_status(error: UserError) -> Status {
             "admin",
         ),
         UserError::InvalidLink => Status::unauthenticated(message),
-        UserError::Inactive
-        | UserError::NotInvited(_)
-        | UserError::NoUser
-        | UserError::NoSession => Status::failed_precondition(message),
+        UserError::NotInvited(_) | UserError::NoUser | UserError::NoSession => {
+            Status::failed_precondition(message)
+        }
         UserError::Name(_) | UserError::LinkLifetime | UserError::SessionSelector => {
             Status::invalid_argument(message)
         }
@@ -254,7 +253,6 @@ impl Users for Api {
         request: Request<v1::SetOidcProviderRequest>,
     ) -> Result<Response<v1::SetOidcProviderResponse>, Status> {
         let (mut request, store) = (request.into_inner(), self.store().await?);
-        user::check_active(&store).map_err(user_status)?;
         oidc::validate(&mut request).map_err(oidc_status)?;
         // An admin must be able to change the rules while the provider is down.
         let old = oidc::provider(&store).map(|old| (&old.issuer, &old.ca_pem));

@@ -11,13 +11,12 @@ use std::time::{Duration, Instant, SystemTime};
 use parking_lot::Mutex;
 use shoal_core::access::session;
 use shoal_core::dispatch::rate_limit::Limiter;
-use shoal_core::rules::version::cluster_protocol;
 use shoal_core::store::{Store, Token};
+use shoal_proto::TokenId;
 use shoal_proto::v1::audit_client::AuditClient;
 use shoal_proto::v1::{
     RecordLoginRequest, RecordLogoutRequest, RecordSessionUseRequest, TokenSession,
 };
-use shoal_proto::{Feature, TokenId};
 use shoal_rpc::auth::{BearerToken, InvalidToken, LoginResponse, User};
 use shoal_spawn::sync::Modify as _;
 use tokio::sync::watch;
@@ -161,9 +160,6 @@ impl Gate {
 
     /// Tries to commit a session. Returns whether this manager's store has it.
     async fn store_login(&self, token: TokenId, new: &TokenSession) -> bool {
-        if !Feature::TokenSessions.is_in(cluster_protocol(&self.raft.store())) {
-            return false;
-        }
         let request =
             RecordLoginRequest { token_id: token.to_string(), session: Some(new.clone()) };
         let mut leader = self.sessions.leader();

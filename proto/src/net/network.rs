@@ -1,7 +1,5 @@
 //! Classifies networks in Docker's terms and looks them up by name.
 
-use ipnet::{Ipv4Net, Ipv6Net};
-
 use crate::v1::{Network, NetworkSpec};
 
 /// Shorter ID prefixes could be the name of a network that does not exist yet, such as `01`.
@@ -34,25 +32,14 @@ impl Network {
         by_name.or_else(|| networks.iter().find(|network| network.id == text)).or_else(|| {
             let is_prefix =
                 text.len() >= MIN_PREFIX_LEN && text.starts_with(|c: char| c.is_ascii_digit());
-            let mut matching = networks.iter().filter(|one| is_prefix && one.id.starts_with(text));
+            let mut matching =
+                networks.iter().filter(|network| is_prefix && network.id.starts_with(text));
             matching.next().filter(|_| matching.next().is_none())
         })
     }
 }
 
 impl NetworkSpec {
-    /// Returns whether the spec needs [`crate::Feature::NetworkOptions`].
-    #[must_use]
-    pub fn needs_network_options(&self) -> bool {
-        // Release 0.1 needs an IPv6 address for each IPv4 address, and allocates at most a /16.
-        let longest = 96 + self.subnet.parse::<Ipv4Net>().map_or(16, |net| net.prefix_len());
-        self.bridge.is_some()
-            || !self.gateway6.is_empty()
-            || !self.ip_range6.is_empty()
-            || !self.aux_addresses6.is_empty()
-            || self.subnet6.parse::<Ipv6Net>().is_ok_and(|net| net.prefix_len() > longest)
-    }
-
     /// Returns the Docker name of the network's driver.
     #[must_use]
     pub fn driver(&self) -> &str {

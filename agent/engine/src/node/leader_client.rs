@@ -1,11 +1,10 @@
 //! Unary requests to the leader over the current session's connection.
 
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use shoal_proto::StatusExt as _;
 use shoal_proto::v1::dispatcher_client::DispatcherClient;
 use shoal_proto::v1::{SetContainerNetworksRequest, SetContainerNetworksResponse};
-use shoal_proto::{Feature, StatusExt as _};
 use shoal_rpc::dial::Channel;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -36,8 +35,6 @@ pub(crate) enum LeaderError {
 #[derive(Default)]
 pub struct LeaderClient {
     channel: watch::Sender<Option<Channel>>,
-    /// The cluster's protocol version, or 0 until a leader has reported it.
-    protocol: AtomicU32,
 }
 
 /// Guard that keeps the uplink available until it is dropped.
@@ -54,22 +51,6 @@ impl LeaderClient {
     pub fn open(&self, channel: Channel) -> UplinkGuard<'_> {
         self.channel.send_replace(Some(channel));
         UplinkGuard(self)
-    }
-
-    /// Records the protocol version that the leader has reported for the cluster.
-    pub fn set_cluster_protocol(&self, protocol: u32) {
-        self.protocol.store(protocol, Ordering::Relaxed);
-    }
-
-    /// Fails if the leader may lack `feature`. It would then ignore `settings` in a node's request.
-    pub(crate) fn require(&self, feature: Feature, settings: &str) -> Result<(), Status> {
-        match self.protocol.load(Ordering::Relaxed) {
-            0 => Err(Status::unavailable("no manager is reachable")),
-            protocol if feature.is_in(protocol) => Ok(()),
-            _ => Err(Status::invalid_argument(format!(
-                "upgrade Shoal on all nodes to use {settings}"
-            ))),
-        }
     }
 
     /// Returns a client for the leader, or `None` if there is no session within `wait`.

@@ -175,7 +175,7 @@ fn stored_values_override_the_commit_and_unused_values_are_not_recorded() {
     let (checkout, stack, _) = load_with(project, &[compose, ("deploy/.env", "NAME=a")]).unwrap();
     let service = stack.spec.services[0].spec.as_ref().unwrap();
     assert_eq!(service.task().container().image, "secret:variable");
-    let stored = crate::stored_source::capture(&checkout, &stack, true).project.unwrap();
+    let stored = crate::stored_source::capture(&checkout, &stack).project.unwrap();
     assert_eq!(stored.files.len(), 1);
     assert_eq!(Vec::from_iter(stored.variables.into_keys()), ["NAME", "TAG"]);
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use prost::Message;
 use shoal_compose::{Errors, ProjectPath, Stack};
 use shoal_proto::v1::{
-    CompareVolumeFilesRequest, FileAction, FileChoices, SourceMount, VolumeFiles,
+    CompareVolumeFilesRequest, FileAction, FileChoices, SourceMount, StackSpec, VolumeFiles,
 };
 use shoal_rpc::client::Client;
 use tokio::task::JoinSet;
@@ -22,6 +22,9 @@ use crate::{DeployError, Event, ProjectSource};
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of files that a message names.
 const MAX_NAMED: usize = 5;
+
+/// The action that a task would take on each file of a mount, by the file's path.
+type FileActions = Vec<(String, FileAction)>;
 
 /// One mount of a project path that a volume holds.
 struct Merge {
@@ -63,23 +66,28 @@ impl Merges {
             .iter()
             .find(|old| old.volume == record.volume && old.subpath == record.subpath);
         record.digest = old.map(|old| old.digest.clone()).unwrap_or_default();
-        let volume = cluster
-            .records
-            .iter()
-            .find(|one| one.name == record.volume && super::remote::is_in_use(one));
+
+        let volume = cluster.records.iter().find(|candidate| {
+            candidate.name == record.volume && super::remote::is_in_use(candidate)
+        });
         let is_missing = source.is_dir(&path.path).is_err();
-        let files = match cluster.delivers_files {
+        let files = match is_missing {
             // A rollback to a volume that started empty removes the files that were delivered later.
-            true if is_missing && volume.is_none() => Ok(VolumeFiles::default()),
-            _ if is_missing => return None,
-            true => volume_files::read(source, stack, &path.path),
-            false => Err(std::io::Error::other("some nodes need an upgrade")),
+            true if volume.is_none() => Ok(VolumeFiles::default()),
+            true => return None,
+            false => volume_files::read(source, stack, &path.path),
         };
-        let untracked = |error: &std::io::Error| {
-            notices
-                .push(Event::PathUntracked { path: path.path.clone(), reason: error.to_string() })
+        let files = match files {
+            Ok(files) => files,
+            Err(error) => {
+                notices.push(Event::PathUntracked {
+                    path: path.path.clone(),
+                    reason: error.to_string(),
+                });
+                return None;
+            }
         };
-        let files = files.inspect_err(untracked).ok()?;
+
         let previous = std::mem::replace(&mut record.digest, volume_files::digest(&files));
         let data = files.encode_to_vec();
         self.volumes.push(Merge {
@@ -131,10 +139,37 @@ impl Merges {
         choices: &FileChoices,
     ) -> Result<Vec<Event>, DeployError> {
         let choices = absolute_choices(dir, stack, choices)?;
-        let (mut errors, mut notices, mut queries) =
-            (Errors::default(), Vec::new(), JoinSet::new());
-        for path in self.on_hosts.iter().filter(|one| choices.overwrites(&one.path) != Some(false))
-        {
+        let mut errors = Errors::default();
+        self.check_host_paths(dir, &choices, &mut errors);
+
+        let results = self.compare_volumes(client, &choices).await;
+        let mut notices = Vec::new();
+        for (index, result) in results {
+            let merge = &self.volumes[index];
+            let actions = match result {
+                Ok(actions) => actions,
+                // A node that is down must not block changes to the other services.
+                Err(_) if !merge.has_updates() => continue,
+                Err(status) => return Err(merge.error(&status)),
+            };
+
+            merge.report(dir, &actions, &mut errors, &mut notices);
+            let overwrites = actions.iter().any(|(_, action)| *action == FileAction::Overwrite);
+            if overwrites && !merge.is_changed {
+                force_update(&mut stack.spec, &merge.path, cluster);
+            }
+        }
+        errors.into_result(notices).map_err(|errors| DeployError::InvalidProject { errors })
+    }
+
+    /// Reports each changed path in a node's checkout, unless the user has chosen to keep it.
+    fn check_host_paths(&self, dir: &str, choices: &FileChoices, errors: &mut Errors) {
+        for path in &self.on_hosts {
+            let is_kept = choices.overwrites(&path.path) == Some(false);
+            if is_kept {
+                continue;
+            }
+
             let name = relative(dir, &path.path);
             errors.push(path.diagnostic(format!(
                 "cannot deliver the changes to {name}, because the service writes to that path in \
@@ -142,42 +177,29 @@ impl Merges {
                  pass \"--keep-file {name}\""
             )));
         }
+    }
+
+    /// Adds `choices` to the requests, and queries the nodes concurrently. Returns the responses
+    /// with their indexes in `self.volumes`, in that order.
+    async fn compare_volumes(
+        &mut self,
+        client: &Client,
+        choices: &FileChoices,
+    ) -> Vec<(usize, Result<FileActions, Status>)> {
+        let mut queries = JoinSet::new();
         for (index, merge) in self.volumes.iter_mut().enumerate() {
-            merge.request.choices = Some(within(&choices, &merge.path.path));
+            merge.request.choices = Some(within(choices, &merge.path.path));
             let Some(node) = &merge.node else { continue };
-            if !merge.is_changed
-                && !merge.has_choices()
-                && merge.request.files == Some(VolumeFiles::default())
-            {
+            if !merge.has_updates() && merge.request.files == Some(VolumeFiles::default()) {
                 continue;
             }
             let query = compare(client.for_node(node), merge.request.clone());
             queries.spawn(async move { (index, query.await) });
         }
+
         let mut results = queries.join_all().await;
         results.sort_by_key(|(index, _)| *index);
-        for (index, result) in results {
-            let merge = &self.volumes[index];
-            let actions = match result {
-                Ok(actions) => actions,
-                // A node that is down must not block changes to the other services.
-                Err(_) if !merge.is_changed && !merge.has_choices() => continue,
-                Err(status) => return Err(merge.error(&status)),
-            };
-            merge.report(dir, &actions, &mut errors, &mut notices);
-            if !merge.is_changed
-                && actions.iter().any(|(_, action)| *action == FileAction::Overwrite)
-                && let Some(new) = stack
-                    .spec
-                    .services
-                    .get_mut(merge.path.service)
-                    .and_then(|one| one.spec.as_mut())
-                && let Some(old) = cluster.deployed.get(&new.name).and_then(|old| old.task.as_ref())
-            {
-                new.task.get_or_insert_default().force_update = old.force_update.saturating_add(1);
-            }
-        }
-        errors.into_result(notices).map_err(|errors| DeployError::InvalidProject { errors })
+        results
     }
 
     /// Records the files of a volume that was just filled on `node`. Its first task may never start.
@@ -195,7 +217,7 @@ impl Merges {
 
     /// Tells the nodes which changes this deploy has checked, and the user's choices.
     pub(crate) async fn record_choices(&self, client: &Client) -> Result<(), DeployError> {
-        for merge in self.volumes.iter().filter(|merge| merge.is_changed || merge.has_choices()) {
+        for merge in self.volumes.iter().filter(|merge| merge.has_updates()) {
             let Some(node) = &merge.node else { continue };
             merge.record(client, node).await?;
         }
@@ -204,8 +226,10 @@ impl Merges {
 }
 
 impl Merge {
-    fn has_choices(&self) -> bool {
-        self.request.choices.iter().any(|choices| *choices != FileChoices::default())
+    /// Returns whether the project has changed the files, or the user has made a choice about them.
+    fn has_updates(&self) -> bool {
+        self.is_changed
+            || self.request.choices.iter().any(|choices| *choices != FileChoices::default())
     }
 
     async fn record(&self, client: &Client, node: &str) -> Result<(), DeployError> {
@@ -224,6 +248,7 @@ impl Merge {
         }
     }
 
+    /// Adds an error or a notice for each kind of action in `actions`.
     fn report(
         &self,
         dir: &str,
@@ -233,46 +258,66 @@ impl Merge {
     ) {
         use FileAction::{Conflict, Delete, Overwrite, TooLarge, Write};
         for action in [Conflict, TooLarge, Delete, Overwrite, Write] {
-            let names = actions.iter().filter(|(_, found)| *found == action);
-            let names: Vec<String> =
-                names.map(|(name, _)| relative(dir, &absolute(&self.path.path, name))).collect();
+            let names: Vec<String> = actions
+                .iter()
+                .filter(|(_, found)| *found == action)
+                .map(|(name, _)| relative(dir, &absolute(&self.path.path, name)))
+                .collect();
             // Several files may belong together, as those of a database do.
             let (files, scope) = match names.as_slice() {
                 [] => continue,
                 [name] => (name.clone(), name.clone()),
                 _ => (list(&names), relative(dir, &self.path.path)),
             };
-            let overwrite =
-                format!("pass \"--overwrite-file {scope}\" to discard the cluster's copy");
-            let problem = match action {
-                Conflict if self.is_untracked => format!(
-                    "the cluster has another version of {files}, and no earlier deploy has recorded \
-                     which side changed; {overwrite}"
-                ),
-                Conflict => {
-                    format!("{files} changed both in the project and in the cluster; {overwrite}")
-                }
-                Delete if !self.may_delete => {
-                    format!("the project no longer has {files}; {overwrite}")
-                }
-                TooLarge => format!(
-                    "{files} changed, but the mounted path is too large to deliver that; add \
-                     \":ro\" to the mount, copy the changes with \"ctl cp\""
-                ),
-                _ => {
-                    let volume = self.request.name.clone();
-                    let notice = match action {
-                        Write => Event::FilesChanged { files, volume },
-                        _ => Event::FilesDiscarded { files, volume },
-                    };
-                    notices.extend(Some(notice).filter(|notice| !notices.contains(notice)));
-                    continue;
-                }
+
+            if let Some(problem) = self.problem(action, &files, &scope) {
+                errors.push(self.path.diagnostic(format!(
+                    "{problem}, or pass \"--keep-file {scope}\" to leave it as it is"
+                )));
+                continue;
+            }
+
+            let volume = self.request.name.clone();
+            let notice = match action {
+                Write => Event::FilesChanged { files, volume },
+                _ => Event::FilesDiscarded { files, volume },
             };
-            errors.push(self.path.diagnostic(format!(
-                "{problem}, or pass \"--keep-file {scope}\" to leave it as it is"
-            )));
+            if !notices.contains(&notice) {
+                notices.push(notice);
+            }
         }
+    }
+
+    /// Explains why `action` on `files` stops the deploy, if it does. `scope` is the path that the
+    /// suggested option names.
+    fn problem(&self, action: FileAction, files: &str, scope: &str) -> Option<String> {
+        let overwrite = format!("pass \"--overwrite-file {scope}\" to discard the cluster's copy");
+        Some(match action {
+            FileAction::Conflict if self.is_untracked => format!(
+                "the cluster has another version of {files}, and no earlier deploy has recorded \
+                 which side changed; {overwrite}"
+            ),
+            FileAction::Conflict => {
+                format!("{files} changed both in the project and in the cluster; {overwrite}")
+            }
+            FileAction::Delete if !self.may_delete => {
+                format!("the project no longer has {files}; {overwrite}")
+            }
+            FileAction::TooLarge => format!(
+                "{files} changed, but the mounted path is too large to deliver that; add \
+                 \":ro\" to the mount, copy the changes with \"ctl cp\""
+            ),
+            _ => return None,
+        })
+    }
+}
+
+/// Makes the deploy replace the tasks of the service that mounts `path`, if it is already deployed.
+fn force_update(spec: &mut StackSpec, path: &ProjectPath, cluster: &Cluster<'_>) {
+    if let Some(new) = spec.services.get_mut(path.service).and_then(|service| service.spec.as_mut())
+        && let Some(old) = cluster.deployed.get(&new.name).and_then(|old| old.task.as_ref())
+    {
+        new.task.get_or_insert_default().force_update = old.force_update.saturating_add(1);
     }
 }
 
@@ -286,7 +331,7 @@ fn list(names: &[String]) -> String {
 async fn compare(
     mut node: Client,
     request: CompareVolumeFilesRequest,
-) -> Result<Vec<(String, FileAction)>, Status> {
+) -> Result<FileActions, Status> {
     let compared =
         tokio::time::timeout(COMPARE_TIMEOUT, node.volumes.compare_volume_files(request));
     let actions =
@@ -295,6 +340,7 @@ async fn compare(
             Err(status) if status.code() == Code::NotFound => return Ok(Vec::new()),
             response => response?.into_inner().actions,
         };
+
     let known =
         |(path, action): (String, i32)| (path, action.try_into().unwrap_or(FileAction::Conflict));
     Ok(actions.into_iter().map(known).collect())
@@ -309,7 +355,7 @@ fn absolute_choices(
     let resolve = |name: &String| {
         let path = absolute(dir, name);
         let overlaps =
-            |one: &ProjectPath| below(&one.path, &path).or(below(&path, &one.path)).is_some();
+            |mount: &ProjectPath| below(&mount.path, &path).or(below(&path, &mount.path)).is_some();
         match !name.is_empty() && stack.paths.iter().any(overlaps) {
             true => Ok(path),
             false => Err(DeployError::NotMounted { path: name.clone() }),
@@ -324,7 +370,8 @@ fn absolute_choices(
 /// Returns the choices that apply to the mounted `path`, relative to it.
 fn within(choices: &FileChoices, path: &str) -> FileChoices {
     let select = |all: &[String], overwrites: bool| {
-        let inner = all.iter().filter_map(|one| below(path, one)).filter(|rest| !rest.is_empty());
+        let inner =
+            all.iter().filter_map(|chosen| below(path, chosen)).filter(|rest| !rest.is_empty());
         let whole = (choices.overwrites(path) == Some(overwrites)).then_some("");
         inner.chain(whole).map(str::to_owned).collect()
     };

@@ -16,7 +16,6 @@ fn cluster() -> Cluster<'static> {
         records: Vec::new(),
         previous: &[],
         relocates: false,
-        delivers_files: true,
     }
 }
 
@@ -33,7 +32,7 @@ fn run(
     source.files.extend([("/shop/dir/file", ""), ("/shop/file", ""), ("/shop/db", "modified")]);
     let mut stack = crate::load(&source, None).unwrap();
     let notices = deliver(&source, &mut stack, cluster)?.notices;
-    Ok((stack.spec.services.into_iter().filter_map(|one| one.spec).collect(), notices))
+    Ok((stack.spec.services.into_iter().filter_map(|service| service.spec).collect(), notices))
 }
 
 fn outcomes(cluster: &Cluster<'_>, services: &[(&str, &str)]) -> Vec<&'static str> {
@@ -192,8 +191,8 @@ fn backup_policy_follows_a_project_path_to_its_data() {
         source.files.extend([("/shop/dir/file", "")]);
         let mut stack = crate::load(&source, None).unwrap();
         deliver(&source, &mut stack, cluster).ok()?;
-        let volumes = stack.spec.volumes.into_iter().filter(|one| one.backup.is_some());
-        Some(volumes.map(|one| one.name).collect::<Vec<_>>())
+        let volumes = stack.spec.volumes.into_iter().filter(|volume| volume.backup.is_some());
+        Some(volumes.map(|volume| volume.name).collect::<Vec<_>>())
     };
     let remote = Cluster { home: None, ..cluster() };
     assert_eq!(holders(&cluster(), "./dir").unwrap(), ["/shop/dir"]);
@@ -213,7 +212,10 @@ fn backup_policy_can_name_the_volume_of_a_project_path() {
         source.files.extend([("/shop/dir/file", "")]);
         let mut stack = crate::load(&source, None).unwrap();
         assert!(deliver(&source, &mut stack, &cluster).is_ok());
-        stack.spec.volumes.retain(|one| one.backup.is_some());
-        assert_eq!(Vec::from_iter(stack.spec.volumes.iter().map(|one| &*one.name)), [expected]);
+        stack.spec.volumes.retain(|volume| volume.backup.is_some());
+        assert_eq!(
+            Vec::from_iter(stack.spec.volumes.iter().map(|volume| &*volume.name)),
+            [expected]
+        );
     }
 }

@@ -33,7 +33,8 @@ pub(super) fn to_store(
     files: &[SourceFile],
     texts: &Variables,
 ) -> (Variables, Vec<String>) {
-    let (options, used) = (source.load_options(None), stack.used_variables());
+    let options = source.load_options(None);
+    let used = stack.used_variables();
     let environment = options.environment;
     let mut needed: BTreeSet<&str> = used.keys().map(String::as_str).collect();
     // The loader sets this variable itself.
@@ -41,11 +42,13 @@ pub(super) fn to_store(
     if texts.values().chain(used.values()).any(|text| text.contains('~')) {
         needed.insert("HOME");
     }
+
     let mut profiles = options.profiles.to_vec();
     if lists(environment.get(PROFILES), &profiles) {
         needed.insert(PROFILES);
         profiles.clear();
     }
+
     let mut overrides = match source.overrides() {
         Some(saved) if yields(files, saved, environment, &needed) => saved.clone(),
         _ => fewest_overrides(files, environment, &needed),
@@ -56,8 +59,11 @@ pub(super) fn to_store(
             value.clone_from(stored);
         }
     }
+
     let is_disabled = environment.get(DISABLE_ENV_FILE).is_some_and(|on| on == "1" || on == "true");
-    if files.is_empty() && (is_disabled || texts.contains_key(ENV_FILE)) {
+    let has_default_file = texts.contains_key(ENV_FILE);
+    let must_disable = is_disabled || has_default_file;
+    if files.is_empty() && must_disable {
         overrides.insert(DISABLE_ENV_FILE.to_owned(), "true".to_owned());
     }
     (overrides, profiles)
@@ -86,10 +92,11 @@ fn fewest_overrides(
         referenced.borrow_mut().insert(name.to_owned());
         environment.get(name).cloned()
     };
-    let (in_files, mut overrides) =
-        (assigned(files, &lookup).unwrap_or_default(), environment.clone());
+    let in_files = assigned(files, &lookup).unwrap_or_default();
+    let mut overrides = environment.clone();
     overrides
         .retain(|name, _| needed.contains(name.as_str()) || referenced.borrow().contains(name));
+
     // The first pass preserves every value. Otherwise it could drop HOST and keep URL=$HOST/path.
     let candidates = overrides.clone();
     let all = candidates.keys().map(String::as_str).collect();
@@ -108,7 +115,8 @@ fn fewest_overrides(
 /// Warns of the values in env files that a saved setting hides, so that editing them has no effect.
 pub(crate) fn hidden_values(source: &impl ProjectSource) -> Vec<Diagnostic> {
     let Some(overrides) = source.overrides() else { return Vec::new() };
-    let (files, options) = (source.env_files(), source.load_options(None));
+    let files = source.env_files();
+    let options = source.load_options(None);
     let warning = |file: &str, index: usize, message| Diagnostic {
         file: file.to_owned(),
         line: index + 1,
@@ -116,6 +124,7 @@ pub(crate) fn hidden_values(source: &impl ProjectSource) -> Vec<Diagnostic> {
         message,
         source_line: String::new(),
     };
+
     let default = absolute(options.working_dir, ENV_FILE);
     let mut warnings = Vec::new();
     if files.iter().all(|file| file.path != default) && source.read_text(&default).is_ok() {
@@ -129,22 +138,35 @@ pub(crate) fn hidden_values(source: &impl ProjectSource) -> Vec<Diagnostic> {
             format!("{ENV_FILE} supplies no values for ${{...}}, because {reason}"),
         ));
     }
+
     let all = assigned(&files, &|name| overrides.get(name).cloned()).unwrap_or_default();
     let hidden = all.iter().filter_map(|(name, value)| {
-        let message = if overrides.get(name).is_some_and(|other| other != value) {
-            format!("the saved variable {name} overrides the value in the env file; delete the variable to use the file's value")
+        let is_overridden = overrides.get(name).is_some_and(|other| other != value);
+        let message = if is_overridden {
+            format!(
+                "the saved variable {name} overrides the value in the env file; delete the \
+                 variable to use the file's value"
+            )
         } else if name == PROFILES && !lists(Some(value), options.profiles) {
             format!("the selected profiles override {name} in the env file")
         } else {
             return None;
         };
-        let assigns = |line: &str| line.split(['=', ':']).next().is_some_and(|key| key.trim().trim_start_matches("export ") == name);
-        let place = files.iter().rev().find_map(|file| Some((file, file.text.lines().position(assigns)?)));
-        let (file, index) = place.or(files.last().map(|file| (file, 0)))?;
+        let (file, index) = find_assignment(&files, name).or(files.last().map(|file| (file, 0)))?;
         Some(warning(&file.path, index, message))
     });
     warnings.extend(hidden.take(MAX_REPORTED));
     warnings
+}
+
+/// Returns the last of `files` that assigns the variable `name`, and the index of that line.
+fn find_assignment<'a>(files: &'a [SourceFile], name: &str) -> Option<(&'a SourceFile, usize)> {
+    let assigns = |line: &str| {
+        line.split(['=', ':'])
+            .next()
+            .is_some_and(|key| key.trim().trim_start_matches("export ") == name)
+    };
+    files.iter().rev().find_map(|file| Some((file, file.text.lines().position(assigns)?)))
 }
 
 #[cfg(test)]
@@ -168,10 +190,10 @@ mod tests {
             source.files.insert("/shop/.env", file);
             let (name, value) = shell.split_once('=').unwrap();
             source.variables =
-                assigned(&source.env_files(), &|one| (one == name).then(|| value.into())).unwrap();
+                assigned(&source.env_files(), &|key| (key == name).then(|| value.into())).unwrap();
             source.variables.insert(name.into(), value.into());
             let stack = crate::load(&source, None).unwrap();
-            let project = crate::stored_source::capture(&source, &stack, true).project.unwrap();
+            let project = crate::stored_source::capture(&source, &stack).project.unwrap();
             assert_eq!(project.files[1].content, file.as_bytes());
             assert_eq!(
                 project.variables.into_keys().collect::<String>(),

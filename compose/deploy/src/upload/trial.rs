@@ -43,6 +43,7 @@ pub fn run() -> io::Result<()> {
     for (resource, limit) in limits {
         setrlimit(resource, Rlimit { current: Some(limit), maximum: Some(limit) })?;
     }
+
     let mut input = Vec::new();
     io::stdin().read_to_end(&mut input)?;
     let mut rest = input.as_slice();
@@ -50,12 +51,13 @@ pub fn run() -> io::Result<()> {
     let is_commit = bool::decode_length_delimited(&mut rest)?;
     let archive = is_commit.then(|| io::stdout().as_fd().try_clone_to_owned()).transpose()?;
     let source = StackSource::decode(rest)?;
+
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
     let parser = thread.spawn(move || match archive {
         Some(archive) => {
             // Choosing the variables to store parses the env files many times.
             if let Ok((checkout, stack)) = Checkout::parse(&name, source, archive, None) {
-                crate::stored_source::capture(&checkout, &stack, true);
+                crate::stored_source::capture(&checkout, &stack);
             }
         }
         None => drop(Upload::parse(&name, source)),
@@ -82,6 +84,7 @@ pub(crate) fn check(
         .stdout(archive.map_or_else(Stdio::null, Stdio::from))
         .stderr(Stdio::null());
     let mut child = command.spawn().map_err(failed)?;
+
     let input =
         [name.to_owned().encode_length_delimited_to_vec(), is_commit, source.encode_to_vec()]
             .concat();

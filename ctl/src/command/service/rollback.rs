@@ -4,9 +4,7 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 use clap::Args;
-use shoal_proto::v1::{
-    GetServiceRequest, PayloadKind, RollbackServiceRequest, SecretChoice, Service,
-};
+use shoal_proto::v1::{RollbackServiceRequest, SecretChoice};
 
 use super::wait::{MONITOR_PERIOD, Wait};
 use crate::cli::secret_choice::{self, RollbackSecrets};
@@ -49,13 +47,7 @@ pub(super) async fn roll_back(
         revision,
         secrets: secrets.into(),
     };
-    let mut choice = secrets.choice();
-    if secret_choice::has_old_leader(client).await? {
-        let found = client.control.get_service(GetServiceRequest { service: service.clone() });
-        let found = found.await?.into_inner().service.unwrap_or_default();
-        choice = secret_choice::for_old_leader(choice, rotated_secret(&found))?;
-    }
-    let first = request((to.unwrap_or_default(), choice));
+    let first = request((to.unwrap_or_default(), secrets.choice()));
     let response = match client.control.rollback_service(first).await {
         Ok(response) => response,
         Err(status) => {
@@ -72,17 +64,4 @@ pub(super) async fn roll_back(
         false => format!("{service} is rolling back to revision {}", response.revision),
     })?;
     wait.for_service(client, changed, MONITOR_PERIOD).await
-}
-
-/// Returns a secret that has another value in any earlier revision of the service.
-fn rotated_secret(service: &Service) -> Option<&str> {
-    let current = &service.spec.as_ref()?.task().container().payloads;
-    let specs = service.revisions.iter().flat_map(|revision| &revision.spec);
-    let earlier = specs.flat_map(|spec| &spec.task().container().payloads);
-    let rotated = earlier.filter(|old| old.kind() == PayloadKind::Secret).find(|old| {
-        current.iter().any(|new| {
-            new.kind == old.kind && new.name == old.name && new.payload_id != old.payload_id
-        })
-    });
-    Some(&rotated?.name)
 }

@@ -13,9 +13,7 @@ use shoal_compose::Stack;
 use shoal_deploy::build::BuildPolicy;
 use shoal_deploy::{DeployError, DeployOptions, DeployState, deploy, pin_images, read_files};
 use shoal_proto::StatusExt;
-use shoal_proto::v1::{
-    DeployStackResponse, ErrorReason, RemoveServiceRequest, RollbackStackRequest,
-};
+use shoal_proto::v1::{ErrorReason, RemoveServiceRequest};
 
 use super::build::{Tagging, before_deploy};
 use super::choices::ConflictChoices;
@@ -29,7 +27,6 @@ use crate::command::ingress::report_routes;
 use crate::command::volume::records;
 use crate::ui::confirm::confirm;
 use crate::ui::output;
-use crate::ui::rollout_progress::RolloutFailed;
 
 /// How long a build may take before the state that was read during it is read again.
 const MAX_STATE_AGE: Duration = Duration::from_secs(30);
@@ -157,7 +154,7 @@ impl Deploy {
     ) -> anyhow::Result<ControlFlow<ExitCode, (DeployState, DeployOptions)>> {
         let mut options = DeployOptions {
             cutover: None,
-            rollout: None,
+            rollout: Some(self.wait.rollout_options(self.rollback_on_failure)),
             secrets: self.choices.secrets(),
             resolve: self.resolve_image.unwrap_or(ResolvePolicy::Always).into(),
             prune: self.orphan_policy(stack)? == OrphanPolicy::Remove,
@@ -185,15 +182,7 @@ impl Deploy {
         if build_time > MAX_STATE_AGE {
             state = DeployState::fetch(client.clone(), name).await;
         }
-        let state = state?;
-        if state.follows_rollouts() {
-            options.rollout = Some(self.wait.rollout_options(self.rollback_on_failure));
-        } else if self.rollback_on_failure && self.wait.detach {
-            bail!(
-                "--rollback-on-failure cannot be combined with --detach until all managers are upgraded"
-            );
-        }
-        Ok(ControlFlow::Continue((state, options)))
+        Ok(ControlFlow::Continue((state?, options)))
     }
 
     fn orphan_policy(&self, stack: &Stack) -> anyhow::Result<OrphanPolicy> {
@@ -259,14 +248,6 @@ pub(super) async fn run(
         prompt_remove_orphans(client, &deployed.orphaned_services).await?;
     }
     match args.wait.wait(client, &deployed).await {
-        Err(error)
-            if args.rollback_on_failure
-                && !state.follows_rollouts()
-                && error.is::<RolloutFailed>() =>
-        {
-            output::print_error(&error);
-            undo(client, &args.wait, stack.spec.name, &deployed).await
-        }
         Ok(code) if code == ExitCode::SUCCESS => {
             if !args.wait.detach {
                 report_mirrors(client, &stack, &deployed.warnings).await;
@@ -311,35 +292,6 @@ fn confirm_mirror_removal(refusal: tonic::Status) -> anyhow::Result<()> {
     ));
     anyhow::ensure!(confirm("the mirror, but keeps the data")?, "canceled");
     Ok(())
-}
-
-/// Rolls back a failed deploy for managers of release 0.1, unless another deploy has followed it.
-async fn undo(
-    client: &mut Client,
-    wait: &WaitArgs,
-    stack: String,
-    deployed: &DeployStackResponse,
-) -> anyhow::Result<ExitCode> {
-    let revision = deployed.previous_revision;
-    if revision == 0 {
-        bail!(
-            "nothing to roll back: stack {stack} is new, or this deploy did not change it; to \
-             undo an earlier deploy, run \"ctl stack rollback {stack}\""
-        );
-    }
-    let request = RollbackStackRequest {
-        stack: stack.clone(),
-        revision,
-        expected_revision: deployed.stack.as_ref().map(|stack| stack.revision),
-        after_failure: true,
-        ..RollbackStackRequest::default()
-    };
-    match wait.roll_back(client, request).await? {
-        code if code == ExitCode::SUCCESS => {
-            bail!("the deploy failed; {stack} was rolled back to revision {revision}")
-        }
-        interrupted => Ok(interrupted),
-    }
 }
 
 /// Prompts to remove orphaned services, or only warns if stdin is not a terminal.

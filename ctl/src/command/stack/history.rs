@@ -6,13 +6,12 @@ use anyhow::Context;
 use clap::{Args, value_parser};
 use shoal_docker::object;
 use shoal_proto::v1::{
-    DiffAction, GetStackRevisionRequest, ListStackRevisionsRequest, RollbackStackRequest,
-    StackRevisionSummary,
+    GetStackRevisionRequest, ListStackRevisionsRequest, RollbackStackRequest, StackRevisionSummary,
 };
 
 use super::plan::{REVEAL_HINT, print_diff, print_plan};
 use super::rollout::WaitArgs;
-use crate::cli::secret_choice::{self, RollbackSecrets};
+use crate::cli::secret_choice::RollbackSecrets;
 use crate::client::Client;
 use crate::ui::listing::{ListArgs, Row, Table};
 use crate::ui::{output, time};
@@ -77,6 +76,7 @@ impl History {
             reveal: self.reveal,
         };
         let found = client.stacks.get_stack_revision(request).await?.into_inner();
+
         if !self.source {
             print_diff(&found.changes, REVEAL_HINT)?;
             return output::line(match found.compared_to {
@@ -84,6 +84,7 @@ impl History {
                 number => format!("Compared with revision {number}."),
             });
         }
+
         let project = found.project.context("no compose source is stored for this revision")?;
         for file in project.files.iter().filter(|file| project.compose_files.contains(&file.path)) {
             if project.compose_files.len() > 1 {
@@ -140,7 +141,7 @@ pub(crate) struct Rollback {
 
 impl Rollback {
     pub(super) async fn run(self, client: &mut Client) -> anyhow::Result<ExitCode> {
-        let mut request = RollbackStackRequest {
+        let request = RollbackStackRequest {
             stack: self.stack,
             revision: self.to.unwrap_or(0),
             dry_run: self.dry_run,
@@ -150,17 +151,9 @@ impl Rollback {
             ..RollbackStackRequest::default()
         };
         if !self.dry_run {
-            if secret_choice::has_old_leader(client).await? {
-                let dry_run = RollbackStackRequest { dry_run: true, secrets: 0, ..request.clone() };
-                let plan = client.stacks.rollback_stack(dry_run).await?.into_inner().plan;
-                let mut changes = plan.iter().flat_map(|plan| &plan.changes);
-                let secret =
-                    changes.find(|one| one.kind == "secret" && one.action() == DiffAction::Update);
-                let name = secret.map(|one| one.name.as_str());
-                request.secrets = secret_choice::for_old_leader(request.secrets(), name)?.into();
-            }
             return self.wait.roll_back(client, request).await;
         }
+
         let planned = client.stacks.rollback_stack(request).await?.into_inner();
         print_plan(&planned.plan.unwrap_or_default(), REVEAL_HINT)?;
         Ok(ExitCode::SUCCESS)

@@ -4,13 +4,12 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use shoal_proto::StatusExt;
 use shoal_proto::api::time::proto_duration;
 use shoal_proto::units::duration;
 use shoal_proto::v1::{
-    DeployStackResponse, GetDeployStateRequest, RenamedService, RollbackStackRequest,
-    RolloutOptions,
+    DeployStackResponse, RenamedService, RollbackStackRequest, RolloutOptions, Stack,
 };
-use shoal_proto::{Feature, StatusExt};
 
 use crate::cli::secret_choice;
 use crate::client::Client;
@@ -67,21 +66,39 @@ impl WaitArgs {
         if self.detach {
             return Ok(ExitCode::SUCCESS);
         }
+
         let stack = deployed.stack.as_ref();
-        let mut timeout = (!self.timeout().is_zero()).then_some(self.timeout());
-        if stack.and_then(|stack| stack.rollout.as_ref()?.options?.timeout).is_some() {
-            // The leader times the deploy and then its rollback. This limit covers a lost quorum.
-            let extra = self.monitor().saturating_add(VERDICT_TIMEOUT);
-            timeout = timeout.map(|limit| limit.saturating_add(extra).saturating_mul(2));
-        }
-        let options = WaitOptions { timeout, monitor: self.monitor(), quiet: self.quiet };
+        let options = WaitOptions {
+            timeout: self.wait_limit(stack),
+            monitor: self.monitor(),
+            quiet: self.quiet,
+        };
         let code = watch_rollout(client, deployed.awaited.clone(), stack, options).await?;
+
         // Without a new port, the search for conflicts is not worth a remote round trip.
-        let is_unchanged = deployed.created.is_empty() && deployed.updated.is_empty();
-        if code == ExitCode::SUCCESS && !self.quiet && !(client.is_remote && is_unchanged) {
-            port_conflicts::report(client, deployed.awaited.iter().map(|one| &*one.name)).await;
+        let skips_search = client.is_remote && is_unchanged(deployed);
+        if code == ExitCode::SUCCESS && !self.quiet && !skips_search {
+            let services = deployed.awaited.iter().map(|service| service.name.as_str());
+            port_conflicts::report(client, services).await;
         }
         Ok(code)
+    }
+
+    /// Returns how long to wait for the rollout of `stack`, or `None` to wait indefinitely.
+    fn wait_limit(&self, stack: Option<&Stack>) -> Option<Duration> {
+        let timeout = self.timeout();
+        if timeout.is_zero() {
+            return None;
+        }
+
+        let leader_timeout = stack.and_then(|stack| stack.rollout.as_ref()?.options?.timeout);
+        if leader_timeout.is_none() {
+            return Some(timeout);
+        }
+
+        // The leader times the deploy and then its rollback. This limit covers a lost quorum.
+        let extra = self.monitor().saturating_add(VERDICT_TIMEOUT);
+        Some(timeout.saturating_add(extra).saturating_mul(2))
     }
 
     /// Rolls a stack back and waits for it.
@@ -91,11 +108,7 @@ impl WaitArgs {
         mut request: RollbackStackRequest,
     ) -> anyhow::Result<ExitCode> {
         let name = request.stack.clone();
-        let state = client.stacks.get_deploy_state(GetDeployStateRequest { stack: name.clone() });
-        let state = state.await?.into_inner();
-        request.monitor = Feature::StackRollouts
-            .is_in(state.cluster_protocol)
-            .then(|| proto_duration(self.monitor()));
+        request.monitor = Some(proto_duration(self.monitor()));
         let response = match client.stacks.rollback_stack(request.clone()).await {
             Ok(response) => response.into_inner(),
             Err(status) => {
@@ -103,13 +116,16 @@ impl WaitArgs {
                 request.expected_revision =
                     status.detail("current").and_then(|text| text.parse().ok());
                 let (revision, choice) = secret_choice::ask(status)?;
-                (request.revision, request.secrets) = (revision, choice.into());
+                request.revision = revision;
+                request.secrets = choice.into();
                 client.stacks.rollback_stack(request).await?.into_inner()
             }
         };
+
         output::line(format!("Rolling back {name} to revision {}", response.restored_revision))?;
         let deployed = response.deployed.unwrap_or_default();
         print_changes(&deployed)?;
+
         let code = self.wait(client, &deployed).await?;
         if code == ExitCode::SUCCESS && !self.detach && !deployed.urls.is_empty() {
             crate::command::ingress::report_routes(client, name).await;
@@ -118,9 +134,15 @@ impl WaitArgs {
     }
 }
 
+/// Returns whether the deploy neither created nor updated a service.
+pub(super) fn is_unchanged(deployed: &DeployStackResponse) -> bool {
+    deployed.created.is_empty() && deployed.updated.is_empty()
+}
+
 pub(super) fn print_changes(deployed: &DeployStackResponse) -> anyhow::Result<()> {
     output::warnings(&deployed.warnings);
     deployed.notes.iter().for_each(output::note);
+
     for (verb, services) in [
         ("Creating", &deployed.created),
         ("Updating", &deployed.updated),

@@ -48,13 +48,7 @@ pub enum GrantKind {
     QuotaMirror,
 }
 
-impl GrantKind {
-    /// Returns whether the kind is part of [`shoal_proto::Feature::Ownership`].
-    pub(super) fn needs_ownership(self) -> bool {
-        use GrantKind::{Auth, Domain, Port, QuotaMirror, QuotaObjects, QuotaSize, QuotaTasks};
-        matches!(self, Port | Domain | Auth | QuotaSize | QuotaObjects | QuotaTasks | QuotaMirror)
-    }
-}
+impl GrantKind {}
 
 const KINDS: [(GrantKind, &str); 18] = [
     (GrantKind::Host, "host"),
@@ -132,6 +126,7 @@ impl Grant {
             !label.is_empty()
                 && label.chars().all(|c| c.is_ascii_alphanumeric() || "-*".contains(c))
         };
+
         let (is_valid, expected) = match self.kind {
             Port => (self.ports().is_some(), "a port or a range, such as port=8000-8099"),
             Domain => (

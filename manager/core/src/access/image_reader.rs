@@ -8,13 +8,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use prost::{DecodeError, Message};
-use shoal_proto::Feature;
 use shoal_proto::spec::image_name::{self, CLUSTER, STACK_SEPARATORS, local_path};
 use shoal_proto::v1::{self, Access, ImageLimit, ImageOwner, ImageReader, TaskState, UserRole};
 
 use super::image::images;
 use super::{Grant, GrantKind, Policy};
-use crate::rules::version::cluster_protocol;
 use crate::store::{Service, Store, Task};
 
 impl Policy<'_> {
@@ -93,16 +91,22 @@ impl Policy<'_> {
     ) -> Result<(), DecodeError> {
         match method {
             "ResolveImage" => {
-                self.set(message, |one: &mut v1::ResolveImageRequest| &mut one.reader)
+                self.set(message, |request: &mut v1::ResolveImageRequest| &mut request.reader)
             }
-            "PullImage" => self.set(message, |one: &mut v1::PullImageRequest| &mut one.reader),
-            "PushImage" => self.set(message, |one: &mut v1::PushImageRequest| &mut one.reader),
-            "TagImage" => self.set(message, |one: &mut v1::TagImageRequest| &mut one.reader),
+            "PullImage" => {
+                self.set(message, |request: &mut v1::PullImageRequest| &mut request.reader)
+            }
+            "PushImage" => {
+                self.set(message, |request: &mut v1::PushImageRequest| &mut request.reader)
+            }
+            "TagImage" => {
+                self.set(message, |request: &mut v1::TagImageRequest| &mut request.reader)
+            }
             "ReplicateImage" => {
-                self.set(message, |one: &mut v1::ReplicateImageRequest| &mut one.reader)
+                self.set(message, |request: &mut v1::ReplicateImageRequest| &mut request.reader)
             }
             "CreateImageIndex" => {
-                self.set(message, |one: &mut v1::CreateImageIndexRequest| &mut one.reader)
+                self.set(message, |request: &mut v1::CreateImageIndexRequest| &mut request.reader)
             }
             _ => Ok(()),
         }
@@ -123,17 +127,16 @@ impl Policy<'_> {
     /// existing limits of its other images.
     pub(super) fn limit_images(&self, service: &mut Arc<Service>) {
         let old = self.store.service(service.id);
-        if !Feature::ImageLimits.is_in(cluster_protocol(self.store))
-            || old.is_some_and(|old| old.spec.task == service.spec.task)
-        {
+        if old.is_some_and(|old| old.spec.task == service.spec.task) {
             return;
         }
-        let revisions = self.store.revisions(service.id).flat_map(|one| &one.spec.task);
+        let revisions = self.store.revisions(service.id).flat_map(|revision| &revision.spec.task);
         let tasks = self.store.service_tasks(service.id).map(|task| &*task.spec);
         let specs = revisions.chain(tasks).chain(old.into_iter().flat_map(|old| &old.spec.task));
         let known: BTreeSet<&str> = specs.flat_map(images).collect();
         let mut limits = old.map(|old| old.image_limits.clone()).unwrap_or_default();
         limits.retain(|limit| known.contains(limit.image.as_str()));
+
         let own = self.stored_reader();
         for image in service.spec.task.iter().flat_map(images) {
             if let Some(limit) = limits.iter_mut().find(|limit| limit.image == image) {
@@ -188,7 +191,8 @@ pub(crate) fn limit_loader_images(store: &Store, steps: &mut v1::VolumeSteps) {
 /// Adds the parts of the readers that depend on the cluster state.
 fn complete_readers(store: &Store, limits: &mut [ImageLimit]) {
     for reader in limits.iter_mut().filter_map(|limit| limit.reader.as_mut()) {
-        let (role, stacks) = (UserRole::Deployer.into(), reader.stacks.clone());
+        let role = UserRole::Deployer.into();
+        let stacks = reader.stacks.clone();
         let access = Access { role, stacks, ..Access::default() };
         let grants = std::mem::take(&mut reader.grants);
         let mut current = Policy::new(store, &access).for_user(&reader.user).image_reader();

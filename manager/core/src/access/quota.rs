@@ -12,7 +12,6 @@ use shoal_proto::spec::image_name::{self, CLUSTER};
 use shoal_proto::v1::{self, MountType, PayloadKind, build_request};
 
 use super::target::target;
-use super::token::is_legacy_cluster;
 use super::{Denied, Grant, GrantKind, Policy, RequestError};
 use crate::rules::ingress::backends::ca_references;
 use crate::stack::history;
@@ -103,8 +102,8 @@ fn stored(bytes: usize, objects: usize) -> [u64; 3] {
 impl Policy<'_> {
     /// Checks that `changes` keep the user within the quota, or do not make things worse.
     pub(super) fn check_quota(&self, changes: &Changes) -> Result<(), Denied> {
-        // No admin could raise the quota yet, and deleting needs none.
-        if is_legacy_cluster(self.store) || self.pending.is_empty() {
+        // Deleting needs no quota.
+        if self.pending.is_empty() {
             return Ok(());
         }
 
@@ -148,7 +147,7 @@ impl Policy<'_> {
             },
             _ => false,
         };
-        if !writes || is_legacy_cluster(self.store) {
+        if !writes {
             return Ok(());
         }
         let (kind, default) = LIMITS[0];

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use shoal_proto::StackId;
 use shoal_proto::v1::{Access, UserRole};
 
-use super::{Denied, OWNER_LABEL, Policy, grant, token};
+use super::{Denied, OWNER_LABEL, Policy, grant};
 use crate::clock_random::Context;
 use crate::store::{Change, Changes, Cluster, Key, Object, Store, Token};
 
@@ -30,11 +30,12 @@ pub(crate) fn weaker_deployers(store: &Store, stack: &str, grants: &[String]) ->
     if grants.is_empty() {
         return BTreeSet::new();
     }
+
     let present = store.tokens().filter(|token| {
         let policy = Policy::new(store, &token.access);
         policy.manages(stack) && policy.require_all(&grants, "").is_err()
     });
-    let former = store.cluster().into_iter().flat_map(|one| &one.state.former_deployers);
+    let former = store.cluster().into_iter().flat_map(|cluster| &cluster.state.former_deployers);
     let former = former.filter(|(pattern, _)| grant::matches(pattern, stack));
     let former = former.map(|(_, user)| format!("former deployer {user}"));
     present.map(|token| token.author_name()).chain(former).collect()
@@ -57,16 +58,16 @@ pub(crate) fn changed_access<'a>(store: &'a Store, changes: &Changes) -> Vec<(&'
 
 /// Records the stack patterns that `changes` takes from deployers, whose files outlast their tokens.
 pub fn record_former_deployers(store: &Store, context: &Context<'_>, changes: &mut Changes) {
-    let Some(cluster) = store.cluster().filter(|_| !token::is_legacy_cluster(store)) else {
-        return;
-    };
+    let Some(cluster) = store.cluster() else { return };
     for (old, access) in changed_access(store, changes) {
         let policy = Policy::new(store, &access);
         for pattern in old.access.stacks.iter().filter(|pattern| !policy.manages(pattern)) {
             if changes.cluster_mut().is_none() {
                 changes.update(context, Cluster::clone(cluster));
             }
-            if let Some(former) = changes.cluster_mut().map(|one| &mut one.state.former_deployers) {
+            if let Some(former) =
+                changes.cluster_mut().map(|cluster| &mut cluster.state.former_deployers)
+            {
                 let key = if former.len() < MAX_FORMER_PATTERNS { pattern.as_str() } else { "*" };
                 former.insert(key.to_owned(), old.author_name());
             }
@@ -93,18 +94,18 @@ impl Policy<'_> {
     /// Applies [`Self::require_source_access`] to the stack of `object`. Volumes are checked by name.
     pub(super) fn check_source_of(&self, object: &Object) -> Result<(), Denied> {
         match object {
-            Object::Stack(one) => self.require_source_access(&one.spec.name),
-            Object::GitSource(one) => self.require_source_access(&one.status.stack),
-            Object::Restore(one) => self.require_source_access(&one.status.stack),
-            Object::Service(one) => self.require_source_access_by_id(one.stack),
-            Object::Network(one) => self.require_source_access_by_id(one.stack),
-            Object::Task(one) => {
-                let service = self.object(Key::Service(one.service));
+            Object::Stack(stack) => self.require_source_access(&stack.spec.name),
+            Object::GitSource(source) => self.require_source_access(&source.status.stack),
+            Object::Restore(restore) => self.require_source_access(&restore.status.stack),
+            Object::Service(service) => self.require_source_access_by_id(service.stack),
+            Object::Network(network) => self.require_source_access_by_id(network.stack),
+            Object::Task(task) => {
+                let service = self.object(Key::Service(task.service));
                 service.map_or(Ok(()), |service| self.check_source_of(&service))
             }
-            Object::Payload(one) => {
-                self.require_source_access_by_id(one.stack)?;
-                let owner = one.spec.labels.get(OWNER_LABEL);
+            Object::Payload(payload) => {
+                self.require_source_access_by_id(payload.stack)?;
+                let owner = payload.spec.labels.get(OWNER_LABEL);
                 owner.map_or(Ok(()), |stack| self.require_source_access(stack))
             }
             _ => Ok(()),

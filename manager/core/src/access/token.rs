@@ -3,13 +3,11 @@
 use std::sync::Arc;
 
 use prost::Message as _;
-use shoal_proto::Feature;
 use shoal_proto::v1::{Access, UserRole};
 
 use super::{Grant, GrantError};
 use crate::rules::lookup::LookupError;
 use crate::rules::name::{NAME_RULE, is_name};
-use crate::rules::version::cluster_protocol;
 use crate::store::{Store, Token};
 
 /// Maximum encoded size of a token's permissions in bytes. Forwarded requests carry them in a header.
@@ -37,29 +35,6 @@ pub enum TokenError {
     TooLarge,
     #[error("the permissions have changed in the meantime; review them and try again")]
     Changed,
-    #[error(
-        "cannot add or remove the grant {0} until all managers are upgraded; \"ctl status\" lists \
-         them. Until then, every deployer has domain=* and port=1024-65535, and no quota"
-    )]
-    Inactive(String),
-}
-
-/// Returns whether tokens are still written in the format of protocol version 9.
-#[must_use]
-pub fn is_legacy_cluster(store: &Store) -> bool {
-    !Feature::Ownership.is_in(cluster_protocol(store))
-}
-
-/// Checks that all managers know the kinds of `grants`.
-///
-/// # Errors
-/// Fails for the first grant that an older manager would ignore.
-pub fn check_active(store: &Store, grants: &[String]) -> Result<(), TokenError> {
-    let is_new = |text: &&String| text.parse::<Grant>().is_ok_and(|one| one.kind.needs_ownership());
-    match grants.iter().find(is_new).filter(|_| is_legacy_cluster(store)) {
-        Some(grant) => Err(TokenError::Inactive(grant.clone())),
-        None => Ok(()),
-    }
 }
 
 /// Validates the name and permissions of a token. Returns the permissions in canonical order.
@@ -85,14 +60,17 @@ pub fn validate_access(mut access: Access) -> Result<Access, TokenError> {
         _ if access.stacks.is_empty() && access.grants.is_empty() => {}
         role => return Err(TokenError::NotDeployer(role)),
     }
+
     for list in [&mut access.stacks, &mut access.grants] {
         list.sort();
         list.dedup();
     }
+
     if access.encoded_len() > MAX_ACCESS_BYTES {
         return Err(TokenError::TooLarge);
     }
-    if let Some(pattern) = access.stacks.iter().find(|one| !is_name(&one.replace('*', "x"))) {
+    if let Some(pattern) = access.stacks.iter().find(|pattern| !is_name(&pattern.replace('*', "x")))
+    {
         return Err(TokenError::Pattern(pattern.clone()));
     }
     access.grants.iter().try_for_each(|grant| grant.parse::<Grant>().map(drop))?;
@@ -111,28 +89,21 @@ pub fn with_access(
     if previous.is_some_and(|previous| *previous != record.access) {
         return Err(TokenError::Changed);
     }
-    Ok(Token { access: validate_access(access.clone())?, is_legacy: false, ..record.clone() })
+    Ok(Token { access: validate_access(access.clone())?, ..record.clone() })
 }
 
 /// Returns `token` with grants added and removed.
 ///
 /// # Errors
 /// Fails if a grant to add is invalid, or the token lacks a grant to remove.
-pub fn with_grants(
-    store: &Store,
-    token: &Token,
-    add: &[String],
-    remove: &[String],
-) -> Result<Token, TokenError> {
-    check_active(store, &[add, remove].concat())?;
+pub fn with_grants(token: &Token, add: &[String], remove: &[String]) -> Result<Token, TokenError> {
     let mut access = token.access.clone();
     if let Some(missing) = remove.iter().find(|grant| !access.grants.contains(grant)) {
         return Err(TokenError::NoSuchGrant(missing.clone()));
     }
     access.grants.retain(|grant| !remove.contains(grant));
     access.grants.extend_from_slice(add);
-    let is_legacy = is_legacy_cluster(store);
-    Ok(Token { access: validate(&token.name, access)?, is_legacy, ..token.clone() })
+    Ok(Token { access: validate(&token.name, access)?, ..token.clone() })
 }
 
 /// Finds a token by name or ID.

@@ -9,26 +9,20 @@ pub mod sessions;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use shoal_proto::TokenId;
 use shoal_proto::v1::{Access, LoginMethod, StoredUser, UserAccount};
-use shoal_proto::{Feature, TokenId};
 
 use super::session;
 use super::token::{self, TokenError};
 use crate::clock_random::Context;
 use crate::rules::lookup::LookupError;
 use crate::rules::name::is_name;
-use crate::rules::version::cluster_protocol;
 use crate::store::{Meta, Store, Token, USER_PREFIX};
 
 /// The reason why a request about a user fails.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)] // the messages describe the variants
 pub enum UserError {
-    #[error(
-        "users, single sign-on and role changes need all managers to be upgraded; \"ctl status\" \
-         lists them"
-    )]
-    Inactive,
     #[error(
         "invalid user name {0:?}: expected up to 128 letters, digits, '@', '_', '.' and '-', \
          starting with a letter or digit"
@@ -78,21 +72,14 @@ impl Caller<'_> {
     /// manager that authenticated it may have missed its end, and a name can be reused.
     fn owns(&self, record: &Token, now: SystemTime) -> bool {
         let uses_token = record.user.is_none() && self.session_hash.is_empty();
-        record.author_name() == self.name
-            && (uses_token || session::live(record, now).any(|one| one.hash == self.session_hash))
+        let has_session =
+            || session::live(record, now).any(|session| session.hash == self.session_hash);
+        record.author_name() == self.name && (uses_token || has_session())
     }
 
     fn may_manage(&self, record: &Token, now: SystemTime) -> bool {
         self.is_admin || self.owns(record, now)
     }
-}
-
-/// Checks that all managers can store users.
-///
-/// # Errors
-/// Fails during an upgrade from a release without users.
-pub fn check_active(store: &Store) -> Result<(), UserError> {
-    Feature::Users.is_in(cluster_protocol(store)).then_some(()).ok_or(UserError::Inactive)
 }
 
 /// Finds a user by `NAME` or `user:NAME`.
@@ -115,7 +102,6 @@ pub(super) fn new_record(context: &mut Context<'_>, name: &str, access: Access) 
         created_by: String::new(),
         // No key has an empty digest.
         hash: Vec::new(),
-        is_legacy: false,
         sessions: Vec::new(),
         user: Some(StoredUser::default()),
     }
@@ -132,7 +118,6 @@ pub fn invite(
     name: &str,
     access: Access,
 ) -> Result<Token, UserError> {
-    check_active(store)?;
     if !is_name(&name.replace('@', "-")) {
         return Err(UserError::Name(name.to_owned()));
     }
@@ -161,9 +146,10 @@ pub fn describe(store: &Store, user: &Token, now: SystemTime) -> UserAccount {
     let created = |is_user: bool| {
         let all = store
             .tokens()
-            .filter(|one| one.created_by == user.name && one.user.is_some() == is_user);
-        all.map(|one| one.short_name().to_owned()).collect::<Vec<_>>()
+            .filter(|record| record.created_by == user.name && record.user.is_some() == is_user);
+        all.map(|record| record.short_name().to_owned()).collect::<Vec<_>>()
     };
+
     UserAccount {
         name: user.short_name().to_owned(),
         meta: Some((&user.meta).into()),

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use shoal_proto::Timestamp;
 use shoal_proto::api::time::system_time;
 use shoal_proto::v1::{self, ArchiveFilter, ListAlertsResponse, ListJobRunsResponse};
-use shoal_proto::{Feature, Timestamp};
 
 use super::MAX_CHANGES;
 use crate::clock_random::Context;
-use crate::store::{Alert, Changes, Meta, Object, PastAlert, Store, cluster_protocol};
+use crate::store::{Alert, Changes, Meta, Object, PastAlert, Store};
 
 /// How long an entry is kept after its end.
 const RETENTION: Duration = Duration::from_secs(7 * 86_400);
@@ -60,11 +60,9 @@ fn run_entry(run: &v1::JobRun) -> Entry<'_> {
 }
 
 /// Records that `alert` has been resolved.
-pub(super) fn add(store: &Store, alert: &Alert, context: &Context<'_>, changes: &mut Changes) {
-    if Feature::Archive.is_in(cluster_protocol(store)) {
-        let resolved = v1::Alert { resolved_at: Some(context.stamp()), ..alert.into() };
-        changes.create(context, PastAlert { id: alert.id, meta: Meta::default(), alert: resolved });
-    }
+pub(super) fn add(alert: &Alert, context: &Context<'_>, changes: &mut Changes) {
+    let resolved = v1::Alert { resolved_at: Some(context.stamp()), ..alert.into() };
+    changes.create(context, PastAlert { id: alert.id, meta: Meta::default(), alert: resolved });
 }
 
 /// Returns the active and resolved alerts that match `filter`.
@@ -79,7 +77,8 @@ pub fn alerts(store: &Store, filter: &ArchiveFilter) -> ListAlertsResponse {
 /// Returns the runs that match `filter`. With `failed`, returns only those that have an error.
 #[must_use]
 pub fn job_runs(store: &Store, filter: &ArchiveFilter, failed: bool) -> ListJobRunsResponse {
-    let all = store.job_runs().map(|one| &one.run).filter(|run| !failed || !run.error.is_empty());
+    let all =
+        store.job_runs().map(|record| &record.run).filter(|run| !failed || !run.error.is_empty());
     let (runs, omitted) = select(all.collect(), run_entry, filter);
     ListJobRunsResponse { runs, omitted }
 }
@@ -92,15 +91,18 @@ fn select<T: Clone>(
 ) -> (Vec<T>, u64) {
     items.retain(|item| {
         let entry = entry(item);
-        ["", entry.stack].contains(&filter.stack.as_str())
-            && ["", entry.name, entry.subject_id].contains(&filter.name.as_str())
-            && (entry.ended_at.is_none() || entry.ended_at >= time(filter.since))
-            && (filter.until.is_none() || entry.started_at <= time(filter.until))
+        let has_stack = ["", entry.stack].contains(&filter.stack.as_str());
+        let has_name = ["", entry.name, entry.subject_id].contains(&filter.name.as_str());
+        let ends_after_since = entry.ended_at.is_none() || entry.ended_at >= time(filter.since);
+        let starts_before_until = filter.until.is_none() || entry.started_at <= time(filter.until);
+        has_stack && has_name && ends_after_since && starts_before_until
     });
+
     items.sort_by_cached_key(|item| {
         let entry = entry(item);
         (entry.ended_at.is_some(), Reverse(entry.started_at))
     });
+
     let limit = if filter.limit == 0 { MAX_LISTED } else { filter.limit.min(MAX_LISTED) } as usize;
     let omitted = items.len().saturating_sub(limit) as u64;
     (items.into_iter().take(limit).cloned().collect(), omitted)
@@ -110,14 +112,15 @@ fn select<T: Clone>(
 pub fn prune(store: &Store, now: SystemTime, changes: &mut Changes) {
     let alerts = store
         .past_alerts()
-        .map(|one| (alert_entry(&one.alert), Object::PastAlert(Arc::clone(one))));
+        .map(|past| (alert_entry(&past.alert), Object::PastAlert(Arc::clone(past))));
     evict(alerts.collect(), MAX_ALERTS, now, changes);
-    let runs = store.job_runs().filter(|one| {
-        store
-            .service(one.id.service)
-            .is_none_or(|job| one.run.ended_at.is_some() && job.job.iteration != one.id.number)
+
+    let runs = store.job_runs().filter(|record| {
+        store.service(record.id.service).is_none_or(|job| {
+            record.run.ended_at.is_some() && job.job.iteration != record.id.number
+        })
     });
-    let runs = runs.map(|one| (run_entry(&one.run), Object::JobRun(Arc::clone(one))));
+    let runs = runs.map(|record| (run_entry(&record.run), Object::JobRun(Arc::clone(record))));
     evict(runs.collect(), MAX_RUNS, now, changes);
 }
 

@@ -104,6 +104,7 @@ pub(super) fn scan(
     if store.holds_tasks() {
         return BTreeMap::new();
     }
+
     let routes = Reports::new(store);
     let mut scan = Scan { store, active, now, problems: BTreeMap::new() };
     scan.nodes(unreachable);
@@ -145,7 +146,8 @@ pub fn quorum_lost(id: AlertId, manager: &Node, next_step: &str, since: SystemTi
 }
 
 fn subject(kind: &str, id: impl ToString, name: &str) -> AlertSubject {
-    let (kind, name) = (kind.to_owned(), name.to_owned());
+    let kind = kind.to_owned();
+    let name = name.to_owned();
     AlertSubject { kind, id: id.to_string(), name, stack: String::new() }
 }
 
@@ -184,7 +186,8 @@ impl Scan<'_> {
     }
 
     fn add(&mut self, alert: Alert) -> &mut Problem {
-        let (key, grace_period) = (key(&alert), grace_period(self.store, alert.condition));
+        let key = key(&alert);
+        let grace_period = grace_period(self.store, alert.condition);
         self.problems.remove(&key);
         let problem = Problem { alert, grace_period, is_expected: false, news: Vec::new() };
         self.problems.entry(key).or_insert(problem)
@@ -205,7 +208,7 @@ impl Scan<'_> {
         let protocol = cluster_protocol(self.store);
         match condition {
             MirrorDifferent | MirrorFilesystem => Feature::MirrorChecks.is_in(protocol),
-            _ => condition < RouteFailing || Feature::OutcomeAlerts.is_in(protocol),
+            _ => true,
         }
     }
 
@@ -221,9 +224,7 @@ impl Scan<'_> {
         let separator = if cause.summary.is_empty() { "" } else { ": " };
         let text = format!("{text}{separator}{}", cause.summary);
         let mut alert = problem(condition, subject, &text, step);
-        if Feature::AlertDetails.is_in(cluster_protocol(self.store)) {
-            alert.detail = one_line(cause.detail);
-        }
+        alert.detail = one_line(cause.detail);
         self.add(alert)
     }
 
@@ -247,50 +248,18 @@ impl Scan<'_> {
     }
 
     fn node(&mut self, node: &Node, unreachable: &BTreeSet<u64>) {
+        if !node.is_connected() {
+            return self.disconnected_node(node);
+        }
+
         let subject = || subject("node", node.id, &node.spec.name);
         let status = &node.status;
-        if !node.is_connected() {
-            // Draining a worker announces maintenance. A drained manager still has a vote.
-            if node.spec.availability() == NodeAvailability::Drain && node.raft_id.is_none() {
-                return;
-            }
-            let unknown = [
-                NodeDown,
-                ManagerUnreachable,
-                DiskFull,
-                DiskNearlyFull,
-                LogShippingFailed,
-                IngressFailed,
-                HostError,
-                HostWarning,
-            ];
-            unknown.into_iter().for_each(|condition| self.keep(condition, node.id));
-            if node.is_shutting_down() {
-                // The node may also hang while it is still connected.
-                let (text, step) = ("has not returned from its shutdown", "Check the host.");
-                self.report(NodeDown, subject(), text, step).grace_period = RETURN_TIMEOUT;
-                return;
-            }
-            // A joining node is down and has no description until its first session.
-            if status.state() == NodeState::Down && node.description.resources.is_some() {
-                let name = node.shell_safe_name();
-                let (text, demote) = match node.raft_id {
-                    Some(_) => ("(a manager) is down", format!("`ctl node demote {name}` and ")),
-                    None => ("is down", String::new()),
-                };
-                let step = format!(
-                    "Check the host and its agent. If it is permanently lost, run {demote}`ctl \
-                     node rm {name}`."
-                );
-                self.report(NodeDown, subject(), text, &step);
-            }
-            return;
-        }
         if node.raft_id.is_some_and(|id| unreachable.contains(&id.get())) {
             let step = format!("Check that the other managers can connect to {}.", status.address);
             let text = "is a manager that the leader cannot reach";
             self.report(ManagerUnreachable, subject(), text, &step);
         }
+
         let warnings = status.warnings.clone().unwrap_or_default();
         self.disk(node, &warnings.disk);
         self.host(node);
@@ -299,16 +268,57 @@ impl Scan<'_> {
             let step = "Check the collector and the log options. Shipping resumes automatically.";
             self.report(LogShippingFailed, subject(), &text, step);
         }
-        if !warnings.ingress.is_empty() {
-            let text = format!("cannot serve HTTP routes: {}", warnings.ingress);
+        self.ingress(node, &warnings.ingress);
+    }
+
+    fn disconnected_node(&mut self, node: &Node) {
+        // Draining a worker announces maintenance. A drained manager still has a vote.
+        if node.spec.availability() == NodeAvailability::Drain && node.raft_id.is_none() {
+            return;
+        }
+
+        let unknown = [
+            NodeDown,
+            ManagerUnreachable,
+            DiskFull,
+            DiskNearlyFull,
+            LogShippingFailed,
+            IngressFailed,
+            HostError,
+            HostWarning,
+        ];
+        unknown.into_iter().for_each(|condition| self.keep(condition, node.id));
+
+        let subject = || subject("node", node.id, &node.spec.name);
+        if node.is_shutting_down() {
+            // The node may also hang while it is still connected.
+            let text = "has not returned from its shutdown";
+            self.report(NodeDown, subject(), text, "Check the host.").grace_period = RETURN_TIMEOUT;
+            return;
+        }
+
+        // A joining node is down and has no description until its first session.
+        if node.status.state() == NodeState::Down && node.description.resources.is_some() {
+            let name = node.shell_safe_name();
+            let (text, demote) = match node.raft_id {
+                Some(_) => ("(a manager) is down", format!("`ctl node demote {name}` and ")),
+                None => ("is down", String::new()),
+            };
+            let step = format!(
+                "Check the host and its agent. If it is permanently lost, run {demote}`ctl node rm \
+                 {name}`."
+            );
+            self.report(NodeDown, subject(), text, &step);
+        }
+    }
+
+    fn ingress(&mut self, node: &Node, warning: &str) {
+        let subject = || subject("node", node.id, &node.spec.name);
+        if !warning.is_empty() {
+            let text = format!("cannot serve HTTP routes: {warning}");
             let step = "If another process has the port, stop it or change the ports with `ctl \
                         ingress update`. Otherwise, read the agent's log on that node.";
             self.report(IngressFailed, subject(), &text, step);
-        } else if let Some(error) =
-            crate::rules::ingress::compatibility::node_error(self.store, node)
-        {
-            let text = format!("cannot serve all HTTP routes: {error}");
-            self.report(IngressFailed, subject(), &text, "Install the managers' release on it.");
         }
     }
 
@@ -318,6 +328,7 @@ impl Scan<'_> {
                      that moves and restores have replaced, run `ctl volume prune --filter \
                      stale=true`.";
         let reason = node.status.unschedulable_reason.clone().unwrap_or_default();
+
         let (text, step) = match reason.condition() {
             NodeCondition::DiskFull => ("has a full disk", prune),
             NodeCondition::RaftLogUnwritable => (
@@ -337,6 +348,7 @@ impl Scan<'_> {
                 return;
             }
         };
+
         // Resolving the warning would announce a recovery.
         self.keep(DiskNearlyFull, node.id);
         let condition = if self.supports(DiskFull) { DiskFull } else { DiskNearlyFull };
@@ -364,10 +376,11 @@ impl Scan<'_> {
     }
 
     fn certificate(&mut self, certificate: &Certificate) {
-        let (host, error) = (&certificate.status.host, &certificate.status.error);
+        let host = &certificate.status.host;
+        let error = &certificate.status.error;
         if !certificate.unused && !error.is_empty() {
             let is_routed =
-                |one: &&Arc<Service>| one.routes().iter().any(|route| route.host == *host);
+                |service: &&Arc<Service>| service.routes().iter().any(|route| route.host == *host);
             let service = self.store.routed_services().find(is_routed);
             let stack = service.map(|service| self.stack_name(service)).unwrap_or_default();
             let subject = AlertSubject { stack, ..subject("certificate", certificate.id, host) };

@@ -2,16 +2,15 @@
 
 use std::time::Duration;
 
+use shoal_proto::NotifierId;
 use shoal_proto::api::time::std_duration;
 use shoal_proto::v1::{
     AlertSeverity, CreateNotifierRequest, NotifierKind, NotifierOptions, Outbox,
 };
-use shoal_proto::{Feature, NotifierId};
 
 use super::outbox;
 use crate::clock_random::Context;
 use crate::rules::name::{NAME_RULE, is_name};
-use crate::rules::version::cluster_protocol;
 use crate::store::{Changes, Meta, Notifier, Store};
 
 /// Maximum number of notifiers. Every change of an alert rewrites all of them.
@@ -34,12 +33,6 @@ pub enum NotifierError {
     /// An option is malformed or does not apply.
     #[error("{0}")]
     Invalid(&'static str),
-    /// A manager would drop the setting.
-    #[error(
-        "cannot use this notification setting until all managers are upgraded; \"ctl status\" \
-         lists the remaining managers"
-    )]
-    OutdatedManagers,
 }
 
 /// Creates a notifier whose queue holds the active alerts. The caller validates the URL and the
@@ -54,14 +47,11 @@ pub fn create(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<Notifier, NotifierError> {
-    let (name, kind, include_output) = (&request.name, request.kind(), request.include_output);
+    let name = &request.name;
+    let kind = request.kind();
+    let include_output = request.include_output;
     let options = request.options.clone().unwrap_or_default();
     check_options(kind, &options, include_output)?;
-    if matches!(kind, NotifierKind::Email | NotifierKind::Heartbeat)
-        || options != NotifierOptions::default()
-    {
-        require_upgrade(store)?;
-    }
     if !is_name(name) {
         return Err(NotifierError::Name);
     }
@@ -70,9 +60,6 @@ pub fn create(
     }
     if store.notifiers().count() >= MAX_NOTIFIERS {
         return Err(NotifierError::TooMany);
-    }
-    if include_output && !Feature::AlertDetails.is_in(cluster_protocol(store)) {
-        return Err(NotifierError::OutdatedManagers);
     }
     let mut notifier = Notifier {
         id: NotifierId::from_random(context.bits()),
@@ -84,6 +71,7 @@ pub fn create(
         include_output,
         outbox: Outbox::default(),
     };
+
     let active: Vec<_> =
         store.alerts().filter(|alert| !alert.silenced).map(|alert| outbox::raised(alert)).collect();
     outbox::enqueue(&mut notifier, &active, context.now);
@@ -97,11 +85,6 @@ pub fn heartbeat_interval(notifier: &Notifier) -> Option<Duration> {
     let interval = notifier.options.heartbeat_interval.as_ref();
     (notifier.kind == NotifierKind::Heartbeat)
         .then(|| interval.map_or(HEARTBEAT_INTERVAL, std_duration))
-}
-
-pub(super) fn require_upgrade(store: &Store) -> Result<(), NotifierError> {
-    let is_upgraded = Feature::NotifierOptions.is_in(cluster_protocol(store));
-    is_upgraded.then_some(()).ok_or(NotifierError::OutdatedManagers)
 }
 
 /// Returns `message` as an error unless `is_valid`.
@@ -127,6 +110,7 @@ fn check_options(
             || (options.email_to.is_empty() && options.email_from.is_empty()),
         "a sender and recipients require an smtp:// or smtps:// URL",
     )?;
+
     let heartbeat_interval = options.heartbeat_interval;
     if kind != NotifierKind::Heartbeat {
         return ensure(heartbeat_interval.is_none(), "an interval requires the type heartbeat");

@@ -2,7 +2,7 @@
 
 use shoal_proto::v1::{ClusterState, NodeRole};
 
-use super::notifier::{NotifierError, require_upgrade};
+use super::notifier::NotifierError;
 use crate::rules::name::is_name;
 use crate::store::Store;
 
@@ -36,9 +36,8 @@ impl Sender {
 ///
 /// # Errors
 ///
-/// Returns an error if the name is malformed or a manager is outdated.
+/// Returns an error if the name is malformed.
 pub fn configure(
-    store: &Store,
     state: &mut ClusterState,
     name: Option<&str>,
     dashboard_url: Option<&str>,
@@ -48,7 +47,6 @@ pub fn configure(
     }
     for (field, value) in [(&mut state.name, name), (&mut state.dashboard_url, dashboard_url)] {
         if let Some(value) = value {
-            require_upgrade(store)?;
             value.clone_into(field);
         }
     }

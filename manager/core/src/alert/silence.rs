@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use shoal_proto::api::time::{std_duration, system_time, timestamp};
 use shoal_proto::v1::{AlertCondition, ClusterState, CreateSilenceRequest, Silence};
 
-use super::notifier::{NotifierError, ensure, require_upgrade};
+use super::notifier::{NotifierError, ensure};
 use crate::clock_random::Context;
 use crate::store::{Alert, Store};
 
@@ -48,8 +48,8 @@ pub(crate) fn applies(
 ///
 /// # Errors
 ///
-/// Returns an error if the request is malformed or names an unknown object, if there are too many
-/// silences, or if a manager is outdated.
+/// Returns an error if the request is malformed or names an unknown object, or if there are too
+/// many silences.
 pub fn create(
     store: &Store,
     state: &mut ClusterState,
@@ -57,7 +57,6 @@ pub fn create(
     author: &str,
     context: &mut Context<'_>,
 ) -> Result<Silence, NotifierError> {
-    require_upgrade(store)?;
     let (scope, comment) = (request.scope.clone().unwrap_or_default(), request.comment.clone());
     let duration = request.duration.as_ref().map(std_duration).unwrap_or_default();
     ensure(

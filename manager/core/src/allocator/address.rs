@@ -108,11 +108,7 @@ impl Usage<'_> {
     /// Returns whether a static address leaves the address at the same offset in the other family
     /// free. Local networks need this, because their static addresses are not known in advance.
     pub(super) fn is_independent(&self) -> bool {
-        self.network.node().is_some() && self.may_lease()
-    }
-
-    pub(super) fn may_lease(&self) -> bool {
-        crate::rules::version::is_everywhere(self.store, shoal_proto::Feature::NetworkOptions)
+        self.network.node().is_some()
     }
 
     pub(super) fn is_requested(&self, address: IpAddr) -> bool {

@@ -69,6 +69,4 @@ pub(crate) enum AddressConflict {
     Held { holder: String },
     #[error("is allocated to another task")]
     Allocated,
-    #[error("is independent of the IPv4 address, which needs an upgrade of Shoal on all nodes")]
-    Outdated,
 }

@@ -14,7 +14,7 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use shoal_proto::net::dual_stack::{self, AddressPairs};
 
 use super::address::{Usage, exhausted};
-use super::error::{AddressConflict, AllocationError};
+use super::error::AllocationError;
 use crate::store::Network;
 
 /// The address mapping of a dual-stack network, including uncommitted leases.
@@ -62,8 +62,7 @@ impl Ipv6Map {
         if owner == Some(address) {
             return Ok(());
         }
-        let outdated = || (!usage.may_lease()).then_some(AddressConflict::Outdated);
-        if let Some(conflict) = owner.and_then(|owner| usage.conflict(owner)).or_else(outdated) {
+        if let Some(conflict) = owner.and_then(|owner| usage.conflict(owner)) {
             return Err(usage.unavailable(wanted.into(), conflict));
         }
         *self = self.pruned(usage);

@@ -7,16 +7,15 @@
 mod tests;
 mod users;
 
+use shoal_proto::ByteSize;
 use shoal_proto::v1::{StackSpec, StackVolume, VolumeOperationKind};
 use shoal_proto::volume::protection::{InvalidSize, mirror_size};
-use shoal_proto::{ByteSize, Feature};
 
 pub(super) use users::check_users;
 
 use super::{DeployError, DeploySummary};
 use crate::clock_random::Context;
 use crate::rules::name::has_stack_prefix;
-use crate::rules::version::cluster_protocol;
 use crate::store::{Changes, Store, Volume};
 use crate::{mirror, volume_operation};
 
@@ -24,8 +23,6 @@ use crate::{mirror, volume_operation};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs)] // the messages describe the variants
 pub enum MirrorProblem {
-    #[error("x-shoal-mirror is not available until all managers are upgraded; see \"ctl status\"")]
-    Unsupported,
     #[error("invalid x-shoal-mirror: {0}")]
     Size(#[from] InvalidSize),
     #[error(
@@ -77,9 +74,7 @@ pub(super) fn check_declarations(store: &Store, spec: &mut StackSpec) -> Result<
 }
 
 fn checked_size(store: &Store, stack: &str, volume: &StackVolume) -> Result<u64, MirrorProblem> {
-    if !Feature::Mirrors.is_in(cluster_protocol(store)) {
-        Err(MirrorProblem::Unsupported)
-    } else if volume.external || volume.is_path() {
+    if volume.external || volume.is_path() {
         Err(MirrorProblem::External)
     } else if let Some(owner) = other_owner(store, stack, &volume.name) {
         Err(MirrorProblem::Foreign(owner))
@@ -103,7 +98,7 @@ fn other_owner(store: &Store, stack: &str, name: &str) -> Option<String> {
     let mut others = store.stacks().map(|other| &other.spec).filter(|other| other.name != stack);
     let owner = others.find(|other| {
         (!has_claim || has_stack_prefix(name, &other.name))
-            && other.volumes.iter().any(|one| one.name == name && !one.external)
+            && other.volumes.iter().any(|volume| volume.name == name && !volume.external)
     });
     owner.map(|owner| owner.name.clone())
 }
@@ -120,20 +115,27 @@ pub fn apply_mirrors(
     changes: &mut Changes,
 ) -> Result<(), DeployError> {
     let Some(stack) = changes.stack_mut().cloned() else { return Ok(()) };
-    let owned = || stack.spec.volumes.iter().filter(|one| !one.external);
+    let owned = || stack.spec.volumes.iter().filter(|volume| !volume.external);
+
     let mut conversions = Vec::new();
     for old in store.volumes().filter(|old| !old.per_node && !old.storage.backup_only) {
-        let declared = owned().filter(|one| one.name == old.source);
-        let Some(own) = declared.map(|one| one.mirror_bytes).max() else { continue };
+        let declared = owned().filter(|volume| volume.name == old.source);
+        let Some(own) = declared.map(|volume| volume.mirror_bytes).max() else { continue };
         let others = store.declared_mirrors(&old.source).filter(|(_, id)| *id != stack.id);
         let bytes = others.map(|(bytes, _)| bytes).fold(own, u64::max);
-        if own == 0 && (bytes > 0 || old.mirror_bytes == 0 && old.mirror.is_none()) {
+        let has_no_mirror = old.mirror_bytes == 0 && old.mirror.is_none();
+        let is_mirrored_by_others = bytes > 0;
+        if own == 0 && (is_mirrored_by_others || has_no_mirror) {
             continue;
         }
         check_change(old, bytes).map_err(|why| why.of(&old.name))?;
+
         let mut new = changes.take_volume(old.id).unwrap_or_else(|| (**old).clone());
         new.mirror_bytes = bytes;
-        if old.running_operation().is_some_and(|one| one.kind() == VolumeOperationKind::Convert) {
+        if old
+            .running_operation()
+            .is_some_and(|operation| operation.kind() == VolumeOperationKind::Convert)
+        {
             summary.converted_volumes.push(new.name.clone());
         } else if volume_operation::needs_conversion(store, &new) {
             announce_conversion(&new, summary);
@@ -148,8 +150,10 @@ pub fn apply_mirrors(
             changes.update(context, new);
         }
     }
-    let mirrored = owned().filter(|one| one.mirror_bytes > 0);
-    summary.warnings.extend(mirrored.filter_map(|one| new_volume_warning(store, &one.name)));
+
+    let mirrored = owned().filter(|volume| volume.mirror_bytes > 0);
+    summary.warnings.extend(mirrored.filter_map(|volume| new_volume_warning(store, &volume.name)));
+
     if let Some(name) = conversions.first().map(|first| first.name.clone()) {
         volume_operation::start_conversion(store, conversions, context, changes)
             .map_err(|error| MirrorProblem::Operation(error.to_string()).of(&name))?;
@@ -170,6 +174,7 @@ fn check_change(old: &Volume, bytes: u64) -> Result<(), MirrorProblem> {
             "its {kind} is in progress; wait, or run \"ctl volume cancel {name}\""
         )));
     }
+
     let size = old.mirror.as_ref().map_or(0, |mirror| mirror.size_bytes);
     match (1..size).contains(&bytes) && !old.is_unwritten() {
         true => Err(MirrorProblem::Shrink { bytes: size }),
@@ -200,6 +205,7 @@ fn announce_state(store: &Store, old: &Volume, new: &Volume, summary: &mut Deplo
     if new.mirror.is_some() && (1..new.mirror_bytes).contains(&old.mirror_bytes) {
         summary.notes.push(format!("growing {new} to {}", ByteSize(new.mirror_bytes)));
     }
+
     // The nodes have not yet reported whether a new size fits.
     let mirror_bytes = if new.mirror.is_some() {
         new.mirror_bytes.min(old.mirror_bytes)
@@ -233,10 +239,11 @@ pub(crate) fn keep_mirrors(
     let mut notes = Vec::new();
     for volume in spec.volumes.iter_mut().filter(|volume| !volume.external) {
         let name = &volume.name;
-        let declared = current.volumes.iter().find(|one| one.name == *name && !one.external);
+        let declared = current.volumes.iter().find(|other| other.name == *name && !other.external);
         let recorded = store.volume_by_name(name).map(|record| record.mirror_bytes);
-        let bytes = declared.map(|one| one.mirror_bytes).or(recorded);
+        let bytes = declared.map(|volume| volume.mirror_bytes).or(recorded);
         let Some(bytes) = bytes.filter(|bytes| *bytes != volume.mirror_bytes) else { continue };
+
         volume.mirror_bytes = bytes;
         notes.push(match bytes {
             0 => format!("volume {name} stays without a mirror"),

@@ -1,39 +1,53 @@
 //! Keeps a client of protocol version 9 from erasing the fields of a spec that it does not know.
 
-use shoal_proto::Feature;
+use shoal_proto::RELEASE_0_1_PROTOCOL;
 use shoal_proto::spec::selinux;
-use shoal_proto::v1::ServiceSpec;
+use shoal_proto::v1::{ContainerSpec, ServiceSpec};
 
 /// Restores the fields that a client of `protocol` lost when it read `old` and sent it as `new`.
 pub fn restore_unknown_fields(protocol: u32, old: &ServiceSpec, new: &mut ServiceSpec) {
-    if !Feature::RouteOptions.is_in(protocol) {
-        crate::rules::ingress::compatibility::restore_options(old, new);
+    if protocol > RELEASE_0_1_PROTOCOL {
+        return;
     }
-    if !Feature::ImageUpdates.is_in(protocol) {
-        new.image_update.clone_from(&old.image_update);
+
+    restore_route_options(old, new);
+    new.image_update.clone_from(&old.image_update);
+    if let Some(container) = new.task.as_mut().and_then(|task| task.container.as_mut()) {
+        restore_mount_options(old.task().container(), container);
     }
-    let old = old.task().container();
-    let Some(new) = new.task.as_mut().and_then(|task| task.container.as_mut()) else { return };
-    if !Feature::ProjectFiles.is_in(protocol) {
-        for used in &mut new.payloads {
-            let mut merged = old.payloads.iter().filter(|one| one.merge);
-            used.merge = merged.any(|one| one.name == used.name && one.target == used.target);
+}
+
+fn restore_route_options(old: &ServiceSpec, new: &mut ServiceSpec) {
+    for route in &mut new.routes {
+        let before =
+            old.routes.iter().find(|other| other.host == route.host && other.path == route.path);
+        if let Some(before) = before {
+            *route = route.clone().with_new_options_of(before.clone());
         }
     }
-    if !Feature::SelinuxLabels.is_in(protocol) && selinux::is_confined(new) {
+}
+
+/// Restores the delivery of project files and the SELinux relabeling of mounts.
+fn restore_mount_options(old: &ContainerSpec, new: &mut ContainerSpec) {
+    for used in &mut new.payloads {
+        let mut merged = old.payloads.iter().filter(|other| other.merge);
+        used.merge = merged.any(|other| other.name == used.name && other.target == used.target);
+    }
+
+    if selinux::is_confined(new) {
         for mount in &mut new.mounts {
             let before = old
                 .mounts
                 .iter()
-                .find(|one| one.source == mount.source && one.target == mount.target);
-            mount.relabel = before.map(|one| one.relabel.clone()).unwrap_or_default();
+                .find(|other| other.source == mount.source && other.target == mount.target);
+            mount.relabel = before.map(|before| before.relabel.clone()).unwrap_or_default();
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::v1::{ContainerSpec, Mount, PayloadReference, TaskSpec};
+    use shoal_proto::v1::{Mount, PayloadReference, TaskSpec};
 
     use super::*;
 

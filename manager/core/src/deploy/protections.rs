@@ -2,11 +2,9 @@
 
 use std::sync::Arc;
 
-use shoal_proto::Feature;
-use shoal_proto::v1::{PayloadKind, SecretChoice, ServiceSpec, StackPayload, StackSpec};
+use shoal_proto::v1::{PayloadKind, SecretChoice, ServiceSpec, StackSpec};
 
 use super::DeployError;
-use crate::rules::version::cluster_protocol;
 use crate::secrets_configs::references_mut;
 use crate::store::{Payload, Stack, Store};
 
@@ -27,19 +25,23 @@ pub fn keep_rotated_secrets(
     spec.project_secrets.clone_from(&stack.spec.project_secrets);
     spec.project_secrets
         .retain(|name, _| store.newest_payload(PayloadKind::Secret, name).is_some());
-    // Older managers cannot record a kept secret, so the next deploy would replace it.
-    let is_recorded = Feature::StackRollouts.is_in(cluster_protocol(store));
-    let (mut notes, mut conflicts) = (Vec::new(), Vec::new());
+
+    let mut notes = Vec::new();
+    let mut conflicts = Vec::new();
     for declared in &mut spec.payloads {
         let current =
             declared.own_secret().and_then(|name| store.newest_payload(PayloadKind::Secret, name));
-        let Some(current) = current.filter(|one| one.stack == Some(stack.id)) else { continue };
+        let Some(current) = current.filter(|secret| secret.stack == Some(stack.id)) else {
+            continue;
+        };
         let name = &current.spec.name;
         let Some(base_id) = last_supplied(store, stack, name) else { continue };
+
         let base = version(store, base_id).map(|base| &*base.data);
         let undoes_rotation = base != Some(&*current.data) && *current.data != *declared.data;
         if undoes_rotation && !declared.keep_data && choice != SecretChoice::Replace {
-            if choice != SecretChoice::Keep && !(is_recorded && base == Some(&declared.data)) {
+            let project_is_unchanged = base == Some(&declared.data);
+            if choice != SecretChoice::Keep && !project_is_unchanged {
                 conflicts.push(name.clone());
             }
             declared.keep_data = true;
@@ -48,11 +50,13 @@ pub fn keep_rotated_secrets(
                  deploy with --overwrite-secrets"
             ));
         }
+
         match declared.keep_data {
             true => spec.project_secrets.insert(name.clone(), base_id.clone()),
             false => spec.project_secrets.remove(name),
         };
     }
+
     match conflicts.is_empty() {
         true => Ok(notes),
         false => Err(DeployError::RotatedSecrets { names: conflicts }),
@@ -63,10 +67,9 @@ pub fn keep_rotated_secrets(
 fn last_supplied<'a>(store: &'a Store, stack: &'a Stack, name: &str) -> Option<&'a String> {
     // Release 0.1 did not record it, but always deployed the project's value.
     stack.spec.project_secrets.get(name).or_else(|| {
-        let is_it = |one: &&StackPayload| one.own_secret() == Some(name);
-        Some(
-            &store.stack_revisions(stack.id).next_back()?.snapshot.payloads.iter().find(is_it)?.key,
-        )
+        let latest = store.stack_revisions(stack.id).next_back()?;
+        let mut payloads = latest.snapshot.payloads.iter();
+        Some(&payloads.find(|payload| payload.own_secret() == Some(name))?.key)
     })
 }
 
@@ -99,7 +102,7 @@ pub(super) fn keep_service_secrets(
     let mut names = Vec::new();
     for used in references_mut(restored).filter(|used| used.kind() == PayloadKind::Secret) {
         let now = references_mut(&mut current)
-            .find(|one| (one.kind, &one.name) == (used.kind, &used.name));
+            .find(|reference| (reference.kind, &reference.name) == (used.kind, &used.name));
         let now = now.and_then(|now| version(store, &now.payload_id));
         if let Some(now) = now.or_else(|| store.newest_payload(PayloadKind::Secret, &used.name))
             && version(store, &used.payload_id).is_some_and(|old| old.data != now.data)
@@ -108,6 +111,7 @@ pub(super) fn keep_service_secrets(
             names.push(used.name.clone());
         }
     }
+
     names.sort();
     names.dedup();
     names

@@ -2,25 +2,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use shoal_proto::ServiceId;
 use shoal_proto::v1::{
     AwaitedService, ManualStop, NodeAvailability, RunState, SetRunStateResponse, TaskState,
     UpdateState,
 };
-use shoal_proto::{Feature, ServiceId};
 
 use super::DeploySummary;
 use crate::clock_random::Context;
 use crate::orchestrator::run_state::{dependencies, incomplete_dependency, with_state};
 use crate::orchestrator::{manual_stop, retry_now};
-use crate::rules::version::cluster_protocol;
 use crate::store::{Changes, Object, Service, Store};
 
 /// Error returned when services cannot be stopped, started or restarted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RunStateError {
-    /// An older manager would start the services again.
-    #[error("cannot stop services until all managers are upgraded; see \"ctl status\"")]
-    OutdatedManagers,
     /// The named service or its stack is being removed.
     #[error("service {0} is being removed")]
     Removing(String),
@@ -56,18 +52,17 @@ pub fn set_run_state<'a>(
     context: &Context<'_>,
     changes: &mut Changes,
 ) -> Result<SetRunStateResponse, RunStateError> {
-    if state != RunState::Started && !Feature::RunStates.is_in(cluster_protocol(store)) {
-        return Err(RunStateError::OutdatedManagers);
-    }
     let mut response = SetRunStateResponse::default();
     for service in affected(store, services, state) {
-        let (name, stack) = (&service.spec.name, service.stack.and_then(|id| store.stack(id)));
+        let name = &service.spec.name;
+        let stack = service.stack.and_then(|id| store.stack(id));
         if service.removing || stack.is_some_and(|stack| stack.removing) {
             return Err(RunStateError::Removing(name.clone()));
         }
         if state == RunState::Restarting {
             check_restart(store, service)?;
         }
+
         match state {
             RunState::Started if service.is_job() => {}
             RunState::Started => {
@@ -79,19 +74,25 @@ pub fn set_run_state<'a>(
         if service.run.state() != state {
             changes.update(context, with_state(store, service, state, context));
         }
-        let update = service.update.state();
-        response.awaited.push(AwaitedService {
-            id: service.id.to_string(),
-            name: name.clone(),
-            spec_version: service.spec_version,
-            job_iteration: service.job.iteration,
-            since: Some(context.stamp()),
-            paused: matches!(update, UpdateState::Paused | UpdateState::RollbackPaused),
-            stopped: state == RunState::Stopped,
-        });
+
+        response.awaited.push(awaited(service, state, context));
     }
-    response.awaited.sort_by(|one, other| one.name.cmp(&other.name));
+
+    response.awaited.sort_by(|left, right| left.name.cmp(&right.name));
     Ok(response)
+}
+
+/// Returns what a client needs to wait until `service` is in `state`.
+fn awaited(service: &Service, state: RunState, context: &Context<'_>) -> AwaitedService {
+    AwaitedService {
+        id: service.id.to_string(),
+        name: service.spec.name.clone(),
+        spec_version: service.spec_version,
+        job_iteration: service.job.iteration,
+        since: Some(context.stamp()),
+        paused: matches!(service.update.state(), UpdateState::Paused | UpdateState::RollbackPaused),
+        stopped: state == RunState::Stopped,
+    }
 }
 
 /// Keeps the automatic deploy in `changes` from starting the services and containers that a user has
@@ -125,11 +126,14 @@ fn affected<'a>(
             sharers.entry(provider).or_default().push(service);
         }
     }
-    let (mut all, mut queue) = (BTreeMap::<ServiceId, &Service>::new(), requested);
+
+    let mut all = BTreeMap::<ServiceId, &Service>::new();
+    let mut queue = requested;
     while let Some(service) = queue.pop() {
         all.insert(service.id, service);
         queue.extend(sharers.remove(service.spec.name.as_str()).unwrap_or_default());
     }
+
     if state != RunState::Stopped {
         let needed = dependencies(store, all.values().copied().collect(), |_| true);
         all.extend(
@@ -176,12 +180,14 @@ fn stop_warnings(store: &Store, service: &Service) -> Vec<String> {
     let lost = nodes.into_iter().map(|node| {
         format!("node {node} is unreachable and may run tasks of {name} until it reconnects")
     });
+
     let unfinished = runs_old_spec(store, service).then(|| {
         format!(
             "the update of {name} has not finished; to start the previous version later, first run \
              \"ctl service rollback {name}\""
         )
     });
+
     let blocked = incomplete_dependency(store, service)
         .map(|other| format!("{name} will not start again until {other} has completed"));
     lost.chain(unfinished).chain(blocked).collect()
@@ -190,7 +196,8 @@ fn stop_warnings(store: &Store, service: &Service) -> Vec<String> {
 /// Returns the warning for a change to the service `id` if it is stopped.
 #[must_use]
 pub fn stopped_warning(store: &Store, id: ServiceId) -> Option<String> {
-    let name = &store.service(id).filter(|one| one.run.state() == RunState::Stopped)?.spec.name;
+    let name =
+        &store.service(id).filter(|service| service.run.state() == RunState::Stopped)?.spec.name;
     Some(format!(
         "service {name} is stopped; the change applies after \"ctl service start {name}\""
     ))

@@ -13,7 +13,7 @@ use super::network_mode::{self, mode_of};
 use super::{DeployError, network_attachments, protections, restart_dependents, routes, validate};
 use crate::clock_random::Context;
 use crate::rules::{lookup, revision};
-use crate::store::{Changes, Network, Service, Store};
+use crate::store::{Changes, Network, Revision, Service, Store};
 use crate::{allocator, secrets_configs};
 
 /// Resolves the network, secret and config names in a service spec to IDs.
@@ -24,17 +24,20 @@ fn resolve_names(
     changes: &mut Changes,
 ) -> Result<(), DeployError> {
     network_mode::resolve_network_mode(spec, |name| mode_of(store, name))?;
+
     let task = spec.task.get_or_insert_default();
     for attached in &mut task.networks {
         attached.network_id = lookup::network(store, &attached.network_id)?.id.to_string();
     }
     network_attachments::merge_duplicates(&mut task.networks);
+
     let has_mode = |container: &ContainerSpec| !container.network_mode.is_empty();
     if task.networks.is_empty() && !task.container.as_ref().is_some_and(has_mode) {
         let network_id = default_network(store, context, changes).to_string();
         task.networks
             .push(NetworkAttachmentSpec { network_id, ..NetworkAttachmentSpec::default() });
     }
+
     network_attachments::set_default_host_ip(spec, |id| {
         Some(&*store.network(id.parse().ok()?)?.spec)
     });
@@ -66,7 +69,6 @@ pub fn create_service(
 ) -> Result<ServiceId, DeployError> {
     canonicalize(&mut spec.ports);
     validate::service(&spec, context.now)?;
-    validate::protocol(store, &spec)?;
     validate::follower(None, &spec)?;
     if let Some(other) = store.service_by_name(&spec.name) {
         let name = spec.name;
@@ -75,8 +77,10 @@ pub fn create_service(
             false => DeployError::AlreadyExists { name },
         });
     }
+
     resolve_names(store, &mut spec, context, changes)?;
     check_claims(store, &spec)?;
+
     let id = ServiceId::from_random(context.bits());
     let name = spec.name.clone();
     revision::initial(id, spec, None, &name, context).put(store, context, changes);
@@ -105,13 +109,15 @@ pub fn update_service(
     if version != 0 && version != service.meta.version {
         return Err(DeployError::Stale { service: name });
     }
+
     canonicalize(&mut spec.ports);
     validate::service(&spec, context.now)?;
-    validate::protocol(store, &spec)?;
     validate::follower(service.stack.and_then(|id| store.stack(id)).map(Arc::as_ref), &spec)?;
     validate::immutable_fields(service, &spec)?;
+
     resolve_names(store, &mut spec, context, changes)?;
     check_claims(store, &spec)?;
+
     let mut new = revision::with_spec(store, service, spec, "updated", context);
     if new.service.spec.mode != service.spec.mode {
         reopen_job(&mut new.service);
@@ -120,6 +126,7 @@ pub fn update_service(
         true => new.service = revision::resumed(&new.service, context),
         false => restart_dependents::restart_dependents(store, service, context, changes),
     }
+
     new.put(store, context, changes);
     routes::check(store, changes)
 }
@@ -139,50 +146,67 @@ pub fn roll_back_service(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<u64, DeployError> {
-    let name = service.spec.name.clone();
     if service.removing {
-        return Err(DeployError::ServiceRemoving { service: name });
+        return Err(DeployError::ServiceRemoving { service: service.spec.name.clone() });
     }
-    let mut others = service.stack.into_iter().flat_map(|stack| store.stack_services(stack));
-    if let Some(waiting) = others.find(|other| {
-        !other.is_updated()
-            && crate::orchestrator::pending_one_shots(store, other).any(|one| one == name)
-    }) {
-        return Err(DeployError::AwaitedOneShot {
-            service: name,
-            dependent: waiting.spec.name.clone(),
-        });
-    }
-    let revision = match number {
-        0 => {
-            revision::previous(store, service).ok_or(DeployError::OnlyRevision { service: name })?
-        }
-        number => {
-            let kept = store.revisions(service.id);
-            let found = kept.into_iter().find(|revision| revision.id.number == number);
-            found.ok_or_else(|| DeployError::Revision {
-                service: name,
-                revision: number,
-                kept: store.revisions(service.id).map(|revision| revision.id.number).collect(),
-            })?
-        }
-    };
+    check_not_awaited(store, service)?;
+
+    let revision = rollback_target(store, service, number)?;
     crate::rules::ingress::forward_auth::check_rollback(service.routes(), &revision.spec.routes)?;
-    let mut revision = (**revision).clone();
+
+    let mut revision = revision.clone();
     if secrets != SecretChoice::Replace {
-        let (current, restored) = ((*service.spec).clone(), Arc::make_mut(&mut revision.spec));
+        let current = (*service.spec).clone();
+        let restored = Arc::make_mut(&mut revision.spec);
         let names = protections::keep_service_secrets(store, current, restored);
         protections::check_secret_rollback(names, revision.id.number, secrets)?;
     }
+
     let new = revision::roll_back_to(store, service, &revision, "requested by user", context);
     check_claims(store, &new.service.spec)?;
     if new.service.spec_version != service.spec_version {
         restart_dependents::restart_dependents(store, service, context, changes);
     }
+
     new.put(store, context, changes);
     crate::rules::image_policy::reject_rolled_back(store, context, changes);
     routes::check(store, changes)?;
     Ok(revision.id.number)
+}
+
+/// Checks that no update in the stack waits for `service` to complete.
+fn check_not_awaited(store: &Store, service: &Service) -> Result<(), DeployError> {
+    let name = &service.spec.name;
+    for other in service.stack.into_iter().flat_map(|stack| store.stack_services(stack)) {
+        if !other.is_updated()
+            && crate::orchestrator::pending_one_shots(store, other)
+                .any(|pending| pending == name.as_str())
+        {
+            let dependent = other.spec.name.clone();
+            return Err(DeployError::AwaitedOneShot { service: name.clone(), dependent });
+        }
+    }
+    Ok(())
+}
+
+/// Returns the service's revision `number`, or its previous revision if `number` is 0.
+fn rollback_target<'a>(
+    store: &'a Store,
+    service: &Service,
+    number: u64,
+) -> Result<&'a Revision, DeployError> {
+    let name = service.spec.name.clone();
+    if number == 0 {
+        let previous = revision::previous(store, service).map(Arc::as_ref);
+        return previous.ok_or(DeployError::OnlyRevision { service: name });
+    }
+
+    let found = store.revisions(service.id).find(|revision| revision.id.number == number);
+    found.map(Arc::as_ref).ok_or_else(|| DeployError::Revision {
+        service: name,
+        revision: number,
+        kept: store.revisions(service.id).map(|revision| revision.id.number).collect(),
+    })
 }
 
 /// Records the change that sets a service's replica count or a replicated job's completion count.
@@ -210,6 +234,7 @@ pub fn scale_service(
             return Err(DeployError::NotReplicated { service: spec.name });
         }
     }
+
     if *service.spec != spec {
         let mut service = Service { spec: Arc::new(spec), ..service.clone() };
         reopen_job(&mut service);

@@ -10,21 +10,19 @@ use std::time::SystemTime;
 
 use ipnet::IpNet;
 
-use shoal_proto::Feature;
 use shoal_proto::net::port::format_range;
 use shoal_proto::net::{dual_stack, interface, resolver};
 use shoal_proto::spec::namespace::NamespaceMode;
 use shoal_proto::spec::{selinux, volume};
 use shoal_proto::v1::{
-    ContainerSpec, GenericReservation, MountType, PortProtocol, PortSpec, PublishMode, ServiceSpec,
-    StackSpec, TaskSpec, service_mode,
+    ContainerSpec, GenericReservation, MountType, NetworkSpec, PortProtocol, PortSpec, PublishMode,
+    ServiceSpec, StackSpec, TaskSpec, service_mode,
 };
 
 use super::{DeployError, STACK_LABEL};
 use crate::network;
 use crate::rules::name::{NAME_RULE, is_name};
-use crate::rules::version::cluster_protocol;
-use crate::store::{Service, Stack, Store};
+use crate::store::{Service, Stack};
 
 /// Maximum number of replicas per service. A generous limit that guards against typos.
 const MAX_REPLICAS: u64 = 100_000;
@@ -51,49 +49,61 @@ pub(super) fn stack(spec: &StackSpec, now: SystemTime) -> Result<(), SpecError> 
     if spec.services.is_empty() {
         return Err(invalid(&object, "no services are defined"));
     }
-    let keys: BTreeSet<&str> = spec.networks.iter().map(|network| network.key.as_str()).collect();
+
     for network in &spec.networks {
-        let spec = network.spec.clone().unwrap_or_default();
-        let object = format!("network {:?}", spec.name);
-        if !is_name(&spec.name) {
-            return Err(invalid(&object, NAME_RULE));
-        }
-        network::check_fields(&spec).map_err(|rule| invalid(&object, rule.to_string()))?;
-        let subnet = spec.subnet.parse::<IpNet>();
-        if !spec.subnet.is_empty()
-            && !matches!(subnet, Ok(IpNet::V4(subnet)) if subnet.prefix_len() <= 30)
-        {
-            let rule = format!("subnet {:?} is not an IPv4 range of /30 or wider", spec.subnet);
-            return Err(invalid(&object, rule));
-        }
-        if let Err(error) = dual_stack::requested_subnet(&spec) {
-            return Err(invalid(&object, format!("subnet6: {error}")));
-        }
+        network_spec(&network.spec.clone().unwrap_or_default())?;
     }
-    let declared_payloads: BTreeSet<(i32, &str)> = spec
+    declared_services(spec, now)?;
+    ports_of_services(spec)
+}
+
+fn network_spec(spec: &NetworkSpec) -> Result<(), SpecError> {
+    let object = format!("network {:?}", spec.name);
+    if !is_name(&spec.name) {
+        return Err(invalid(&object, NAME_RULE));
+    }
+    network::check_fields(spec).map_err(|rule| invalid(&object, rule.to_string()))?;
+
+    let subnet = spec.subnet.parse::<IpNet>();
+    let is_usable = matches!(subnet, Ok(IpNet::V4(subnet)) if subnet.prefix_len() <= 30);
+    if !spec.subnet.is_empty() && !is_usable {
+        let rule = format!("subnet {:?} is not an IPv4 range of /30 or wider", spec.subnet);
+        return Err(invalid(&object, rule));
+    }
+    if let Err(error) = dual_stack::requested_subnet(spec) {
+        return Err(invalid(&object, format!("subnet6: {error}")));
+    }
+    Ok(())
+}
+
+/// Validates each service of the stack, and checks that the stack declares what it refers to.
+fn declared_services(stack: &StackSpec, now: SystemTime) -> Result<(), SpecError> {
+    let network_keys: BTreeSet<&str> =
+        stack.networks.iter().map(|network| network.key.as_str()).collect();
+    let declared_payloads: BTreeSet<(i32, &str)> = stack
         .payloads
         .iter()
         .filter_map(|declared| Some((declared.spec.as_ref()?.kind, declared.key.as_str())))
         .collect();
+
     let mut names = BTreeSet::new();
-    for declared in &spec.services {
-        let spec_of_service = declared.spec.clone().unwrap_or_default();
-        service(&spec_of_service, now)?;
-        let service = spec_of_service;
-        payload_keys(&declared_payloads, &service)?;
-        let object = format!("service {}", service.name);
-        let attached = service.task.iter().flat_map(|task| &task.networks);
-        for attachment in attached {
-            if !keys.contains(attachment.network_id.as_str()) {
+    for declared in &stack.services {
+        let spec = declared.spec.clone().unwrap_or_default();
+        service(&spec, now)?;
+        payload_keys(&declared_payloads, &spec)?;
+
+        let object = format!("service {}", spec.name);
+        for attachment in spec.task.iter().flat_map(|task| &task.networks) {
+            if !network_keys.contains(attachment.network_id.as_str()) {
                 let rule = format!("network {:?} is not declared", attachment.network_id);
                 return Err(invalid(&object, rule));
             }
         }
-        if !names.insert(service.name.clone()) {
+        if !names.insert(spec.name.clone()) {
             return Err(invalid(&object, "defined twice in the stack"));
         }
     }
-    ports_of_services(spec)
+    Ok(())
 }
 
 /// Checks that the stack declares all secrets and configs that the service uses. `declared` has
@@ -118,8 +128,8 @@ fn ports_of_services(spec: &StackSpec) -> Result<(), SpecError> {
         for port in fixed.clone() {
             let other = published.iter().find(|(_, other)| other.conflicts_with(port));
             if let Some((owner, other)) = other {
-                let (number, protocol) =
-                    (port.published_port.max(other.published_port), port.protocol());
+                let number = port.published_port.max(other.published_port);
+                let protocol = port.protocol();
                 let rule = format!(
                     "port {number}/{protocol} is also published by service {owner} in this stack"
                 );
@@ -136,6 +146,7 @@ pub(super) fn service(spec: &ServiceSpec, now: SystemTime) -> Result<(), SpecErr
     if !is_name(&spec.name) {
         return Err(invalid(&object, NAME_RULE));
     }
+
     let task = spec.task();
     let image = task.container().image.as_str();
     if image.is_empty() {
@@ -148,6 +159,7 @@ pub(super) fn service(spec: &ServiceSpec, now: SystemTime) -> Result<(), SpecErr
         }
         _ => {}
     }
+
     placement::check(&object, spec, task)?;
     update::check(&object, spec, task, now)?;
     crate::rules::image_policy::validate(spec, now)
@@ -156,6 +168,7 @@ pub(super) fn service(spec: &ServiceSpec, now: SystemTime) -> Result<(), SpecErr
     volumes(&object, task)?;
     super::routes::validate(&object, spec)?;
     generic_reservations(&object, &task.generic_reservations)?;
+
     for settings in task.networks.iter().filter_map(|attached| attached.interface.as_ref()) {
         interface::check(settings).map_err(|error| invalid(&object, error.to_string()))?;
     }
@@ -180,27 +193,6 @@ pub(super) fn follower(stack: Option<&Stack>, spec: &ServiceSpec) -> Result<(), 
     Ok(())
 }
 
-/// Rejects settings that an older manager would drop.
-pub(super) fn protocol(store: &Store, spec: &ServiceSpec) -> Result<(), SpecError> {
-    if let Some(outdated) = crate::rules::ingress::compatibility::required_upgrade(store, spec) {
-        let rule = format!(
-            "upgrade {outdated} to use the route options backend_tls, compress, forward_auth and \
-             rate_limit, or routes with network_mode"
-        );
-        return Err(invalid(&format!("service {:?}", spec.name), rule));
-    }
-    if spec.image_update.is_some() && !Feature::ImageUpdates.is_in(cluster_protocol(store)) {
-        let rule = "upgrade all managers to use x-shoal-image-update";
-        return Err(invalid(&format!("service {:?}", spec.name), rule));
-    }
-    let relabels = spec.task().container().mounts.iter().any(|mount| !mount.relabel.is_empty());
-    if relabels && !Feature::SelinuxLabels.is_in(cluster_protocol(store)) {
-        let rule = "upgrade all managers to use the mount options z and Z with a label option";
-        return Err(invalid(&format!("service {:?}", spec.name), rule));
-    }
-    Ok(())
-}
-
 /// Validates volume options and names, which become directory names on nodes. Templated names are
 /// validated after expansion.
 fn volumes(object: &str, task: &TaskSpec) -> Result<(), SpecError> {
@@ -217,6 +209,7 @@ fn volumes(object: &str, task: &TaskSpec) -> Result<(), SpecError> {
             return Err(invalid(object, rule));
         }
     }
+
     let mut named = mounts.filter(|mount| mount.r#type() == MountType::Volume);
     let wrong = named.find(|mount| {
         !mount.source.is_empty() && !mount.source.contains("{{") && !is_name(&mount.source)
@@ -305,44 +298,13 @@ pub(super) fn completions(service: &str, completions: u64) -> Result<(), SpecErr
 fn ports(object: &str, ports: &[PortSpec]) -> Result<(), SpecError> {
     let mut numbered = Vec::new();
     for port in ports {
-        if PortProtocol::try_from(port.protocol).is_err()
-            || PublishMode::try_from(port.mode).is_err()
-        {
-            let rule = format!("port {} has an unknown protocol or mode", port.target_port);
-            return Err(invalid(object, rule));
-        }
-        if !port.has_valid_numbers() {
-            let rule = format!(
-                "port {}:{} is not between 1 and 65535",
-                format_range(port.published_ports()),
-                format_range(port.target_ports())
-            );
-            return Err(invalid(object, rule));
-        }
-        let (from, to) = (port.published_from, port.published_to);
-        if (from, to) != (0, 0) && !(1..=65535).contains(&from) || to < from || to > 65535 {
-            return Err(invalid(object, format!("invalid port range {from}-{to}")));
-        }
-        if port.proxy_protocol && port.protocol() != PortProtocol::Tcp {
-            let (target, protocol) = (port.target_port, port.protocol());
-            let rule =
-                format!("port {target}/{protocol}: proxy_protocol is only supported for tcp");
-            return Err(invalid(object, rule));
-        }
-        let host_ip = match port.host_ip.as_str() {
-            "" => None,
-            text => match text.parse::<IpAddr>() {
-                Ok(ip) => (ip != IpAddr::from([0, 0, 0, 0])).then_some(ip),
-                Err(_) => {
-                    let rule = format!("invalid host IP address {text:?} for a published port");
-                    return Err(invalid(object, rule));
-                }
-            },
-        };
+        port_fields(object, port)?;
+        let host_ip = specific_host_ip(object, port)?;
         if port.published_port != 0 {
             numbered.push((host_ip, port));
         }
     }
+
     numbered.sort_by_key(|(host_ip, port)| (*host_ip, port.protocol, port.published_port));
     for ((previous_ip, previous), (host_ip, port)) in numbered.iter().zip(numbered.iter().skip(1)) {
         if previous_ip == host_ip && previous.shares_number(port) {
@@ -354,13 +316,57 @@ fn ports(object: &str, ports: &[PortSpec]) -> Result<(), SpecError> {
     Ok(())
 }
 
+fn port_fields(object: &str, port: &PortSpec) -> Result<(), SpecError> {
+    if PortProtocol::try_from(port.protocol).is_err() || PublishMode::try_from(port.mode).is_err() {
+        let rule = format!("port {} has an unknown protocol or mode", port.target_port);
+        return Err(invalid(object, rule));
+    }
+    if !port.has_valid_numbers() {
+        let rule = format!(
+            "port {}:{} is not between 1 and 65535",
+            format_range(port.published_ports()),
+            format_range(port.target_ports())
+        );
+        return Err(invalid(object, rule));
+    }
+
+    let (from, to) = (port.published_from, port.published_to);
+    let has_range = (from, to) != (0, 0);
+    let has_invalid_start = has_range && !(1..=65535).contains(&from);
+    if has_invalid_start || to < from || to > 65535 {
+        return Err(invalid(object, format!("invalid port range {from}-{to}")));
+    }
+
+    let protocol = port.protocol();
+    if port.proxy_protocol && protocol != PortProtocol::Tcp {
+        let target = port.target_port;
+        let rule = format!("port {target}/{protocol}: proxy_protocol is only supported for tcp");
+        return Err(invalid(object, rule));
+    }
+    Ok(())
+}
+
+/// Parses the host address of a port. Returns `None` if the port is published on all addresses.
+fn specific_host_ip(object: &str, port: &PortSpec) -> Result<Option<IpAddr>, SpecError> {
+    let text = port.host_ip.as_str();
+    if text.is_empty() {
+        return Ok(None);
+    }
+    let Ok(ip) = text.parse::<IpAddr>() else {
+        let rule = format!("invalid host IP address {text:?} for a published port");
+        return Err(invalid(object, rule));
+    };
+    Ok((ip != IpAddr::from([0, 0, 0, 0])).then_some(ip))
+}
+
 /// Validates secret and config references, including that their target paths and variables are
 /// unique.
 fn payloads(object: &str, spec: &ServiceSpec) -> Result<(), SpecError> {
     let mut seen = BTreeSet::new();
     let container = spec.task.as_ref().and_then(|task| task.container.as_ref());
     for used in container.into_iter().flat_map(|container| &container.payloads) {
-        let (kind, name) = (used.kind(), &used.name);
+        let kind = used.kind();
+        let name = &used.name;
         if used.env.contains(['=', '\0']) {
             let rule = format!("{kind} {name}: invalid variable name {:?}", used.env);
             return Err(invalid(object, rule));
@@ -375,6 +381,7 @@ fn payloads(object: &str, spec: &ServiceSpec) -> Result<(), SpecError> {
             let rule = format!("{kind} {name}: invalid file mode {:o}", used.mode);
             return Err(invalid(object, rule));
         }
+
         let target = match used.env.as_str() {
             "" if used.target.is_empty() => format!("{kind} {name}"),
             "" if kind == shoal_proto::v1::PayloadKind::Secret && !used.target.starts_with('/') => {

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use prost::Message;
 use shoal_proto::v1::{Inventory, TaskStatus, TaskStatusUpdate};
-use shoal_proto::{Feature, NodeId, TaskId};
+use shoal_proto::{NodeId, TaskId};
 
 use crate::clock_random::Instant;
 use crate::dispatch::rate_limit::{Limiter, log_write_cost};
@@ -148,20 +148,8 @@ impl Reports {
     ) {
         let (count, bytes) = (batch.changes.len(), batch.bytes);
         while batch.has_capacity()
-            && let Some((id, mut status)) = tasks.pop_first()
+            && let Some((id, status)) = tasks.pop_first()
         {
-            // An older manager would skip a report that changes only these fields.
-            if !Feature::OutcomeAlerts.is_in(crate::rules::version::cluster_protocol(store)) {
-                status.routed_ports.clear();
-                status.health_command.clear();
-            }
-            if !Feature::HostShutdowns.is_in(crate::rules::version::cluster_protocol(store)) {
-                status.host_shutdown = 0;
-                status.lost_in_host_failure = false;
-            }
-            if !Feature::ManualStops.is_in(crate::rules::version::cluster_protocol(store)) {
-                status.manual_state = 0;
-            }
             if store.task(id).is_some_and(|task| is_update(&task.status, &status)) {
                 batch.bytes += status.encoded_len();
                 batch.changes.push(Change::Report { task: id, status });

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use shoal_proto::Feature;
 use shoal_proto::v1::{MirrorReport, MirrorStandby, MirrorState, NodeAvailability};
 
 use super::control::Group;
@@ -15,7 +14,6 @@ use super::transition::enter;
 use crate::clock_random::Context;
 use crate::rules::encryption;
 use crate::rules::placement::{PlacementRules, Violation};
-use crate::rules::version::cluster_protocol;
 use crate::scheduler;
 use crate::store::{Node, Store, Volume};
 use crate::volume::device::incapability;
@@ -44,8 +42,6 @@ pub fn obstacle(store: &Store) -> Option<String> {
             "a failover needs {MIN_MANAGERS} managers, and the cluster has {managers}; add nodes \
              and run \"ctl node promote NODE\""
         )
-    } else if !Feature::Mirrors.is_in(cluster_protocol(store)) {
-        "a manager is too old for mirrors; upgrade all managers".to_owned()
     } else if !encryption::is_on(store) {
         "replication needs network encryption; run \"ctl cluster update --encryption on\""
             .to_owned()
@@ -65,6 +61,7 @@ pub fn standby_refusal(store: &Store, volumes: &[Arc<Volume>], node: &Node) -> O
     if node.overlay_address.is_none() || !encryption::is_available_on(node) {
         return Some("has no encrypted overlay network".to_owned());
     }
+
     for volume in volumes {
         if volume.node == Some(node.id) {
             return Some("is the primary".to_owned());
@@ -81,6 +78,7 @@ pub fn standby_refusal(store: &Store, volumes: &[Arc<Volume>], node: &Node) -> O
             ));
         }
     }
+
     // Only the constraints of services say which nodes may have the data.
     if group::services(store, volumes).next().is_none()
         && volumes.iter().all(|volume| volume.standby() != Some(node.id))
@@ -104,13 +102,17 @@ pub(crate) fn failover_refusal(
     if let Some(reason) = unprepared(volumes, node) {
         return Some(format!("the standby {} {reason}", node.spec.name));
     }
+
     let mut assumed = node.clone();
     assumed.spec.set_availability(NodeAvailability::Active);
     assumed.status.unschedulable_reason.take_if(|_| node.is_restarting());
-    let users: Vec<_> = group::services(store, volumes).filter(|one| !one.is_global()).collect();
+
+    let users: Vec<_> =
+        group::services(store, volumes).filter(|service| !service.is_global()).collect();
     let tasks = users.iter().flat_map(|service| group::tasks(store, service, volumes));
     let live = tasks.filter(|task| task.is_live()).map(|task| ((task.service, task.slot), task));
     let one_per_slot = live.collect::<BTreeMap<_, _>>().into_values().collect();
+
     let (service, reason) = scheduler::relocation_refusal(store, &users, one_per_slot, &assumed)?;
     Some(format!(
         "service {service} could not start on the standby {}, which {reason}",
@@ -145,19 +147,16 @@ pub(super) fn choose<'a>(
     if let Some(node) = group.pairs.iter().find_map(requested) {
         return Some(node);
     }
+
     // If groups have merged, keep the standby that saves the longest resync.
     let paired = group.pairs.iter().filter(|pair| pair.standby.node.is_some());
     let leading = paired.max_by_key(|pair| (pair.is_protected(), pair.mirror.size_bytes));
     let present = leading.and_then(|pair| pair.standby.node);
     let is_overdue = group.any(|pair| {
-        let away_since = pair.mirror.standby.as_ref().and_then(|standby| standby.away_since);
-        let lacks_storage =
-            pair.standby.error().is_some() && pair.mirror.state() == MirrorState::Standalone;
         pair.volume.standby() == present.map(|node| node.id)
-            && (away_since.is_some_and(|since| timers.is_older(&since, REPLACEMENT_TIMEOUT, now))
-                || (lacks_storage
-                    && timers.exceeds(pair.mirror, Timer::StandbyError, STORAGE_TIMEOUT)))
+            && is_standby_overdue(pair, timers, now)
     });
+
     // A constraint that also rules out the primary is probably mistyped.
     if present.is_some_and(|node| is_forbidden(group, node))
         && group.all(|pair| {
@@ -167,10 +166,24 @@ pub(super) fn choose<'a>(
     {
         return best_candidate(group, present);
     }
-    if (present.is_some() && !is_overdue) || !group.all(has_sound_primary) {
+
+    let is_acceptable = present.is_some() && !is_overdue;
+    if is_acceptable || !group.all(has_sound_primary) {
         return present;
     }
     best_candidate(group, present).or(present)
+}
+
+/// Returns whether the standby has been unusable for long enough to be replaced.
+fn is_standby_overdue(pair: &Pair<'_>, timers: &mut Timers, now: SystemTime) -> bool {
+    let away_since = pair.mirror.standby.as_ref().and_then(|standby| standby.away_since);
+    if away_since.is_some_and(|since| timers.is_older(&since, REPLACEMENT_TIMEOUT, now)) {
+        return true;
+    }
+
+    let lacks_storage =
+        pair.standby.error().is_some() && pair.mirror.state() == MirrorState::Standalone;
+    lacks_storage && timers.exceeds(pair.mirror, Timer::StandbyError, STORAGE_TIMEOUT)
 }
 
 /// Returns whether a placement constraint keeps the group's data off `node`.
@@ -192,16 +205,20 @@ fn best_candidate<'a>(group: &Group<'a>, present: Option<&Node>) -> Option<&'a N
     let others = store.nodes().filter(|node| present.is_none_or(|present| present.id != node.id));
     let suitable = others.filter(|node| standby_refusal(store, volumes, node).is_none());
     let mut candidates: Vec<&Node> = suitable.map(|node| &**node).collect();
+
     // Nodes do not report their free space, so each gets its turn until the copy fits.
     if let Some(full) = present.filter(|_| group.any(|pair| pair.standby.error().is_some())) {
         return candidates.into_iter().min_by_key(|node| (node.id < full.id, node.id));
     }
+
     candidates.sort_by_cached_key(|node| {
-        let is_nearly_full = node.status.warnings.as_ref().is_some_and(|one| !one.disk.is_empty());
+        let is_nearly_full =
+            node.status.warnings.as_ref().is_some_and(|warnings| !warnings.disk.is_empty());
         let has_old_copy = volumes.iter().any(|volume| node.copy(&volume.name).is_some());
         let mirrored = store.node_volumes(node.id).map(|volume| u128::from(volume.mirror_bytes));
         (is_nearly_full, zone(node) == zone(primary), has_old_copy, mirrored.sum::<u128>(), node.id)
     });
+
     // A copy on which the services cannot start is better than none, but not worth a second resync.
     let fallback = candidates.first().filter(|_| !group.all(Pair::is_protected));
     let mut best = candidates.iter().take(MAX_CAPACITY_CHECKS);
@@ -226,16 +243,19 @@ pub(super) fn apply(
     let Some(mirror) = &mut new.mirror else { return };
     mirror.last_resort &=
         pair.primary.node.is_some_and(|node| node.spec.availability() != NodeAvailability::Active);
+
     if wanted.map(|node| node.id) == pair.volume.standby() {
         mirror.next_standby_id.clear();
         let Some((standby, node)) = mirror.standby.as_mut().zip(wanted) else { return };
         standby.node_name.clone_from(&node.spec.name);
+
         let is_usable = pair.standby.seems(MirrorReport::is_connected)
             && standby.failures < MAX_FAILURES
             && standby_refusal(store, group.volumes, node).is_none()
             && failover_refusal(store, group.volumes, node).is_none();
         let since = standby.away_since.unwrap_or_else(|| context.stamp());
         standby.away_since = (!is_usable && has_sound_primary(pair)).then_some(since);
+
         // A process on one of the hosts may have the port.
         if standby.failures > pair.failures() {
             standby.port =
@@ -249,22 +269,35 @@ pub(super) fn apply(
         if standby.is_none() && wanted.is_some() {
             return;
         }
-        let reason = match wanted {
-            Some(node) => format!("{} became the standby", node.spec.name),
-            None => format!("the standby {} was removed", pair.standby_name()),
-        };
-        enter(mirror, MirrorState::Standalone, reason);
-        let first = mirror.standby.as_ref().map_or(mirror.standby_count == 0, |old| old.first);
-        mirror.standby = standby.map(|standby| MirrorStandby { first, ..standby });
-        mirror.standby_count = mirror.standby_count.wrapping_add(1);
-        // The node with the other copy was removed, so there is nothing left to choose.
-        if pair.differs() {
-            mirror.trusted_node_id = pair.volume.node.map(|id| id.to_string()).unwrap_or_default();
-        }
-        if let Some(former) = pair.standby.node {
-            new.add_stale(former, &pair.volume.copy_id);
-        }
-        let id = wanted.map(|node| node.id.to_string());
-        new.stale_copies.retain(|stale| Some(&stale.node_id) != id.as_ref());
+        replace_standby(pair, wanted, standby, new);
     }
+}
+
+/// Records in `new` that `standby`, the copy on the node `wanted`, replaces the excluded standby.
+fn replace_standby(
+    pair: &Pair<'_>,
+    wanted: Option<&Node>,
+    standby: Option<MirrorStandby>,
+    new: &mut Volume,
+) {
+    let Some(mirror) = &mut new.mirror else { return };
+    let reason = match wanted {
+        Some(node) => format!("{} became the standby", node.spec.name),
+        None => format!("the standby {} was removed", pair.standby_name()),
+    };
+    enter(mirror, MirrorState::Standalone, reason);
+
+    let first = mirror.standby.as_ref().map_or(mirror.standby_count == 0, |old| old.first);
+    mirror.standby = standby.map(|standby| MirrorStandby { first, ..standby });
+    mirror.standby_count = mirror.standby_count.wrapping_add(1);
+    // The node with the other copy was removed, so there is nothing left to choose.
+    if pair.differs() {
+        mirror.trusted_node_id = pair.volume.node.map(|id| id.to_string()).unwrap_or_default();
+    }
+
+    if let Some(former) = pair.standby.node {
+        new.add_stale(former, &pair.volume.copy_id);
+    }
+    let id = wanted.map(|node| node.id.to_string());
+    new.stale_copies.retain(|stale| Some(&stale.node_id) != id.as_ref());
 }

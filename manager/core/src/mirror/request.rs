@@ -7,8 +7,7 @@ use shoal_proto::v1::{NodeState, VolumeState};
 
 use crate::clock_random::Context;
 use crate::mirror;
-use crate::rules::lookup;
-use crate::rules::version::cluster_protocol;
+use crate::rules::{lookup, version};
 use crate::store::{Changes, Node, Store, Volume};
 use crate::volume::{VerifyRefusal, VolumeError};
 
@@ -83,9 +82,7 @@ fn check_repair(store: &Store, volume: &Volume, now: SystemTime) -> Result<(), V
 
 /// Checks that the volume has a mirror, and that the managers and its primary know the requests.
 fn check_mirror(store: &Store, volume: &Volume) -> Result<(), VerifyRefusal> {
-    if !Feature::MirrorChecks.is_in(cluster_protocol(store)) {
-        return Err(VerifyRefusal::OldCluster);
-    }
+    version::require(store, Feature::MirrorChecks)?;
 
     let mirror = volume.mirror.as_ref().ok_or(VerifyRefusal::NoMirror)?;
     if volume.state != VolumeState::Ready {
@@ -99,19 +96,19 @@ fn check_mirror(store: &Store, volume: &Volume) -> Result<(), VerifyRefusal> {
 }
 
 fn check_protocol(node: &Node) -> Result<(), VerifyRefusal> {
-    match Feature::MirrorChecks.is_in(node.description.protocol) {
-        true => Ok(()),
-        false => Err(VerifyRefusal::OldNode(node.spec.name.clone())),
-    }
+    Ok(version::require_on_node(node, Feature::MirrorChecks)?)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::VerifyRefusal::{
-        NoMirror, NoStandby, NotInUse, OldCluster, OldNode, PrimaryDown, Restored,
-    };
+    use super::VerifyRefusal::{NoMirror, NoStandby, NotInUse, PrimaryDown, Restored, Upgrade};
     use super::*;
     use crate::mirror::fixture::{Edit, MirrorFixture, PRIMARY, STANDBY};
+    use crate::rules::version::UpgradeRequired;
+
+    fn old_node(name: &str) -> VerifyRefusal {
+        Upgrade(UpgradeRequired::Node(name.to_owned()))
+    }
 
     fn request(edit: Edit, is_repair: bool) -> Result<Volume, VolumeError> {
         let action = if is_repair { repair_filesystem } else { verify };
@@ -135,8 +132,8 @@ mod tests {
             (NoMirror, |fixture| fixture.volume.mirror = None),
             (NotInUse, |fixture| fixture.volume.state = VolumeState::Removed),
             (Restored, |fixture| fixture.mirror().restored = true),
-            (OldCluster, |fixture| fixture.protocol = 10),
-            (OldNode("node-1".into()), |fixture| fixture.node(PRIMARY).description.protocol = 10),
+            (Upgrade(UpgradeRequired::Managers), |fixture| fixture.protocol = 10),
+            (old_node("node-1"), |fixture| fixture.node(PRIMARY).description.protocol = 10),
         ];
         for (expected, edit) in cases {
             assert_eq!(refusal(edit, false), Some(expected.clone()));
@@ -149,7 +146,7 @@ mod tests {
         let cases: [(VerifyRefusal, Edit); 3] = [
             (NoStandby, |fixture| fixture.mirror().standby = None),
             (NoStandby, |fixture| fixture.remove_node(STANDBY)),
-            (OldNode("node-2".into()), |fixture| fixture.node(STANDBY).description.protocol = 10),
+            (old_node("node-2"), |fixture| fixture.node(STANDBY).description.protocol = 10),
         ];
         for (expected, edit) in cases {
             assert_eq!(refusal(edit, false), Some(expected));

@@ -3,25 +3,18 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use shoal_proto::Feature;
 use shoal_proto::net::NODE_SUBNET;
 
 use crate::clock_random::Context;
-use crate::rules::version;
 use crate::store::{Changes, Node, Store};
 
 /// Maximum number of nodes per commit, which contains their descriptions.
 const MAX_BATCH_LEN: usize = 64;
 
 /// Allocates addresses to nodes that have none. Only one task of the leader may call this.
-///
-/// An older agent gets no address, because its peers take the address as the sign that the node
-/// accepts traffic from theirs.
 pub fn allocate_overlay_addresses(store: &Store, context: &Context<'_>, changes: &mut Changes) {
-    let is_supported = |protocol| Feature::OverlayAddresses.is_in(protocol);
-    let waiting = store.nodes().filter(|node| node.overlay_address.is_none());
-    let mut waiting = waiting.filter(|node| is_supported(node.description.protocol)).peekable();
-    if waiting.peek().is_none() || !is_supported(version::cluster_protocol(store)) {
+    let mut waiting = store.nodes().filter(|node| node.overlay_address.is_none()).peekable();
+    if waiting.peek().is_none() {
         return;
     }
     let taken: BTreeSet<Ipv4Addr> = store.nodes().filter_map(|node| node.overlay_address).collect();

@@ -8,7 +8,7 @@ use shoal_proto::api::time::{system_time, timestamp};
 use shoal_proto::v1::{
     Inventory, NodeDescription, NodeState, NodeWarnings, PortConflict, UnschedulableReason,
 };
-use shoal_proto::{Feature, NodeId, Timestamp};
+use shoal_proto::{NodeId, Timestamp};
 
 use super::{ObservedError, check_description};
 use crate::clock_random::Context;
@@ -77,6 +77,7 @@ pub fn registered(
     if is_renamed && !is_taken(&registration.name) {
         node.spec.name.clone_from(&registration.name);
     }
+
     node.description.clone_from(&registration.description);
     // Only a restore sets this. A node could otherwise block the creation of all volumes.
     node.description.volumes_outdated = false;
@@ -85,6 +86,7 @@ pub fn registered(
     }
     node.status.address.clone_from(&registration.address);
     node.status.message.clear();
+
     let was_shutting_down = node.is_shutting_down();
     node.status.unschedulable_reason = registration.unschedulable_reason.as_ref().map(sanitize);
     let has_rebooted = was_shutting_down && !node.is_shutting_down();
@@ -114,12 +116,14 @@ pub fn with_inventory(
     let mut new = node.clone();
     new.description.volumes.clone_from(&inventory.volumes);
     new.status.unschedulable_reason = inventory.unschedulable_reason.as_ref().map(sanitize);
-    let port = |one: &PortConflict| PortConflict {
-        holder: truncate(&one.holder, MAX_NAME_LEN),
-        ..one.clone()
+
+    let port = |conflict: &PortConflict| PortConflict {
+        holder: truncate(&conflict.holder, MAX_NAME_LEN),
+        ..conflict.clone()
     };
     new.status.port_conflicts =
         inventory.port_conflicts.iter().take(MAX_PORT_CONFLICTS).map(port).collect();
+
     new.status.warnings = inventory.warnings.as_ref().map(|warnings| NodeWarnings {
         disk: truncate(&warnings.disk, MAX_TEXT_LEN),
         ingress: truncate(&warnings.ingress, MAX_TEXT_LEN),
@@ -130,14 +134,11 @@ pub fn with_inventory(
             .take(MAX_PROBED_PEERS)
             .map(|id| truncate(id, MAX_NAME_LEN))
             .collect(),
-        findings: match Feature::HostFindings.is_in(crate::rules::version::cluster_protocol(store))
-        {
-            true => crate::rules::host_features::sanitize(&warnings.findings),
-            false => Vec::new(),
-        },
+        findings: crate::rules::host_features::sanitize(&warnings.findings),
         overlay_port: warnings.overlay_port,
         failing_routes: crate::rules::ingress::health::sanitize(&warnings.failing_routes),
     });
+
     let addresses = |is_ipv6| {
         let all = inventory.host_addresses.iter().filter_map(|text| text.parse::<IpAddr>().ok());
         all.filter(move |address| address.is_ipv6() == is_ipv6).take(MAX_HOST_ADDRESSES)
@@ -147,18 +148,19 @@ pub fn with_inventory(
     new.status.host_addresses.retain(|address| !floating_address::contains(store, address));
     new.status.floating_addresses =
         floating_address::sanitize(store, &inventory.floating_addresses);
-    if Feature::Mirrors.is_in(crate::rules::version::cluster_protocol(store)) {
-        new.status.mirrors = crate::mirror::sanitize(store, node.id, &inventory.mirrors);
-        // An agent that has just started may not have checked its host yet.
-        if let Some(capability) = &inventory.mirror_capability {
-            new.status.mirror_capability.get_or_insert_default().missing =
-                truncate(&capability.missing, MAX_TEXT_LEN);
-        }
+
+    new.status.mirrors = crate::mirror::sanitize(store, node.id, &inventory.mirrors);
+    // An agent that has just started may not have checked its host yet.
+    if let Some(capability) = &inventory.mirror_capability {
+        new.status.mirror_capability.get_or_insert_default().missing =
+            truncate(&capability.missing, MAX_TEXT_LEN);
     }
+
     new.status.logged_services = super::logs::accept(store, node, &inventory.log_service_ids);
     if let Some(report) = &inventory.encryption {
         new.status.encryption = crate::rules::encryption::sanitize(store, node, report);
     }
+
     check_description(&new.description)?;
     Ok((new != *node).then_some(new))
 }
@@ -216,6 +218,7 @@ pub fn marked_down(node: &Node, now: SystemTime) -> Node {
     let mut node = node.clone();
     let stayed = node.status.changed_at.as_ref().map(|at| since(at, now));
     let was_stable = stayed.is_some_and(|stayed| stayed >= FLAP_RESET_PERIOD);
+
     node.status.set_state(NodeState::Down);
     if node.is_shutting_down() {
         node.status.recent_down_count = 0;
@@ -229,6 +232,7 @@ pub fn marked_down(node: &Node, now: SystemTime) -> Node {
         };
         node.status.unschedulable_reason = None;
     }
+
     node.status.port_conflicts.clear();
     node.status.changed_at = Some(timestamp(now));
     node

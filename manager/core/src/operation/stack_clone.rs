@@ -12,7 +12,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use prost::Message;
-use shoal_proto::Feature;
 use shoal_proto::v1::{Author, CloneStackRequest, PayloadKind, RegistryAuth, RunState, StackSpec};
 
 use crate::clock_random::Context;
@@ -23,7 +22,6 @@ use crate::orchestrator::finished_work;
 use crate::orchestrator::run_state::with_state;
 use crate::rules::lookup::{self, LookupError};
 use crate::rules::name::{NAME_RULE, is_name};
-use crate::rules::version::cluster_protocol;
 use crate::stack::history::{self, Cause};
 use crate::store::{Changes, Conflict, Service, StackRevision, Store};
 use crate::volume_operation::OperationError;
@@ -31,9 +29,6 @@ use crate::volume_operation::OperationError;
 /// Error returned when a stack cannot be cloned.
 #[derive(Debug, thiserror::Error)]
 pub enum CloneError {
-    /// An older manager would drop the clone's overrides.
-    #[error("cannot clone stacks until all managers are upgraded; see \"ctl status\"")]
-    OutdatedManagers,
     /// The clone's name is invalid.
     #[error("stack {0:?}: {NAME_RULE}")]
     Name(String),
@@ -93,7 +88,7 @@ struct Original<'a> {
 
 impl Original<'_> {
     fn services(&self) -> impl Iterator<Item = &Arc<Service>> {
-        let specs = self.revision.snapshot.services.iter().flat_map(|one| &one.spec);
+        let specs = self.revision.snapshot.services.iter().flat_map(|service| &service.spec);
         specs.filter_map(|spec| self.store.service_by_name(&spec.name))
     }
 }
@@ -101,11 +96,8 @@ impl Original<'_> {
 /// Checks that a clone named `name` can be created, which is cheaper than reading a backup.
 ///
 /// # Errors
-/// Fails if the name is invalid or taken, or if a manager is outdated.
+/// Fails if the name is invalid or taken.
 pub fn check_name(store: &Store, name: &str) -> Result<(), CloneError> {
-    if !Feature::ClusterBackups.is_in(cluster_protocol(store)) {
-        return Err(CloneError::OutdatedManagers);
-    }
     if !is_name(name) {
         return Err(CloneError::Name(name.to_owned()));
     }
@@ -125,6 +117,7 @@ pub fn create(
     changes: &mut Changes,
 ) -> Result<CloneSummary, CloneError> {
     check_name(store, &request.name)?;
+
     let running;
     let original = match backup {
         Some(point) => Original { store: &point.store, revision: &point.revision, backup },
@@ -135,17 +128,20 @@ pub fn create(
             Original { store, revision: &running, backup }
         }
     };
+
     let names = CloneNames { original: &original.revision.snapshot.name, clone: &request.name };
     let mut deployed =
         deploy_stack(store, spec::renamed(&original, names)?, false, context, changes)?;
     for old in original.services() {
         deployed.warnings.extend(finish_service(&original, old, request, names, context, changes));
     }
+
     let next = history::applied(store, changes)?;
     let stack = lookup::stack(&next, names.clone)?;
     let operations = data::fill(&next, &original, names, &mut deployed.warnings, context, changes)?;
-    let (origin, source) =
-        (format!("cloned from {}", names.original), spec::source(&original, names));
+
+    let origin = format!("cloned from {}", names.original);
+    let source = spec::source(&original, names);
     let cause = Cause { origin: &origin, author, source: source.as_ref(), after_failure: false };
     history::record(store, names.clone, cause, context, changes)?;
     let shared_secrets = shared_secrets(&original.revision.snapshot, &stack.spec);
@@ -162,16 +158,19 @@ fn finish_service(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Option<String> {
-    let (name, store) = (names.own(&old.spec.name), original.store);
+    let name = names.own(&old.spec.name);
+    let store = original.store;
     let login =
         old.registry_auth.and_then(|id| RegistryAuth::decode(&*store.payload(id)?.data).ok());
     registry_auth::set_for_service(store, &name, login.as_ref(), context, changes);
     let new = changes.service_mut(&name)?;
+
     // Otherwise, nodes would move the original's tags to the images that the clone runs.
     new.untrusted_tag = true;
     new.image_limits.clone_from(&old.image_limits);
     let found = original.backup.map_or(&old.image_platforms, |point| &point.image_platforms);
     new.image_platforms = crate::rules::placement::image_platforms::merged(store, new, found);
+
     if finished_work::is_in_copy(store, old, |source| {
         original.backup.is_none_or(|point| point.has(source))
     }) {
@@ -180,6 +179,7 @@ fn finish_service(
     if !request.start {
         *new = with_state(store, new, RunState::Stopped, context);
     }
+
     let container = new.spec.task().container();
     (container.privileged || !container.devices.is_empty()).then(|| {
         format!(
@@ -191,6 +191,7 @@ fn finish_service(
 fn shared_secrets(original: &StackSpec, clone: &StackSpec) -> BTreeSet<String> {
     let kept =
         original.payloads.iter().filter(|old| clone.payloads.iter().any(|new| new.key == old.key));
-    let secrets = kept.flat_map(|one| &one.spec).filter(|spec| spec.kind() == PayloadKind::Secret);
+    let secrets =
+        kept.flat_map(|payload| &payload.spec).filter(|spec| spec.kind() == PayloadKind::Secret);
     secrets.map(|spec| spec.name.clone()).collect()
 }

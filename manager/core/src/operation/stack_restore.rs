@@ -32,8 +32,6 @@ const MAX_RESULTS: usize = 32;
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)] // the messages describe the variants
 pub enum RestoreError {
-    #[error("cannot restore a stack until all managers are upgraded; see \"ctl status\"")]
-    OutdatedManagers,
     #[error("a restore of stack {0} is already in progress")]
     InProgress(String),
     #[error("the stack was deployed, started or removed by another request")]
@@ -74,8 +72,9 @@ pub fn reconcile(store: &Store, context: &mut Context<'_>) -> Changes {
             return changes;
         }
     }
-    let mut ended: Vec<_> = store.restores().filter(|one| one.plan.is_none()).collect();
-    ended.sort_by_key(|one| Reverse(one.meta.version));
+
+    let mut ended: Vec<_> = store.restores().filter(|restore| restore.plan.is_none()).collect();
+    ended.sort_by_key(|restore| Reverse(restore.meta.version));
     let mut changes = Changes::default();
     for old in ended.into_iter().skip(MAX_RESULTS) {
         changes.delete(&Object::Restore(Arc::clone(old)));
@@ -89,18 +88,22 @@ fn advance(
     plan: &StackRestorePlan,
     context: &mut Context<'_>,
 ) -> Result<Changes, RestoreError> {
-    let (batch, mut changes) = (Batch::find(store, &restore.status.id), Changes::default());
+    let batch = Batch::find(store, &restore.status.id);
+    let mut changes = Changes::default();
     check_undisturbed(store, restore, plan, &batch)?;
     if !batch.poll(store, context, &mut changes)? {
         return Ok(changes);
     }
+
     let name = &restore.status.stack;
     if restore.status.state() == StackRestoreState::Downloading {
         // Stop nothing for a revision that can no longer be deployed.
         commit::deploy(store, &restore.status, plan, context)?;
         let mut next = restore.clone();
         next.status.set_state(StackRestoreState::Stopping);
-        for service in services(store, name).filter(|one| one.run.state() != RunState::Stopped) {
+        for service in
+            services(store, name).filter(|service| service.run.state() != RunState::Stopped)
+        {
             next.plan.get_or_insert_default().stopped.push(service.id.to_string());
             changes.update(context, with_state(store, service, RunState::Stopped, context));
         }
@@ -128,12 +131,13 @@ fn check_undisturbed(
     if !status
         .volumes
         .iter()
-        .all(|volume| batch.operations().any(|one| one.id == volume.operation_id))
+        .all(|volume| batch.operations().any(|operation| operation.id == volume.operation_id))
     {
         return Err(OperationError::Canceled.into());
     }
+
     let is_started = status.state() == StackRestoreState::Stopping
-        && services(store, &status.stack).any(|one| one.run.state() != RunState::Stopped);
+        && services(store, &status.stack).any(|service| service.run.state() != RunState::Stopped);
     match is_started
         || version(store, &status.stack) != (plan.stack_id.clone(), plan.stack_revision)
     {
@@ -150,12 +154,14 @@ fn abandon(
     error: &RestoreError,
     context: &Context<'_>,
 ) -> Changes {
-    let (mut status, mut changes) = (restore.status.clone(), Changes::default());
+    let mut status = restore.status.clone();
+    let mut changes = Changes::default();
     status.set_state(StackRestoreState::Failed);
     status.error = error.to_string();
     let error = OperationError::Step(status.error.clone());
     Batch::find(store, &status.id).abandon(&error, context, &mut changes);
-    for service in services(store, &status.stack).filter(|one| one.is_stopped()) {
+
+    for service in services(store, &status.stack).filter(|service| service.is_stopped()) {
         if plan.stopped.contains(&service.id.to_string()) {
             changes.update(context, with_state(store, service, RunState::Started, context));
         }

@@ -10,11 +10,11 @@ mod tests;
 
 use std::time::{Duration, SystemTime};
 
+use shoal_proto::StackId;
 use shoal_proto::api::time::{std_duration, system_time};
 use shoal_proto::v1::{
     RolloutService, RolloutState, RolloutStatus, StackRollout, StackRolloutState,
 };
-use shoal_proto::{Feature, StackId};
 
 pub use supervisor::Supervisor;
 
@@ -22,17 +22,10 @@ use crate::alert::deploy_notice;
 use crate::clock_random::Context;
 use crate::deploy::DeploySummary;
 use crate::orchestrator::rollout::{RolloutTarget, Tracker};
-use crate::rules::version::cluster_protocol;
 use crate::stack::history::applied;
 use crate::store::{Changes, Conflict, Stack, Store};
 
 const DEFAULT_MONITOR: Duration = Duration::from_secs(1);
-
-/// Returns whether all managers can store rollouts.
-#[must_use]
-pub fn is_available(store: &Store) -> bool {
-    Feature::StackRollouts.is_in(cluster_protocol(store))
-}
 
 /// Records the start of the rollout of the deploy or rollback in `changes`. `requested` has the
 /// user, the options, and the previous and restored revisions.
@@ -47,7 +40,8 @@ pub fn begin(
     changes: &mut Changes,
 ) -> Result<(), Conflict> {
     let next = applied(store, changes)?;
-    let Some(stack) = changes.stack_mut().filter(|_| is_available(store)) else { return Ok(()) };
+    let Some(stack) = changes.stack_mut() else { return Ok(()) };
+
     let mut rollout = StackRollout {
         number: stack.rollout.as_ref().map_or(0, |last| last.number) + 1,
         state: StackRolloutState::InProgress.into(),
@@ -60,6 +54,7 @@ pub fn begin(
         started_at: Some(context.stamp()),
         ..requested
     };
+
     // The image of an interrupted update is untested, so a rollback must not return to it.
     if let Some(update) = stack.rollout.as_ref().filter(|last| !last.images.is_empty())
         && update.state() == StackRolloutState::InProgress
@@ -67,21 +62,32 @@ pub fn begin(
     {
         rollout.previous_revision = update.previous_revision;
     }
+
     // A repeated request, as after a failover, joins the rollout and does not cancel its rollback.
     if let Some(last) = stack.rollout.take()
         && last.state() == StackRolloutState::InProgress
         && (!rollout.changed || rollout.revision == last.revision)
     {
-        (rollout.number, rollout.previous_revision) = (last.number, last.previous_revision);
-        rollout.changed |= last.changed;
-        if last.options.is_some_and(|options| options.rollback_on_failure) {
-            rollout =
-                StackRollout { revision: rollout.revision, services: rollout.services, ..last };
-        }
+        rollout = joined(last, rollout);
     }
+
     rollout.converted_volumes.clone_from(&summary.converted_volumes);
     stack.rollout = Some(rollout);
     Ok(())
+}
+
+/// Returns the rollout in which `repeated` continues `last`.
+fn joined(last: StackRollout, repeated: StackRollout) -> StackRollout {
+    if last.options.is_some_and(|options| options.rollback_on_failure) {
+        return StackRollout { revision: repeated.revision, services: repeated.services, ..last };
+    }
+
+    StackRollout {
+        number: last.number,
+        previous_revision: last.previous_revision,
+        changed: repeated.changed || last.changed,
+        ..repeated
+    }
 }
 
 /// Returns the services that must converge after the deploy of `summary`, which `store` includes.
@@ -117,7 +123,8 @@ pub fn status(
     number: u64,
     now: SystemTime,
 ) -> Option<RolloutStatus> {
-    let rollout = store.stack(stack)?.rollout.as_ref().filter(|one| one.number == number)?;
+    let rollout =
+        store.stack(stack)?.rollout.as_ref().filter(|rollout| rollout.number == number)?;
     let mut status = tracker(rollout).poll(store, now, Duration::ZERO);
     status.set_state(match rollout.state() {
         _ if rollout.is_active() => RolloutState::InProgress,

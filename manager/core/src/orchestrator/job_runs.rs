@@ -2,13 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use shoal_proto::Feature;
 use shoal_proto::v1::{self, JobRunState, TaskState};
 
 use super::job;
 use crate::clock_random::Context;
 use crate::store::text::truncate;
-use crate::store::{Changes, JobRun, Meta, RevisionId, Service, Store, cluster_protocol};
+use crate::store::{Changes, JobRun, Meta, RevisionId, Service, Store};
 
 /// Maximum length of a run's error in bytes.
 const MAX_ERROR_LEN: usize = 256;
@@ -35,11 +34,7 @@ pub(super) fn record(
             }
         }
     }
-    if latest == 0
-        || is_recorded
-        || !is_active(service)
-        || !Feature::Archive.is_in(cluster_protocol(store))
-    {
+    if latest == 0 || is_recorded || !is_active(service) {
         return;
     }
     let stack = service.stack.and_then(|stack| store.stack(stack));

@@ -499,7 +499,7 @@ impl SlotPass<'_> {
             return Some(reason.to_owned());
         }
         if self.manual_stop(spec_version) == ManualStop::Inherited
-            && let Some(reason) = manual_stop::waiting_reason(self.pass.store, own)
+            && let Some(reason) = manual_stop::waiting_reason(own)
         {
             return Some(reason);
         }

@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use shoal_proto::Feature;
 use shoal_proto::v1::{ManualStop, TaskState};
 
 use super::{counts, stopped};
@@ -45,12 +44,10 @@ fn deciding_task<'a>(tasks: &[&'a Arc<Task>]) -> Option<&'a Arc<Task>> {
         .rfind(|task| task.had_container() || task.manual_stop == ManualStop::Canceled)
 }
 
-/// Describes why a task that inherits a stop is held back. A node of release 0.1 would start it.
-pub(super) fn waiting_reason(store: &Store, task: Option<&Task>) -> Option<String> {
-    let node = task.and_then(|task| store.node(task.node?));
-    let is_supported =
-        node.is_some_and(|node| Feature::ManualStops.is_in(node.description.protocol));
-    (!is_supported).then(|| "stopped manually".to_owned())
+/// Describes a task that inherits a stop, until the task has a node that can report the stop.
+pub(super) fn waiting_reason(task: Option<&Task>) -> Option<String> {
+    let is_placed = task.is_some_and(|task| task.node.is_some());
+    (!is_placed).then(|| "stopped manually".to_owned())
 }
 
 /// Replaces the service's stopped and paused containers with tasks that start on the same storage.

@@ -3,11 +3,9 @@
 //! A closed stack holds its ports and routes, but they forward nothing, and its tasks run on the node
 //! that has the copied data. The state is in no spec, so opening creates no revision.
 
-use shoal_proto::Feature;
 use shoal_proto::v1::{StackCutover, VolumeState};
 
 use crate::clock_random::Context;
-use crate::rules::version::cluster_protocol;
 use crate::store::{Changes, Service, Stack, Store};
 
 /// Why a deploy cannot close a stack, or leave it closed.
@@ -21,9 +19,6 @@ pub enum CutoverError {
     /// Closing the stack would interrupt its clients.
     #[error("stack {0} already exists, and only a new stack can be deployed with closed ports")]
     Open(String),
-    /// An older node would forward traffic.
-    #[error("cannot keep a stack's ports closed until all nodes are upgraded; see \"ctl status\"")]
-    Outdated,
     /// The request names no node of the cluster.
     #[error("cutover.node_id is not the ID of a node")]
     UnknownNode,
@@ -54,11 +49,6 @@ pub fn apply(
         }
         (Some(requested), _) => requested,
     };
-    // A node that has not reported its version has no assignments either.
-    let nodes = store.nodes().map(|node| node.description.protocol).filter(|found| *found != 0);
-    if !nodes.chain([cluster_protocol(store)]).all(|found| Feature::Cutovers.is_in(found)) {
-        return Err(CutoverError::Outdated);
-    }
     if requested.node_id.parse().ok().and_then(|id| store.node(id)).is_none() {
         return Err(CutoverError::UnknownNode);
     }

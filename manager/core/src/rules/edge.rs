@@ -9,11 +9,10 @@ mod outages;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use shoal_proto::Feature;
 use shoal_proto::v1::{EdgeNodes, FormerNode, NodeState, PublishMode};
 
 use crate::rules::placement::{Constraint, ConstraintError, PlacementRules};
-use crate::store::{Changes, Node, Object, Service, Store, cluster_protocol};
+use crate::store::{Changes, Node, Object, Service, Store};
 
 pub(crate) use outages::unserved;
 
@@ -36,15 +35,6 @@ pub enum EdgeError {
          could obtain the TLS keys; use node.labels.NAME, node.role or node.id"
     )]
     SelfReported(String),
-    /// Nodes would keep their ports open.
-    #[error(
-        "cannot limit the edge nodes, because these nodes would ignore the setting: {0}; upgrade \
-         Shoal on them, or remove them"
-    )]
-    OutdatedNodes(String),
-    /// The managers cannot store the setting yet.
-    #[error("cannot limit the edge nodes until all managers are upgraded; see \"ctl status\"")]
-    Inactive,
     /// The constraints select no node that is ready.
     #[error(
         "no ready node matches {0}, so published ports and routes would be unreachable; label a \
@@ -159,8 +149,8 @@ pub fn port_warnings<'a>(
 ///
 /// # Errors
 ///
-/// Returns an error if a constraint is invalid or unsafe, a node would ignore the setting, or no
-/// ready node that can serve the ports matches.
+/// Returns an error if a constraint is invalid or unsafe, or no ready node that can serve the ports
+/// matches.
 pub fn check_constraints(store: &Store, texts: &[String]) -> Result<(), EdgeError> {
     if texts.is_empty() {
         return Ok(());
@@ -173,16 +163,6 @@ pub fn check_constraints(store: &Store, texts: &[String]) -> Result<(), EdgeErro
         if text.parse::<Constraint>()?.is_self_reported() {
             return Err(EdgeError::SelfReported(text.clone()));
         }
-    }
-    // A node that has not reported its version is checked when it connects.
-    let is_outdated = |protocol| protocol != 0 && !Feature::EdgeNodes.is_in(protocol);
-    let outdated = store.nodes().filter(|node| is_outdated(node.description.protocol));
-    let names: Vec<&str> = outdated.map(|node| node.spec.name.as_str()).take(MAX_NAMES).collect();
-    if !names.is_empty() {
-        return Err(EdgeError::OutdatedNodes(names.join(", ")));
-    }
-    if !Feature::EdgeNodes.is_in(cluster_protocol(store)) {
-        return Err(EdgeError::Inactive);
     }
     let selected = || matching(store, PlacementRules::from_constraints(texts));
     if !selected().any(|node| is_ready(node)) {

@@ -6,7 +6,6 @@
 pub(crate) mod backends;
 pub mod certificates;
 pub mod check;
-pub mod compatibility;
 pub mod dashboard;
 pub mod dns;
 pub(crate) mod forward_auth;
@@ -44,12 +43,6 @@ pub enum IngressError {
     /// A stack name is invalid.
     #[error("stack {0:?}: {rule}", rule = NAME_RULE)]
     StackName(String),
-    /// Nodes would reject PROXY headers, or managers would lose the setting.
-    #[error(
-        "cannot accept the PROXY protocol until all managers and edge nodes are upgraded; see \"ctl \
-         status\""
-    )]
-    ProxyProtocolUnsupported,
     /// The PROXY protocol would have no effect.
     #[error(
         "the PROXY protocol is accepted only from trusted proxies, and there are none; add \

@@ -13,10 +13,9 @@ use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
     Health, JobStatus, PortSpec, PublishMode, ServiceSpec, TaskState, UpdateState, UpdateStatus,
 };
-use shoal_proto::{Feature, ServiceId, StackId};
+use shoal_proto::{ServiceId, StackId};
 
 use crate::clock_random::Context;
-use crate::rules::version::cluster_protocol;
 use crate::store::{
     Changes, Key, Meta, Object, Revision, RevisionId, Service, ServiceMode, Store, Task,
 };
@@ -42,7 +41,7 @@ impl RevisedService {
     pub fn put(self, store: &Store, context: &Context<'_>, changes: &mut Changes) {
         let Self { service, revision } = self;
         let kept: Vec<_> = store.revisions(service.id).collect();
-        let tracks_ports = !service.is_job() && Feature::NewPorts.is_in(cluster_protocol(store));
+        let tracks_ports = !service.is_job();
         match store.service(service.id) {
             None => changes.create(context, service),
             Some(old) if **old != service => changes.update(context, service),

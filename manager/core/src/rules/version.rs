@@ -7,10 +7,9 @@
 use std::sync::Arc;
 
 use shoal_proto::v1::{ClusterVersions, NodeRole};
-use shoal_proto::{Feature, NodeId, PROTOCOL_VERSION};
+use shoal_proto::{Feature, OLDEST_NODE_PROTOCOL, PROTOCOL_VERSION};
 
 use crate::clock_random::Context;
-use crate::rules::settings::Settings;
 pub use crate::store::cluster_protocol;
 use crate::store::{Changes, Node, Store};
 
@@ -39,96 +38,86 @@ pub enum VersionError {
         /// The node's protocol version.
         found: u32,
     },
-    /// Nodes would let their containers reach cloud metadata services.
+    /// Other managers may be more than one version behind this build.
     #[error(
-        "cannot block cloud metadata, because these nodes would ignore the setting: {0}; upgrade \
-         Shoal on them, or remove them"
+        "the cluster has protocol version {found}, and this version of Shoal needs at least \
+         {OLDEST_NODE_PROTOCOL} on all nodes; upgrade every node one minor release at a time"
     )]
-    CannotBlockMetadata(String),
-    /// The node would ignore that the cluster blocks cloud metadata services.
-    #[error(
-        "the cluster blocks cloud metadata, which this node's version would ignore; upgrade Shoal \
-         on the node, or run \"ctl cluster update --cloud-metadata allow\""
-    )]
-    IgnoresMetadataBlock,
-    /// The node would open published ports even if it is not an edge node.
-    #[error(
-        "the cluster limits published ports to edge nodes, which this node's version would ignore; \
-         upgrade Shoal on the node, or run \"ctl cluster update --edge-nodes all\""
-    )]
-    IgnoresEdgeNodes,
-    /// The node would not isolate or route the containers of this network.
-    #[error(
-        "network {0} has bridge options or IPv6 addresses that this node's version would ignore; \
-         upgrade Shoal on the node"
-    )]
-    IgnoresNetworkOptions(String),
+    SkippedRelease {
+        /// The cluster's protocol version.
+        found: u32,
+    },
 }
 
-/// Checks that a node with the protocol version `found` may have `role`.
+/// Error returned when a request needs a [`Feature`] that part of the cluster lacks.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum UpgradeRequired {
+    /// A manager would drop the request.
+    #[error("not all managers support that yet; run \"ctl cluster upgrade\"")]
+    Managers,
+    /// The named node would ignore the request.
+    #[error("the agent on {0} is too old; run \"ctl cluster upgrade\"")]
+    Node(String),
+}
+
+/// Checks that all managers support `feature`.
+pub(crate) fn require(store: &Store, feature: Feature) -> Result<(), UpgradeRequired> {
+    match feature.is_in(cluster_protocol(store)) {
+        true => Ok(()),
+        false => Err(UpgradeRequired::Managers),
+    }
+}
+
+/// Checks that the agent on `node` supports `feature`. A worker may be behind the managers.
+pub(crate) fn require_on_node(node: &Node, feature: Feature) -> Result<(), UpgradeRequired> {
+    match feature.is_in(node.description.protocol) {
+        true => Ok(()),
+        false => Err(UpgradeRequired::Node(node.spec.name.clone())),
+    }
+}
+
+/// Checks that a node with the protocol version `found` may join or connect with `role`.
 ///
 /// # Errors
 ///
-/// Returns an error if the node is more than one version behind or ahead, would be a manager
-/// that lacks active features, or would ignore a security setting.
+/// Returns an error if the node is more than one version behind or ahead of this build, or would be
+/// a manager that lacks active features.
 pub fn check_node(store: &Store, found: u32, role: NodeRole) -> Result<(), VersionError> {
-    let cluster = cluster_protocol(store);
-    let ignores_isolation = store.is_isolated() && !Feature::ClusterBackups.is_in(found);
-    let needed = cluster.saturating_sub(u32::from(role == NodeRole::Worker && !ignores_isolation));
+    // Compare with this build, because the cluster's version lags after an upgrade or a restore.
+    let needed = match role {
+        NodeRole::Manager => cluster_protocol(store).max(OLDEST_NODE_PROTOCOL),
+        NodeRole::Worker => OLDEST_NODE_PROTOCOL,
+    };
     if found < needed {
         return Err(VersionError::TooOld { found, needed, role });
     }
-    // Compare with this build, so that a single manager that skipped a release accepts itself.
     if found > PROTOCOL_VERSION + 1 {
         return Err(VersionError::TooNew { found });
-    }
-    if Settings::from_store(store).block_cloud_metadata
-        && !Feature::CloudMetadataBlocking.is_in(found)
-    {
-        return Err(VersionError::IgnoresMetadataBlock);
-    }
-    if store.cluster().is_some_and(|cluster| !cluster.state.edge_constraints.is_empty())
-        && !Feature::EdgeNodes.is_in(found)
-    {
-        return Err(VersionError::IgnoresEdgeNodes);
-    }
-    if !Feature::NetworkOptions.is_in(found)
-        && let Some(network) = store
-            .cluster_networks()
-            .find(|one| one.spec.needs_network_options() || !one.leases.is_empty())
-    {
-        return Err(VersionError::IgnoresNetworkOptions(network.spec.name.clone()));
     }
     Ok(())
 }
 
-/// Checks that every node can block cloud metadata services, including the nodes that are down.
-///
-/// # Errors
-///
-/// Returns an error that names the first few nodes that cannot.
-pub fn check_metadata_blocking(store: &Store) -> Result<(), VersionError> {
-    const MAX_NAMES: usize = 10;
-    let is_active = |protocol| Feature::CloudMetadataBlocking.is_in(protocol);
-    let outdated = store.nodes().filter(|node| !is_active(node.description.protocol));
-    let names: Vec<&str> = outdated.map(|node| node.spec.name.as_str()).take(MAX_NAMES).collect();
-    match names.is_empty() {
-        true => Ok(()),
-        false => Err(VersionError::CannotBlockMetadata(names.join(", "))),
+/// Checks that a connected worker has all active features, which it needs to become a manager.
+pub(crate) fn check_promotion(store: &Store, node: &Node) -> Result<(), VersionError> {
+    let found = node.description.protocol;
+    let needed = cluster_protocol(store);
+    match found < needed {
+        true => Err(VersionError::TooOld { found, needed, role: NodeRole::Manager }),
+        false => Ok(()),
     }
 }
 
-/// Returns whether the cluster and all of its nodes support [`Feature::ProjectFiles`].
-#[must_use]
-pub fn delivers_files(store: &Store) -> bool {
-    is_everywhere(store, Feature::ProjectFiles)
-}
-
-/// Returns whether the cluster and all of its nodes support a feature. A node that has not yet
-/// reported its version does not count.
-pub(crate) fn is_everywhere(store: &Store, feature: Feature) -> bool {
-    let nodes = store.nodes().map(|node| node.description.protocol).filter(|found| *found != 0);
-    nodes.chain([cluster_protocol(store)]).all(|protocol| feature.is_in(protocol))
+/// Checks that this build may run in a cluster that has the protocol version `found`.
+///
+/// # Errors
+///
+/// Returns an error if a manager may be too old to store what this build writes. A single manager
+/// can skip releases, because it then rejects the workers that are too old.
+pub fn check_upgrade(found: u32, manager_count: usize) -> Result<(), VersionError> {
+    match found < OLDEST_NODE_PROTOCOL && manager_count > 1 {
+        true => Err(VersionError::SkippedRelease { found }),
+        false => Ok(()),
+    }
 }
 
 /// Raises the cluster's protocol version to that of its oldest manager. Joins and promotions also
@@ -162,12 +151,6 @@ pub fn versions(store: &Store) -> ClusterVersions {
 /// Returns the nodes that receive the Raft log, including those that are down or being demoted.
 fn managers(store: &Store) -> impl Iterator<Item = &Arc<Node>> {
     store.nodes().filter(|node| node.effective_role() == NodeRole::Manager)
-}
-
-/// Returns whether all managers have [`Feature::ClusterBackups`], and also `node` if it exists.
-pub(crate) fn has_cluster_backups(store: &Store, node: Option<NodeId>) -> bool {
-    let own = node.and_then(|id| store.node(id)).map(|node| node.description.protocol);
-    Feature::ClusterBackups.is_in(cluster_protocol(store).min(own.unwrap_or(u32::MAX)))
 }
 
 #[cfg(test)]
@@ -218,29 +201,30 @@ mod tests {
     #[test]
     fn admits_only_adjacent_versions() {
         let own = PROTOCOL_VERSION;
-        let store = cluster_at(own).store;
-        let admitted = |role| -> Vec<u32> {
-            (0..own + 5).filter(|found| check_node(&store, *found, role).is_ok()).collect()
-        };
-        assert_eq!(admitted(NodeRole::Worker), [own - 1, own, own + 1]);
-        assert_eq!(admitted(NodeRole::Manager), [own, own + 1]);
+        for (cluster, role, oldest) in [
+            (own, NodeRole::Worker, own - 1),
+            (own, NodeRole::Manager, own),
+            (own - 1, NodeRole::Worker, own - 1),
+            (own - 1, NodeRole::Manager, own - 1),
+            // The state comes from an old backup.
+            (own - 2, NodeRole::Worker, own - 1),
+            (own - 2, NodeRole::Manager, own - 1),
+        ] {
+            let store = cluster_at(cluster).store;
+            let admitted: Vec<u32> =
+                (0..own + 5).filter(|found| check_node(&store, *found, role).is_ok()).collect();
+            assert_eq!(admitted, Vec::from_iter(oldest..=own + 1), "a {role} at {cluster}");
+        }
     }
 
     #[test]
-    fn old_worker_and_metadata_blocking_exclude_each_other() {
-        let (mut cluster, mut worker) = (cluster_at(10), node(2));
-        worker.description.protocol = 9;
-        cluster.put(manager(1, 10));
-        assert_eq!(check_metadata_blocking(&cluster.store), Ok(()));
-        cluster.put(worker);
-        let refusal = VersionError::CannotBlockMetadata("node-2".to_owned());
-        assert_eq!(check_metadata_blocking(&cluster.store), Err(refusal));
-
-        let mut blocking = (**cluster.store.cluster().unwrap()).clone();
-        blocking.state.spec.get_or_insert_default().block_cloud_metadata = true;
-        cluster.put(blocking);
-        let joins = [9, 10].map(|found| check_node(&cluster.store, found, NodeRole::Worker));
-        assert_eq!(joins, [Err(VersionError::IgnoresMetadataBlock), Ok(())]);
+    fn only_a_single_manager_can_skip_a_release() {
+        let own = PROTOCOL_VERSION;
+        for (found, managers, is_allowed) in
+            [(own, 3, true), (own - 1, 3, true), (own - 2, 1, true), (own - 2, 2, false)]
+        {
+            assert_eq!(check_upgrade(found, managers).is_ok(), is_allowed, "{found} {managers}");
+        }
     }
 
     #[test]

@@ -2,9 +2,6 @@
 
 use std::sync::Arc;
 
-use shoal_proto::Feature;
-use shoal_proto::spec::log::Retention;
-use shoal_proto::spec::selinux;
 use shoal_proto::v1::{HostFeature, NodeAvailability, NodeCondition, NodeState};
 
 use super::node_usage::{Amounts, HostPort, NodeLoad};
@@ -21,9 +18,6 @@ pub(super) enum Rejection {
     Unschedulable(NodeCondition),
     Encryption,
     HostFeature(HostFeature),
-    LogRetention,
-    /// The agent is too old for the given purpose.
-    Outdated(&'static str),
     Platform,
     Image(String),
     Cpu,
@@ -34,14 +28,8 @@ pub(super) enum Rejection {
     MaxReplicas(u64),
     Volume(String),
     OtherData(String),
-    Affinity {
-        service: String,
-        topology: String,
-    },
-    AntiAffinity {
-        service: String,
-        topology: String,
-    },
+    Affinity { service: String, topology: String },
+    AntiAffinity { service: String, topology: String },
     Constraint(String),
     Colocation(String),
 }
@@ -78,12 +66,6 @@ impl Rejection {
             Self::Platform => format!("{} on an unsupported platform", verb("is", "are")),
             Self::Image(platforms) => format!("cannot run an image for {platforms}"),
             Self::Encryption => "cannot encrypt network traffic".to_owned(),
-            Self::LogRetention => {
-                format!("{} an upgrade for the log retention options", verb("needs", "need"))
-            }
-            Self::Outdated(purpose) => {
-                format!("{} an upgrade to {purpose}", verb("needs", "need"))
-            }
             Self::HostFeature(one) => format!("{} {}", verb("lacks", "lack"), one.description()),
             Self::Cpu => format!("{} cpu", verb("lacks", "lack")),
             Self::Memory => format!("{} memory", verb("lacks", "lack")),
@@ -152,8 +134,6 @@ pub(super) fn eligibility(
     handed_over: Option<&HandedOver>,
 ) -> Option<Rejection> {
     node(kind, load)
-        .or_else(|| log_retention(task, load))
-        .or_else(|| version(task, load))
         .or_else(|| colocation(kind, load))
         .or_else(|| volume(kind, load))
         .or_else(|| neighbors(kind, task, load, handed_over))
@@ -162,8 +142,6 @@ pub(super) fn eligibility(
 /// Applies the filters as if the task's volumes and providers were on the node.
 pub(super) fn ignoring_data(kind: &TaskGroup, task: &Task, load: &NodeLoad) -> Option<Rejection> {
     node(kind, load)
-        .or_else(|| log_retention(task, load))
-        .or_else(|| version(task, load))
         .or_else(|| neighbors(kind, task, load, None))
         .or_else(|| capacity(task, load, None))
 }
@@ -174,7 +152,6 @@ fn node(kind: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
         .or_else(|| rules(kind, load))
         .or_else(|| encryption(kind, load))
         .or_else(|| host_features(kind, load))
-        .or_else(|| host_routes(kind, load))
 }
 
 /// Applies the filters that depend on the node's other tasks.
@@ -194,17 +171,6 @@ pub(super) fn older(handed_over: Option<&HandedOver>) -> &[Arc<Task>] {
     handed_over.map(|handed_over| handed_over.older.as_slice()).unwrap_or_default()
 }
 
-/// Rejects an agent that cannot merge the task's project files into their volume, or label it.
-fn version(task: &Task, load: &NodeLoad) -> Option<Rejection> {
-    let lacks = |feature: Feature| !feature.is_in(load.node.description.protocol);
-    let container = task.spec.container();
-    if lacks(Feature::ProjectFiles) && container.payloads.iter().any(|used| used.merge) {
-        return Some(Rejection::Outdated("deliver project files"));
-    }
-    (lacks(Feature::SelinuxLabels) && selinux::is_confined(container))
-        .then_some(Rejection::Outdated("accept SELinux labels"))
-}
-
 /// Rejects a node that accepts no new tasks. A last resort may be drained or paused.
 pub(super) fn schedulable(node: &Node, is_last_resort: bool) -> Option<Rejection> {
     match node.spec.availability() {
@@ -222,23 +188,10 @@ fn host_features(kind: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
         .map(Rejection::HostFeature)
 }
 
-fn host_routes(kind: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
-    (kind.is_routed_on_host && !Feature::OverlayAddresses.is_in(load.node.description.protocol))
-        .then_some(Rejection::Outdated("serve routes with network_mode: host"))
-}
-
 fn encryption(kind: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
     let is_missing =
         kind.needs_encryption && !crate::rules::encryption::is_available_on(&load.node);
     is_missing.then_some(Rejection::Encryption)
-}
-
-/// Avoids older agents, which reject a task with a log option that they do not know.
-fn log_retention(task: &Task, load: &NodeLoad) -> Option<Rejection> {
-    let options = &task.spec.container.as_ref()?.log.as_ref()?.options;
-    let is_unknown = !Feature::LogRetention.is_in(load.node.description.protocol)
-        && options.keys().any(|name| Retention::is_option(name));
-    is_unknown.then_some(Rejection::LogRetention)
 }
 
 fn rules(kind: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {

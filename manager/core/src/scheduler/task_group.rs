@@ -48,8 +48,6 @@ pub(super) struct TaskGroup {
     /// The nodes that accept the tasks even though they are drained or paused.
     pub(super) last_resorts: Vec<NodeId>,
     pub(super) needs_encryption: bool,
-    /// Whether the ingress reaches the tasks at the overlay addresses of their nodes.
-    pub(super) is_routed_on_host: bool,
     pub(super) host_features: std::collections::BTreeSet<shoal_proto::v1::HostFeature>,
     pub(super) max_per_node: Option<u64>,
     /// Where the current task finds its data.
@@ -142,9 +140,6 @@ impl TaskGroup {
                 &task.spec,
                 &Default::default(),
             ),
-            is_routed_on_host: store.service(task.service).is_some_and(|service| {
-                crate::rules::ingress::backends::is_routed_on_host(store, service)
-            }),
             last_resorts: last_resorts.collect(),
             needs_encryption: crate::rules::encryption::is_needed_by(store, &task.spec),
             max_per_node: match placement.max_replicas_per_node {

@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use shoal_proto::v1::{PortSpec, PublishMode, StackReservations, TaskState};
-use shoal_proto::{Feature, ServiceId, StackId};
+use shoal_proto::{RELEASE_0_1_PROTOCOL, ServiceId, StackId};
 
 use super::{
     Claim, Conflict, Event, Key, Object, Revision, Service, Stack, Store, Task, cluster_protocol,
@@ -134,7 +134,8 @@ impl Store {
         before: &Self,
         events: &mut Vec<Event>,
     ) -> Result<(), Conflict> {
-        if !Feature::Ownership.is_in(cluster_protocol(self)) {
+        // Release 0.1 had no reservations, and a replay of its log must give the same result.
+        if cluster_protocol(self) <= RELEASE_0_1_PROTOCOL {
             return Ok(());
         }
         let changed = events.iter().filter_map(|event| match event.key() {

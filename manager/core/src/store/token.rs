@@ -28,9 +28,6 @@ pub struct Token {
     pub created_by: String,
     /// SHA-256 digest of the secret.
     pub hash: Vec<u8>,
-    /// Whether the token is stored without [`LEGACY_GRANTS`], which managers of protocol version 9
-    /// reject. `access` includes them.
-    pub is_legacy: bool,
     /// Sessions, least recently used first. See [`crate::access::session`].
     pub sessions: Vec<TokenSession>,
     /// Set for a user.
@@ -64,17 +61,6 @@ impl Token {
             (Some(_), None) => LoginMethod::Invitation,
             (Some(_), Some(_)) => LoginMethod::Oidc,
         }
-    }
-
-    /// Gives a legacy deployer's token its implicit grants.
-    #[must_use]
-    pub fn with_legacy_grants(mut self) -> Self {
-        if self.is_legacy && self.access.role() == UserRole::Deployer {
-            self.access.grants.extend(LEGACY_GRANTS.map(str::to_owned));
-            self.access.grants.sort();
-            self.access.grants.dedup();
-        }
-        self
     }
 }
 
@@ -115,16 +101,12 @@ impl From<&Token> for v1::ApiToken {
 
 impl From<&Token> for v1::StoredToken {
     fn from(token: &Token) -> Self {
-        let mut public = v1::ApiToken::from(token);
-        if let Some(access) = public.access.as_mut().filter(|_| token.is_legacy) {
-            access.grants.retain(|grant| !LEGACY_GRANTS.contains(&grant.as_str()));
-        }
         Self {
-            token: Some(public),
+            token: Some(token.into()),
             hash: token.hash.clone(),
             sessions: token.sessions.clone(),
             user: token.user.clone(),
-            explicit_grants: !token.is_legacy,
+            explicit_grants: true,
         }
     }
 }
@@ -134,18 +116,24 @@ impl TryFrom<v1::StoredToken> for Token {
 
     fn try_from(stored: v1::StoredToken) -> Result<Self, ConvertError> {
         let token = stored.token.unwrap_or_default();
+        let mut access = token.access.unwrap_or_default();
+        // A deployer's token from release 0.1 has these grants implicitly.
+        if !stored.explicit_grants && access.role() == UserRole::Deployer {
+            access.grants.extend(LEGACY_GRANTS.map(str::to_owned));
+            access.grants.sort();
+            access.grants.dedup();
+        }
+
         Ok(Self {
             id: token.id.parse()?,
             meta: token.meta.into(),
             name: token.name,
-            access: token.access.unwrap_or_default(),
+            access,
             expires_at: token.expires_at,
             created_by: token.created_by,
             hash: stored.hash,
             sessions: stored.sessions,
             user: stored.user,
-            is_legacy: !stored.explicit_grants,
-        }
-        .with_legacy_grants())
+        })
     }
 }

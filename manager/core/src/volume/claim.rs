@@ -30,43 +30,28 @@ pub(crate) fn claim(
     changes: &mut Changes,
 ) -> Option<VolumeClaim> {
     let Requirement { name, target, .. } = requirement.is_tracked.then_some(requirement)?;
+
     let followed = requirement.record.and_then(|id| store.volume(id));
     let old = store.volume_on(name, node.id).or(followed);
     let old = old.or_else(|| store.volume_by_name(name).filter(|old| old.storage.backup_only));
     let mut volume = match old {
-        // The mount has become writable or local, so the data needs an identity from now on.
-        Some(old) if old.storage.backup_only => {
-            let repository_name = old.storage.repository_name.clone();
-            let storage = VolumeStorage { repository_name, ..VolumeStorage::default() };
-            Volume {
-                storage,
-                node: None,
-                state: VolumeState::New,
-                per_node: true,
-                ..(**old).clone()
-            }
-        }
+        Some(old) if old.storage.backup_only => from_backup_record(old),
         Some(old) => (**old).clone(),
         None => Volume { per_node: true, ..Volume::new(name, context) },
     };
+
     // Another service already has data here, which takes the place of the unwritten record.
     if let Some(unwritten) = followed.filter(|followed| followed.id != volume.id) {
         volume.replicas = unwritten.replicas;
         changes.delete(&Object::Volume(Arc::clone(unwritten)));
     }
+
     volume.per_node &= task.pinned_node.is_some();
     volume.mirror_bytes = volume.mirror_bytes.max(store.declared_mirror_bytes(&requirement.source));
     if volume.node != Some(node.id) {
-        let adopts = volume.state == VolumeState::New
-            && !volume.is_path()
-            && is_adoptable(store, name, node);
-        let state = if adopts { VolumeState::Adopting } else { volume.state };
-        volume.relocate(node, volume.next_copy_id(node, context), state);
-        volume.mirror = match volume.is_unwritten() {
-            true => new_device(store, &volume, node, context),
-            false => None,
-        };
+        place_on(store, &mut volume, name, node, context);
     }
+
     if volume.services().all(|service| *service == *task.service_name) {
         volume.source.clone_from(&requirement.source);
         volume.slot = requirement.slot;
@@ -74,6 +59,7 @@ pub(crate) fn claim(
     // Jobs number their slots without bound.
     let slot = (task.job_iteration == 0).then_some(task.slot).or(requirement.slot);
     volume.add_user(&task.service_name, slot, target);
+
     let claim = VolumeClaim {
         target: target.clone(),
         name: name.clone(),
@@ -84,4 +70,31 @@ pub(crate) fn claim(
         changes.put(context, volume);
     }
     Some(claim)
+}
+
+/// Converts a record that existed only for backups. Its mount has become writable or local, so the
+/// data needs an identity from now on.
+fn from_backup_record(old: &Volume) -> Volume {
+    let repository_name = old.storage.repository_name.clone();
+    let storage = VolumeStorage { repository_name, ..VolumeStorage::default() };
+    Volume { storage, node: None, state: VolumeState::New, per_node: true, ..old.clone() }
+}
+
+/// Gives the volume a new copy on `node`, which starts with the data under `name` if it may.
+fn place_on(
+    store: &Store,
+    volume: &mut Volume,
+    name: &str,
+    node: &Node,
+    context: &mut Context<'_>,
+) {
+    let adopts =
+        volume.state == VolumeState::New && !volume.is_path() && is_adoptable(store, name, node);
+    let state = if adopts { VolumeState::Adopting } else { volume.state };
+    volume.relocate(node, volume.next_copy_id(node, context), state);
+
+    volume.mirror = match volume.is_unwritten() {
+        true => new_device(volume, node, context),
+        false => None,
+    };
 }

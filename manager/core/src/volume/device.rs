@@ -1,11 +1,10 @@
 //! Decides whether a new copy starts on a replicated block device, and whether tasks can use it.
 
 use shoal_proto::v1::{MirrorReport, MirrorState, NodeState, VolumeMirror, VolumeState};
-use shoal_proto::{Feature, NodeId, VolumeId};
+use shoal_proto::{NodeId, VolumeId};
 
 use super::{advice, offline};
 use crate::clock_random::Context;
-use crate::rules::version::cluster_protocol;
 use crate::store::{Node, Store, Volume};
 
 /// Highest epoch that a node may claim to have seen. It leaves room for all later transitions.
@@ -16,23 +15,16 @@ const REJOIN: &str = "rejoin that host and run \"ctl node reclaim NODE\"";
 /// Returns why `node` cannot hold a copy of a mirror.
 #[must_use]
 pub fn incapability(node: &Node) -> Option<&str> {
-    let capability = node.status.mirror_capability.as_ref();
-    match capability.filter(|_| Feature::Mirrors.is_in(node.description.protocol)) {
+    match &node.status.mirror_capability {
         Some(capability) => Some(capability.missing.as_str()).filter(|text| !text.is_empty()),
         None => Some("its agent has not reported support for mirrors"),
     }
 }
 
 /// Returns the device for a new copy on `node`, if the volume asks for a mirror and can have one.
-pub fn new_device(
-    store: &Store,
-    volume: &Volume,
-    node: &Node,
-    context: &mut Context<'_>,
-) -> Option<VolumeMirror> {
+pub fn new_device(volume: &Volume, node: &Node, context: &mut Context<'_>) -> Option<VolumeMirror> {
     let is_local = !volume.per_node && !volume.may_be_shared() && !volume.storage.backup_only;
-    let is_supported =
-        incapability(node).is_none() && Feature::Mirrors.is_in(cluster_protocol(store));
+    let is_supported = incapability(node).is_none();
     (volume.mirror_bytes > 0 && is_local && is_supported).then(|| VolumeMirror {
         id: VolumeId::from_random(context.bits()).to_string(),
         state: MirrorState::Standalone.into(),
@@ -78,7 +70,8 @@ pub(crate) fn wait_reason(store: &Store, volume: &Volume) -> Option<String> {
     // A stalled disk can also stop the agent, so this counts even if the node is down.
     let is_stalled = last_report.is_some_and(|report| report.stalled);
 
-    let (primary, standby) = (&volume.node_name, standby_name(mirror));
+    let primary = &volume.node_name;
+    let standby = standby_name(mirror);
     let stall = || format!("the disk of {primary} has stalled");
     let outage = match (mirror.state(), last_report.filter(|_| is_ready)) {
         _ if mirror.restored => after_restore(store, volume, mirror),
@@ -185,7 +178,8 @@ fn interrupted(
     mirror: &VolumeMirror,
     report: &MirrorReport,
 ) -> Outage {
-    let (primary, standby) = (&volume.node_name, standby_name(mirror));
+    let primary = &volume.node_name;
+    let standby = standby_name(mirror);
     let cause =
         format!("the copy on {primary} was interrupted and may lack writes that {standby} has");
     let Some(node) = volume.standby().and_then(|id| store.node(id)) else {
@@ -220,13 +214,13 @@ pub(super) fn follow_size(store: &Store, volume: &mut Volume, context: &mut Cont
     let differs = volume
         .mirror
         .as_ref()
-        .is_some_and(|one| one.size_bytes != volume.mirror_bytes && !one.restored);
+        .is_some_and(|mirror| mirror.size_bytes != volume.mirror_bytes && !mirror.restored);
     if differs
         && volume.is_unwritten()
         && volume.running_operation().is_none()
         && let Some(node) = volume.node.and_then(|id| store.node(id))
     {
         volume.relocate(node, volume.next_copy_id(node, context), volume.state);
-        volume.mirror = new_device(store, volume, node, context);
+        volume.mirror = new_device(volume, node, context);
     }
 }

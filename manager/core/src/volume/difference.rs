@@ -3,6 +3,7 @@
 use shoal_proto::v1::MirrorVerificationResult::Different;
 use shoal_proto::v1::VolumeMirror;
 
+use crate::rules::version::UpgradeRequired;
 use crate::store::{Node, Volume};
 
 /// Why a volume cannot be verified or repaired.
@@ -17,12 +18,9 @@ pub enum VerifyRefusal {
     /// The record comes from a backup, and the nodes have yet to confirm it.
     #[error("its current copy is unknown after the cluster restore; see \"ctl status\"")]
     Restored,
-    /// A manager would drop the request.
-    #[error("not all managers support that yet; run \"ctl cluster upgrade\"")]
-    OldCluster,
-    /// The named node would ignore the request.
-    #[error("the agent on {0} is too old; run \"ctl cluster upgrade\"")]
-    OldNode(String),
+    /// A manager or one of the two nodes does not know the request.
+    #[error(transparent)]
+    Upgrade(#[from] UpgradeRequired),
     /// There is only one copy.
     #[error("it has no standby to compare with; \"ctl status\" shows why")]
     NoStandby,

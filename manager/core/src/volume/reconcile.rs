@@ -6,12 +6,11 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use shoal_proto::v1::{Mount, NodeState, TaskState, VolumeState, VolumeUser};
-use shoal_proto::{Feature, Timestamp, VolumeId};
+use shoal_proto::{Timestamp, VolumeId};
 
 use super::placement::{is_unclaimed, newer_copy};
 use super::{copy_id, describe, device, diverged_copy, mirror_copy, mounts};
 use crate::clock_random::Context;
-use crate::rules::version::cluster_protocol;
 use crate::store::{Changes, Event, Object, ServiceMode, Slot, Store, Task, Volume};
 
 /// Returns every record that exists or that a task claims.
@@ -26,6 +25,7 @@ pub(crate) fn enqueue(store: &Store, event: &Event, queue: &mut BTreeSet<VolumeI
     {
         return;
     }
+
     let id = |volume: &Arc<Volume>| volume.id;
     for object in event.objects() {
         match object {
@@ -67,9 +67,11 @@ pub(crate) fn run(store: &Store, id: VolumeId, context: &mut Context<'_>, change
     let Some(old) = store.volume(id) else { return };
     stop_stranded_providers(store, old, context, changes);
     // The storage loop maintains these records, except for those that a failed restore has left.
-    if old.storage.backup_only && (!old.is_unwritten() || old.running_operation().is_some()) {
+    let is_leftover = old.is_unwritten() && old.running_operation().is_none();
+    if old.storage.backup_only && !is_leftover {
         return;
     }
+
     let mut volume = (**old).clone();
     for user in &mut volume.users {
         user.former = !is_mounted(store, old, user);
@@ -77,8 +79,9 @@ pub(crate) fn run(store: &Store, id: VolumeId, context: &mut Context<'_>, change
     observe_current_copy(store, &mut volume);
     device::follow_size(store, &mut volume, context);
     mirror_copy::observe(store, &mut volume);
-    date_stale_copies(store, &mut volume);
+    date_stale_copies(&mut volume);
     observe_stale_copies(store, &mut volume, context.now);
+
     let is_unused = volume.running_operation().is_none()
         && volume.result_kept_until(context.now).is_none()
         && volume.services().next().is_none()
@@ -86,6 +89,7 @@ pub(crate) fn run(store: &Store, id: VolumeId, context: &mut Context<'_>, change
     if is_unused && volume.state == VolumeState::Removed && volume.mirror.is_none() {
         volume.detach(VolumeState::New, context);
     }
+
     // A replicated service's volume of the same name has been moved to this node.
     let on_node = volume.node.and_then(|node| store.volume_on(&volume.name, node));
     let is_displaced = on_node.is_some_and(|other| other.id != id);
@@ -93,7 +97,9 @@ pub(crate) fn run(store: &Store, id: VolumeId, context: &mut Context<'_>, change
     let own_copy = volume.node.and_then(|node| store.node(node)?.copy(&volume.name));
     let has_no_copies =
         own_copy.is_none() && volume.stale_copies.is_empty() && store.unreported_node().is_none();
-    if is_displaced || (is_unused && volume.is_unwritten() && has_no_copies) {
+    let is_obsolete = is_unused && volume.is_unwritten() && has_no_copies;
+
+    if is_displaced || is_obsolete {
         changes.delete(&Object::Volume(Arc::clone(old)));
     } else if volume != **old {
         changes.update(context, volume);
@@ -122,11 +128,15 @@ fn stop_stranded_providers(
     changes: &mut Changes,
 ) {
     let Some(standby) = volume.standby() else { return };
-    let (mut pending, mut providers) = (Vec::from_iter(volume.services()), BTreeSet::new());
+
+    let mut pending = Vec::from_iter(volume.services());
+    let mut providers = BTreeSet::new();
     while let Some(name) = pending.pop() {
-        let named = store.service_by_name(name).map(|one| one.spec.task().colocated_services());
+        let named =
+            store.service_by_name(name).map(|service| service.spec.task().colocated_services());
         pending.extend(named.into_iter().flatten().filter(|name| providers.insert(*name)));
     }
+
     let providers = providers.into_iter().filter_map(|name| store.service_by_name(name));
     let single = providers.filter(|service| service.mode() == ServiceMode::Replicated(1));
     for task in single.flat_map(|service| store.service_tasks(service.id)) {
@@ -164,6 +174,7 @@ fn observe_current_copy(store: &Store, volume: &mut Volume) {
     // After a restore, the volume may since have been created and used on another node.
     let may_be_elsewhere = || {
         let is_unknown = store.unreported_node().is_some() && !volume.per_node;
+
         (is_unknown && volume.is_unwritten()) || newer_copy(store, volume).is_some()
     };
     if copy.removed {
@@ -178,13 +189,11 @@ fn observe_current_copy(store: &Store, volume: &mut Volume) {
 }
 
 /// Records when the previous copy was superseded, which is when the current copy was created.
-fn date_stale_copies(store: &Store, volume: &mut Volume) {
+fn date_stale_copies(volume: &mut Volume) {
     let seconds = (copy_id::generation(&volume.copy_id) / 1000).cast_signed();
     let own = volume.stale_copies.iter_mut();
     let own = own.filter(|stale| copy_id::supersedes(&volume.copy_id, &stale.copy_id));
-    if let Some(previous) = own.max_by_key(|stale| copy_id::generation(&stale.copy_id))
-        && Feature::ClusterBackups.is_in(cluster_protocol(store))
-    {
+    if let Some(previous) = own.max_by_key(|stale| copy_id::generation(&stale.copy_id)) {
         // A node can inflate the generation.
         let seconds = seconds.min(volume.meta.updated_at.seconds);
         previous.superseded_at.get_or_insert(Timestamp { seconds, nanos: 0 });
@@ -205,6 +214,7 @@ fn observe_stale_copies(store: &Store, volume: &mut Volume, now: SystemTime) {
         awaited.contains(stale)
             || node.copy(&name).is_some_and(|copy| copy.copy_id == stale.copy_id)
     });
+
     if volume.per_node {
         return;
     }
@@ -219,6 +229,7 @@ fn observe_stale_copies(store: &Store, volume: &mut Volume, now: SystemTime) {
         let was_standby = copy.stale && copy.mirror.is_some() && copy.copy_id == volume.copy_id;
         let is_stale =
             is_rejected || was_standby || copy_id::supersedes(&volume.copy_id, &copy.copy_id);
+
         let is_awaited = awaited.iter().any(|stale| stale.node_id == node.id.to_string());
         if !volume.has_role_on(node.id) && is_stale && !is_awaited {
             volume.add_stale(node, &copy.copy_id);

@@ -3,12 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use shoal_proto::Feature;
 use shoal_proto::v1::{Mount, MountType, TaskState};
 
 use super::{backup_only, mounts};
 use crate::clock_random::Context;
-use crate::rules::version::cluster_protocol;
 use crate::store::{Changes, Event, Object, Store, Volume};
 
 /// Returns whether [`reconcile`] must run after `event`.
@@ -45,42 +43,55 @@ pub(crate) fn reconcile(
     changes: &mut Changes,
 ) {
     // A recovery moves these records itself, together with their data.
-    if !Feature::ClusterBackups.is_in(cluster_protocol(store)) || store.is_paused() {
+    if store.is_paused() {
         return;
     }
+
     let has_policy = store.cluster().is_some_and(|cluster| cluster.state.backup.is_some())
-        || store.stacks().any(|stack| stack.spec.volumes.iter().any(|one| one.backup.is_some()));
+        || store
+            .stacks()
+            .any(|stack| stack.spec.volumes.iter().any(|volume| volume.backup.is_some()));
     // Only a policy justifies a scan of all services. Manual backups need just the options below.
-    let mut volumes = match has_policy || store.volumes().any(|one| one.storage.backup_only) {
+    let mut volumes = match has_policy || store.volumes().any(|volume| volume.storage.backup_only) {
         true => backup_only::records(store, is_covered, context, changes),
         false => Vec::new(),
     };
+
     let done: BTreeSet<_> = volumes.iter().map(|volume| volume.id).collect();
-    for old in store.volumes().filter(|one| !one.storage.backup_only && !done.contains(&one.id)) {
+    for old in
+        store.volumes().filter(|volume| !volume.storage.backup_only && !done.contains(&volume.id))
+    {
         let declared = declaring_mount(store, old).and_then(|mount| mount.volume.as_ref());
         let options = declared.map_or(&old.storage.options, |declared| &declared.options);
-        if old.running_operation().is_none() && (lacks_name(old) || *options != old.storage.options)
-        {
+        let is_outdated = lacks_name(old) || *options != old.storage.options;
+        if old.running_operation().is_none() && is_outdated {
             let mut volume = (**old).clone();
             volume.storage.options.clone_from(options);
             volumes.push(volume);
         }
     }
+
     let mut assigned = BTreeSet::new();
     for mut volume in volumes {
         if lacks_name(&volume) {
-            // Services on different nodes can have different data at the same path.
-            let plain = volume.backup_name();
-            let is_taken =
-                store.volumes_named(&volume.name).any(|one| one.storage.repository_name == plain);
-            volume.storage.repository_name = match is_taken || !assigned.insert(plain.clone()) {
-                true => format!("{plain}-{}", volume.id),
-                false => plain,
-            };
+            volume.storage.repository_name = repository_name(store, &volume, &mut assigned);
         }
         if store.volume(volume.id).is_none_or(|old| **old != volume) {
             changes.put(context, volume);
         }
+    }
+}
+
+/// Chooses a host path's name in the repository. `assigned` holds the names that were chosen but
+/// are not stored yet.
+fn repository_name(store: &Store, volume: &Volume, assigned: &mut BTreeSet<String>) -> String {
+    // Services on different nodes can have different data at the same path.
+    let plain = volume.backup_name();
+    let is_taken =
+        store.volumes_named(&volume.name).any(|other| other.storage.repository_name == plain);
+    match is_taken || !assigned.insert(plain.clone()) {
+        true => format!("{plain}-{}", volume.id),
+        false => plain,
     }
 }
 

@@ -3,13 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use shoal_proto::Feature;
 use shoal_proto::v1::{VolumeOperationKind, VolumeState};
 
 use super::{OperationError, new, start_group};
 use crate::clock_random::Context;
 use crate::mirror::incapability;
-use crate::rules::version::cluster_protocol;
 use crate::store::{Changes, Store, Volume};
 
 /// Returns whether the volume's storage differs from what its record asks for, and its node
@@ -18,7 +16,6 @@ use crate::store::{Changes, Store, Volume};
 pub fn needs_conversion(store: &Store, volume: &Volume) -> bool {
     let node = volume.node.and_then(|id| store.node(id));
     let can_mirror = node.is_some_and(|node| incapability(node).is_none())
-        && Feature::Mirrors.is_in(cluster_protocol(store))
         && !(volume.per_node || volume.may_be_shared() || volume.storage.backup_only);
     volume.state == VolumeState::Ready
         && match volume.mirror {

@@ -7,7 +7,6 @@ use shoal_proto::v1::{BackupPolicy, CopyOriginal, VolumeOperationKind, VolumeSta
 use super::backup::policy;
 use super::{OperationError, new, start_group};
 use crate::clock_random::Context;
-use crate::rules::version::has_cluster_backups;
 use crate::store::{Changes, Store, Volume};
 use crate::volume::placement::newer_copy;
 
@@ -25,9 +24,7 @@ pub fn start_copy(
 ) -> Result<String, OperationError> {
     let (first, _) = pairs.first().ok_or(OperationError::Unknown)?;
     let node = first.node.ok_or_else(|| OperationError::NoData(first.name.clone()))?;
-    if !has_cluster_backups(store, first.node) {
-        return Err(OperationError::CannotCapture(first.node_name.clone()));
-    }
+
     let mut operation = new(VolumeOperationKind::Copy, node, context);
     for (original, volume) in pairs {
         let name = original.name.clone();
@@ -36,6 +33,7 @@ pub fn start_copy(
         {
             return Err(OperationError::NoData(name));
         }
+
         let own = policy::effective(store, original, None).ok();
         let policy = Some(BackupPolicy {
             // Only `stop: false` declares that the files can be read while they are in use.
@@ -46,6 +44,7 @@ pub fn start_copy(
         let original = CopyOriginal { name, copy_id: original.copy_id.clone(), policy };
         operation.originals.insert(volume.name.clone(), original);
     }
+
     let volumes: Vec<_> = pairs.iter().map(|(_, volume)| Arc::new(volume.clone())).collect();
     start_group(store, &volumes, &operation, context, changes)?;
     Ok(operation.id)

@@ -26,10 +26,6 @@ pub enum OperationError {
     Busy(#[from] Busy),
     #[error("the {0} has already been committed and cannot be canceled")]
     Committed(VolumeOperationKind),
-    #[error(
-        "this restore needs a newer version of Shoal on node {0} and all managers; see \"ctl status\""
-    )]
-    OutdatedTarget(String),
     #[error("the original cluster may still use {0}; restore it after \"ctl cluster resume\"")]
     SharedWithOriginal(String),
     #[error("canceled by the user")]
@@ -39,11 +35,6 @@ pub enum OperationError {
     /// A node reported that its step failed.
     #[error("{0}")]
     Step(String),
-    #[error(
-        "copying a volume or reading a host path needs a release after 0.1 on node {0} and on all \
-         managers; upgrade them"
-    )]
-    CannotCapture(String),
     #[error("node {0} is down or was removed")]
     NodeDown(String),
     #[error("the host of node {0} is shutting down; try again when it has returned")]
@@ -70,8 +61,6 @@ pub enum OperationError {
     HostPath(String),
     #[error("volume {0} has driver options, so its data is not stored by Shoal")]
     HasOptions(String),
-    #[error("{0} can be backed up and restored only after all nodes are upgraded")]
-    StorageUnsupported(String),
     #[error("volume {0} belongs to a global service, which has a separate volume on each node")]
     PerNode(String),
     #[error(

@@ -3,11 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use shoal_proto::Feature;
 use shoal_proto::v1::{NodeState, VolumeOperation, VolumeOperationKind as Kind, VolumeStorage};
 
 use super::OperationError;
-use crate::rules::version::cluster_protocol;
 use crate::scheduler;
 use crate::store::{Node, Service, Store, Volume};
 use crate::volume::group::providers;
@@ -16,19 +14,16 @@ pub(super) use crate::volume::group::{are_tied, closure, services, tasks};
 /// Checks that an operation supports the volume's storage. Data outside the agent's directory can
 /// only be backed up and restored.
 pub(super) fn check_storage(
-    store: &Store,
     volume: &Volume,
     operation: &VolumeOperation,
 ) -> Result<(), OperationError> {
     let name = volume.name.clone();
-    let target = super::ready_node(store, &operation.target_node_id);
-    let protocol = target.map_or(u32::MAX, |node| node.description.protocol);
     match operation.kind() {
-        _ if !volume.is_path() && volume.storage == VolumeStorage::default() => Ok(()),
         Kind::Move | Kind::Import if volume.is_path() => Err(OperationError::HostPath(name)),
-        Kind::Move | Kind::Import => Err(OperationError::HasOptions(name)),
-        _ if Feature::ClusterBackups.is_in(protocol.min(cluster_protocol(store))) => Ok(()),
-        _ => Err(OperationError::StorageUnsupported(volume.to_string())),
+        Kind::Move | Kind::Import if volume.storage != VolumeStorage::default() => {
+            Err(OperationError::HasOptions(name))
+        }
+        _ => Ok(()),
     }
 }
 
@@ -42,6 +37,7 @@ pub(super) fn check_target(
     if source == Some(target.id) || volumes.iter().all(|volume| volume.storage.shared) {
         return Ok(());
     }
+
     let users: Vec<&Arc<Service>> =
         services(store, volumes).filter(|service| !service.is_global()).collect();
     // The volumes of a lost node are restored one at a time.
@@ -50,6 +46,7 @@ pub(super) fn check_target(
     if is_reachable {
         check_nothing_stays(store, volumes, &users, target)?;
     }
+
     // A task that waits for a lost node with an earlier spec is replaced, and never moves.
     let live = users.iter().flat_map(|service| {
         tasks(store, service, volumes).filter(move |task| is_reachable || service.is_current(task))
@@ -81,19 +78,23 @@ fn check_nothing_stays(
             false => OperationError::LeftBehind(other.name.clone()),
         });
     }
+
     let target = target.id.to_string();
     for user in users {
         let service = user.spec.name.clone();
         let containers = user.spec.task.iter().flat_map(|spec| &spec.container);
         let mut mounts = containers.flat_map(|container| &container.mounts);
-        if let Some(mount) = mounts.find(|one| !one.node_id.is_empty() && one.node_id != target) {
+        if let Some(mount) =
+            mounts.find(|mount| !mount.node_id.is_empty() && mount.node_id != target)
+        {
             return Err(OperationError::PinnedByPath { service, path: mount.source.clone() });
         }
+
         let stays = |other: &&Arc<Service>| {
             !other.is_global() && users.iter().all(|user| user.id != other.id)
         };
         if let Some(other) =
-            providers(user).filter_map(|one| store.service_by_name(one)).find(stays)
+            providers(user).filter_map(|name| store.service_by_name(name)).find(stays)
         {
             return Err(OperationError::Colocated { service, provider: other.spec.name.clone() });
         }

@@ -62,29 +62,11 @@ pub(super) fn poll(
     context: &Context<'_>,
     changes: &mut Changes,
 ) -> Result<bool, OperationError> {
-    let is_backup = matches!(operation.kind(), Kind::Backup | Kind::OfflineBackup);
     if switch::has_arrived(volumes, operation) {
         return Ok(true);
     }
-    if is_backup
-        && let Some(volume) = volumes.iter().find(|one| mirrored::is_changing_primary(store, one))
-    {
-        return Err(OperationError::Takeover(volume.name.clone()));
-    }
-    if !operation.error.is_empty() {
-        return Err(OperationError::Step(operation.error.clone()));
-    }
-    // The operation may have ended after the backup was taken, and its users may have run since.
-    if operation.epoch != epoch(store) {
-        return Err(OperationError::ClusterRestored);
-    }
-    // The node has canceled its step, and could not run a dump right after its return.
-    if is_backup
-        && !operation.step_done
-        && store.is_shutting_down(operation.source_node_id.parse().ok())
-    {
-        return Err(OperationError::HostShutdown(node_name(store, &operation.source_node_id)));
-    }
+    check_not_interrupted(store, volumes, operation)?;
+
     if switch::is_exchanging(volumes, operation)
         && ready_node(store, &operation.target_node_id).is_some()
     {
@@ -94,6 +76,7 @@ pub(super) fn poll(
     if operation.kind() == Kind::Switch && !switch::is_ready(store, volumes, operation, target)? {
         return Ok(false);
     }
+
     if operation.holds_volume() && !stop_users(store, volumes, operation, context, changes) {
         return Ok(false);
     }
@@ -102,12 +85,45 @@ pub(super) fn poll(
     if operation.acting_node().is_some() && !has_no_step {
         return Ok(false);
     }
+
     // A stack's restore was checked against the services that its commit deploys.
     if store.restore_plan(&operation.batch).is_some() {
         return Ok(true);
     }
     // Services and nodes may have changed since the operation started.
     group::check_target(store, volumes, target).map(|()| true)
+}
+
+/// Checks that no takeover, failed step, cluster restore or host shutdown has ended the operation.
+fn check_not_interrupted(
+    store: &Store,
+    volumes: &[Arc<Volume>],
+    operation: &VolumeOperation,
+) -> Result<(), OperationError> {
+    let is_backup = matches!(operation.kind(), Kind::Backup | Kind::OfflineBackup);
+    if is_backup
+        && let Some(volume) =
+            volumes.iter().find(|volume| mirrored::is_changing_primary(store, volume))
+    {
+        return Err(OperationError::Takeover(volume.name.clone()));
+    }
+
+    if !operation.error.is_empty() {
+        return Err(OperationError::Step(operation.error.clone()));
+    }
+    // The operation may have ended after the backup was taken, and its users may have run since.
+    if operation.epoch != epoch(store) {
+        return Err(OperationError::ClusterRestored);
+    }
+
+    // The node has canceled its step, and could not run a dump right after its return.
+    if is_backup
+        && !operation.step_done
+        && store.is_shutting_down(operation.source_node_id.parse().ok())
+    {
+        return Err(OperationError::HostShutdown(node_name(store, &operation.source_node_id)));
+    }
+    Ok(())
 }
 
 /// Starts the next phase of an operation. It cannot fail once [`poll`] has returned `true`.
@@ -123,22 +139,18 @@ pub(super) fn advance(
         complete(store, volumes, &done, context, changes);
         return Ok(());
     }
+
     let target = check_nodes(store, volumes, operation)?;
     let phase = next_phase(operation.kind(), operation.phase());
     let next = VolumeOperation { phase: phase.into(), step_done: false, ..operation.clone() };
     let mut next = super::backup::begin::reroute(next);
     next.awaits_protection = phase == Committed
-        && volumes.iter().any(|one| mirrored::state(one) == MirrorState::Protected);
+        && volumes.iter().any(|volume| mirrored::state(volume) == MirrorState::Protected);
+
     for volume in volumes {
         let mut volume = (**volume).clone();
         if phase == Committed {
-            super::backup::history::commit_copy(
-                store,
-                &mut volume,
-                target,
-                operation.kind(),
-                context,
-            );
+            super::backup::history::commit_copy(&mut volume, target, operation.kind(), context);
             mirrored::commit_device(&mut volume, operation);
         } else if (phase, operation.kind()) == (Offline, Kind::Switch) {
             mirror::begin_switch(&mut volume);
@@ -158,12 +170,15 @@ pub(super) fn complete(
 ) {
     // Only a device that is in place gets a standby, which may take over before the step's report.
     let target = operation.target_node_id.parse().ok();
-    let has_failed_over = target.is_some() && volumes.iter().all(|one| one.standby() == target);
+    let has_failed_over =
+        target.is_some() && volumes.iter().all(|volume| volume.standby() == target);
     let is_held = operation.awaits_protection
         && volumes.iter().any(|volume| mirrored::expects_protection(store, volume));
+
     for volume in volumes {
         let mut next = operation.clone();
-        if has_failed_over || (operation.step_done && !is_held) {
+        let has_ended = operation.step_done && !is_held;
+        if has_failed_over || has_ended {
             next.set_phase(Succeeded);
         } else if let Some(node) = volume.node {
             // The target has a new ID if it was removed and has rejoined.

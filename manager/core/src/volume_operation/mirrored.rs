@@ -35,6 +35,7 @@ pub(super) fn new_devices(
     if matches!(kind, Kind::Backup | Kind::OfflineBackup | Kind::Switch) {
         return Ok(devices);
     }
+
     for volume in volumes {
         let mut wanted = (**volume).clone();
         if kind != Kind::Convert {
@@ -46,11 +47,13 @@ pub(super) fn new_devices(
             && volume.standby().is_some()
             && reachable_node(store, volume).is_some()
         {
-            let (name, node) = (wanted.name, target.spec.name.clone());
+            let name = wanted.name;
+            let node = target.spec.name.clone();
             let reason = format!("cannot hold a mirror: {missing}");
             return Err(OperationError::MirrorTarget { name, node, reason });
         }
-        let device = mirror::new_device(store, &wanted, target, context);
+
+        let device = mirror::new_device(&wanted, target, context);
         devices.extend(device.map(|device| (wanted.name, device)));
     }
     Ok(devices)
@@ -74,11 +77,14 @@ pub(super) fn check_sources(
         if reachable_node(store, volume)
             .is_some_and(|id| id.to_string() != operation.source_node_id)
         {
-            let (name, node) = (volume.name.clone(), volume.node_name.clone());
+            let name = volume.name.clone();
+            let node = volume.node_name.clone();
             return Err(OperationError::NewPrimary { name, node });
         }
     }
-    let originals = operation.originals.values().filter_map(|one| store.volume_by_name(&one.name));
+
+    let originals =
+        operation.originals.values().filter_map(|original| store.volume_by_name(&original.name));
     for volume in volumes.iter().filter(|_| reads_volume(operation.kind())).chain(originals) {
         use VolumeProtection::{FailingOver, Switching, Waiting};
         let is_out_of_service = mirror::status(store, volume)
@@ -130,6 +136,7 @@ pub(super) fn has_working_standby(store: &Store, volume: &Volume) -> bool {
     let node =
         node.filter(|node| node.status.state() == NodeState::Ready && !node.is_shutting_down());
     let Some((node, mirror)) = node.zip(volume.mirror.as_ref()) else { return false };
+
     let report = node.status.mirrors.get(&mirror.id);
     let lacks_storage = mirror.state() == MirrorState::Standalone
         && report.is_some_and(|report| !report.error.is_empty());

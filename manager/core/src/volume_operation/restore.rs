@@ -16,9 +16,8 @@ pub(crate) use placement::reachable_node;
 
 use super::backup::{locate, policy, reading_node};
 use super::request::volume_to_fill;
-use super::{OperationError, new, node_name, start_group};
+use super::{OperationError, new, start_group};
 use crate::clock_random::Context;
-use crate::rules::version::has_cluster_backups;
 use crate::store::{Changes, Store, Volume};
 
 /// A volume and the snapshot that it is to receive.
@@ -64,7 +63,7 @@ pub(crate) fn fill_batch(
     for ((target, _), fills) in by_nodes {
         let operation = new(VolumeOperationKind::Restore, target, context);
         let operation = VolumeOperation { batch: batch.to_owned(), ..operation };
-        begin(store, (operation, target), fills, context, changes)?;
+        begin(store, operation, fills, context, changes)?;
     }
     Ok(())
 }
@@ -74,12 +73,12 @@ pub(crate) fn fill_batch(
 #[must_use]
 pub fn outcome(store: &Store, batch: &str) -> Option<Result<(), OperationError>> {
     let all = store.volumes().filter_map(|volume| volume.operation.as_ref());
-    match all.filter(|one| one.batch == batch).min_by_key(|one| one.phase) {
+    match all.filter(|operation| operation.batch == batch).min_by_key(|operation| operation.phase) {
         None => Some(Err(OperationError::Unknown)),
-        Some(one) if one.phase() == VolumePhase::Failed => {
-            Some(Err(OperationError::Step(one.error.clone())))
+        Some(operation) if operation.phase() == VolumePhase::Failed => {
+            Some(Err(OperationError::Step(operation.error.clone())))
         }
-        Some(one) => (!one.is_running()).then_some(Ok(())),
+        Some(operation) => (!operation.is_running()).then_some(Ok(())),
     }
 }
 
@@ -100,12 +99,14 @@ pub fn start_restore(
     let name = if request.name.is_empty() { &source.volume } else { &request.name };
     let volume = volume_to_fill(store, name, request.replace, context)?;
     let node = reading_node(store, &source, [Some(&volume), original].into_iter().flatten())?.id;
+
     // The volume's own service loads a dump if it can, and otherwise that of the original.
-    let candidates = [&volume.source, original.map_or(&source.volume, |one| &one.source)];
+    let candidates = [&volume.source, original.map_or(&source.volume, |record| &record.source)];
     let loading = candidates.into_iter().find_map(|name| {
         Some((name, policy::declared(store, name)?.1)).filter(|(_, policy)| policy.load.is_some())
     });
     let loading = loading.filter(|_| !request.skip_load);
+
     let job = BackupJob {
         policy: Some(BackupPolicy {
             repository: Some(repository),
@@ -118,28 +119,21 @@ pub fn start_restore(
         load_as: loading.map(|(name, _)| name.clone()).unwrap_or_default(),
         ..BackupJob::default()
     };
-    let mut operation = new(VolumeOperationKind::Restore, node, context);
+
+    let operation = new(VolumeOperationKind::Restore, node, context);
     let id = operation.id.clone();
-    if has_cluster_backups(store, Some(node)) || volume.is_path() {
-        begin(store, (operation, node), vec![Fill { volume, job, node: None }], context, changes)?;
-    } else {
-        operation.backup = Some(job);
-        super::start(store, volume, &operation, context, changes)?;
-    }
+    begin(store, operation, vec![Fill { volume, job, node: None }], context, changes)?;
     Ok(id)
 }
 
 /// Starts the operation of one node.
 fn begin(
     store: &Store,
-    (mut operation, target): (VolumeOperation, NodeId),
+    mut operation: VolumeOperation,
     fills: Vec<Fill>,
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<(), OperationError> {
-    if !has_cluster_backups(store, Some(target)) {
-        return Err(OperationError::OutdatedTarget(node_name(store, &operation.target_node_id)));
-    }
     let mut volumes = Vec::new();
     for Fill { volume, mut job, .. } in fills {
         if volume.may_be_shared() && store.is_isolated() {
@@ -150,6 +144,7 @@ fn begin(
         operation.jobs.insert(volume.name.clone(), job);
         volumes.push(Arc::new(volume));
     }
+
     // The first volume's node becomes the source, which confirms that the users have stopped.
     volumes.sort_by_key(|volume| reachable_node(store, volume).is_none());
     start_group(store, &volumes, &operation, context, changes)

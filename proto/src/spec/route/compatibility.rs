@@ -3,12 +3,6 @@
 use crate::v1::{HttpRoute, ServiceFrontend};
 
 impl HttpRoute {
-    /// Returns whether the route has a field that protocol version 9 would ignore.
-    #[must_use]
-    pub fn has_new_options(&self) -> bool {
-        self.clone().with_new_options_of(Self::default()) != *self
-    }
-
     /// Keeps the fields of protocol version 9, and takes all other fields from `other`.
     #[must_use]
     pub fn with_new_options_of(self, other: Self) -> Self {
@@ -39,7 +33,7 @@ impl HttpRoute {
 }
 
 impl ServiceFrontend {
-    /// Returns the routes for a proxy of this protocol version.
+    /// Returns the service's routes. A leader of release 0.2 may send them in `current_routes`.
     #[must_use]
     pub fn http_routes(&self) -> &[HttpRoute] {
         if self.current_routes.is_empty() { &self.routes } else { &self.current_routes }

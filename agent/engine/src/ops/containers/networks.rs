@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use shoal_proto::Feature;
 use shoal_proto::v1::{self, AllocatedAddress, Network, NetworkSpec};
 
 use super::inspect::{self, strip_prefix_len};
@@ -50,12 +49,8 @@ impl ContainerOps {
         let name = request.spec.as_ref().map(|spec| spec.name.clone()).unwrap_or_default();
         let request = &v1::CreateLocalNetworkRequest { spec: request.spec };
         let leader = &self.node().leader_client;
-        let created = leader.call(|mut client| async move {
-            if request.spec.iter().any(NetworkSpec::needs_network_options) {
-                leader.require(Feature::NetworkOptions, "these bridge options or IPv6 settings")?;
-            }
-            client.create_local_network(request.clone()).await
-        });
+        let created = leader
+            .call(|mut client| async move { client.create_local_network(request.clone()).await });
         let id = match created.await {
             Ok(created) => created.id,
             Err(LeaderError::Conflict(_)) => return Err(OpError::NetworkExists(name)),

@@ -3,7 +3,6 @@
 use std::time::{Duration, SystemTime};
 
 use shoal_core::rules::host_features;
-use shoal_proto::Feature;
 use shoal_proto::api::time::{abs_diff, system_time, timestamp};
 use shoal_proto::v1::{CheckNodesRequest, CheckNodesResponse, Finding, HostCheck, NodeCheck};
 use tonic::Status;
@@ -44,15 +43,8 @@ impl Call {
             Ok(())
         };
         let request = |_: &Target| CheckNodesRequest::default();
-        let mut node_errors =
+        let node_errors =
             self.gather(Selection::Several(targets), CHECK_TIMEOUT, request, merge).await?;
-        for error in &mut node_errors {
-            let node = store.as_ref().and_then(|store| store.node(error.node_id.parse().ok()?));
-            let node = node.filter(|node| node.is_connected());
-            if node.is_some_and(|node| !Feature::HostFindings.is_in(node.description.protocol)) {
-                error.message = "its agent is too old for this check; upgrade it".to_owned();
-            }
-        }
         nodes.sort_by(|one, other| one.node_name.cmp(&other.node_name));
         Ok(CheckNodesResponse { nodes, node_errors })
     }

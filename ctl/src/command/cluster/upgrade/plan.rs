@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use anyhow::{Context, ensure};
 use ipnet::IpNet;
 use shoal_proto::v1::{Node, NodeRole};
-use shoal_proto::{Feature, PROTOCOL_VERSION};
+use shoal_proto::{Feature, OLDEST_NODE_PROTOCOL, PROTOCOL_VERSION, RELEASE_0_1_PROTOCOL};
 
 use super::VERSION;
 use super::health::Snapshot;
@@ -48,7 +48,7 @@ pub(super) fn check_versions(
             "node {name} runs {version}, and this ctl would downgrade it to {target}; use the ctl of {version} or later"
         );
         ensure!(
-            protocol >= PROTOCOL_VERSION - 1 || nodes.len() == 1,
+            protocol >= OLDEST_NODE_PROTOCOL || nodes.len() == 1,
             "node {name} runs {version}, which cannot share a cluster with {target}; upgrade one minor release at a time, each with its own ctl"
         );
     }
@@ -103,9 +103,9 @@ pub(super) fn warnings(cluster: &Snapshot) -> Vec<String> {
 }
 
 /// Warns about the address ranges that match nodes in release 0.1, but not in later releases.
+/// A single node can be upgraded from that release directly.
 pub(super) fn narrowed_ranges(cluster: &Snapshot, trusted_proxies: &[String]) -> Vec<String> {
-    if cluster.nodes.iter().all(|node| Feature::OverlayAddresses.is_in(node.description().protocol))
-    {
+    if cluster.nodes.iter().all(|node| node.description().protocol > RELEASE_0_1_PROTOCOL) {
         return Vec::new();
     }
     let sockets = cluster.nodes.iter().filter_map(|node| node.status().address.parse().ok());

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use shoal_proto::text::hex;
 use shoal_proto::v1::{EndLoginSessionsRequest, LoginSession, TokenSession};
 
-use super::{Caller, UserError, check_active, find};
+use super::{Caller, UserError, find};
 use crate::access::{session, token};
 use crate::rules::lookup::LookupError;
 use crate::store::{Store, Token};
@@ -61,7 +61,7 @@ pub fn list(
             current: session.hash == caller.session_hash,
         }));
     }
-    all.sort_by_key(|one| (one.user.clone(), one.created_at.map(|time| time.seconds)));
+    all.sort_by_key(|session| (session.user.clone(), session.created_at.map(|time| time.seconds)));
     Ok(all)
 }
 
@@ -79,10 +79,12 @@ pub fn end(
     if ends_all == request.user.is_empty() {
         return Err(UserError::SessionSelector);
     }
+
     let is_selected = |session: &TokenSession| ends_all || id(session) == request.id;
     let mut records = select(store, caller, &request.user, now)?.into_iter();
     let record = records.find(|record| ends_all || record.sessions.iter().any(is_selected));
     let missing = || LookupError::Missing { kind: "session", name: request.id.clone() };
+
     let mut record = Token::clone(record.ok_or_else(missing)?);
     record.sessions.retain(|session| !is_selected(session));
     if let Some(user) = record.user.as_mut().filter(|_| ends_all) {
@@ -102,7 +104,6 @@ pub fn derive(
     new: TokenSession,
     now: SystemTime,
 ) -> Result<Token, UserError> {
-    check_active(store)?;
     let old = owner(store, caller.name).map_err(|_| UserError::NoSession)?;
     let parent = session::live(old, now).find(|session| session.hash == caller.session_hash);
     let lifetime = session::time_left(parent.ok_or(UserError::NoSession)?, now);

@@ -10,22 +10,21 @@ use shoal_proto::v1::{
 };
 
 use crate::rules::ingress::backends::{self, SharedNamespace};
-use crate::rules::ingress::{compatibility, forward_auth, maintenance};
+use crate::rules::ingress::{forward_auth, maintenance};
 use crate::store::{Object, Service, Store, Task};
 
 /// Describes a service's names, addresses, ports and routes.
 pub(crate) fn frontend(store: &Store, service: &Service) -> ServiceFrontend {
     let routes = forward_auth::proxy_routes(store, service);
     let maintenance = maintenance::of_service(store, service);
-    let stand_ins = compatibility::stand_ins(&routes, &maintenance);
     // The allocated ports lag behind the spec, but host-mode ports must match the spec version.
     let ingress = service.ports.iter().filter(|port| port.mode() == PublishMode::Ingress);
     let host = service.spec.ports.iter().filter(|port| port.mode() == PublishMode::Host);
     let ports = ingress.chain(host.filter(|_| !service.removing)).cloned().collect();
     ServiceFrontend {
-        current_routes: if stand_ins == routes { Vec::new() } else { routes.clone() },
-        routes: stand_ins,
         password_files: backends::files(store, service, &routes),
+        routes,
+        current_routes: Vec::new(),
         service_id: service.id.to_string(),
         name: service.spec.name.clone(),
         short_name: service.short_name.to_string(),

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use shoal_proto::GitSourceId;
 use shoal_proto::git_url::{GitScheme, GitUrl};
 use shoal_proto::v1::{self, GitSecrets, GitSourceSpec, GitSyncChoices, SetGitSourceRequest};
-use shoal_proto::{Feature, GitSourceId};
 
 use super::requests::{
     MAX_EDITORS, add_editor, next_generation, require_grants, resume, set_owner_name,
@@ -13,7 +13,6 @@ use super::{Caller, SourceError, validate};
 use crate::access::source_access::weaker_deployers;
 use crate::access::{Denied, token};
 use crate::clock_random::Context;
-use crate::rules::version::cluster_protocol;
 use crate::store::{Changes, GitSource, Meta, Store};
 
 /// An SSH key pair in OpenSSH format.
@@ -53,11 +52,9 @@ pub fn set(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<(), SourceError> {
-    if !Feature::GitSources.is_in(cluster_protocol(store)) {
-        return Err(SourceError::OutdatedManagers);
-    }
     store.check_not_paused()?;
     validate::stack(&request.stack)?;
+
     let old = match store.git_source(&request.stack) {
         Some(old) => GitSource::clone(old),
         None if request.spec.is_some() => blank(&request.stack, context),
@@ -69,21 +66,23 @@ pub fn set(
         return Err(SourceError::Stale(request.stack.clone()));
     }
     require_grants(store, &old, caller, "changing")?;
+
     let mut new = old.clone();
     set_spec(&mut new, request, caller)?;
     set_grants(store, &mut new, request, caller)?;
     set_secrets(&mut new, request, key)?;
+
     let spec = GitSourceSpec { poll_interval: old.spec.poll_interval, ..new.spec.clone() };
+    let has_new_settings = (&spec, &new.secrets) != (&old.spec, &old.secrets);
+    let has_new_grants = new.status.grants != old.status.grants;
     let is_foreign = old.meta.version > 0 && old.status.configured_by != caller.name;
-    if caller.access.is_some() && is_foreign && (&spec, &new.secrets) != (&old.spec, &old.secrets) {
+    if caller.access.is_some() && is_foreign && has_new_settings {
         add_editor(&mut new, caller.name);
     }
-    if request.sync.is_some()
-        || (&spec, &new.secrets, &new.status.grants)
-            != (&old.spec, &old.secrets, &old.status.grants)
-    {
+    if request.sync.is_some() || has_new_settings || has_new_grants {
         next_generation(&mut new, request.sync.as_ref(), context)?;
     }
+
     if request.sync.is_some() {
         resume(store, &mut new, caller)?;
     }
@@ -119,6 +118,7 @@ fn set_spec(
     if is_ssh(new) {
         source.secrets.token.clear();
     }
+
     if !source.secrets.token.is_empty() && request.token.is_none() {
         let is_safe = match caller.access {
             Some(_) => (&old.url, &old.ca_pem) == (&new.url, &new.ca_pem),
@@ -128,6 +128,7 @@ fn set_spec(
             return Err(SourceError::TokenRedirected);
         }
     }
+
     if old.url != new.url {
         set_owner_name(source, caller);
         source.owner = caller.access.cloned();
@@ -142,7 +143,7 @@ fn set_grants(
     caller: Caller<'_>,
 ) -> Result<(), SourceError> {
     let mut access = source.access();
-    if let Some(name) = request.remove_grants.iter().find(|one| !access.grants.contains(one)) {
+    if let Some(name) = request.remove_grants.iter().find(|grant| !access.grants.contains(grant)) {
         return Err(SourceError::NoSuchEntry { kind: "grant", name: name.clone() });
     }
     access.grants.retain(|grant| !request.remove_grants.contains(grant));
@@ -152,6 +153,7 @@ fn set_grants(
         let subject = "changing the grants of a Git source".to_owned();
         return Err(Denied::Admin { subject }.into());
     }
+
     let mut added = grants.clone();
     added.retain(|grant| !source.status.grants.contains(grant));
     if request.trust_edits && caller.access.is_none() {
@@ -162,10 +164,12 @@ fn set_grants(
         if !users.is_empty() {
             let rest = if users.len() > MAX_EDITORS { " and others" } else { "" };
             let users = Vec::from_iter(users.into_iter().take(MAX_EDITORS)).join(", ") + rest;
-            let (stack, grants) = (request.stack.clone(), added.join(", "));
+            let stack = request.stack.clone();
+            let grants = added.join(", ");
             return Err(SourceError::Edited { stack, users, grants });
         }
     }
+
     source.status.grants = grants;
     Ok(())
 }
@@ -175,21 +179,30 @@ fn set_secrets(
     request: &SetGitSourceRequest,
     key: Option<&DeployKey>,
 ) -> Result<(), SourceError> {
-    let (secrets, is_ssh) = (&mut source.secrets, is_ssh(&source.spec));
+    let secrets = &mut source.secrets;
+    let is_ssh = is_ssh(&source.spec);
     if let Some(token) = &request.token {
         secrets.token.clone_from(token);
     }
-    if (is_ssh && !secrets.token.is_empty()) || (!is_ssh && request.rotate_deploy_key) {
+    let is_mismatched = if is_ssh { !secrets.token.is_empty() } else { request.rotate_deploy_key };
+    if is_mismatched {
         let expected = "a token for an HTTP(S) URL, and a deploy key for an SSH URL";
         return Err(SourceError::Invalid { field: "credentials".to_owned(), expected });
     }
+
     if key.is_some() || !is_ssh {
         let key = key.cloned().unwrap_or_default();
-        (secrets.private_key, source.status.deploy_key) = (key.private, key.public);
+        secrets.private_key = key.private;
+        source.status.deploy_key = key.public;
     }
+
     update("variable", &mut secrets.variables, &request.set_variables, &request.remove_variables)?;
-    let (set, remove) = (&request.set_secret_files, &request.remove_secret_files);
-    update("secret file", &mut secrets.files, set, remove)?;
+    update(
+        "secret file",
+        &mut secrets.files,
+        &request.set_secret_files,
+        &request.remove_secret_files,
+    )?;
     validate::secrets(secrets, &source.spec.directory)
 }
 

@@ -12,8 +12,6 @@ use crate::store::{Conflict, PausedError};
 pub enum SourceError {
     #[error("stack {0} has no Git source; add one with \"ctl stack deploy --git URL {0}\"")]
     Missing(String),
-    #[error("cannot deploy from Git until all managers are upgraded; see \"ctl status\"")]
-    OutdatedManagers,
     #[error("invalid {field}: expected {expected}")]
     Invalid { field: String, expected: &'static str },
     #[error("the source has no {kind} {name:?}")]

@@ -1,10 +1,10 @@
 //! Validates a stack's restore, and starts the downloads of its volumes.
 
 use shoal_proto::v1::{
-    Access, Author, NodeAvailability, RestoredVolume, StackRestore, StackRestorePlan,
+    Access, Author, DumpLoader, NodeAvailability, RestoredVolume, StackRestore, StackRestorePlan,
     StackRestoreState, StackSpec,
 };
-use shoal_proto::{Feature, NodeId, StackId};
+use shoal_proto::{NodeId, StackId};
 
 use super::{RestoreError, commit, constraints, services, version};
 use crate::access::Policy;
@@ -14,9 +14,8 @@ use crate::operation::restore_point::{RestorePoint, VolumePoint};
 use crate::orchestrator::finished_work;
 use crate::rules::lookup;
 use crate::rules::placement::image_platforms;
-use crate::rules::version::cluster_protocol;
 use crate::stack::history::{self, RollbackOptions, applied};
-use crate::store::{Change, Changes, Meta, Object, Restore, Service, Store, Volume};
+use crate::store::{Change, Changes, Meta, Object, Restore, Service, StackRevision, Store, Volume};
 use crate::volume::mounts;
 use crate::volume_operation::restore::{self, Fill, loader, reachable_node};
 use crate::volume_operation::{OperationError, epoch, node_name};
@@ -44,53 +43,43 @@ pub fn start(
 ) -> Result<StackRestore, RestoreError> {
     let name = &point.revision.snapshot.name;
     check_available(store, name)?;
-    let node = (!node.is_empty()).then(|| lookup::node(store, node)).transpose()?.map(|one| one.id);
+    let node =
+        (!node.is_empty()).then(|| lookup::node(store, node)).transpose()?.map(|node| node.id);
+
     let id = StackId::from_random(context.bits());
-    let mut status = StackRestore {
-        id: id.to_string(),
-        stack: name.clone(),
-        state: StackRestoreState::Downloading.into(),
-        backed_up_at: point
-            .volumes
-            .iter()
-            .filter_map(|one| one.created_at)
-            .max_by_key(|at| (at.seconds, at.nanos)),
-        warnings: point.warnings.clone(),
-        ..StackRestore::default()
-    };
+    let mut status = new_status(id, point);
     let mut plan = plan(store, point, requester, &mut status);
     if let Some(spec) = &mut plan.spec {
         let fallback = node.and_then(|id| store.node(id)).map(|node| &**node);
         status.warnings.extend(constraints::adapt(store, spec, fallback));
     }
+
     // The volumes must suit the services of the restored revision, which do not exist yet.
     let mut deploy = commit::deploy(store, &status, &plan, context)?;
     image_platforms::record(store, &point.image_platforms, &mut deploy);
     let next = applied(store, &deploy)?;
     status.changes = history::describe_changes(store, &next, name);
+
     let mut fills = Vec::new();
     for saved in &point.volumes {
         let fill = fill_for(store, saved, node, context);
         if !is_restored(store, &point.revision.snapshot, &fill, &mut status.warnings)? {
             continue;
         }
-        let loader = loader::describe(&next, &fill.volume, &fill.job);
-        if loader.is_none() && fill.job.policy.iter().any(|policy| policy.dump.is_some()) {
-            return Err(RestoreError::NoLoad(fill.volume.to_string()));
-        }
-        if let Some(access) = requester.access {
-            Policy::new(&next, access).check_load(&fill.job)?;
-        }
+        let loader = checked_loader(&next, &fill, requester.access)?;
         plan.loaders.extend(loader.map(|loader| (fill.volume.name.clone(), loader)));
         fills.push(fill);
     }
+
     restore::fill_batch(&next, fills, &status.id, context, changes).map_err(
         |error| match error {
             OperationError::Unsuitable { .. } => RestoreError::Unplaced(error),
             _ => error.into(),
         },
     )?;
-    status.volumes = changes.as_slice().iter().filter_map(|one| describe(store, one)).collect();
+
+    status.volumes =
+        changes.as_slice().iter().filter_map(|change| describe(store, change)).collect();
     status.warnings.extend(host_path_warning(&status.volumes));
     let plan = Some(plan);
     changes.create(context, Restore { id, meta: Meta::default(), status: status.clone(), plan });
@@ -98,9 +87,6 @@ pub fn start(
 }
 
 fn check_available(store: &Store, name: &str) -> Result<(), RestoreError> {
-    if !Feature::ClusterBackups.is_in(cluster_protocol(store)) {
-        return Err(RestoreError::OutdatedManagers);
-    }
     if store.stack_by_name(name).is_some_and(|stack| stack.removing) {
         return Err(DeployError::Removing { name: name.to_owned() }.into());
     }
@@ -108,6 +94,35 @@ fn check_available(store: &Store, name: &str) -> Result<(), RestoreError> {
         true => Err(RestoreError::InProgress(name.to_owned())),
         false => Ok(()),
     }
+}
+
+fn new_status(id: StackId, point: &RestorePoint) -> StackRestore {
+    let times = point.volumes.iter().filter_map(|saved| saved.created_at);
+    StackRestore {
+        id: id.to_string(),
+        stack: point.revision.snapshot.name.clone(),
+        state: StackRestoreState::Downloading.into(),
+        backed_up_at: times.max_by_key(|at| (at.seconds, at.nanos)),
+        warnings: point.warnings.clone(),
+        ..StackRestore::default()
+    }
+}
+
+/// Returns the container that loads a volume's dump, after checking that a dump has such a container
+/// and that the requester may run it. `next` has the restored revision.
+fn checked_loader(
+    next: &Store,
+    fill: &Fill,
+    access: Option<&Access>,
+) -> Result<Option<DumpLoader>, RestoreError> {
+    let loader = loader::describe(next, &fill.volume, &fill.job);
+    if loader.is_none() && fill.job.policy.iter().any(|policy| policy.dump.is_some()) {
+        return Err(RestoreError::NoLoad(fill.volume.to_string()));
+    }
+    if let Some(access) = access {
+        Policy::new(next, access).check_load(&fill.job)?;
+    }
+    Ok(loader)
 }
 
 /// Returns the plan without its loaders, and describes the backup in `status`.
@@ -127,33 +142,15 @@ fn plan(
         ..StackRestorePlan::default()
     };
     let Some(backup) = &point.backup else { return plan };
+
     let mut revision = point.revision.clone();
     revision.id.stack = plan.stack_id.parse().unwrap_or(revision.id.stack);
-    (status.backup, status.backed_up_at) = (backup.id.clone(), backup.created_at);
+    status.backup.clone_from(&backup.id);
+    status.backed_up_at = backup.created_at;
     status.revision = revision.id.number;
-    // The backup has the files of most project paths, unlike a revision.
-    let mut rest = revision.clone();
-    let is_saved =
-        |path: &str| point.volumes.iter().any(|one| mounts::overlap(&one.volume.name, path));
-    rest.source.get_or_insert_default().mounts.retain(|mount| !is_saved(&mount.host_path));
-    status.warnings.extend(history::unrestored_paths(store, &rest));
-    let secrets = history::changed_secrets(store, &revision).into_iter();
-    status
-        .warnings
-        .extend(secrets.map(|name| format!("secret {name} returns to its earlier value")));
-    let (mut spec, _) = history::restored_spec(store, &revision, RollbackOptions::default());
-    // A version that is created again gets a new ID, and must not count as rotated by hand.
-    spec.project_secrets.retain(|_, id| {
-        id.parse().is_ok_and(|id| store.payload(id).is_some())
-            || spec.payloads.iter().all(|one| one.key != *id || one.keep_data)
-    });
-    for service in spec.services.iter_mut().flat_map(|one| &mut one.spec) {
-        let old = point.store.service_by_name(&service.name);
-        if old.is_some_and(|old| finished_work::is_in_copy(&point.store, old, |one| point.has(one)))
-        {
-            service.labels.insert(commit::COMPLETE_LABEL.to_owned(), String::new());
-        }
-    }
+    status.warnings.extend(revision_warnings(store, point, &revision));
+
+    let spec = spec_to_deploy(store, point, &revision);
     let logins = services(&point.store, &status.stack).filter_map(|service| {
         Some((
             service.spec.name.clone(),
@@ -169,6 +166,40 @@ fn plan(
     }
 }
 
+/// Names the project paths that are not restored, and the secrets that change.
+fn revision_warnings(store: &Store, point: &RestorePoint, revision: &StackRevision) -> Vec<String> {
+    // The backup has the files of most project paths, unlike a revision.
+    let mut rest = revision.clone();
+    let is_saved =
+        |path: &str| point.volumes.iter().any(|saved| mounts::overlap(&saved.volume.name, path));
+    rest.source.get_or_insert_default().mounts.retain(|mount| !is_saved(&mount.host_path));
+    let mut warnings = Vec::from_iter(history::unrestored_paths(store, &rest));
+
+    let secrets = history::changed_secrets(store, revision).into_iter();
+    warnings.extend(secrets.map(|name| format!("secret {name} returns to its earlier value")));
+    warnings
+}
+
+/// Returns the revision's spec, with a mark on the services whose work the backup contains.
+fn spec_to_deploy(store: &Store, point: &RestorePoint, revision: &StackRevision) -> StackSpec {
+    let (mut spec, _) = history::restored_spec(store, revision, RollbackOptions::default());
+    // A version that is created again gets a new ID, and must not count as rotated by hand.
+    spec.project_secrets.retain(|_, id| {
+        id.parse().is_ok_and(|id| store.payload(id).is_some())
+            || spec.payloads.iter().all(|payload| payload.key != *id || payload.keep_data)
+    });
+
+    for service in spec.services.iter_mut().flat_map(|service| &mut service.spec) {
+        let old = point.store.service_by_name(&service.name);
+        if old.is_some_and(|old| {
+            finished_work::is_in_copy(&point.store, old, |source| point.has(source))
+        }) {
+            service.labels.insert(commit::COMPLETE_LABEL.to_owned(), String::new());
+        }
+    }
+    spec
+}
+
 /// Returns the current or a new record for a volume of the backup, with the users of that time.
 fn fill_for(
     store: &Store,
@@ -180,11 +211,12 @@ fn fill_for(
     let has_same_user = |other: &Volume| {
         !old.per_node
             && old.slot == other.slot
-            && old.services().any(|one| other.user(one).is_some())
+            && old.services().any(|service| other.user(service).is_some())
     };
     let current = store.volume_by_name(&old.unique_name()).or(store.volume(old.id));
     // A project directory may have been deployed from another node since.
-    let current = store.volumes_named(&old.name).find(|one| has_same_user(one)).or(current);
+    let current = store.volumes_named(&old.name).find(|other| has_same_user(other)).or(current);
+
     let mut volume = match current {
         Some(current) => Volume::clone(current),
         None => Volume {
@@ -200,6 +232,7 @@ fn fill_for(
         volume.users.retain(|other| other.service != user.service);
         volume.users.push(user.clone());
     }
+
     let is_active = |id: &NodeId| {
         store.node(*id).is_some_and(|node| node.spec.availability() == NodeAvailability::Active)
     };
@@ -222,17 +255,20 @@ fn is_restored(
             .push(format!("{volume} of a global service is not restored on an unavailable node"));
         return Ok(false);
     }
+
     let id = store.stack_by_name(&stack.name).map(|stack| stack.id);
     let users = store.volume(volume.id).into_iter().flat_map(|current| current.services());
     let users = users.filter_map(|name| store.service_by_name(name));
-    let (own, others): (Vec<_>, Vec<_>) = users.partition(|one| id.is_some() && one.stack == id);
+    let (own, others): (Vec<_>, Vec<_>) = users.partition(|user| id.is_some() && user.stack == id);
     let writes = |service: &Service| {
         let mut mounts = mounts::of_service(service);
         mounts.any(|mount| !mount.read_only && mount.source == volume.source)
     };
-    let Some(other) = others.iter().find(|one| writes(one)) else { return Ok(true) };
+    let Some(other) = others.iter().find(|other| writes(other)) else { return Ok(true) };
+
     let service = other.spec.name.clone();
-    let is_owned = stack.volumes.iter().any(|one| one.name == volume.source && !one.external);
+    let is_owned =
+        stack.volumes.iter().any(|declared| declared.name == volume.source && !declared.external);
     if is_owned && own.is_empty() {
         return Err(RestoreError::Taken { volume: volume.to_string(), service });
     }

@@ -63,7 +63,7 @@ pub(super) fn fitness(store: &Store, node: &Node, address: &FloatingAddress) -> 
     }
 }
 
-/// Returns the connected edge nodes that have reported on the address. Old agents never do.
+/// Returns the connected edge nodes that have reported on the address.
 pub(super) fn candidates<'a>(
     store: &'a Store,
     address: &'a FloatingAddress,
@@ -74,11 +74,7 @@ pub(super) fn candidates<'a>(
 
 /// Returns whether a node has yet to report on the address.
 pub(super) fn awaits_reports(store: &Store, address: &FloatingAddress) -> bool {
-    edge::nodes(store).any(|node| {
-        shoal_proto::Feature::FloatingAddresses.is_in(node.description.protocol)
-            && node.is_connected()
-            && report(node, address).is_none()
-    })
+    edge::nodes(store).any(|node| node.is_connected() && report(node, address).is_none())
 }
 
 /// Assigns the addresses whose holder is missing or impaired.

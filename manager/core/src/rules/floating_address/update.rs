@@ -3,14 +3,13 @@
 use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
-use shoal_proto::Feature;
 use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::{FloatingAddress, FloatingAddressUpdate};
 
 use super::{all, contains};
 use crate::clock_random::Context;
 use crate::rules::ingress;
-use crate::store::{Changes, Network, Store, cluster_protocol};
+use crate::store::{Changes, Network, Store};
 
 const MAX_ADDRESSES: usize = 32;
 /// Wider routes act as default routes.
@@ -38,9 +37,6 @@ pub enum AddressError {
     /// The cluster would have too many addresses.
     #[error("a cluster can have at most {MAX_ADDRESSES} floating addresses")]
     TooMany,
-    /// The managers cannot store addresses yet.
-    #[error("cannot use floating addresses until all managers are upgraded; see \"ctl status\"")]
-    Inactive,
     /// The cluster is a restored copy.
     #[error(
         "a restored cluster takes no floating address until \"ctl cluster resume\" has finished"
@@ -108,9 +104,6 @@ pub fn update(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<(), AddressError> {
-    if !Feature::FloatingAddresses.is_in(cluster_protocol(store)) {
-        return Err(AddressError::Inactive);
-    }
     if store.is_paused() && !request.add.is_empty() {
         return Err(AddressError::Paused);
     }

@@ -39,12 +39,6 @@ pub(crate) fn uses_host_network(store: &Store, service: &Service) -> bool {
     namespace_spec(store, service).is_some_and(|spec| mode(spec) == NamespaceMode::Host)
 }
 
-/// Returns whether a route forwards requests to the network namespaces of a service's nodes.
-pub(crate) fn is_routed_on_host(store: &Store, service: &Service) -> bool {
-    service.routes().iter().any(|route| route.target_port().is_some())
-        && uses_host_network(store, service)
-}
-
 /// Returns whether the proxies can connect to a service's tasks.
 pub(crate) fn is_routable(store: &Store, service: &Service) -> bool {
     let mut attached = namespace_spec(store, service).into_iter().flat_map(|spec| &spec.networks);

@@ -151,7 +151,6 @@ impl<'a> Check<'a> {
             self.judge_certificate(seen, now, &mut report);
         }
         self.judge_route(&mut report);
-        self.judge_versions(seen, &mut report);
         self.judge_tasks(seen, &mut report);
         for step in [Step::Dns, Step::Ports, Step::Certificate, Step::Route, Step::Tasks] {
             if !report.0.iter().any(|result| result.step() == step) {

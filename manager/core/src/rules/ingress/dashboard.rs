@@ -3,27 +3,21 @@
 //! Only managers may hold a key that is valid for this host. It therefore excludes every route and
 //! every wildcard certificate that matches it.
 
+use shoal_proto::NodeId;
 use shoal_proto::api::route_check::{PROBE_PREFIX, probe_answer};
 use shoal_proto::spec::route::{RouteError, check_host, is_private_host};
 use shoal_proto::v1::{
     DashboardDomain, HttpRoute, KeyPairPem, NodeRole, RouteStatus, RouteTls,
     SetDashboardDomainRequest,
 };
-use shoal_proto::{Feature, NodeId};
 
 use super::{IngressError, certificates, dns, health, settings};
 use crate::clock_random::Context;
-use crate::rules::edge;
-use crate::store::{
-    Certificate, Changes, Cluster, Node, Reserved, Store, cluster_protocol, hosts_overlap,
-};
+use crate::store::{Certificate, Changes, Cluster, Node, Reserved, Store, hosts_overlap};
 
 /// The reason why a host cannot be the dashboard's domain.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DomainError {
-    /// The named nodes would lose or ignore the setting.
-    #[error("a dashboard domain needs a newer version of Shoal on {0}; finish the upgrade first")]
-    Outdated(String),
     /// A stack routes or reserves the host, or a wildcard that matches it.
     #[error(
         "{owner} routes or reserves {host}, or a wildcard that matches it; remove the route and \
@@ -246,14 +240,8 @@ fn check_host_is_free(
     }
 }
 
-/// Checks that the nodes understand the domain, and can open the ports of the ingress.
+/// Checks that the nodes can open the ports of the ingress.
 fn check_nodes(store: &Store) -> Result<(), IngressError> {
-    if !Feature::DashboardDomain.is_in(cluster_protocol(store)) {
-        return Err(DomainError::Outdated("all managers".to_owned()).into());
-    }
-    if let Some(node) = edge::nodes(store).find(|node| super::compatibility::is_outdated(node)) {
-        return Err(DomainError::Outdated(format!("node {}", node.spec.name)).into());
-    }
     if let Some((port, service)) = super::port_holder(store, &settings(store)) {
         return Err(IngressError::PortTaken { port, owner: service.spec.name.clone() });
     }

@@ -6,7 +6,6 @@ pub(crate) mod wildcard;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use shoal_proto::Feature;
 use shoal_proto::api::time::std_duration;
 use shoal_proto::spec::route::{RouteError, check_host};
 use shoal_proto::text::wildcard::matches;
@@ -15,7 +14,7 @@ use shoal_proto::v1::{DnsAccount, DnsProvider, RouteTls, SetDnsProviderRequest};
 use super::{certificates, edit_state, state};
 use crate::clock_random::Context;
 use crate::rules::name::is_name;
-use crate::store::{Changes, Store, cluster_protocol};
+use crate::store::{Changes, Store};
 
 /// Maximum number of providers.
 const MAX_PROVIDERS: usize = 100;
@@ -30,11 +29,6 @@ pub enum DnsError {
     /// A setting is invalid.
     #[error(transparent)]
     Invalid(#[from] RouteError),
-    /// A manager would lose the settings.
-    #[error(
-        "DNS providers need a newer version of Shoal on all managers; finish the upgrade first"
-    )]
-    OldManagers,
     /// The name is taken.
     #[error("DNS provider {0} already exists; change it with \"ctl ingress dns update\"")]
     Exists(String),
@@ -190,9 +184,6 @@ fn check(store: &Store, provider: &DnsProvider) -> Result<(), RouteError> {
 ///
 /// Returns an error if a setting is invalid, or the name is unexpectedly taken or unknown.
 pub fn requested(store: &Store, request: &SetDnsProviderRequest) -> Result<DnsAccount, DnsError> {
-    if !Feature::DnsProviders.is_in(cluster_protocol(store)) {
-        return Err(DnsError::OldManagers);
-    }
     let provider = request.provider.clone().unwrap_or_default();
     check(store, &provider)?;
     let (name, credentials) = (provider.name.clone(), request.credentials.trim().to_owned());

@@ -6,13 +6,12 @@ mod tls;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use shoal_proto::Feature;
 use shoal_proto::v1::{FailingRoute, HttpRoute, NodeState, RouteFailure, RoutedPort};
 
 use super::forward_auth;
 use crate::rules::{edge, host_firewall};
 use crate::store::text::MAX_TEXT_LEN;
-use crate::store::{Node, Service, Store, Task, cluster_protocol};
+use crate::store::{Node, Service, Store, Task};
 
 /// Maximum number of failing routes that are stored per node.
 const MAX_FAILING_ROUTES: usize = 100;
@@ -55,15 +54,12 @@ pub(super) fn is_port_check_pending(store: &Store, service: &Service, route: &Ht
         return true;
     }
     let is_pending = |task: &Arc<Task>| {
-        let node = task.node.and_then(|id| store.node(id));
         port_of(task, route).is_none_or(|port| {
             port.open
                 && route.tls_check_key().is_some_and(|key| !port.tls_checks.contains_key(&key))
-        }) && node.is_some_and(|node| Feature::OutcomeAlerts.is_in(node.description.protocol))
+        })
     };
-    Feature::OutcomeAlerts.is_in(cluster_protocol(store))
-        && route.target_port().is_some()
-        && ready_tasks(store, service).any(is_pending)
+    route.target_port().is_some() && ready_tasks(store, service).any(is_pending)
 }
 
 /// Returns a failure if no client can reach the ingress on the TCP port.

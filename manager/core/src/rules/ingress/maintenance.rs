@@ -6,14 +6,12 @@
 use std::collections::BTreeSet;
 
 use prost::Message;
-use shoal_proto::Feature;
 use shoal_proto::spec::route::{RouteError, check_host};
 use shoal_proto::v1::{HttpRoute, Maintenance, SetMaintenanceRequest, SetMaintenanceResponse};
 
 use crate::clock_random::Context;
-use crate::rules::edge;
 use crate::rules::lookup::{self, LookupError};
-use crate::store::{Changes, Service, Stack, Store, cluster_protocol};
+use crate::store::{Changes, Service, Stack, Store};
 
 /// Maximum size of all pages of a stack.
 const MAX_STACK_BYTES: usize = 256 << 10;
@@ -43,16 +41,13 @@ pub enum MaintenanceError {
         "the maintenance pages of a stack are limited to 256 KiB; use one page for the whole stack"
     )]
     TooLarge,
-    /// The described nodes would ignore the page.
-    #[error("maintenance pages need a newer version of Shoal; upgrade {0} first")]
-    Outdated(String),
 }
 
 /// Records that the selected routes show a page, or no longer do.
 ///
 /// # Errors
 ///
-/// Fails if the request is invalid or does not select one stack, or if a node is too old.
+/// Fails if the request is invalid or does not select one stack.
 pub fn set(
     store: &Store,
     request: &SetMaintenanceRequest,
@@ -63,7 +58,6 @@ pub fn set(
     let stack = select_stack(store, request)?;
     if let Some(page) = page {
         page.check()?;
-        check_versions(store)?;
     }
     let hosts: BTreeSet<&str> = routes(store, stack).map(|route| route.host.as_str()).collect();
     let mut entries = if host.is_empty() { Vec::new() } else { stack.maintenance.clone() };
@@ -102,14 +96,6 @@ fn select_stack<'a>(
         [stack] => Ok(stack),
         _ => Err(MaintenanceError::SharedHost(join(stacks.iter().map(|one| &*one.spec.name)))),
     }
-}
-
-fn check_versions(store: &Store) -> Result<(), MaintenanceError> {
-    if !Feature::MaintenancePages.is_in(cluster_protocol(store)) {
-        return Err(MaintenanceError::Outdated("all managers".to_owned()));
-    }
-    let old = edge::nodes(store).find(|node| super::compatibility::is_outdated(node));
-    old.map_or(Ok(()), |node| Err(MaintenanceError::Outdated(format!("node {}", node.spec.name))))
 }
 
 fn describe(

@@ -1,27 +1,17 @@
 //! The rules for changing the ingress's PROXY protocol setting.
 
-use shoal_proto::Feature;
 use shoal_proto::v1::IngressSettings;
 
 use super::{IngressError, settings};
-use crate::rules::edge;
-use crate::store::{Store, cluster_protocol};
+use crate::store::Store;
 
 /// Returns the settings to store for an update. An unset value keeps the current value. "Off" is
-/// stored as unset, which older managers can store too.
+/// stored as unset.
 pub(super) fn merge(store: &Store, new: IngressSettings) -> Result<IngressSettings, IngressError> {
     let was_on = settings(store).proxy_protocol();
     let is_on = new.proxy_protocol.unwrap_or(was_on);
-    if is_on && !was_on {
-        let nodes = edge::nodes(store).map(|node| node.description.protocol);
-        // A node that has never connected has no version.
-        let mut versions = nodes.filter(|version| *version != 0).chain([cluster_protocol(store)]);
-        if !versions.all(|version| Feature::ProxyProtocol.is_in(version)) {
-            return Err(IngressError::ProxyProtocolUnsupported);
-        }
-        if new.trusted_proxies.is_empty() {
-            return Err(IngressError::NoTrustedProxy);
-        }
+    if is_on && !was_on && new.trusted_proxies.is_empty() {
+        return Err(IngressError::NoTrustedProxy);
     }
     Ok(IngressSettings { proxy_protocol: is_on.then_some(true), ..new })
 }

@@ -6,25 +6,22 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use shoal_proto::Feature;
 use shoal_proto::spec::image_name::without_digest;
 use shoal_proto::spec::platform::Platform;
 use shoal_proto::v1::{self, ImageOrigin, ImagePlatforms, PullPolicy, TaskSpec, TaskState};
 
 use super::{PlacementRules, Violation};
 use crate::rules::host_features::name_nodes;
-use crate::rules::version::cluster_protocol;
 use crate::store::{Changes, Object, Service, Store, Task};
 
 /// Number of platforms in a record at which those that nodes report are no longer added.
 const MAX_PLATFORMS: usize = 16;
 
-/// Returns whether the nodes' platforms differ, and all managers can store those of images.
+/// Returns whether the nodes' platforms differ, so that those of images matter.
 #[must_use]
 pub fn are_needed(store: &Store) -> bool {
     let mut platforms = store.nodes().filter_map(|node| node.description.platform.as_ref());
     platforms.next().is_some_and(|first| platforms.any(|other| other != first))
-        && Feature::ImagePlatforms.is_in(cluster_protocol(store))
 }
 
 /// Returns whether all nodes get the image from one source, rather than each using its own tag.

@@ -11,14 +11,13 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use shoal_proto::stable_hash;
 use shoal_proto::v1::{Author, StackDrift, StackEdit, StackEdits, StackSpec};
-use shoal_proto::{Feature, stable_hash};
 
 use super::fields::REPLICAS;
 use super::{Cause, applied, diff, snapshot};
 use crate::clock_random::Context;
 use crate::rules::revision::replicas;
-use crate::rules::version::cluster_protocol;
 use crate::store::{Change, Changes, Conflict, Object, Stack, StackRevision, Store};
 
 /// Maximum number of edits per revision. The oldest are dropped first.
@@ -63,7 +62,7 @@ pub fn record_edits(
             _ => {}
         }
     }
-    if edited.is_subset(&deployed) || !Feature::StackDrift.is_in(cluster_protocol(store)) {
+    if edited.is_subset(&deployed) {
         return;
     }
     // The commit reports conflicts.
@@ -99,9 +98,6 @@ pub fn record_deploy(
     context: &Context<'_>,
     changes: &mut Changes,
 ) -> Result<Vec<String>, Conflict> {
-    if !Feature::StackDrift.is_in(cluster_protocol(store)) {
-        return Ok(Vec::new());
-    }
     let next = applied(store, changes)?;
     let Some(stack) = next.stack_by_name(name) else { return Ok(Vec::new()) };
     let last = store.stack_revisions(stack.id).next_back();

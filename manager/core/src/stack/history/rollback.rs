@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use shoal_proto::Feature;
 use shoal_proto::v1::{
     PayloadKind, ProjectFile, StackPayload, StackSource, StackSpec, UpdateState, UpdateStatus,
 };
@@ -16,7 +15,6 @@ use crate::deploy::{
 };
 use crate::orchestrator;
 use crate::rules::ingress::forward_auth;
-use crate::rules::version::cluster_protocol;
 use crate::store::{Changes, Service, StackRevision, Store};
 
 /// Options for [`roll_back`].
@@ -61,9 +59,7 @@ pub fn roll_back(
             *update = status(UpdateState::RollingBack, context);
         }
     }
-    if (options.skip_jobs || options.after_failure)
-        && Feature::StackRollouts.is_in(cluster_protocol(store))
-    {
+    if options.skip_jobs || options.after_failure {
         let skipped =
             skip_jobs(store, &spec, &status(UpdateState::RolledBack, context), context, changes);
         notes.extend(skipped.iter().map(|name| format!("not running {name} again")));

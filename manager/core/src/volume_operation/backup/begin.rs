@@ -11,7 +11,6 @@ use shoal_proto::v1::{
 
 use super::{history, policy};
 use crate::clock_random::Context;
-use crate::rules::version::has_cluster_backups;
 use crate::store::{Change, Changes, Object, Store, Volume};
 use crate::volume::offline;
 use crate::volume::placement::newer_copy;
@@ -44,41 +43,27 @@ pub(crate) fn begin(
     let mut operation =
         new(if policy.stop { Kind::OfflineBackup } else { Kind::Backup }, node, context);
     let mut volumes = Vec::new();
-    if has_cluster_backups(store, volume.node) {
-        for (volume, mut policy) in group(store, volume, policy, !run_id.is_empty(), changes) {
-            let mut job = BackupJob { run_id: run_id.to_owned(), ..BackupJob::default() };
-            policy.pause = pauses(&policy);
-            if policy.pause && has_remote_users(store, &volume) {
-                policy.pause = false;
-                job.inconsistency = "tasks on several nodes use the volume".to_owned();
-            }
-            job.policy = Some(policy);
-            history::stamp(store, &volume, &mut job);
-            operation.jobs.insert(volume.name.clone(), job);
-            volumes.push(Arc::new(volume));
-        }
-    } else if volume.is_path() {
-        return Err(OperationError::CannotCapture(volume.node_name));
-    } else {
-        operation.backup = Some(job_for_old_node(policy, &volume.node_name, run_id));
+    for (volume, policy) in group(store, volume, policy, !run_id.is_empty(), changes) {
+        operation.jobs.insert(volume.name.clone(), new_job(store, &volume, policy, run_id));
         volumes.push(Arc::new(volume));
     }
+
     start_group(store, &volumes, &operation, context, changes)?;
     Ok(Started { id: operation.id, volumes: volumes.iter().map(|volume| volume.id).collect() })
 }
 
-/// Returns the job for a node that can neither pause services nor mark a snapshot as inconsistent.
-fn job_for_old_node(mut policy: BackupPolicy, node: &str, run_id: &str) -> BackupJob {
-    let mut job = BackupJob::default();
-    if pauses(&policy) {
-        job.inconsistency = format!("node {node} must be upgraded before it can pause services");
+/// Returns the job that backs up `volume`. It pauses the users only if the node can pause them all.
+fn new_job(store: &Store, volume: &Volume, mut policy: BackupPolicy, run_id: &str) -> BackupJob {
+    let mut job = BackupJob { run_id: run_id.to_owned(), ..BackupJob::default() };
+    policy.pause = pauses(&policy);
+    if policy.pause && has_remote_users(store, volume) {
         policy.pause = false;
+        job.inconsistency = "tasks on several nodes use the volume".to_owned();
     }
-    // The node's retention could delete the last consistent snapshot, or that of another run.
-    if !job.inconsistency.is_empty() || !run_id.is_empty() {
-        policy.keep.clear();
-    }
-    BackupJob { policy: Some(policy), ..job }
+
+    job.policy = Some(policy);
+    history::stamp(store, volume, &mut job);
+    job
 }
 
 fn pauses(policy: &BackupPolicy) -> bool {
@@ -109,6 +94,7 @@ fn group(
     let Some(node) = first.node.filter(|_| is_regular && is_captured) else {
         return vec![(first, policy)];
     };
+
     let is_scheduled = store
         .volume(first.id)
         .is_some_and(|old| old.backup.scheduled_at != first.backup.scheduled_at);
@@ -118,6 +104,7 @@ fn group(
             && (other.node, other.state) == (first.node, VolumeState::Ready)
             && other.running_operation().is_none()
     });
+
     let mut group = vec![(first.clone(), policy.clone())];
     let mut next = 0;
     while let Some((member, _)) = group.get(next).cloned() {
@@ -129,6 +116,7 @@ fn group(
             };
             let is_due =
                 is_run || (&own.schedule, &own.time_zone) == (&policy.schedule, &policy.time_zone);
+
             if fits && is_due && newer_copy(store, other).is_none() && !is_changed(changes, other) {
                 let mut other = (**other).clone();
                 if is_scheduled {

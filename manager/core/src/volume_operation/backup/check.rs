@@ -5,15 +5,14 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use shoal_proto::NodeId;
 use shoal_proto::api::time::system_time;
 use shoal_proto::v1::{BackupCheck, BackupPolicy, BackupSource, ReadSnapshotsRequest};
 use shoal_proto::volume::snapshot::CLUSTER_REPOSITORY;
-use shoal_proto::{Feature, NodeId};
 
 use super::{PolicyError, policy, snapshot_query};
 use crate::clock_random::Context;
 use crate::rules::lookup;
-use crate::rules::version::has_cluster_backups;
 use crate::store::text::{MAX_TEXT_LEN, truncate};
 use crate::store::{Changes, Cluster, Node, Store, Volume};
 use crate::volume_operation::OperationError;
@@ -44,9 +43,11 @@ impl Repository {
     /// Returns when the next check is due, or `None` if its schedule has not begun.
     #[must_use]
     pub fn due_at(&self) -> Option<SystemTime> {
-        let (own, last) = (self.scheduled_by.as_ref()?, system_time(&self.status.scheduled_at?));
+        let own = self.scheduled_by.as_ref()?;
+        let last = system_time(&self.status.scheduled_at?);
         let checks = BackupPolicy { schedule: own.check_schedule.clone(), ..own.clone() };
-        let next = policy::schedule(&checks).ok().flatten().and_then(|one| one.after(last));
+        let next =
+            policy::schedule(&checks).ok().flatten().and_then(|schedule| schedule.after(last));
         let next = next.unwrap_or(last + DEFAULT_INTERVAL);
         Some(if self.status.error.is_empty() { next } else { next.min(last + RETRY_INTERVAL) })
     }
@@ -66,19 +67,20 @@ pub enum Outcome {
 /// Returns the repository of the cluster state, followed by those of the volumes.
 #[must_use]
 pub fn repositories(store: &Store) -> Vec<Repository> {
-    let is_scheduled = |policy: &BackupPolicy| {
-        has_cluster_backups(store, None)
-            && !(policy.schedule.is_empty() && policy.check_schedule.is_empty())
-    };
+    let is_scheduled =
+        |policy: &BackupPolicy| !(policy.schedule.is_empty() && policy.check_schedule.is_empty());
     let new = |name: String, policy: Option<BackupPolicy>| Repository {
         status: status(store, &name),
         name,
         scheduled_by: policy.filter(is_scheduled),
     };
-    let has_state = |_: &&BackupPolicy| store.backup_runs().any(|one| one.run.saved.is_some());
+
+    let has_state =
+        |_: &&BackupPolicy| store.backup_runs().any(|record| record.run.saved.is_some());
     let cluster = policy::cluster_policy(store).filter(has_state);
     let mut all =
         Vec::from_iter(cluster.map(|own| new(CLUSTER_REPOSITORY.into(), Some(own.clone()))));
+
     for volume in store.volumes().filter(|volume| volume.backup.succeeded_at.is_some()) {
         if policy::has_policy(store, volume) {
             all.push(new(volume.unique_name(), policy::effective(store, volume, None).ok()));
@@ -93,17 +95,16 @@ pub fn repositories(store: &Store) -> Vec<Repository> {
 #[must_use]
 pub fn is_reachable(store: &Store, name: &str) -> bool {
     let node = lookup::volume(store, name).ok().and_then(|volume| store.node(volume.node?));
-    name == CLUSTER_REPOSITORY
-        || node.is_some_and(|node| {
-            node.is_connected() && Feature::ClusterBackups.is_in(node.description.protocol)
-        })
+    name == CLUSTER_REPOSITORY || node.is_some_and(|node| node.is_connected())
 }
 
 /// Returns the results of a repository's checks.
 #[must_use]
 pub fn status(store: &Store, name: &str) -> BackupCheck {
     let status = match name {
-        CLUSTER_REPOSITORY => store.cluster().and_then(|one| one.state.backup_check.clone()),
+        CLUSTER_REPOSITORY => {
+            store.cluster().and_then(|cluster| cluster.state.backup_check.clone())
+        }
         _ => lookup::volume(store, name).ok().and_then(|volume| volume.backup.check.clone()),
     };
     status.unwrap_or_default()
@@ -117,9 +118,11 @@ pub fn sources(store: &Store, source: &BackupSource) -> Vec<BackupSource> {
     let Some(volume) = volume.filter(|volume| !volume.backup.manual_repositories.is_empty()) else {
         return vec![source.clone()];
     };
+
     let manual = volume.backup.manual_repositories.iter().cloned();
-    let mut all =
-        Vec::from_iter(manual.map(|one| BackupSource { repository: Some(one), ..source.clone() }));
+    let mut all = Vec::from_iter(
+        manual.map(|repository| BackupSource { repository: Some(repository), ..source.clone() }),
+    );
     if policy::effective(store, volume, None).is_ok() {
         all.insert(0, source.clone());
     } else if policy::for_restore(store, &volume.name, Some(volume), None).is_ok() {
@@ -146,6 +149,7 @@ pub fn query<'a>(
         }
         return snapshot_query(store, &source);
     }
+
     let repository = policy::cluster_repository(store);
     let repository = repository.ok_or_else(|| PolicyError::Missing("the cluster state".into()))?;
     let secrets = Some(policy::secrets(store, &repository));
@@ -161,18 +165,17 @@ pub fn record(
     context: &Context<'_>,
     changes: &mut Changes,
 ) {
-    if !has_cluster_backups(store, None) {
-        return;
-    }
     let mut status = BackupCheck { scheduled_at: Some(context.stamp()), ..status(store, name) };
     match outcome {
         Outcome::Scheduled => {}
         Outcome::Checked(damage) => {
-            (status.damage, status.error) = (truncate(damage, MAX_TEXT_LEN), String::new());
+            status.damage = truncate(damage, MAX_TEXT_LEN);
+            status.error.clear();
             status.checked_at = status.scheduled_at;
         }
         Outcome::Failed(error) => status.error = truncate(error, MAX_TEXT_LEN),
     }
+
     if let Some(cluster) = store.cluster().filter(|_| name == CLUSTER_REPOSITORY) {
         let mut cluster = Cluster::clone(cluster);
         cluster.state.backup_check = Some(status);

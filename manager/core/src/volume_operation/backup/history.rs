@@ -9,7 +9,6 @@ use shoal_proto::v1::{
 
 use super::{policy, record_attempt};
 use crate::clock_random::Context;
-use crate::rules::version::has_cluster_backups;
 use crate::store::{Node, Store, Volume};
 
 /// Number of repositories of manual backups that a volume's record remembers.
@@ -22,16 +21,17 @@ pub(crate) fn stamp(store: &Store, volume: &Volume, job: &mut BackupJob) {
     job.restored = volume.backup.restored;
     job.revisions = revisions(store, volume);
     super::run::stamp(store, job);
+
     let usual = policy::effective(store, volume, None).ok().and_then(|policy| policy.repository);
     job.manual =
-        repository(job).map(|one| &one.location) != usual.as_ref().map(|one| &one.location);
+        repository(job).map(|own| &own.location) != usual.as_ref().map(|usual| &usual.location);
 }
 
 fn revisions(store: &Store, volume: &Volume) -> String {
     let stacks =
         volume.services().filter_map(|name| store.stack(store.service_by_name(name)?.stack?));
     let all: BTreeSet<_> =
-        stacks.map(|one| format!("{}:{}", one.spec.name, one.revision)).collect();
+        stacks.map(|stack| format!("{}:{}", stack.spec.name, stack.revision)).collect();
     Vec::from_iter(all).join(" ")
 }
 
@@ -51,20 +51,18 @@ fn repository(job: &BackupJob) -> Option<&BackupRepository> {
 /// Makes the copy current that an operation has created on `target`. Only a move or a conversion
 /// continues the history of the previous copy.
 pub(crate) fn commit_copy(
-    store: &Store,
     volume: &mut Volume,
     target: &Node,
     kind: Kind,
     context: &mut Context<'_>,
 ) {
-    let history = match kind {
+    let (history, restored) = match kind {
         Kind::Move | Kind::Convert => (volume.history().to_owned(), volume.backup.restored),
         _ => (String::new(), kind == Kind::Restore),
     };
     volume.relocate(target, volume.next_copy_id(target, context), VolumeState::Ready);
-    if has_cluster_backups(store, None) {
-        (volume.backup.history, volume.backup.restored) = history;
-    }
+    volume.backup.history = history;
+    volume.backup.restored = restored;
 }
 
 /// Updates a volume's backup status if `operation` is a backup that has just ended.
@@ -81,13 +79,15 @@ pub(crate) fn record_result(
     let Some(result) = operation.result(&volume.name) else {
         return record_attempt(status, operation.error.clone(), context);
     };
+
     record_attempt(status, String::new(), context);
     status.succeeded_at = operation.started_at;
     status.snapshot_id.clone_from(&result.snapshot_id);
     status.warning = result.warnings.join("; ");
+
     // There are `jobs` or an inconsistency only if all managers can store the following fields.
     let job = operation.jobs.get(&volume.name);
-    status.result = Some(result).filter(|one| job.is_some() || !one.inconsistency.is_empty());
+    status.result = Some(result).filter(|result| job.is_some() || !result.inconsistency.is_empty());
     if let Some(own) = job.filter(|job| job.manual).and_then(repository) {
         // Remember the location as the user gave it, without the volume's name.
         let parent = own.location.rsplit_once('/').map(|(parent, _)| parent);
@@ -101,7 +101,6 @@ pub(crate) fn record_result(
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::v1::ClusterState;
 
     use super::*;
     use crate::testing::{Cluster, node};
@@ -109,9 +108,7 @@ mod tests {
     #[test]
     fn only_a_move_continues_a_history() {
         let mut cluster = Cluster::default();
-        let state = ClusterState { protocol: shoal_proto::PROTOCOL_VERSION, ..Default::default() };
-        cluster.put(crate::store::Cluster { meta: Default::default(), state });
-        cluster.commit(|store, context, _| {
+        cluster.commit(|_, context, _| {
             let mut volume = Volume::new("data", context);
             for (kind, restored) in [
                 (Kind::Move, false),
@@ -121,7 +118,7 @@ mod tests {
                 (Kind::Move, true),
             ] {
                 let before = volume.history().to_owned();
-                commit_copy(store, &mut volume, &node(1), kind, context);
+                commit_copy(&mut volume, &node(1), kind, context);
                 assert_eq!(volume.history() == before, kind == Kind::Move);
                 assert_eq!(volume.backup.restored, restored);
             }

@@ -26,7 +26,7 @@ use crate::store::{Stack, Store, Volume};
 
 /// Returns every `x-shoal-backup` outside clones, with its stack and its volume name or host path.
 pub fn all(store: &Store) -> impl Iterator<Item = (&Stack, &str, &BackupPolicy)> {
-    let stacks = store.stacks().filter(|one| is_active(one));
+    let stacks = store.stacks().filter(|stack| is_active(stack));
     stacks.flat_map(|stack| {
         let volumes = stack.spec.volumes.iter();
         volumes.filter_map(move |volume| {
@@ -105,11 +105,9 @@ pub fn for_restore(
     let own = volume.map_or_else(|| declared(store, name), |volume| declared_for(store, volume));
     let mut policy = match own.filter(|(_, own)| !own.disabled) {
         Some((_, own)) => own.clone(),
-        None => BackupPolicy {
-            pause: crate::rules::version::has_cluster_backups(store, None),
-            ..BackupPolicy::default()
-        },
+        None => BackupPolicy { pause: true, ..BackupPolicy::default() },
     };
+
     if let Some(repository) = repository {
         policy.repository = Some(repository.clone());
         policy.keep.clear();
@@ -117,6 +115,7 @@ pub fn for_restore(
     if let Some(cluster) = cluster_policy(store) {
         inherit(&mut policy, cluster);
     }
+
     let directory = volume.map_or_else(|| file_name(name), repository_name);
     policy.repository = Some(match &policy.repository {
         Some(parent) => repository::below(store, parent, &directory)?,
@@ -130,9 +129,11 @@ pub fn for_restore(
 /// repository, where omitting them keeps all snapshots.
 fn inherit(policy: &mut BackupPolicy, cluster: &BackupPolicy) {
     let shares_repository = policy.repository.is_none();
-    if policy.schedule.is_empty() || (shares_repository && policy.time_zone.is_empty()) {
+    let shares_time_zone = shares_repository && policy.time_zone.is_empty();
+    if policy.schedule.is_empty() || shares_time_zone {
         policy.time_zone.clone_from(&cluster.time_zone);
     }
+
     if policy.schedule.is_empty() {
         policy.schedule.clone_from(&cluster.schedule);
     }
@@ -149,7 +150,8 @@ fn inherit(policy: &mut BackupPolicy, cluster: &BackupPolicy) {
 /// Returns the volumes with data that a backup of the cluster includes, with their policies.
 #[must_use]
 pub fn covered(store: &Store) -> Vec<(&Arc<Volume>, BackupPolicy)> {
-    let volumes = store.volumes().filter(|one| storage::has_data(one) && is_in_use(store, one));
+    let volumes =
+        store.volumes().filter(|volume| storage::has_data(volume) && is_in_use(store, volume));
     volumes.filter_map(|volume| Some((volume, effective(store, volume, None).ok()?))).collect()
 }
 
@@ -198,7 +200,8 @@ fn secret_names(repository: &BackupRepository) -> impl Iterator<Item = &String> 
 
 /// Returns the policy's schedule, or `None` if backups are only started by hand.
 pub(crate) fn schedule(policy: &BackupPolicy) -> Result<Option<Schedule>, ScheduleError> {
-    let (cron, time_zone) = (policy.schedule.clone(), policy.time_zone.clone());
+    let cron = policy.schedule.clone();
+    let time_zone = policy.time_zone.clone();
     let spec = v1::Schedule { cron, time_zone, ..v1::Schedule::default() };
     (!spec.cron.is_empty()).then(|| Schedule::from_spec(&spec)).transpose()
 }

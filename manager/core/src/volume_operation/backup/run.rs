@@ -12,9 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use shoal_proto::BackupId;
 use shoal_proto::api::time::system_time;
 use shoal_proto::v1::{self, BackupJob, BackupRunPhase as Phase, BackupStatus, SavedState};
-use shoal_proto::{BackupId, Feature};
 
 pub(crate) use volumes::{awaited, covered, is_in_scope, uncovered};
 
@@ -22,7 +22,7 @@ use super::policy;
 use crate::clock_random::{Context, earliest};
 use crate::rules::lookup::{self, LookupError};
 use crate::store::text::{MAX_TEXT_LEN, truncate};
-use crate::store::{BackupRun, Changes, Meta, Object, PausedError, Store, cluster_protocol};
+use crate::store::{BackupRun, Changes, Meta, Object, PausedError, Store};
 
 /// Number of earlier runs to keep per stack, so that their clients can read the results.
 const MAX_ENDED_RUNS: usize = 2;
@@ -40,8 +40,6 @@ pub enum RunError {
     Lookup(#[from] LookupError),
     #[error(transparent)]
     Paused(#[from] PausedError),
-    #[error("backups of stacks and clusters need a newer version on all managers; upgrade them")]
-    OldManagers,
     #[error("the cluster has no backup policy; set one with \"ctl backup policy set\"")]
     NoPolicy,
     #[error("stack {0} was removed")]
@@ -63,13 +61,12 @@ pub fn start(
     changes: &mut Changes,
 ) -> Result<String, RunError> {
     store.check_not_paused()?;
-    if !Feature::ClusterBackups.is_in(cluster_protocol(store)) {
-        return Err(RunError::OldManagers);
-    }
+
     let stack = if stack.is_empty() { "" } else { lookup::stack(store, stack)?.spec.name.as_str() };
     if policy::cluster_policy(store).is_none() && covered(store, stack).is_empty() {
         return Err(RunError::NoPolicy);
     }
+
     // A run that has begun may lack the latest writes, so only a queued run can be shared.
     let queued = runs_of(store, stack).find(|run| run.phase() == Phase::Queued && !run.scheduled);
     Ok(queued.map_or_else(|| create(store, stack, false, context, changes), |run| run.id.clone()))
@@ -98,19 +95,21 @@ fn create(
 
 /// Returns this cluster instance's runs of a stack or of the cluster, newest first.
 fn runs_of<'a>(store: &'a Store, stack: &'a str) -> impl Iterator<Item = &'a v1::BackupRun> {
-    let runs = store.backup_runs().rev().map(|one| &one.run);
+    let runs = store.backup_runs().rev().map(|record| &record.run);
     runs.filter(move |run| run.instance == store.instance() && run.stack == stack)
 }
 
 /// Returns the runs that are in progress or queued, oldest first.
 pub fn unfinished(store: &Store) -> impl Iterator<Item = &Arc<BackupRun>> {
-    store.backup_runs().filter(|one| !one.has_ended() && one.run.instance == store.instance())
+    store
+        .backup_runs()
+        .filter(|record| !record.has_ended() && record.run.instance == store.instance())
 }
 
 /// Returns the oldest run that has not ended.
 #[must_use]
 pub fn running(store: &Store) -> Option<&v1::BackupRun> {
-    unfinished(store).next().map(|one| &one.run)
+    unfinished(store).next().map(|record| &record.run)
 }
 
 /// Summarizes the backups of the whole cluster.
@@ -121,10 +120,10 @@ pub fn status(store: &Store) -> BackupStatus {
     let result = succeeded.and_then(|run| run.saved.as_ref()?.result.clone());
     BackupStatus {
         succeeded_at: succeeded.filter(|run| run.saved.is_some()).and_then(|run| run.started_at),
-        snapshot_id: result.as_ref().map(|one| one.snapshot_id.clone()).unwrap_or_default(),
+        snapshot_id: result.as_ref().map(|result| result.snapshot_id.clone()).unwrap_or_default(),
         attempted_at: ended.and_then(|run| run.ended_at),
         error: ended.map(|run| run.error.clone()).unwrap_or_default(),
-        warning: result.as_ref().map(|one| one.warnings.join("; ")).unwrap_or_default(),
+        warning: result.as_ref().map(|result| result.warnings.join("; ")).unwrap_or_default(),
         scheduled_at: runs_of(store, "").next().and_then(|run| run.started_at),
         result,
         ..BackupStatus::default()
@@ -155,11 +154,12 @@ pub fn reconcile(
     changes: &mut Changes,
 ) -> Option<SystemTime> {
     // A volume has the result of only one operation, so read all results before starting more.
-    for record in unfinished(store).filter(|one| one.run.phase() == Phase::Volumes) {
+    for record in unfinished(store).filter(|record| record.run.phase() == Phase::Volumes) {
         let mut run = record.run.clone();
         volumes::collect(store, &mut run);
         update(store, record, run, context, changes);
     }
+
     let mut active = BTreeSet::new();
     for record in unfinished(store) {
         if changes.is_empty() && active.insert(record.run.stack.as_str()) {
@@ -170,6 +170,7 @@ pub fn reconcile(
     if !changes.is_empty() {
         return None;
     }
+
     let due = next_due(store, context.now).filter(|_| !active.contains(""));
     if due.is_some_and(|due| due <= context.now) {
         create(store, "", true, context, changes);
@@ -182,8 +183,8 @@ pub fn reconcile(
 fn next_due(store: &Store, now: SystemTime) -> Option<SystemTime> {
     let schedule = policy::schedule(policy::cluster_policy(store)?).ok()??;
     let configured = policy::config(store)?.updated_at;
-    let runs = store.backup_runs().filter(|one| one.run.stack.is_empty());
-    let times = runs.filter_map(|one| one.run.started_at).chain(configured);
+    let runs = store.backup_runs().filter(|record| record.run.stack.is_empty());
+    let times = runs.filter_map(|record| record.run.started_at).chain(configured);
     // The clock may have been set back.
     let last = times.map(|at| system_time(&at)).filter(|at| *at <= now).max();
     last.map_or(Some(now), |last| schedule.after(last))
@@ -200,6 +201,7 @@ fn advance(
         let added = volumes::unlisted(store, &run);
         run.volumes.extend(added);
     }
+
     match run.phase() {
         Phase::Queued => {
             run.warnings.extend(uncovered(store, &run.stack));
@@ -210,7 +212,7 @@ fn advance(
         }
         Phase::Volumes => {
             let warnings =
-                Vec::from_iter(store.stacks().filter_map(|one| deploys::warning(&run, one)));
+                Vec::from_iter(store.stacks().filter_map(|stack| deploys::warning(&run, stack)));
             run.warnings.extend(warnings);
             run.set_phase(Phase::State);
             if policy::cluster_policy(store).is_none() {
@@ -250,7 +252,7 @@ pub fn finish(
     context: &Context<'_>,
     changes: &mut Changes,
 ) {
-    let Some(record) = store.backup_run(id).filter(|one| !one.has_ended()) else { return };
+    let Some(record) = store.backup_run(id).filter(|record| !record.has_ended()) else { return };
     let mut run = v1::BackupRun { saved: saved.as_ref().ok().cloned(), ..record.run.clone() };
     end(&mut run, saved.as_ref().err(), context);
     update(store, record, run, context, changes);
@@ -259,13 +261,14 @@ pub fn finish(
 fn end(run: &mut v1::BackupRun, error: Option<&RunError>, context: &Context<'_>) {
     let mut problems = Vec::from_iter(error.map(|why| format!("cannot save the state: {why}")));
     // Viewers can read the summary in an alert, and a volume's error may quote a command's output.
-    let failed = run.volumes.iter().filter(|one| !one.error.is_empty());
-    let failed: Vec<&str> = failed.map(|one| one.name.as_str()).collect();
+    let failed = run.volumes.iter().filter(|entry| !entry.error.is_empty());
+    let failed: Vec<&str> = failed.map(|entry| entry.name.as_str()).collect();
     if !failed.is_empty() {
         problems.push(format!("cannot back up {}", failed.join(", ")));
     }
     let images = run.saved.iter().flat_map(|saved| &saved.missing_images);
     problems.extend(images.map(|(name, why)| format!("cannot save image {name}: {why}")));
+
     run.set_phase(if problems.is_empty() { Phase::Succeeded } else { Phase::Failed });
     run.error = truncate(&problems.join("; "), MAX_TEXT_LEN);
     run.ended_at = Some(context.stamp());
@@ -294,18 +297,21 @@ pub fn discard_all(store: &Store, changes: &mut Changes) {
 
 /// Keeps, per stack, the latest runs, the last that saved the state and the last that succeeded.
 fn prune(store: &Store, changes: &mut Changes) {
-    let (mut counts, mut outcomes) = (BTreeMap::new(), BTreeSet::new());
+    let mut counts = BTreeMap::new();
+    let mut outcomes = BTreeSet::new();
     for record in store.backup_runs().rev() {
         let run = &record.run;
         let is_own = run.instance == store.instance();
         if is_own && !record.has_ended() {
             continue;
         }
+
         let count = counts.entry(&run.stack).or_insert(0);
         *count += 1;
         let is_latest_outcome = outcomes.insert((&run.stack, run.phase, run.saved.is_some()));
         let exists = run.stack.is_empty() || store.stack_by_name(&run.stack).is_some();
-        if !(is_own && exists && (is_latest_outcome || *count <= MAX_ENDED_RUNS)) {
+        let is_relevant = is_latest_outcome || *count <= MAX_ENDED_RUNS;
+        if !(is_own && exists && is_relevant) {
             changes.delete(&Object::BackupRun(Arc::clone(record)));
         }
     }

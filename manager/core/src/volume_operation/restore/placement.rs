@@ -7,7 +7,6 @@ use shoal_proto::v1::NodeState;
 
 use super::super::{OperationError, group, request};
 use super::Fill;
-use crate::rules::version::has_cluster_backups;
 use crate::store::{Store, Volume};
 
 /// Returns the node for each of `fills`. Volumes that one task uses end up on the same node.
@@ -38,7 +37,8 @@ pub(crate) fn reachable_node(store: &Store, volume: &Volume) -> Option<NodeId> {
 
 /// Returns `first` and the indexes of the fills that must be on the same node.
 fn tied_to(store: &Store, fills: &[Fill], first: usize) -> Vec<usize> {
-    let (mut tied, mut next) = (vec![first], 0);
+    let mut tied = vec![first];
+    let mut next = 0;
     while let Some(member) = tied.get(next).map(|index| &fills[*index].volume) {
         for (index, other) in fills.iter().enumerate() {
             if !tied.contains(&index) && group::are_tied(store, member, &other.volume) {
@@ -54,16 +54,18 @@ fn tied_to(store: &Store, fills: &[Fill], first: usize) -> Vec<usize> {
 /// which they can run. `volumes` must not be empty.
 fn choose(store: &Store, volumes: &[Arc<Volume>]) -> Result<NodeId, OperationError> {
     let is_tied = |other: &&Arc<Volume>| {
-        !other.is_unwritten() && volumes.iter().any(|one| group::are_tied(store, one, other))
+        !other.is_unwritten() && volumes.iter().any(|volume| group::are_tied(store, volume, other))
     };
-    if let Some(node) = store.volumes().filter(is_tied).find_map(|one| reachable_node(store, one)) {
+    if let Some(node) =
+        store.volumes().filter(is_tied).find_map(|other| reachable_node(store, other))
+    {
         return Ok(node);
     }
+
     let mut refusal = None;
     for node in request::candidates(store, &volumes[0]) {
         match group::check_target(store, volumes, node) {
-            Ok(()) if has_cluster_backups(store, Some(node.id)) => return Ok(node.id),
-            Ok(()) => refusal = Some(OperationError::OutdatedTarget(node.spec.name.clone())),
+            Ok(()) => return Ok(node.id),
             Err(error) => refusal = refusal.or(Some(error)),
         }
     }

@@ -2,7 +2,6 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use shoal_proto::Feature;
 use shoal_proto::v1::{
     FloatingAddress, NodeState, RouteCheckOutcome as Outcome, RouteCheckStep as Step,
 };
@@ -139,21 +138,6 @@ impl Check<'_> {
         }
     }
 
-    /// Names the nodes that are too old to serve the route. A load balancer may use any of them.
-    pub(super) fn judge_versions(&self, seen: &Observations, report: &mut Report) {
-        if !self.matched().is_some_and(|(route, _)| route.has_new_options()) {
-            return;
-        }
-        for node in edge::nodes(self.store).filter(|node| is_outdated(node)) {
-            let is_in_dns = addresses_of(node).any(|address| seen.addresses.contains(&address));
-            let message = format!(
-                "node {} is too old for the route's options, and refuses its requests",
-                node.spec.name
-            );
-            report.add(Step::Route, failed_if(is_in_dns), message, "Upgrade Shoal on that node.");
-        }
-    }
-
     fn dns_advice(&self) -> String {
         let own = edge::nodes(self.store).flat_map(|node| addresses_of(node));
         let example = own.min_by_key(|address| (address.is_ipv6(), !is_public(*address)));
@@ -244,9 +228,6 @@ impl Check<'_> {
                 "If this is your CDN, let it pass /.well-known/acme-challenge/. Otherwise, correct \
                  the DNS record."
             }
-            Reply::Status(_) if edge::nodes(self.store).any(|node| is_outdated(node)) => {
-                "Upgrade all nodes; older versions do not identify themselves."
-            }
             _ => return None,
         })
     }
@@ -273,9 +254,6 @@ impl Check<'_> {
                 (Reply::Node(_), _) => (Outcome::Ok, found, None),
                 (Reply::Status(300..400), _) if has_https && node.is_none() => {
                     (Outcome::Ok, found, None)
-                }
-                (Reply::Status(_), _) if node.is_some_and(is_outdated) => {
-                    (Outcome::Warning, format!("{address} is too old to identify itself"), None)
                 }
                 _ => (severity, found, Some(self.port_advice(node, probe.0))),
             };
@@ -304,10 +282,4 @@ impl Check<'_> {
             ),
         }
     }
-}
-
-/// Returns whether the node's proxy passes a probe on instead of answering it.
-fn is_outdated(node: &Node) -> bool {
-    let protocol = node.description.protocol;
-    protocol != 0 && !Feature::RouteOptions.is_in(protocol)
 }

@@ -37,11 +37,12 @@ pub fn use_repository(
     key: &RecoveryKey,
 ) {
     let config = state.backup.get_or_insert_default();
-    let (location, recovery_key) =
-        (location.trim_end_matches('/').to_owned(), key.expose().to_owned());
+    let location = location.trim_end_matches('/').to_owned();
+    let recovery_key = key.expose().to_owned();
     if let Some(policy) = &mut config.policy {
         policy.repository.get_or_insert_default().location.clone_from(&location);
     }
+
     let is_same =
         |old: &ClusterRepository| old.location == location && old.recovery_key == recovery_key;
     let network_directory =
@@ -75,34 +76,36 @@ impl PolicyUpdate {
     /// Merges `request` into the current policy. `new_key` is used if there is no other key.
     ///
     /// # Errors
-    /// Fails if the result is invalid or a manager is outdated.
+    /// Fails if the result is invalid.
     pub fn new(
         store: &Store,
         request: &SetBackupPolicyRequest,
         new_key: &RecoveryKey,
         now: SystemTime,
     ) -> Result<Self, PolicyError> {
-        validate::require_upgrade(store)?;
         let known = config(store).map_or(&[][..], |config| &config.repositories);
         let given = request.policy.as_ref().and_then(|policy| policy.repository.as_ref());
         let location =
             given.map(|given| &given.location).or(known.last().map(|last| &last.location));
         let location = location.ok_or(PolicyError::NoClusterPolicy)?.trim_end_matches('/');
         validate::check_location(location)?;
+
         let policy = merge(cluster_policy(store), request)?;
         validate::check(&policy, now)?;
 
-        let here = known.iter().rfind(|one| one.location == location);
+        let here = known.iter().rfind(|repository| repository.location == location);
         let key: RecoveryKey = match (request.recovery_key.as_str(), here.or(known.last())) {
             ("", None) => new_key.clone(),
             ("", Some(stored)) => stored.recovery_key.parse()?,
             (text, _) => text.parse()?,
         };
+
         let credentials = request.credentials.as_ref().or(here.map(|here| &here.credentials));
         let credentials = credentials.unwrap_or(&request.default_credentials);
         if credentials.len() > MAX_CREDENTIALS_BYTES {
             return Err(PolicyError::Invalid("the credentials must not be larger than 16 KiB"));
         }
+
         Ok(Self {
             policy,
             has_default_retention: cluster_policy(store).is_none()
@@ -128,9 +131,12 @@ impl PolicyUpdate {
     /// Stores the policy in `state`.
     pub fn apply(&self, state: &mut ClusterState, context: &Context<'_>) {
         let config = state.backup.get_or_insert_default();
-        (config.policy, config.updated_at) = (Some(self.policy.clone()), Some(context.stamp()));
+        config.policy = Some(self.policy.clone());
+        config.updated_at = Some(context.stamp());
         use_repository(state, &self.location, self.credentials.clone(), &self.key);
-        if let Some(current) = state.backup.as_mut().and_then(|one| one.repositories.last_mut()) {
+        if let Some(current) =
+            state.backup.as_mut().and_then(|backup| backup.repositories.last_mut())
+        {
             current.network_directory = self.network_directory;
         }
     }
@@ -158,6 +164,7 @@ fn merge(
             "keeping all snapshots cannot be combined with other retention rules",
         ));
     }
+
     let mut base = current.cloned().unwrap_or_else(|| BackupPolicy {
         schedule: DEFAULT_SCHEDULE.to_owned(),
         keep: DEFAULT_KEEP.map(|(rule, count)| (rule.to_owned(), count)).into(),

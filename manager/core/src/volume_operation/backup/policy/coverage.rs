@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_proto::Feature;
 use shoal_proto::spec::pinning::is_system_path;
 use shoal_proto::spec::volume::Kind;
 use shoal_proto::v1::{BackupCoverage, BackupGap, Mount, MountType};
@@ -23,7 +22,8 @@ const UNUSED: &str = "no service mounts it";
 /// Returns the cluster's policy and what it does not cover. The data of clones is ignored.
 #[must_use]
 pub fn coverage(store: &Store) -> BackupCoverage {
-    let (mut gaps, mut covered) = (BTreeMap::new(), 0);
+    let mut gaps = BTreeMap::new();
+    let mut covered = 0;
     for volume in store.volumes().filter(|volume| storage::has_data(volume)) {
         match check_record(store, volume) {
             Protection::Covered => covered += 1,
@@ -36,30 +36,9 @@ pub fn coverage(store: &Store) -> BackupCoverage {
             }
         }
     }
-    let mut mounted = BTreeSet::new();
-    for service in store.services() {
-        mounted.extend(mounts::of_service(service).map(|mount| mount.source.as_str()));
-        if !service.removing && !storage::is_in_clone(store, service) {
-            gaps.extend(anonymous_volumes(store, service));
-            gaps.extend(mounts::of_service(service).filter_map(|mount| {
-                let reason = check_mount(store, service, mount)?;
-                Some((describe(&mount.source), reason))
-            }));
-        }
-    }
-    // These are mostly the volumes of standalone containers.
-    for node in store.nodes() {
-        for (name, copy) in &node.description.volumes {
-            let is_data = !copy.removed && !copy.stale && (!copy.portable || copy.external_storage);
-            if is_data
-                && !name.starts_with('/')
-                && !mounted.contains(name.as_str())
-                && store.volumes_named(name).next().is_none()
-            {
-                gaps.insert(format!("volume {name} on node {}", node.spec.name), UNUSED.to_owned());
-            }
-        }
-    }
+    add_service_gaps(store, &mut gaps);
+    add_unmounted_copies(store, &mut gaps);
+
     let mut gaps = local_directory(store).into_iter().chain(gaps);
     let listed =
         gaps.by_ref().take(MAX_GAPS).map(|(subject, reason)| BackupGap { subject, reason });
@@ -76,6 +55,44 @@ pub fn coverage(store: &Store) -> BackupCoverage {
     }
 }
 
+/// Adds the data of services that has no record. `gaps` maps each subject to its reason.
+fn add_service_gaps(store: &Store, gaps: &mut BTreeMap<String, String>) {
+    for service in store.services() {
+        if service.removing || storage::is_in_clone(store, service) {
+            continue;
+        }
+
+        gaps.extend(anonymous_volumes(store, service));
+        for mount in mounts::of_service(service) {
+            if let Some(reason) = check_mount(store, service, mount) {
+                gaps.insert(describe(&mount.source), reason);
+            }
+        }
+    }
+}
+
+/// Adds the volumes that no service mounts, which are mostly those of standalone containers.
+fn add_unmounted_copies(store: &Store, gaps: &mut BTreeMap<String, String>) {
+    let mut mounted = BTreeSet::new();
+    for service in store.services() {
+        mounted.extend(mounts::of_service(service).map(|mount| mount.source.as_str()));
+    }
+
+    for node in store.nodes() {
+        for (name, copy) in &node.description.volumes {
+            let is_stored = !copy.portable || copy.external_storage;
+            let is_data = !copy.removed && !copy.stale && is_stored;
+            if is_data
+                && !name.starts_with('/')
+                && !mounted.contains(name.as_str())
+                && store.volumes_named(name).next().is_none()
+            {
+                gaps.insert(format!("volume {name} on node {}", node.spec.name), UNUSED.to_owned());
+            }
+        }
+    }
+}
+
 enum Protection {
     Covered,
     Ignored,
@@ -84,16 +101,15 @@ enum Protection {
 
 fn check_record(store: &Store, volume: &Volume) -> Protection {
     if !is_in_use(store, volume) {
-        let is_upload = store.stacks().any(|one| is_project_version(&one.spec.name, &volume.name));
+        let is_upload =
+            store.stacks().any(|stack| is_project_version(&stack.spec.name, &volume.name));
         return if volume.is_path() || is_upload {
             Protection::Ignored
         } else {
             Protection::Gap(UNUSED.to_owned())
         };
     }
-    let node = volume.node.and_then(|id| store.node(id));
-    let is_outdated =
-        node.is_some_and(|node| !Feature::ClusterBackups.is_in(node.description.protocol));
+
     Protection::Gap(match effective(store, volume, None) {
         Err(PolicyError::Excluded { reason: Exclusion::InClone, .. }) => {
             return Protection::Ignored;
@@ -102,9 +118,6 @@ fn check_record(store: &Store, volume: &Volume) -> Protection {
         Err(PolicyError::Missing(_)) => "it has no backup policy".to_owned(),
         Err(error) => error.to_string(),
         Ok(policy) if policy.schedule.is_empty() => "its x-shoal-backup has no schedule".to_owned(),
-        Ok(policy) if is_outdated && (policy.pause || storage::needs_admin(store, volume)) => {
-            format!("node {} must be upgraded to back it up consistently", volume.node_name)
-        }
         Ok(policy) if lacks_load(&policy) => NO_LOAD.to_owned(),
         Ok(_) => return Protection::Covered,
     })
@@ -128,12 +141,14 @@ fn check_mount(store: &Store, service: &Service, mount: &Mount) -> Option<String
     {
         return None;
     }
+
     if mount.disposable {
         return Some("it has x-shoal-disposable".to_owned());
     }
     if mounts::source(service, mount, mounts::FIRST_SLOT).is_none() {
         return Some("its name depends on the node or the task".to_owned());
     }
+
     let is_shared = !mount.is_node_local()
         || store.copies(&mount.source).any(|(_, copy)| copy.portable && copy.external_storage);
     // A local mount gets its record when a task is scheduled, and has no data until then.

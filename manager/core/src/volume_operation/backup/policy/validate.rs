@@ -8,7 +8,6 @@ use shoal_proto::volume::recovery_key::RecoveryKeyError;
 
 use super::{all, schedule, secret_names};
 use crate::rules::cron_schedule::ScheduleError;
-use crate::rules::version::has_cluster_backups;
 use crate::store::Store;
 
 /// Maximum length of a repository's location, in bytes.
@@ -29,11 +28,6 @@ pub enum PolicyError {
     Excluded { subject: String, reason: super::Exclusion },
     #[error("the cluster has no backup policy; run \"ctl backup policy set REPOSITORY\"")]
     NoClusterPolicy,
-    #[error(
-        "these backup settings need all managers to be upgraded; until then, use x-shoal-backup \
-         on a named volume with a repository and either dump or stop"
-    )]
-    OutdatedManagers,
     #[error(transparent)]
     RecoveryKey(#[from] RecoveryKeyError),
     #[error("{0}")]
@@ -80,14 +74,7 @@ fn check_declared(
     now: SystemTime,
 ) -> Result<(), PolicyError> {
     let Some(policy) = &volume.backup else { return Ok(()) };
-    let has_new_keys = policy.pause
-        || policy.disabled
-        || policy.max_pause.is_some()
-        || policy.load.is_some()
-        || !policy.check_schedule.is_empty();
-    if has_new_keys || policy.repository.is_none() || volume.is_path() {
-        require_upgrade(store)?;
-    }
+
     // Stacks may mount the same path on different nodes.
     let mut others = all(store).filter(|(stack, ..)| stack.spec.name != spec.name);
     if !volume.is_path()
@@ -96,6 +83,7 @@ fn check_declared(
     {
         return Err(PolicyError::Duplicate(stack.spec.name.clone()));
     }
+
     if let Some(repository) = &policy.repository {
         check_repository(repository, |secret| {
             let mut payloads = spec.payloads.iter().flat_map(|payload| &payload.spec);
@@ -103,11 +91,6 @@ fn check_declared(
         })?;
     }
     check(policy, now)
-}
-
-pub(super) fn require_upgrade(store: &Store) -> Result<(), PolicyError> {
-    let is_upgraded = has_cluster_backups(store, None);
-    is_upgraded.then_some(()).ok_or(PolicyError::OutdatedManagers)
 }
 
 pub(super) fn check(policy: &BackupPolicy, now: SystemTime) -> Result<(), PolicyError> {
@@ -118,11 +101,13 @@ pub(super) fn check(policy: &BackupPolicy, now: SystemTime) -> Result<(), Policy
             schedule.check(now)?;
         }
     }
+
     for (rule, count) in &policy.keep {
         if *count == 0 || !KEEP_RULES.contains(&rule.as_str()) {
             return Err(PolicyError::Keep(rule.clone()));
         }
     }
+
     if policy.timeout.is_some_and(|timeout| std_duration(&timeout).is_zero()) {
         return Err(PolicyError::Timeout);
     }
@@ -131,6 +116,7 @@ pub(super) fn check(policy: &BackupPolicy, now: SystemTime) -> Result<(), Policy
             "max_pause must be longer than 0s; to back up without a pause, use \"stop: false\"",
         ));
     }
+
     if policy.pause && (policy.stop || policy.dump.is_some()) {
         return Err(PolicyError::Invalid("pause cannot be combined with stop or dump"));
     }
