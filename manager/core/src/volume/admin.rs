@@ -157,22 +157,17 @@ pub fn adopt(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<Volume, VolumeError> {
-    let mut volume = match (find_or_create(store, text, context), store.volume_on(text, node.id)) {
-        // Among the volumes that a global service has left, choose one for replicated services.
-        (Err(_), Some(local)) if local.per_node && !local.storage.backup_only => {
-            Volume { per_node: local.services().next().is_some(), ..(**local).clone() }
-        }
-        (found, _) => found?,
-    }
-    .idle(store)?;
+    let mut volume = find_for_adoption(store, text, node, context)?.idle(store)?;
     if mirror_copy::is_member(&volume, node) {
         return mirror_copy::adopt(store, volume, node, context, changes);
     }
+
     let name = volume.name.clone();
     let copy = node.copy(&name);
     if copy.is_none() && !volume.is_path() {
         return Err(VolumeError::NoCopy { name, node: node.spec.name.clone() });
     }
+
     if let Some(other) = store.volume_on(&name, node.id).filter(|other| other.id != volume.id) {
         let services: Vec<String> = other.services().map(str::to_owned).collect();
         if !services.is_empty() && other.per_node == volume.per_node {
@@ -180,23 +175,45 @@ pub fn adopt(
         }
         changes.delete(&Object::Volume(Arc::clone(other)));
     }
-    // A path always gets a new identity, because the operator may have replaced its filesystem.
-    let is_current = (volume.node, volume.state) == (Some(node.id), VolumeState::Ready)
-        && !volume.is_path()
-        && copy.is_some_and(|copy| {
-            copy.copy_id == volume.copy_id
-                && !copy.stale
-                && !copy.displaced
-                && copy.mirror.is_none()
-        });
-    if !is_current {
+
+    if !is_current_copy(&volume, node) {
         let mirror = mirror_copy::adopted(store, &volume, node, context)?;
         volume.relocate(node, volume.next_copy_id(node, context), VolumeState::Adopting);
         volume.mirror = mirror;
     }
+
     reject_other_copies(store, &mut volume);
     changes.put(context, volume.clone());
     Ok(volume)
+}
+
+/// Finds or creates the record that adopts the data on `node`.
+fn find_for_adoption(
+    store: &Store,
+    text: &str,
+    node: &Node,
+    context: &mut Context<'_>,
+) -> Result<Volume, VolumeError> {
+    match (find_or_create(store, text, context), store.volume_on(text, node.id)) {
+        // Among the volumes that a global service has left, choose one for replicated services.
+        (Err(_), Some(local)) if local.per_node && !local.storage.backup_only => {
+            Ok(Volume { per_node: local.services().next().is_some(), ..(**local).clone() })
+        }
+        (found, _) => found,
+    }
+}
+
+/// Returns whether the data on `node` is already the volume's current copy, and is not on a mirror.
+fn is_current_copy(volume: &Volume, node: &Node) -> bool {
+    // A path always gets a new identity, because the operator may have replaced its filesystem.
+    (volume.node, volume.state) == (Some(node.id), VolumeState::Ready)
+        && !volume.is_path()
+        && node.copy(&volume.name).is_some_and(|copy| {
+            copy.copy_id == volume.copy_id
+                && !copy.stale
+                && !copy.displaced
+                && copy.mirror.is_none()
+        })
 }
 
 /// Lets the tasks of the volume that `text` names start with empty data. Returns the record.
@@ -219,6 +236,7 @@ pub fn reset(
         Some(node) => volume.relocate(node, volume.next_copy_id(node, context), VolumeState::Reset),
         None => volume.detach(VolumeState::Reset, context),
     }
+
     reject_other_copies(store, &mut volume);
     changes.put(context, volume.clone());
     Ok(volume)
@@ -233,12 +251,14 @@ pub fn reset(
 pub fn remove(store: &Store, text: &str, changes: &mut Changes) -> Result<Volume, VolumeError> {
     let volume = lookup::volume(store, text)?;
     volume.idle(store)?;
+
     let services: Vec<String> = volume.services().map(str::to_owned).collect();
     // No task waits for a global service's volume on a removed node.
     let is_orphaned = volume.per_node && volume.node.and_then(|node| store.node(node)).is_none();
     if !services.is_empty() && !is_orphaned {
         return Err(VolumeError::InUse { name: volume.name.clone(), services });
     }
+
     changes.delete(&Object::Volume(Arc::clone(volume)));
     Ok((**volume).clone())
 }

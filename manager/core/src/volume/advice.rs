@@ -4,7 +4,7 @@ use shoal_proto::Timestamp;
 use shoal_proto::v1::{MirrorDisk, NodeState};
 
 use super::ready_node;
-use crate::store::{Store, Volume};
+use crate::store::{Node, Store, Volume};
 
 /// Maximum number of stale copies that are offered.
 const MAX_COPIES: usize = 3;
@@ -20,17 +20,17 @@ pub(crate) fn choices(store: &Store, volume: &Volume, quote: char) -> String {
         |verb: &str, flags: &str| format!("{quote}ctl volume {verb} {name}{flags}{quote}");
     let host = volume.node.and_then(|id| store.node(id)).map(|node| &node.status);
     let lost_at = host.filter(|own| own.state() == NodeState::Down).and_then(|own| own.changed_at);
-    let mut all = Vec::from_iter(volume.backup.succeeded_at.map(|at| {
-        format!(
-            "restore the backup of {} with {}",
-            age(at, lost_at),
-            command("restore", " --force")
-        )
-    }));
-    if volume.storage.backup_only {
-        all.push("deploy the stack again from another node".to_owned());
-        return all.join(", or ");
+
+    let mut choices = Vec::new();
+    if let Some(at) = volume.backup.succeeded_at {
+        let restore = command("restore", " --force");
+        choices.push(format!("restore the backup of {} with {restore}", age(at, lost_at)));
     }
+    if volume.storage.backup_only {
+        choices.push("deploy the stack again from another node".to_owned());
+        return choices.join(", or ");
+    }
+
     let copies = volume.stale_copies.iter().rev().filter_map(|copy| {
         let node = ready_node(store, &copy.node_id)?.shell_safe_name();
         let copy = match copy.superseded_at {
@@ -39,26 +39,36 @@ pub(crate) fn choices(store: &Store, volume: &Volume, quote: char) -> String {
         };
         Some(format!("use {copy} with {}", command("adopt", &format!(" --node {node}"))))
     });
+    let copies: Vec<String> = copies.take(MAX_COPIES).collect();
+
+    let mut members = Vec::new();
+    for node in usable_members(store, volume) {
+        let adopt = command("adopt", &format!(" --node {}", node.shell_safe_name()));
+        let name = &node.spec.name;
+        members.push(format!("accept the loss of any writes that {name} lacks with {adopt}"));
+    }
+
+    if copies.is_empty() && members.is_empty() {
+        choices.push(format!("use another copy with {}", command("adopt", " --node NODE")));
+    }
+    choices.extend(copies);
+    choices.push(format!("start empty with {}", command("reset", "")));
+
     // Offer the copies of a mirror first, because they are usually newer than any backup.
+    [members, choices].concat().join(", or ")
+}
+
+/// Returns the ready nodes of the volume's mirror whose copies can be adopted.
+fn usable_members<'a>(store: &'a Store, volume: &Volume) -> Vec<&'a Node> {
     let members = [volume.node, volume.standby()].into_iter().filter_map(|id| {
         let node = store.node(id?).filter(|node| node.status.state() == NodeState::Ready)?;
         let mirror = volume.mirror.as_ref()?;
         let report = node.status.mirrors.get(&mirror.id).filter(|report| !report.stalled)?;
-        let is_usable =
-            (report.is_attached() || mirror.restored) && report.disk() != MirrorDisk::Inconsistent;
-        let adopt = command("adopt", &format!(" --node {}", node.shell_safe_name()));
-        is_usable.then(|| {
-            format!("accept the loss of any writes that {} lacks with {adopt}", node.spec.name)
-        })
+        let can_attach = report.is_attached() || mirror.restored;
+        let is_usable = can_attach && report.disk() != MirrorDisk::Inconsistent;
+        is_usable.then_some(&**node)
     });
-    let members: Vec<String> = members.collect();
-    let copies: Vec<String> = copies.take(MAX_COPIES).collect();
-    if copies.is_empty() && members.is_empty() {
-        all.push(format!("use another copy with {}", command("adopt", " --node NODE")));
-    }
-    all.extend(copies);
-    all.push(format!("start empty with {}", command("reset", "")));
-    [members, all].concat().join(", or ")
+    members.collect()
 }
 
 /// Formats a time with its age when the node was lost. Unlike the present age, that is the span of
@@ -68,9 +78,10 @@ fn age(at: Timestamp, lost_at: Option<Timestamp>) -> String {
     let Some(seconds) = lost_at.map(|lost| lost.seconds.saturating_sub(at.seconds).max(0)) else {
         return at.to_string();
     };
+
     let units = [(86_400, "day"), (3600, "hour"), (60, "minute")];
     let (length, unit) =
-        units.into_iter().find(|one| seconds >= 2 * one.0).unwrap_or((1, "second"));
+        units.into_iter().find(|&(length, _)| seconds >= 2 * length).unwrap_or((1, "second"));
     let plural = if seconds == 1 { "" } else { "s" };
     format!("{at} ({} {unit}{plural} old when the node went down)", seconds / length)
 }

@@ -36,7 +36,8 @@ pub(super) fn records(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Vec<Volume> {
-    let (mut records, mut names) = (BTreeMap::new(), BTreeSet::new());
+    let mut records = BTreeMap::new();
+    let mut names = BTreeSet::new();
     for ((name, location), users) in unclaimed_data(store) {
         let Some(mut volume) = describe(store, &name, location, &users) else { continue };
         if !names.insert(volume.unique_name()) {
@@ -46,13 +47,16 @@ pub(super) fn records(
         if !is_known && !is_covered(&volume) {
             continue;
         }
+
         if volume.copy_id.is_empty() {
             let new = Volume::new(&name, context);
             (volume.id, volume.copy_id) = (new.id, new.copy_id);
         }
         records.insert(volume.id, volume);
     }
-    for old in store.volumes().filter(|one| one.storage.backup_only && !one.is_unwritten()) {
+
+    for old in store.volumes().filter(|volume| volume.storage.backup_only && !volume.is_unwritten())
+    {
         if records.contains_key(&old.id) || old.running_operation().is_some() {
             continue;
         }
@@ -60,10 +64,12 @@ pub(super) fn records(
             changes.delete(&Object::Volume(Arc::clone(old)));
             continue;
         }
+
         let mut volume = (**old).clone();
         volume.users.iter_mut().for_each(|user| user.former = true);
         records.insert(volume.id, volume);
     }
+
     records.into_values().collect()
 }
 
@@ -132,7 +138,8 @@ fn project_node(store: &Store, service: &Service, mount: &Mount, name: &str) -> 
     let host = store.host(&mount.node_id).map(|node| node.id);
     let recorded = || {
         let own = store.volumes_named(name);
-        let own = own.filter_map(|one| Some((one.user(&service.spec.name)?.former, one.node?)));
+        let own =
+            own.filter_map(|volume| Some((volume.user(&service.spec.name)?.former, volume.node?)));
         own.min().map(|(_, node)| node)
     };
     host.filter(|node| is_ready(store, *node)).or_else(recorded).or(host)
@@ -145,8 +152,8 @@ fn is_ready(store: &Store, node: NodeId) -> bool {
 /// Returns the nodes on which the service's tasks have started, and whether each task is live.
 fn task_nodes(store: &Store, service: &Service) -> impl Iterator<Item = (NodeId, bool)> {
     let tasks = store.service_tasks(service.id);
-    let started =
-        tasks.filter(|one| one.state() >= TaskState::Running && one.state() != TaskState::Rejected);
+    let started = tasks
+        .filter(|task| task.state() >= TaskState::Running && task.state() != TaskState::Rejected);
     started.filter_map(|task| Some((task.node?, task.is_live())))
 }
 
@@ -155,20 +162,9 @@ fn task_nodes(store: &Store, service: &Service) -> impl Iterator<Item = (NodeId,
 fn describe(store: &Store, name: &str, location: Location, users: &Users<'_>) -> Option<Volume> {
     let (old, node) = match location {
         Location::Project(node) | Location::PerNode(node) => (store.volume_on(name, node), node),
-        Location::Shared => {
-            let old = store.volumes_named(name).find(|one| one.storage.shared);
-            let current = old.and_then(|old| old.node);
-            // Only the users on the record's node can be paused.
-            let nodes = users.iter().flat_map(|(service, mount)| {
-                task_nodes(store, service).map(move |(node, live)| (node, live && !mount.read_only))
-            });
-            let (node, _) =
-                nodes.chain(current.map(|node| (node, false))).max_by_key(|(node, writes)| {
-                    (is_ready(store, *node), *writes, Some(*node) == current)
-                })?;
-            (store.volume_on(name, node).or(old).or_else(|| store.volume_by_name(name)), node)
-        }
+        Location::Shared => locate_shared(store, name, users)?,
     };
+
     let mut volume = match old {
         Some(old) if old.storage.backup_only => (**old).clone(),
         // The mount has become read-only or shared since a task claimed the record.
@@ -176,6 +172,7 @@ fn describe(store: &Store, name: &str, location: Location, users: &Users<'_>) ->
         Some(_) => return None,
         None => Volume::with_id(VolumeId::from_bits(0), name),
     };
+
     volume.users.iter_mut().for_each(|user| user.former = true);
     for (service, mount) in users {
         volume.add_user(&service.spec.name, None, &mount.target);
@@ -183,17 +180,42 @@ fn describe(store: &Store, name: &str, location: Location, users: &Users<'_>) ->
     if volume.running_operation().is_some() {
         return Some(volume);
     }
+
     if let Some(node) = store.node(node) {
         volume.node_name.clone_from(&node.spec.name);
     }
-    (volume.node, volume.state) = (Some(node), VolumeState::Ready);
+    volume.node = Some(node);
+    volume.state = VolumeState::Ready;
     volume.source.clone_from(&users.first()?.1.source);
     volume.per_node = matches!(location, Location::PerNode(_));
+
     let mut declared = users.iter().filter_map(|(_, mount)| mount.volume.as_ref());
     let declared = declared.find(|own| !own.options.is_empty());
     volume.storage.options = declared.map(|own| own.options.clone()).unwrap_or_default();
-    (volume.storage.backup_only, volume.storage.shared) = (true, location == Location::Shared);
+    volume.storage.backup_only = true;
+    volume.storage.shared = location == Location::Shared;
     Some(volume)
+}
+
+/// Returns the existing record of shared storage, and the best node to run its backups.
+fn locate_shared<'a>(
+    store: &'a Store,
+    name: &'a str,
+    users: &Users<'_>,
+) -> Option<(Option<&'a Arc<Volume>>, NodeId)> {
+    let old = store.volumes_named(name).find(|volume| volume.storage.shared);
+    let current = old.and_then(|old| old.node);
+
+    // Only the users on the record's node can be paused.
+    let nodes = users.iter().flat_map(|(service, mount)| {
+        task_nodes(store, service).map(move |(node, live)| (node, live && !mount.read_only))
+    });
+    let (node, _) = nodes
+        .chain(current.map(|node| (node, false)))
+        .max_by_key(|(node, writes)| (is_ready(store, *node), *writes, Some(*node) == current))?;
+
+    let old = store.volume_on(name, node).or(old).or_else(|| store.volume_by_name(name));
+    Some((old, node))
 }
 
 /// Returns whether a record has no claims, and none of its services will claim it again.

@@ -36,8 +36,11 @@ pub(crate) fn closure(store: &Store, volumes: &[Arc<Volume>]) -> Vec<Arc<Volume>
     let mut group = volumes.to_vec();
     let Some(node) = volumes.iter().find_map(|volume| volume.node) else { return group };
     let mut others: Vec<&Arc<Volume>> = store.node_volumes(node).collect();
-    others.retain(|other| other.node == Some(node) && group.iter().all(|one| one.id != other.id));
+    others.retain(|other| {
+        other.node == Some(node) && group.iter().all(|member| member.id != other.id)
+    });
     others.retain(|other| !other.storage.backup_only);
+
     let mut next = 0;
     while let Some(member) = group.get(next).cloned() {
         group.extend(others.extract_if(.., |other| are_tied(store, &member, other)).cloned());
@@ -78,6 +81,7 @@ pub(crate) fn users<'a>(
             }
         }
     }
+
     users.retain(|_, (task, volume)| task.is_live() || task.node == volume.node);
     users
 }

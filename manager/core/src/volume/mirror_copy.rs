@@ -18,14 +18,18 @@ use crate::store::{Changes, Node, Store, Volume};
 
 /// Returns whether `node` is the volume's primary or standby.
 pub(super) fn is_member(volume: &Volume, node: &Node) -> bool {
-    volume.mirror.is_some()
-        && !volume.is_unwritten()
+    let Some(mirror) = &volume.mirror else { return false };
+
+    // The device may have been replaced after the backup that the record comes from.
+    let has_same_device = node.copy(&volume.name).is_none_or(|copy| {
+        !copy_id::supersedes(&copy.copy_id, &volume.copy_id)
+            || copy.mirror.as_ref().is_some_and(|device| device.id == mirror.id)
+    });
+
+    !volume.is_unwritten()
         && volume.state != VolumeState::Removed
         && volume.has_role_on(node.id)
-        // The device may have been replaced after the backup that the record comes from.
-        && node.copy(&volume.name).is_none_or(|copy| {
-            !copy_id::supersedes(&copy.copy_id, &volume.copy_id) || copy.mirror.as_ref().map(|own| &own.id) == volume.mirror.as_ref().map(|own| &own.id)
-        })
+        && has_same_device
 }
 
 fn report<'a>(volume: &Volume, node: &'a Node) -> Option<&'a MirrorReport> {
@@ -69,12 +73,16 @@ pub(crate) fn is_choice(store: &Store, volume: &Volume, node: &Node) -> bool {
 fn reported_device<'a>(store: &Store, volume: &Volume, node: &'a Node) -> Option<&'a VolumeMirror> {
     let device = node.copy(&volume.name)?.mirror.as_ref()?;
     let others = store.mirrored_volumes().filter(|other| other.id != volume.id);
-    let is_taken = others.flat_map(|other| &other.mirror).any(|other| other.id == device.id)
-        || store.nodes().flat_map(|other| &other.description.volumes).any(|(name, copy)| {
+    let is_recorded = others.flat_map(|other| &other.mirror).any(|other| other.id == device.id);
+    let is_reported = || {
+        store.nodes().flat_map(|other| &other.description.volumes).any(|(name, copy)| {
             *name != volume.name
                 && !name.starts_with(&format!("{}.stale-", volume.name))
                 && copy.mirror.as_ref().is_some_and(|other| other.id == device.id)
-        });
+        })
+    };
+
+    let is_taken = is_recorded || is_reported();
     (device.id.parse::<VolumeId>().is_ok() && !is_taken).then_some(device)
 }
 
@@ -90,6 +98,7 @@ pub(super) fn adopted(
         return Ok(None);
     };
     let report = node.status.mirrors.get(&device.id);
+
     let unusable = |reason| {
         Err(VolumeError::Unusable {
             name: volume.name.clone(),
@@ -97,22 +106,25 @@ pub(super) fn adopted(
             reason,
         })
     };
+
     if node.status.state() != NodeState::Ready {
         return unusable("the node is down");
     }
     if report.is_some_and(|report| report.stalled) {
         return unusable("its disk has stalled");
     }
-    if report.is_some_and(|report| report.disk() == MirrorDisk::Inconsistent)
-        || node.copy(&volume.name).is_some_and(|copy| copy.inconsistent)
-        || (volume.standby() == Some(node.id) && device.standby.iter().any(|one| one.first))
-    {
+    let is_inconsistent = report.is_some_and(|report| report.disk() == MirrorDisk::Inconsistent)
+        || node.copy(&volume.name).is_some_and(|copy| copy.inconsistent);
+    let is_in_first_sync =
+        volume.standby() == Some(node.id) && device.standby.iter().any(|standby| standby.first);
+    if is_inconsistent || is_in_first_sync {
         return unusable("the copy is incomplete");
     }
     // A node attaches nothing for a restored record.
     if own.is_some() && !report.is_some_and(|report| report.is_attached() || device.restored) {
         return unusable("the node cannot attach the copy");
     }
+
     // The clock orders this epoch after those that only an absent node knows.
     let now = context.now.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
     let known = device.epoch.max(report.map_or(0, |report| report.epoch)).min(MAX_EPOCH);
@@ -133,8 +145,9 @@ pub(super) fn adopted(
 /// Returns `volume` and the volumes that are used with it, unless `node` already serves them.
 fn affected(store: &Store, volume: &Volume, node: &Node) -> Vec<Arc<Volume>> {
     let mut all = group::closure(store, &[Arc::new(volume.clone())]);
-    all.retain(|one| {
-        is_member(one, node) && !(one.node == Some(node.id) && is_serving(store, one))
+    all.retain(|member| {
+        let is_served = || member.node == Some(node.id) && is_serving(store, member);
+        is_member(member, node) && !is_served()
     });
     all
 }
@@ -154,8 +167,10 @@ pub(super) fn adopt(
         changes.update(context, volume.clone());
         return Ok(volume);
     }
+
     if volume.node != Some(node.id) && is_serving(store, &volume) {
-        let (name, node) = (volume.name.clone(), node.shell_safe_name());
+        let name = volume.name.clone();
+        let node = node.shell_safe_name();
         let reason = "it is not in sync with the primary, and may lack its later writes";
         return Err(match difference::awaits_choice(&volume) {
             true => VolumeError::Unusable { name, node, reason },
@@ -189,6 +204,7 @@ pub fn check_adoption(store: &Store, text: &str, node: &Node) -> Result<(), Volu
     let Some(mirror) = volume.mirror.as_ref().filter(|_| has_data) else {
         return Ok(());
     };
+
     let is_primary = volume.node == Some(node.id);
     let other = match is_primary {
         true => mirror.standby.as_ref().map(|standby| standby.node_name.as_str()),
@@ -203,7 +219,8 @@ pub fn check_adoption(store: &Store, text: &str, node: &Node) -> Result<(), Volu
         false => vec![volume.name.clone()],
     };
     let is_reverted = report(volume, node).is_some_and(|report| report.reverted);
-    if names.is_empty() || (other.is_none() && !is_reverted) {
+    let loses_nothing = other.is_none() && !is_reverted;
+    if names.is_empty() || loses_nothing {
         return Ok(());
     }
 
@@ -218,6 +235,7 @@ pub fn check_adoption(store: &Store, text: &str, node: &Node) -> Result<(), Volu
         }
         None => "may lack acknowledged writes".to_owned(),
     };
+
     let loss = format!("the copy of {} on {} {lack}", names.join(", "), node.spec.name);
     Err(VolumeError::Loss(match other {
         Some(other) => format!(
@@ -230,7 +248,9 @@ pub fn check_adoption(store: &Store, text: &str, node: &Node) -> Result<(), Volu
 
 /// Describes what choosing the copy on `node` does to the differing copy on `other`.
 fn describe_choice(volume: &Volume, node: &Node, other: Option<&str>) -> String {
-    let (name, chosen, other) = (&volume.name, &node.spec.name, other.unwrap_or("the standby"));
+    let name = &volume.name;
+    let chosen = &node.spec.name;
+    let other = other.unwrap_or("the standby");
     let restart = match volume.node == Some(node.id) {
         true => String::new(),
         false => format!(", and the services restart on {chosen}"),
@@ -250,6 +270,7 @@ pub(super) fn observe(store: &Store, volume: &mut Volume) {
         }
         return;
     }
+
     let Some(node) = volume.node.and_then(|id| store.node(id)) else { return };
     // A node's report alone must not start the replication of a plain volume.
     if volume.state == VolumeState::Adopting && volume.mirror_bytes > 0 && volume.mirror.is_none() {

@@ -55,7 +55,8 @@ impl Requirement {
     /// Describes where the data is, for a task that cannot run there.
     pub(crate) fn location(&self, store: &Store) -> Option<String> {
         let only = self.only.as_ref()?;
-        let (data, nodes) = (describe(&self.name), node_names(store, only.iter().copied()));
+        let data = describe(&self.name);
+        let nodes = node_names(store, only.iter().copied());
         let others = store.copies(&self.name).map(|(node, _)| node.id);
         Some(match node_names(store, others.filter(|node| !only.contains(node))).as_str() {
             "" => format!("{data} is on {nodes}"),
@@ -113,6 +114,7 @@ pub(crate) fn for_task_cached(
         slot: task.slot,
         pinned_node: task.pinned_node,
     };
+
     let written = LazyCell::new(|| sources.get(store, service, task.slot));
     let mut all = request.requirements(&written)?;
     all.extend(migrated::requirements(store, service, task));
@@ -134,9 +136,10 @@ impl Request<'_> {
         let mut all = Vec::new();
         for mount in mounts::of_task(self.spec).filter(|mount| !mount.source.is_empty()) {
             let Some(mut requirement) = self.unrestricted(mount) else { continue };
-            if let Some(operation) = self.backup_record(mount).and_then(|one| one.held_by()) {
+            if let Some(operation) = self.backup_record(mount).and_then(|record| record.held_by()) {
                 return Err(Unavailable::Held { name: requirement.name, kind: operation.kind() });
             }
+
             match mount.r#type() {
                 MountType::Volume => self.restrict_volume(mount, &mut requirement)?,
                 MountType::Bind => self.restrict_path(mount, written, &mut requirement)?,
@@ -153,8 +156,9 @@ impl Request<'_> {
     /// Checks that the volume is not a clone's volume whose data failed to arrive.
     fn check_filled(&self, requirement: &Requirement) -> Result<(), Unavailable> {
         let record = requirement.record.and_then(|id| self.store.volume(id));
-        if let Some(record) =
-            record.filter(|one| one.state == VolumeState::New && one.operation.is_some())
+        if let Some(record) = record
+            && record.state == VolumeState::New
+            && record.operation.is_some()
             && let Some(stack) = self.service.stack.and_then(|id| self.store.stack(id))
             && stack.spec.clone_origin.iter().any(|origin| origin.volumes.contains(&record.name))
         {
@@ -249,7 +253,9 @@ fn require_record(
     requirement: &mut Requirement,
 ) -> Result<(), Unavailable> {
     requirement.record = Some(volume.id);
-    let (name, node) = (volume.name.clone(), volume.node_name.clone());
+    let name = volume.name.clone();
+    let node = volume.node_name.clone();
+
     if let Some(operation) = volume.held_by() {
         return Err(Unavailable::Held { name, kind: operation.kind() });
     }
@@ -259,6 +265,7 @@ fn require_record(
     if let Some(newer) = newer_copy(store, volume) {
         return Err(Unavailable::Superseded { name, node: newer.shell_safe_name() });
     }
+
     if !is_bound(store, volume) {
         return Ok(());
     }
@@ -266,6 +273,7 @@ fn require_record(
     let Some(host) = volume.node.and_then(|id| store.node(id)) else {
         return Err(Unavailable::NodeRemoved { name, node, choices: choices() });
     };
+
     requirement.only = Some(BTreeSet::from([host.id]));
     // In the suggested commands, the plain name may select a replicated service's volume.
     let name = if volume.per_node { format!("{name}@{}", host.shell_safe_name()) } else { name };

@@ -17,9 +17,10 @@ pub fn mark_restored(store: &Store, context: &Context<'_>, changes: &mut Changes
         changes.observe(node.id, Observation::Description(Box::new(description)));
     }
     mark_mirrors_restored(store, context, changes);
+
     // The record of a socket stays unwritten, and its users must keep running.
     let would_create =
-        |id| store.volume(id).is_some_and(|one| one.is_unwritten() && !one.is_path());
+        |id| store.volume(id).is_some_and(|volume| volume.is_unwritten() && !volume.is_path());
     for task in store.tasks().filter(|task| task.is_live() && task.volumes().any(would_create)) {
         let stop_reason = "the cluster was restored from before its volume existed".to_owned();
         let desired = TaskState::Shutdown;

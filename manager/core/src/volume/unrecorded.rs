@@ -23,23 +23,28 @@ pub(crate) fn records(store: &Store, node: &Node) -> Vec<Volume> {
 }
 
 fn record(store: &Store, node: &Node, name: &str, copy: &VolumeCopy) -> Option<Volume> {
-    let (id, is_path) = (copy_id::volume(&copy.copy_id)?, name.starts_with('/'));
+    let id = copy_id::volume(&copy.copy_id)?;
+    let is_path = name.starts_with('/');
     let known = store.volume_on(name, node.id).or(store.volume_by_name(name)).or(store.volume(id));
     let is_newer = |other: &str| generation(other) > generation(&copy.copy_id);
     if !is_path && store.copies(name).any(|(_, other)| is_newer(&other.copy_id)) {
         return None;
     }
+
     let mut volume = known.map_or_else(|| Volume::with_id(id, name), |known| (**known).clone());
     // A record that was created since the restore would have adopted the copy.
     let would_adopt = volume.state == VolumeState::New && volume.id != id;
+    let is_superseded = is_newer(&volume.copy_id) && !would_adopt;
+    let has_invalid_name = !is_path && name.contains('@');
     if volume.name != name
-        || (!is_path && name.contains('@'))
+        || has_invalid_name
         || !volume.is_unwritten()
         || volume.lists_as_stale(node.id, &copy.copy_id)
-        || (is_newer(&volume.copy_id) && !would_adopt)
+        || is_superseded
     {
         return None;
     }
+
     if volume.id == id {
         volume.relocate(node, copy.copy_id.clone(), VolumeState::Ready);
     } else {

@@ -45,7 +45,9 @@ pub fn start_backup(
     let volume = super::request::managed_volume(store, &request.volume)?;
     let mut policy = policy::effective(store, volume, request.repository.as_ref())?;
     if request.stop {
-        (policy.stop, policy.pause, policy.dump) = (true, false, None);
+        policy.stop = true;
+        policy.pause = false;
+        policy.dump = None;
     }
     begin(store, (**volume).clone(), policy, "", context, changes).map(|started| started.id)
 }
@@ -87,7 +89,7 @@ pub(super) fn reading_node<'a, 'v>(
     volumes: impl Iterator<Item = &'v Volume>,
 ) -> Result<&'a Arc<Node>, LookupError> {
     let mut holders =
-        volumes.flat_map(|one| [one.node, one.standby()]).filter_map(|id| store.node(id?));
+        volumes.flat_map(|volume| [volume.node, volume.standby()]).filter_map(|id| store.node(id?));
     match (source.node.as_str(), holders.find(|node| node.status.state() == NodeState::Ready)) {
         ("", Some(node)) => Ok(node),
         ("", None) => lookup::node(store, &source.default_node),

@@ -66,7 +66,9 @@ impl<'a> Batch<'a> {
         changes: &mut Changes,
     ) -> Result<(), OperationError> {
         let mut all = self.0.iter();
-        all.try_for_each(|(one, volumes)| machine::advance(store, volumes, one, context, changes))
+        all.try_for_each(|(operation, volumes)| {
+            machine::advance(store, volumes, operation, context, changes)
+        })
     }
 
     /// Fails all operations. Their volumes keep their data.

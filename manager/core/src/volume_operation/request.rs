@@ -32,6 +32,7 @@ pub fn start_move(
     if volume.per_node {
         return Err(OperationError::PerNode(volume.name.clone()));
     }
+
     let mut volumes = group::closure(store, std::slice::from_ref(volume));
     volumes.retain(|volume| !volume.is_path());
     for service in group::services(store, &volumes).filter(|_| !request.force) {
@@ -42,6 +43,7 @@ pub fn start_move(
             return Err(OperationError::AnonymousVolumes(service.spec.name.clone()));
         }
     }
+
     let targets = match request.to.as_str() {
         "" => candidates(store, volume),
         name => vec![lookup::node(store, name)?],
@@ -116,9 +118,10 @@ pub(super) fn candidates<'a>(store: &'a Store, volume: &Volume) -> Vec<&'a Arc<N
             && node.spec.availability() == NodeAvailability::Active
             && node.condition().is_none()
     });
+
     let is_mirrored = volume.mirror_bytes.max(store.declared_mirror_bytes(&volume.source)) > 0;
     nodes.sort_by_cached_key(|node| {
-        let tasks = store.node_tasks(node.id).filter(|one| one.is_live()).count();
+        let tasks = store.node_tasks(node.id).filter(|task| task.is_live()).count();
         let is_incapable = is_mirrored && mirror::incapability(node).is_some();
         (volume.standby() != Some(node.id), is_incapable, tasks)
     });
@@ -128,7 +131,8 @@ pub(super) fn candidates<'a>(store: &'a Store, volume: &Volume) -> Vec<&'a Arc<N
 /// Checks that the move would displace only stale copies on `target`.
 fn check_names(volumes: &[Arc<Volume>], target: &Node) -> Result<(), OperationError> {
     for volume in volumes {
-        let (name, node) = (volume.name.clone(), target.spec.name.clone());
+        let name = volume.name.clone();
+        let node = target.spec.name.clone();
         if volume.node == Some(target.id) {
             return Err(OperationError::AlreadyThere { name, node });
         }
@@ -163,6 +167,7 @@ pub fn start_import(
         ("", None) => lookup::node(store, &request.default_node)?,
         (name, _) => lookup::node(store, name)?,
     };
+
     let operation = new(VolumeOperationKind::Import, target.id, context);
     start(store, volume, &operation, context, changes)?;
     Ok(operation.id)

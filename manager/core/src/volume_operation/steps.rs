@@ -17,6 +17,7 @@ pub fn for_node(store: &Store, node: NodeId) -> VolumeSteps {
             [&operation.source_node_id, &operation.target_node_id].contains(&&node.to_string())
         })
     });
+
     let steps = by_operation(volumes).into_iter().map(|(operation, volumes)| {
         let source = ready_node(store, &operation.source_node_id);
         let pulled = group::services(store, &volumes).filter(|service| {
@@ -27,6 +28,7 @@ pub fn for_node(store: &Store, node: NodeId) -> VolumeSteps {
             (operation.target_node_id == node.to_string())
                 .then(|| secrets_for(store, &operation.batch, repository))
         };
+
         let jobs = operation.jobs.iter();
         VolumeStep {
             operation: Some(operation.clone()),
@@ -34,7 +36,10 @@ pub fn for_node(store: &Store, node: NodeId) -> VolumeSteps {
             job_secrets: jobs
                 .filter_map(|(name, job)| Some((name.clone(), secrets(job)?)))
                 .collect(),
-            volumes: volumes.iter().map(|one| (one.name.clone(), one.copy_id.clone())).collect(),
+            volumes: volumes
+                .iter()
+                .map(|volume| (volume.name.clone(), volume.copy_id.clone()))
+                .collect(),
             source_address: source.map(|node| node.status.address.clone()).unwrap_or_default(),
             loaders: super::restore::loader::for_step(
                 store,
@@ -52,9 +57,11 @@ fn secrets_for(store: &Store, batch: &str, repository: &BackupRepository) -> Bac
     let spec = store.restore_plan(batch).and_then(|plan| plan.spec.as_ref());
     let or_planned = |stored: Vec<u8>, name: &str| {
         let mut payloads = spec.iter().flat_map(|spec| &spec.payloads);
-        let planned = payloads.find(|one| stored.is_empty() && one.own_secret() == Some(name));
+        let planned =
+            payloads.find(|payload| stored.is_empty() && payload.own_secret() == Some(name));
         planned.map_or(stored, |secret| secret.data.clone())
     };
+
     let BackupSecrets { password, credentials } = policy::secrets(store, repository);
     BackupSecrets {
         password: or_planned(password, &repository.password_secret),

@@ -22,24 +22,17 @@ pub(super) fn prepare(
         return Err(mirrored::not_ready(store, volume));
     }
 
-    let is_standby = volumes.iter().all(|volume| volume.standby() == Some(target.id));
-    if volumes
-        .iter()
-        .any(|volume| volume.mirror.is_none() || mirrored::cannot_replicate(store, volume))
-    {
+    let must_copy =
+        |volume: &Arc<Volume>| volume.mirror.is_none() || mirrored::cannot_replicate(store, volume);
+    if volumes.iter().any(must_copy) {
         return Ok(None);
     }
 
-    if is_standby {
-        if let Some((volume, reason)) = volumes.first().zip(mirror::unprepared(volumes, target)) {
-            let (name, node) = (volume.name.clone(), target.spec.name.clone());
-            return Err(OperationError::MirrorTarget { name, node, reason });
-        }
-        return match volumes.iter().find(|one| !mirrored::has_working_standby(store, one)) {
-            Some(volume) => Err(mirrored::not_ready(store, volume)),
-            None => Ok(Some(volumes.to_vec())),
-        };
+    if volumes.iter().all(|volume| volume.standby() == Some(target.id)) {
+        check_standby(store, volumes, target)?;
+        return Ok(Some(volumes.to_vec()));
     }
+
     let node = target.spec.name.clone();
     let paired = volumes.iter().find(|volume| volume.standby().is_some());
     match (paired, mirror::standby_refusal(store, volumes, target)) {
@@ -51,17 +44,39 @@ pub(super) fn prepare(
         }
         _ => {}
     }
-    if let Some(volume) = volumes.iter().find(|one| !force && mirror::is_protected(store, one)) {
+
+    if let Some(volume) =
+        volumes.iter().find(|volume| !force && mirror::is_protected(store, volume))
+    {
         let standby = volume.standby().and_then(|id| store.node(id));
         let standby = standby.map(|node| node.shell_safe_name()).unwrap_or_default();
         return Err(OperationError::ProtectionLapses { name: volume.name.clone(), node, standby });
     }
+
     let prepared = volumes.iter().map(|volume| {
         let mut volume = (**volume).clone();
         mirror::set_standby(&mut volume, target);
         Arc::new(volume)
     });
     Ok(Some(prepared.collect()))
+}
+
+/// Checks that `target`, the standby of all volumes, works and is prepared to run their users.
+fn check_standby(
+    store: &Store,
+    volumes: &[Arc<Volume>],
+    target: &Node,
+) -> Result<(), OperationError> {
+    if let Some((volume, reason)) = volumes.first().zip(mirror::unprepared(volumes, target)) {
+        let name = volume.name.clone();
+        let node = target.spec.name.clone();
+        return Err(OperationError::MirrorTarget { name, node, reason });
+    }
+
+    match volumes.iter().find(|volume| !mirrored::has_working_standby(store, volume)) {
+        Some(volume) => Err(mirrored::not_ready(store, volume)),
+        None => Ok(()),
+    }
 }
 
 /// Returns whether `operation` is a switch whose target has become the primary, even by a failover.
@@ -92,9 +107,10 @@ pub(super) fn is_ready(
         let can_switch = is_standby && mirror::can_switch(store, volume);
         let may_continue = match operation.phase() {
             VolumePhase::Online if is_standby => mirrored::has_working_standby(store, volume),
-            VolumePhase::Online => {
-                volume.mirror.iter().any(|one| one.next_standby_id == operation.target_node_id)
-            }
+            VolumePhase::Online => volume
+                .mirror
+                .iter()
+                .any(|mirror| mirror.next_standby_id == operation.target_node_id),
             // The users must not stay stopped during a resync.
             VolumePhase::Stopping => can_switch,
             _ => false,

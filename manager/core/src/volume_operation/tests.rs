@@ -131,7 +131,10 @@ impl World {
     #[track_caller]
     fn assert_everything_is_on(&self, number: u128, case: &str) {
         let (store, node) = (&self.0.store, Some(NodeId::from_bits(number)));
-        assert!(store.volumes().all(|one| one.node == node && one.held_by().is_none()), "{case}");
+        assert!(
+            store.volumes().all(|volume| volume.node == node && volume.held_by().is_none()),
+            "{case}"
+        );
         let running = store.tasks().filter(|task| task.state() == TaskState::Running);
         assert_eq!(Vec::from_iter(running.map(|task| task.node)), [node; 2], "{case}");
     }

@@ -25,16 +25,19 @@ impl Request<'_> {
         if requirement.is_tracked && mount.read_only {
             self.follow_writer(written, requirement);
         }
-        let (store, name) = (self.store, requirement.name.clone());
-        let project_node = store.host(&mount.node_id).map(|node| node.id);
+
+        let store = self.store;
+        let name = requirement.name.clone();
         let records = requirement.is_tracked.then(|| store.volumes_named(&name));
-        let records = records.into_iter().flatten().filter(|one| !one.storage.backup_only);
+        let records = records.into_iter().flatten().filter(|record| !record.storage.backup_only);
         let (records, of_other_slots): (Vec<_>, Vec<_>) = records.partition(|record| {
             requirement.slot.is_none_or(|slot| record.slot.unwrap_or(FIRST_SLOT) == slot)
         });
         let is_own = |record: &&&Arc<Volume>| record.user(&self.service.spec.name).is_some();
         let taken = of_other_slots.iter().filter(|record| record.slot.is_some() || is_own(record));
         requirement.excluded = taken.filter_map(|record| record.node).collect();
+
+        let project_node = store.host(&mount.node_id).map(|node| node.id);
         let own = records.iter().filter(is_own);
         let own = own.min_by_key(|own| (own.is_unwritten(), own.node != project_node, own.slot));
         if let Some(own) = own {
@@ -43,20 +46,11 @@ impl Request<'_> {
         if requirement.only.is_some() {
             return Ok(());
         }
+
         if !mount.node_id.is_empty() {
-            // The files of a lost node may have been restored on another.
-            let is_up = store
-                .host(&mount.node_id)
-                .is_some_and(|node| node.status.state() == NodeState::Ready);
-            if let Some(record) =
-                self.backup_record(mount).filter(|_| !is_up && !requirement.is_tracked)
-            {
-                return require_record(store, record, requirement);
-            }
-            let node = project_node.ok_or(Unavailable::ProjectNodeRemoved { name })?;
-            requirement.only = Some(BTreeSet::from([node]));
-            return Ok(());
+            return self.restrict_to_project(mount, requirement);
         }
+
         if !requirement.is_tracked {
             return Ok(());
         }
@@ -68,6 +62,28 @@ impl Request<'_> {
             }
             None => self.join_others(mount, &records, written, requirement),
         }
+    }
+
+    /// Restricts a project path to the node that the project was deployed on.
+    fn restrict_to_project(
+        &self,
+        mount: &Mount,
+        requirement: &mut Requirement,
+    ) -> Result<(), Unavailable> {
+        let host = self.store.host(&mount.node_id);
+
+        // The files of a lost node may have been restored on another.
+        let is_up = host.is_some_and(|node| node.status.state() == NodeState::Ready);
+        if let Some(record) =
+            self.backup_record(mount).filter(|_| !is_up && !requirement.is_tracked)
+        {
+            return require_record(self.store, record, requirement);
+        }
+
+        let name = requirement.name.clone();
+        let node = host.ok_or(Unavailable::ProjectNodeRemoved { name })?;
+        requirement.only = Some(BTreeSet::from([node.id]));
+        Ok(())
     }
 
     /// Ties a read-only mount to the path that another service writes to, if there is such a path.
@@ -86,9 +102,11 @@ impl Request<'_> {
         {
             return;
         }
+
         match paths.into_iter().min().map(str::to_owned) {
             Some(path) => {
-                (requirement.source, requirement.name) = (path.clone(), path);
+                requirement.source = path.clone();
+                requirement.name = path;
                 requirement.target.clear();
             }
             None => requirement.is_tracked = false,
@@ -103,18 +121,23 @@ impl Request<'_> {
         written: &impl Deref<Target = SlotSources>,
         requirement: &mut Requirement,
     ) -> Result<(), Unavailable> {
-        let (store, name) = (self.store, requirement.name.clone());
+        let store = self.store;
+        let name = requirement.name.clone();
+
         let bound = || records.iter().filter(|record| is_bound(store, record));
         let in_use = bound().filter(|record| record.services().next().is_some());
         let mut nodes = self.eligible(in_use.filter_map(|record| record.node));
         if nodes.is_empty() {
             nodes = self.eligible(bound().filter_map(|record| record.node));
         }
+
         if nodes.is_empty() {
-            let is_unconstrained = self.spec.placement.iter().all(|one| one.constraints.is_empty());
+            let is_unconstrained =
+                self.spec.placement.iter().all(|placement| placement.constraints.is_empty());
             if let Some(on_removed_node) = bound().next().filter(|_| is_unconstrained) {
                 return require_record(store, on_removed_node, requirement);
             }
+
             self.check_all_reported(&name)?;
             // Nodes remember paths that were first used after the cluster was backed up.
             let unrecorded = store.copies(&name).filter(|(node, copy)| {
@@ -122,6 +145,7 @@ impl Request<'_> {
             });
             nodes = self.eligible(unrecorded.map(|(node, _)| node.id));
         }
+
         if nodes.len() > 1 && !mount.read_only {
             return Err(Unavailable::Ambiguous { name, nodes: node_names(store, nodes) });
         }

@@ -17,11 +17,15 @@ pub(super) fn requirements(store: &Store, service: &Service, task: &Task) -> Vec
         let hash = &name[prefix.len()..];
         hash.len() == HASH_LEN && hash.bytes().all(|byte| byte.is_ascii_hexdigit())
     };
+
     let mut all = Vec::new();
     for name in store.copy_names(&prefix).filter(has_hash) {
         let stack = service.stack.and_then(|id| store.stack(id));
-        let mut earlier = task.predecessors.iter().filter_map(|one| store.task(one.task));
-        let is_unplaced = task.pinned_node.is_none() && !earlier.any(|one| one.had_container());
+        let mut earlier =
+            task.predecessors.iter().filter_map(|predecessor| store.task(predecessor.task));
+        let is_unplaced =
+            task.pinned_node.is_none() && !earlier.any(|previous| previous.had_container());
+
         let mut requirement = Requirement { name: name.to_owned(), ..Requirement::default() };
         for (node, copy) in store.copies(name) {
             if stack.is_none_or(|stack| stack.spec.name != copy.stack) {

@@ -26,11 +26,13 @@ impl Request<'_> {
             requirement.only = nodes.filter(|nodes| !nodes.is_empty());
             return Ok(());
         }
+
         if let Some(slot) = requirement.slot.filter(|slot| *slot != FIRST_SLOT)
             && !has_slot_template(self.service, mount)
         {
             requirement.name = format!("{}.slot{slot}", requirement.name);
         }
+
         let record = self.store.volume_by_name(&requirement.name);
         let record = record.filter(|record| !record.storage.backup_only);
         if let Some(record) = record {
@@ -39,6 +41,7 @@ impl Request<'_> {
         if requirement.only.is_some() {
             return Ok(());
         }
+
         self.check_all_reported(&requirement.name)?;
         match record {
             Some(record) if record.state == VolumeState::Reset => Ok(()),
@@ -53,9 +56,11 @@ impl Request<'_> {
         mount: &Mount,
         requirement: &mut Requirement,
     ) -> Result<(), Unavailable> {
-        let (store, name) = (self.store, requirement.name.clone());
+        let store = self.store;
+        let name = requirement.name.clone();
         let usable = || store.copies(&name).filter(|(node, _)| is_adoptable(store, &name, node));
         let nodes: BTreeSet<NodeId> = usable().map(|(node, _)| node.id).collect();
+
         if nodes.is_empty() {
             // A stale copy that no record accounts for proves that a newer copy existed.
             let record = store.volume_by_name(&name);
@@ -71,6 +76,7 @@ impl Request<'_> {
                 None => Ok(()),
             };
         }
+
         requirement.is_tracked = !usable().all(|(_, copy)| copy.portable);
         let eligible = self.eligible(nodes.iter().copied());
         let has_global_user = |node: &NodeId| {
@@ -89,10 +95,12 @@ impl Request<'_> {
         node: NodeId,
         requirement: &mut Requirement,
     ) -> Result<(), Unavailable> {
-        let (store, name) = (self.store, requirement.name.clone());
+        let store = self.store;
+        let name = requirement.name.clone();
         if !requirement.is_tracked {
             return Ok(());
         }
+
         if let Some(record) = store.volume_on(&name, node).filter(|own| !own.storage.backup_only) {
             // After a restore, the node may have created the volume already.
             let unreported = store.node(node).filter(|node| node.description.volumes_outdated);
@@ -101,14 +109,17 @@ impl Request<'_> {
             }
             return require_record(store, record, requirement);
         }
+
         let copy = store.node(node).and_then(|node| node.copy(&name));
         if let Some((record, copy)) = store.volume_by_name(&name).zip(copy)
             && record.copy_id == copy.copy_id
         {
             // The host has rejoined. A new identity would keep it from reclaiming the volume.
-            let (node, choices) = (record.node_name.clone(), advice::choices(store, record, '"'));
+            let node = record.node_name.clone();
+            let choices = advice::choices(store, record, '"');
             return Err(Unavailable::NodeRemoved { name, node, choices });
         }
+
         // The agent rejects a task whose external volume is missing.
         requirement.is_tracked = copy.map_or(!mount.external, |copy| !copy.portable);
         Ok(())

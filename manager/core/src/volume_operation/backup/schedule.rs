@@ -69,6 +69,7 @@ pub(super) fn awaits_start(
     let has_new_primary = volume.mirror.is_some()
         && volume.history() != volume.copy_id
         && abs_diff(now, copy_at) < START_PERIOD;
+
     store.is_shutting_down(volume.node)
         || mirrored::is_changing_primary(store, volume)
         || service.is_some_and(|service| {
@@ -105,10 +106,11 @@ fn reconcile(
     if store.is_paused() || policy::all(store).all(|(.., own)| own.schedule.is_empty()) {
         return None;
     }
+
     // A new operation would replace a result that a run has not read yet.
     let mut taken: BTreeSet<_> = run::awaited(store);
     let mut next_at = None;
-    for volume in store.volumes().filter(|one| !one.is_unwritten()) {
+    for volume in store.volumes().filter(|volume| !volume.is_unwritten()) {
         let Some((stack, own)) = policy::declared_for(store, volume) else { continue };
         if own.schedule.is_empty()
             || volume.running_operation().is_some()
@@ -116,6 +118,7 @@ fn reconcile(
         {
             continue;
         }
+
         let effective = policy::effective(store, volume, None);
         if matches!(effective, Err(PolicyError::Missing(_) | PolicyError::Excluded { .. })) {
             continue;
@@ -123,6 +126,7 @@ fn reconcile(
         let Ok(Some(schedule)) = policy::schedule(effective.as_ref().unwrap_or(own)) else {
             continue;
         };
+
         let mut updated = (**volume).clone();
         updated.backup.scheduled_at = Some(context.stamp());
         // The schedule begins now if the policy is new or the clock was set back.
@@ -131,6 +135,7 @@ fn reconcile(
             changes.update(context, updated);
             continue;
         };
+
         let due = schedule.after(last.max(system_time(&stack.meta.created_at)));
         if due.is_none_or(|due| due > context.now) {
             next_at = earliest(next_at, due);

@@ -18,6 +18,7 @@ pub(crate) fn describe(store: &Store, volume: &Volume, job: &BackupJob) -> Optio
     let service = store.service_by_name(&job.policy.as_ref()?.load.as_ref()?.service)?;
     let slot = volume.slot.unwrap_or(FIRST_SLOT);
     let own = if job.load_as.is_empty() { &volume.source } else { &job.load_as };
+
     let data = mounts::of_service(service).filter(|mount| {
         matches!(mount.r#type(), MountType::Volume | MountType::Bind) && !mount.source.is_empty()
     });
@@ -30,6 +31,7 @@ pub(crate) fn describe(store: &Store, volume: &Volume, job: &BackupJob) -> Optio
     });
     let volume_claims: Vec<_> = claims.collect();
     volume_claims.iter().find(|claim| claim.name == volume.name)?;
+
     let used = service.spec.task().container().payloads.iter().filter(|used| !used.merge);
     let payloads = used.filter_map(|used| store.payload(used.payload_id.parse().ok()?));
     let login = service.registry_auth.and_then(|id| store.payload(id));

@@ -43,7 +43,7 @@ impl World {
 
     pub(super) fn convert(&mut self, mirror_bytes: u64) {
         self.0.commit(|store, context, changes| {
-            let all = store.volumes().map(|one| Volume { mirror_bytes, ..(**one).clone() });
+            let all = store.volumes().map(|volume| Volume { mirror_bytes, ..(**volume).clone() });
             let volumes = all.filter(|volume| needs_conversion(store, volume)).collect();
             start_conversion(store, volumes, context, changes).unwrap()
         });

@@ -144,7 +144,10 @@ fn outdated_standby_is_adopted_with_its_group_only_after_the_primary_is_lost() {
     assert!(matches!(adopt(&mut world, TARGET), Err(VolumeError::Unusable { .. })));
     world.set_state(TARGET, NodeState::Ready);
     world.edit_node(TARGET, |node| {
-        node.status.mirrors.values_mut().for_each(|one| one.set_disk(MirrorDisk::Inconsistent));
+        node.status
+            .mirrors
+            .values_mut()
+            .for_each(|report| report.set_disk(MirrorDisk::Inconsistent));
     });
     assert!(matches!(adopt(&mut world, TARGET), Err(VolumeError::Unusable { .. })));
     world.settle();
@@ -189,7 +192,7 @@ fn node_changes_need_consent_only_if_they_stop_services_or_end_protection() {
 fn deleted_volume_keeps_its_mirror_until_the_standby_has_deleted_its_copy() {
     let mut world = World::mirrored(3);
     world.edit_node(SOURCE, |node| {
-        node.description.volumes.values_mut().for_each(|one| one.removed = true)
+        node.description.volumes.values_mut().for_each(|copy| copy.removed = true)
     });
     world.run(1);
     assert!(world.data().state == VolumeState::Removed && world.data().standby().is_some());

@@ -61,7 +61,10 @@ pub(super) fn has_data(volume: &Volume) -> bool {
 }
 
 pub(super) fn is_in_clone(store: &Store, service: &Service) -> bool {
-    service.stack.and_then(|id| store.stack(id)).is_some_and(|one| one.spec.clone_origin.is_some())
+    service
+        .stack
+        .and_then(|id| store.stack(id))
+        .is_some_and(|stack| stack.spec.clone_origin.is_some())
 }
 
 pub(super) fn users<'a>(store: &'a Store, volume: &'a Volume) -> impl Iterator<Item = &'a Service> {
@@ -96,7 +99,10 @@ pub(super) fn is_external(mount: &Mount) -> bool {
 fn is_project_path(store: &Store, service: &Service, mount: &Mount) -> bool {
     // A path of which each node has its own names no node.
     let revision = service.stack.and_then(|id| store.stack_revisions(id).next_back());
-    let mut paths = revision.into_iter().flat_map(|one| &one.source).flat_map(|one| &one.mounts);
+    let mut paths = revision
+        .into_iter()
+        .flat_map(|revision| &revision.source)
+        .flat_map(|source| &source.mounts);
     mount.r#type() == MountType::Bind
         && !mount.shared_storage
         && (!mount.node_id.is_empty() || paths.any(|path| path.host_path == mount.source))

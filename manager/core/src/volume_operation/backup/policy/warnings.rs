@@ -14,13 +14,15 @@ pub(crate) fn deploy_warnings(store: &Store, new: &StackSpec) -> Vec<String> {
     if new.clone_origin.is_some() {
         return Vec::new();
     }
+
     let has_default = cluster_policy(store).is_some();
     let old = store.stack_by_name(&new.name).map_or(&[][..], |old| &old.spec.volumes);
     let mut warnings: Vec<_> =
         old.iter().filter_map(|old| removal(old, new, has_default)).collect();
+
     let needs_default = |policy: &BackupPolicy| !policy.disabled && policy.repository.is_none();
     for volume in
-        new.volumes.iter().filter(|one| !has_default && one.backup.iter().any(needs_default))
+        new.volumes.iter().filter(|volume| !has_default && volume.backup.iter().any(needs_default))
     {
         warnings.push(format!(
             "{} is not backed up: its x-shoal-backup has no repository, and the cluster has no \
@@ -28,8 +30,9 @@ pub(crate) fn deploy_warnings(store: &Store, new: &StackSpec) -> Vec<String> {
             describe(&volume.name)
         ));
     }
-    let unloadable = new.volumes.iter().filter(|one| one.backup.iter().any(lacks_load));
-    warnings.extend(unloadable.map(|one| format!("{}: {NO_LOAD}", describe(&one.name))));
+
+    let unloadable = new.volumes.iter().filter(|volume| volume.backup.iter().any(lacks_load));
+    warnings.extend(unloadable.map(|volume| format!("{}: {NO_LOAD}", describe(&volume.name))));
     warnings
 }
 
@@ -39,9 +42,9 @@ pub(super) fn lacks_load(policy: &BackupPolicy) -> bool {
 
 fn removal(old: &StackVolume, new: &StackSpec, has_default: bool) -> Option<String> {
     let subject = describe(&old.name);
-    let same = new.volumes.iter().filter(|one| one.name == old.name);
-    let now = same.clone().find_map(|one| one.backup.as_ref());
-    let is_plain = |one: &StackVolume| one.options.iter().all(|own| own.options.is_empty());
+    let same = new.volumes.iter().filter(|volume| volume.name == old.name);
+    let now = same.clone().find_map(|volume| volume.backup.as_ref());
+    let is_plain = |volume: &StackVolume| volume.options.iter().all(|own| own.options.is_empty());
     let (part, has_fallback) = match (&old.backup, now) {
         (Some(before), _) if before.disabled => return None,
         (before, Some(now)) if now.disabled && (has_default || before.is_some()) => {
@@ -53,6 +56,7 @@ fn removal(old: &StackVolume, new: &StackSpec, has_default: bool) -> Option<Stri
         }
         _ => return None,
     };
+
     let effect = match has_fallback {
         true => ", so the cluster's applies",
         false if has_default && old.is_path() => {

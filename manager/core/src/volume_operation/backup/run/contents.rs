@@ -46,8 +46,9 @@ pub fn of(store: &Store, run: &BackupRun) -> Result<Contents, RunError> {
     if stacks.is_empty() && !is_cluster {
         return Err(RunError::StackRemoved(run.stack.clone()));
     }
+
     let manifests =
-        store.payloads().filter(|one| is_cluster && one.kind() == PayloadKind::Manifest);
+        store.payloads().filter(|payload| is_cluster && payload.kind() == PayloadKind::Manifest);
     let (known, unresolved): (Vec<_>, Vec<_>) =
         images(store, run, &stacks).into_iter().partition(|(image, _)| {
             image.source.as_ref().is_some_and(|source| !source.reference.is_empty())
@@ -57,7 +58,9 @@ pub fn of(store: &Store, run: &BackupRun) -> Result<Contents, RunError> {
         backup: Some(summary(store, run, &stacks)),
         policy,
         images: known.into_iter().map(|(image, _)| image).collect(),
-        manifests: manifests.map(|one| (one.spec.name.clone(), one.data.to_vec())).collect(),
+        manifests: manifests
+            .map(|manifest| (manifest.spec.name.clone(), manifest.data.to_vec()))
+            .collect(),
     };
     Ok(Contents { job, unresolved })
 }
@@ -65,10 +68,11 @@ pub fn of(store: &Store, run: &BackupRun) -> Result<Contents, RunError> {
 fn summary(store: &Store, run: &BackupRun, stacks: &[&Stack]) -> BackupSummary {
     let late = super::volumes::unlisted(store, run);
     let failed =
-        || run.volumes.iter().chain(&late).filter(|one| one.result.is_none() && !one.skipped);
-    let results = || run.volumes.iter().flat_map(|one| &one.result);
+        || run.volumes.iter().chain(&late).filter(|entry| entry.result.is_none() && !entry.skipped);
+    let results = || run.volumes.iter().flat_map(|entry| &entry.result);
     let names = || stacks.iter().map(|stack| stack.spec.name.clone());
-    let is_incomplete = |name: &String| failed().any(|one| one.revisions.contains_key(name));
+    let is_incomplete = |name: &String| failed().any(|entry| entry.revisions.contains_key(name));
+
     BackupSummary {
         id: run.id.clone(),
         stack: run.stack.clone(),
@@ -76,7 +80,7 @@ fn summary(store: &Store, run: &BackupRun, stacks: &[&Stack]) -> BackupSummary {
         stacks: names().collect(),
         incomplete_stacks: names().filter(is_incomplete).collect(),
         incomplete: failed().next().is_some(),
-        size_bytes: results().map(|one| one.size_bytes).fold(0, u64::saturating_add),
+        size_bytes: results().map(|result| result.size_bytes).fold(0, u64::saturating_add),
         volumes: results().count().try_into().unwrap_or(u32::MAX),
         ..BackupSummary::default()
     }
@@ -88,10 +92,10 @@ pub(crate) fn replaced_revision<'a>(
     run: &BackupRun,
     stack: &Stack,
 ) -> Option<&'a StackRevision> {
-    let saved = run.volumes.iter().filter(|one| one.result.is_some());
-    let number = *saved.filter_map(|one| one.revisions.get(&stack.spec.name)).min()?;
-    let mut revisions = store.stack_revisions(stack.id).map(|one| &**one);
-    revisions.find(|one| one.id.number == number && number != stack.revision)
+    let saved = run.volumes.iter().filter(|entry| entry.result.is_some());
+    let number = *saved.filter_map(|entry| entry.revisions.get(&stack.spec.name)).min()?;
+    let mut revisions = store.stack_revisions(stack.id).map(|revision| &**revision);
+    revisions.find(|revision| revision.id.number == number && number != stack.revision)
 }
 
 /// Returns the images of a service that may be in no external registry. The origin is `None` if
@@ -100,9 +104,11 @@ pub(crate) fn images_of(task: &TaskSpec) -> Vec<(&str, Option<ImageOrigin>)> {
     let Some(container) = &task.container else { return Vec::new() };
     let mounts = container.mounts.iter().filter(|mount| mount.r#type() == MountType::Image);
     let mut images: Vec<_> = mounts.map(|mount| (mount.source.as_str(), None)).collect();
-    let (name, origin) = (container.image.as_str(), task.image_origin());
+    let name = container.image.as_str();
+    let origin = task.image_origin();
     let is_pinned = name.contains('@');
-    if is_pinned && (origin != ImageOrigin::Registry || split_registry(name).0 == CLUSTER) {
+    let may_be_local = origin != ImageOrigin::Registry || split_registry(name).0 == CLUSTER;
+    if is_pinned && may_be_local {
         images.push((name, Some(origin)));
     } else if !is_pinned || task.pull() == PullPolicy::Never {
         images.push((name, None));
@@ -114,14 +120,16 @@ pub(crate) fn images_of(task: &TaskSpec) -> Vec<(&str, Option<ImageOrigin>)> {
 fn images(store: &Store, run: &BackupRun, stacks: &[&Stack]) -> Vec<(ImageToSave, Option<NodeId>)> {
     let mut specs: Vec<(Option<&String>, &ServiceSpec)> = Vec::new();
     for stack in stacks {
-        let current = store.stack_services(stack.id).filter(|one| !one.removing);
+        let current = store.stack_services(stack.id).filter(|service| !service.removing);
         let replaced = replaced_revision(store, run, stack).into_iter();
-        let replaced = replaced.flat_map(|one| &one.snapshot.services).flat_map(|one| &one.spec);
-        let all = current.map(|one| &*one.spec).chain(replaced);
+        let replaced = replaced
+            .flat_map(|revision| &revision.snapshot.services)
+            .flat_map(|service| &service.spec);
+        let all = current.map(|service| &*service.spec).chain(replaced);
         specs.extend(all.map(|spec| (Some(&stack.spec.name), spec)));
     }
-    let others = store.services().filter(|one| one.stack.is_none() && !one.removing);
-    specs.extend(others.filter(|_| run.stack.is_empty()).map(|one| (None, &*one.spec)));
+    let others = store.services().filter(|service| service.stack.is_none() && !service.removing);
+    specs.extend(others.filter(|_| run.stack.is_empty()).map(|service| (None, &*service.spec)));
 
     let platforms = store.nodes().filter_map(|node| node.description.platform.as_ref());
     let platforms: BTreeSet<Platform> = platforms.map(Platform::from).collect();
@@ -137,7 +145,8 @@ fn images(store: &Store, run: &BackupRun, stacks: &[&Stack]) -> Vec<(ImageToSave
             let source: &mut ReplicateImageRequest = image.source.get_or_insert_default();
             source.platforms.extend(task.image_platforms(&platforms).into_iter().map(Into::into));
             if let Some(origin) = origin {
-                (source.reference, source.origin) = (name.into(), origin.into());
+                source.reference = name.into();
+                source.origin = origin.into();
             }
         }
     }
@@ -157,16 +166,19 @@ pub fn pin(store: &mut Store, worker: NodeId, name: &str, pinned: &str) -> Resul
         if !is_user || node_with_image(store, &old.spec.name, name) != Some(worker) {
             continue;
         }
+
         let mut service = (**old).clone();
         let task = Arc::make_mut(&mut service.spec).task.get_or_insert_default();
         if old.image() == name {
             task.set_image_origin(ImageOrigin::Local);
             task.set_pull(PullPolicy::default());
         }
+
         let container = task.container.get_or_insert_default();
-        let mounts = container.mounts.iter_mut().filter(|one| one.r#type() == MountType::Image);
+        let mounts = container.mounts.iter_mut().filter(|mount| mount.r#type() == MountType::Image);
         let names = mounts.map(|mount| &mut mount.source).chain([&mut container.image]);
-        names.filter(|one| one.as_str() == name).for_each(|one| pinned.clone_into(one));
+        names.filter(|image| image.as_str() == name).for_each(|image| pinned.clone_into(image));
+
         let limits = old.image_limits.iter().filter(|limit| limit.image == name).cloned();
         let limits = limits.map(|limit| ImageLimit { image: pinned.to_owned(), ..limit });
         service.image_limits = old.image_limits.iter().cloned().chain(limits).collect();

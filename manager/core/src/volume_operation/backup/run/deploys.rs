@@ -21,11 +21,13 @@ pub(super) fn is_awaited(stack: &Stack, now: SystemTime) -> bool {
 
 /// Returns a warning if `run` saved a volume of `stack` during a deploy, or after a failed deploy.
 pub(crate) fn warning(run: &BackupRun, stack: &Stack) -> Option<String> {
-    let (rollout, name) = (stack.rollout.as_ref()?, &stack.spec.name);
+    let rollout = stack.rollout.as_ref()?;
+    let name = &stack.spec.name;
     let began = system_time(&rollout.started_at?);
     let completed = rollout.ended_at.filter(|_| matches!(rollout.state(), Succeeded | RolledBack));
-    let own = run.volumes.iter().filter(|one| one.revisions.contains_key(name));
-    let mut times = own.filter_map(|one| one.started_at.as_ref().map(system_time));
+
+    let own = run.volumes.iter().filter(|entry| entry.revisions.contains_key(name));
+    let mut times = own.filter_map(|entry| entry.started_at.as_ref().map(system_time));
     times.any(|at| at >= began && completed.is_none_or(|end| at < system_time(&end))).then(|| {
         format!("a deploy of {name} had not completed, so the saved data may be partly migrated")
     })

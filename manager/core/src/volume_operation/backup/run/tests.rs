@@ -99,7 +99,7 @@ fn complete(cluster: &mut Cluster) -> RestorePoint {
 }
 
 fn snapshots(point: &RestorePoint) -> Vec<&str> {
-    point.volumes.iter().map(|one| one.job.snapshot.as_str()).collect()
+    point.volumes.iter().map(|saved| saved.job.snapshot.as_str()).collect()
 }
 
 fn job_of(volume: &Volume) -> BackupJob {
@@ -249,7 +249,10 @@ fn a_run_waits_for_a_deploy_and_warns_if_it_does_not_complete() {
     let rollout = Some(v1::StackRollout { state, started_at, ..Default::default() });
     cluster.put(store::Stack { rollout, ..stack(1, "app") });
     request(&mut cluster, "");
-    assert_eq!(Vec::from_iter(settle(&mut cluster).iter().map(|one| one.name.clone())), ["d"]);
+    assert_eq!(
+        Vec::from_iter(settle(&mut cluster).iter().map(|volume| volume.name.clone())),
+        ["d"]
+    );
     cluster.now += Duration::from_secs(600);
     assert!(back_up_volumes(&mut cluster).warnings[0].contains("partly migrated"));
     assert!(complete(&mut cluster).warnings[0].contains("partly migrated"));
@@ -281,5 +284,5 @@ fn scheduled_run_continues_after_a_host_shutdown() {
     cluster.commit(volume_operation::reconcile);
     assert!(settle(&mut cluster).iter().all(|volume| volume.name != "d"));
     cluster.put(host);
-    assert!(back_up_volumes(&mut cluster).volumes.iter().all(|one| one.result.is_some()));
+    assert!(back_up_volumes(&mut cluster).volumes.iter().all(|entry| entry.result.is_some()));
 }

@@ -30,17 +30,23 @@ fn owners<'a>(store: &'a Store, volume: &Volume) -> Vec<&'a Stack> {
     let mut stacks: Vec<&Stack> =
         services.filter_map(|service| Some(&**store.stack(service.stack?)?)).collect();
     stacks.extend(policy::declared_for(store, volume).map(|(stack, _)| stack));
+
     let creates = |stack: &Stack| {
-        stack.spec.volumes.iter().any(|one| one.name == volume.source && !one.external)
+        stack
+            .spec
+            .volumes
+            .iter()
+            .any(|declared| declared.name == volume.source && !declared.external)
     };
     let has_creator = stacks.iter().any(|stack| creates(stack));
-    stacks.retain(|stack| creates(stack) || !has_creator && stack.spec.clone_origin.is_none());
+    let is_original = |stack: &Stack| stack.spec.clone_origin.is_none();
+    stacks.retain(|stack| if has_creator { creates(stack) } else { is_original(stack) });
     stacks
 }
 
 /// Returns whether the backups of `stack`, or of the cluster if it is empty, concern the volume.
 pub(crate) fn is_in_scope(store: &Store, volume: &Volume, stack: &str) -> bool {
-    stack.is_empty() || owners(store, volume).iter().any(|one| one.spec.name == stack)
+    stack.is_empty() || owners(store, volume).iter().any(|owner| owner.spec.name == stack)
 }
 
 /// Returns the volumes of `stack` that a policy covers, or those of the cluster if it is empty.
@@ -52,10 +58,12 @@ pub(crate) fn covered<'a>(store: &'a Store, stack: &str) -> Vec<(&'a Arc<Volume>
 
 /// Returns a warning that names the volumes of `stack`, or of the cluster, that no policy covers.
 pub(crate) fn uncovered(store: &Store, stack: &str) -> Option<String> {
-    let covered: BTreeSet<VolumeId> = covered(store, stack).iter().map(|(one, _)| one.id).collect();
+    let covered: BTreeSet<VolumeId> =
+        covered(store, stack).iter().map(|(volume, _)| volume.id).collect();
+
     // Only a backup of the clone itself is expected to have its volumes.
     let is_of_clone = |service: &str| {
-        let owner = store.service_by_name(service).and_then(|one| store.stack(one.stack?));
+        let owner = store.service_by_name(service).and_then(|user| store.stack(user.stack?));
         owner.is_some_and(|owner| owner.spec.clone_origin.is_some())
     };
     let others = store.volumes().filter(|volume| {
@@ -64,6 +72,7 @@ pub(crate) fn uncovered(store: &Store, stack: &str) -> Option<String> {
             && volume.services().any(|name| !stack.is_empty() || !is_of_clone(name))
             && is_in_scope(store, volume, stack)
     });
+
     let names = Vec::from_iter(BTreeSet::from_iter(others.map(|volume| volume.name.as_str())));
     let warning = format!("the backup does not cover {}", names.join(", "));
     (!names.is_empty()).then(|| truncate(&warning, MAX_TEXT_LEN))
@@ -71,8 +80,11 @@ pub(crate) fn uncovered(store: &Store, stack: &str) -> Option<String> {
 
 /// Returns the volumes for which a run is waiting.
 pub(crate) fn awaited(store: &Store) -> BTreeSet<VolumeId> {
-    let entries = super::unfinished(store).flat_map(|one| &one.run.volumes);
-    entries.filter(|one| one.is_pending()).filter_map(|one| one.volume_id.parse().ok()).collect()
+    let entries = super::unfinished(store).flat_map(|record| &record.run.volumes);
+    entries
+        .filter(|entry| entry.is_pending())
+        .filter_map(|entry| entry.volume_id.parse().ok())
+        .collect()
 }
 
 fn entry(store: &Store, volume: &Volume) -> BackupRunVolume {
@@ -93,11 +105,14 @@ fn record<'a>(store: &'a Store, entry: &BackupRunVolume) -> Option<&'a Arc<Volum
 /// Returns the volumes that a run must have and does not list, in the order of their backups.
 pub(super) fn unlisted(store: &Store, run: &BackupRun) -> Vec<BackupRunVolume> {
     let mut volumes = covered(store, &run.stack);
-    let listed: BTreeSet<&String> = run.volumes.iter().map(|one| &one.volume_id).collect();
-    volumes.retain(|(one, _)| !one.is_unwritten() && !listed.contains(&one.id.to_string()));
+    let listed: BTreeSet<&String> = run.volumes.iter().map(|entry| &entry.volume_id).collect();
+    volumes
+        .retain(|(volume, _)| !volume.is_unwritten() && !listed.contains(&volume.id.to_string()));
+
     // A dump needs a database that has not just been stopped. A stop also covers the volumes of the
     // same services that need only a pause.
-    volumes.sort_by_key(|(one, policy)| (policy.dump.is_none(), !policy.stop, one.name.clone()));
+    volumes
+        .sort_by_key(|(volume, policy)| (policy.dump.is_none(), !policy.stop, volume.name.clone()));
     let entries = volumes.iter().map(|(volume, policy)| {
         let is_separate = policy.schedule.is_empty() || schedule::has_own_schedule(store, volume);
         BackupRunVolume { skipped: run.scheduled && is_separate, ..entry(store, volume) }
@@ -107,12 +122,14 @@ pub(super) fn unlisted(store: &Store, run: &BackupRun) -> Vec<BackupRunVolume> {
 
 /// Copies the results of the operations that have ended into `run`.
 pub(super) fn collect(store: &Store, run: &mut BackupRun) {
-    let has_data = |one: &BackupRunVolume| record(store, one).is_some_and(|it| !it.is_unwritten());
+    let has_data =
+        |entry: &BackupRunVolume| record(store, entry).is_some_and(|volume| !volume.is_unwritten());
     run.volumes.retain(|entry| !entry.is_pending() || has_data(entry));
+
     for entry in run.volumes.iter_mut().filter(|entry| entry.is_pending()) {
         let latest = record(store, entry).and_then(|volume| volume.operation.as_ref());
-        let is_interrupted = record(store, entry).is_some_and(|one| {
-            store.is_shutting_down(one.node) || mirrored::is_changing_primary(store, one)
+        let is_interrupted = record(store, entry).is_some_and(|volume| {
+            store.is_shutting_down(volume.node) || mirrored::is_changing_primary(store, volume)
         });
         match latest.filter(|operation| operation.id == entry.operation_id) {
             // If another operation has replaced the result, the backup is repeated.
@@ -135,11 +152,11 @@ pub(super) fn abandon_location(store: &Store, run: &mut BackupRun) -> bool {
         let own = record(store, entry).and_then(|volume| policy::declared_for(store, volume));
         own.is_none_or(|(_, own)| own.repository.is_none())
     };
-    let mut started = run.volumes.iter().filter(|one| !one.operation_id.is_empty());
-    if !started.any(|one| !one.error.is_empty() && is_affected(one)) {
+    let mut started = run.volumes.iter().filter(|entry| !entry.operation_id.is_empty());
+    if !started.any(|entry| !entry.error.is_empty() && is_affected(entry)) {
         return false;
     }
-    for entry in run.volumes.iter_mut().filter(|one| one.is_pending() && is_affected(one)) {
+    for entry in run.volumes.iter_mut().filter(|entry| entry.is_pending() && is_affected(entry)) {
         "the repository is unavailable".clone_into(&mut entry.error);
     }
     true
@@ -152,21 +169,24 @@ pub(super) fn start_next(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) {
-    let (mut full, now) = (full_nodes(store), context.now);
+    let mut full = full_nodes(store);
+    let now = context.now;
     let may_wait =
         run.started_at.is_some_and(|at| abs_diff(now, system_time(&at)) < POSTPONE_TIMEOUT);
+
     let mut started = BTreeMap::new();
     let waiting =
-        run.volumes.iter_mut().filter(|one| one.is_pending() && one.operation_id.is_empty());
+        run.volumes.iter_mut().filter(|entry| entry.is_pending() && entry.operation_id.is_empty());
     for entry in waiting {
         let Some(volume) = record(store, entry) else { continue };
-        if volume.node.is_some_and(|node| full.contains(&node))
-            || related_operations(store, volume).any(|one| may_wait || is_backup(one))
-            || may_wait && owners(store, volume).iter().any(|stack| deploys::is_awaited(stack, now))
-        {
+        let is_node_full = volume.node.is_some_and(|node| full.contains(&node));
+        if is_node_full || must_wait(store, volume, may_wait, now) {
             continue;
         }
-        let begun = match policy::effective(store, volume, None).map(|one| feasible(store, one)) {
+
+        let begun = match policy::effective(store, volume, None)
+            .map(|policy| feasible(store, policy))
+        {
             Ok(policy) if may_wait && run.scheduled && is_starting(store, volume, &policy, now) => {
                 continue;
             }
@@ -185,6 +205,7 @@ pub(super) fn start_next(
             }
         }
     }
+
     for old in &mut run.volumes {
         if let Some(volume) = record(store, old)
             && let Some(operation_id) = started.remove(&volume.id)
@@ -195,6 +216,18 @@ pub(super) fn start_next(
     }
 }
 
+/// Returns whether the volume's backup waits for a related operation or a deploy. Unless `may_wait`
+/// is set, it waits only for other backups.
+fn must_wait(store: &Store, volume: &Volume, may_wait: bool, now: SystemTime) -> bool {
+    let mut related = related_operations(store, volume);
+    if !may_wait {
+        return related.any(is_backup);
+    }
+
+    related.next().is_some()
+        || owners(store, volume).iter().any(|stack| deploys::is_awaited(stack, now))
+}
+
 fn is_backup(operation: &VolumeOperation) -> bool {
     matches!(operation.kind(), Kind::Backup | Kind::OfflineBackup)
 }
@@ -202,7 +235,7 @@ fn is_backup(operation: &VolumeOperation) -> bool {
 fn full_nodes(store: &Store) -> BTreeSet<NodeId> {
     let mut backups: BTreeMap<NodeId, BTreeSet<&str>> = BTreeMap::new();
     for volume in store.busy_volumes() {
-        let backup = volume.running_operation().filter(|one| is_backup(one));
+        let backup = volume.running_operation().filter(|operation| is_backup(operation));
         if let Some((node, operation)) = volume.node.zip(backup) {
             backups.entry(node).or_default().insert(&operation.id);
         }
@@ -218,7 +251,8 @@ fn related_operations<'a>(
 ) -> impl Iterator<Item = &'a VolumeOperation> {
     let related = store.busy_volumes().filter(move |other| {
         let is_shared = |name: &str| volume.services().any(|own| own == name);
-        other.id == volume.id || other.node == volume.node && other.services().any(is_shared)
+        let is_neighbor = || other.node == volume.node && other.services().any(is_shared);
+        other.id == volume.id || is_neighbor()
     });
     related.filter_map(|other| other.running_operation())
 }
@@ -226,9 +260,9 @@ fn related_operations<'a>(
 /// Replaces the dump of a database that is not meant to run with a backup of its files.
 fn feasible(store: &Store, policy: BackupPolicy) -> BackupPolicy {
     let service = policy.dump.as_ref().and_then(|dump| store.service_by_name(&dump.service));
-    match service.filter(|one| {
-        manual_stop::is_stopped_by_operator(store, one)
-            || crate::rules::revision::replicas(&one.spec) == Some(0)
+    match service.filter(|service| {
+        manual_stop::is_stopped_by_operator(store, service)
+            || crate::rules::revision::replicas(&service.spec) == Some(0)
     }) {
         Some(_) => BackupPolicy { dump: None, pause: true, ..policy },
         None => policy,
