@@ -79,9 +79,11 @@ pub(crate) fn sanitize(
 ) -> BTreeMap<String, MirrorReport> {
     let mut own = BTreeSet::new();
     for volume in store.node_volumes(node) {
-        let staged = volume.running_operation().and_then(|one| one.mirrors.get(&volume.name));
+        let staged =
+            volume.running_operation().and_then(|operation| operation.mirrors.get(&volume.name));
         own.extend(volume.mirror.iter().chain(staged).map(|mirror| &mirror.id));
     }
+
     let bounded = |report: &MirrorReport| MirrorReport {
         attachment_id: truncate(&report.attachment_id, MAX_NAME_LEN),
         error: truncate(&report.error, MAX_TEXT_LEN),

@@ -36,7 +36,11 @@ pub(super) struct Group<'a> {
 impl<'a> Group<'a> {
     pub(super) fn new(store: &'a Store, volumes: &'a [Arc<Volume>]) -> Self {
         let ready = volumes.iter().filter(|volume| volume.state == VolumeState::Ready);
-        Self { store, volumes, pairs: ready.filter_map(|one| Pair::new(store, one)).collect() }
+        Self {
+            store,
+            volumes,
+            pairs: ready.filter_map(|volume| Pair::new(store, volume)).collect(),
+        }
     }
 
     /// Returns the members of the group of `volume`, beginning with that volume.
@@ -96,13 +100,16 @@ impl Mirrors {
         changes: &mut Changes,
     ) -> Option<Duration> {
         self.timers.begin_pass(uptime);
-        let (mut seen, mut ports) = (BTreeSet::new(), Ports::default());
+        let mut seen = BTreeSet::new();
+        let mut ports = Ports::default();
         let mut verifications = Verifications::new(store);
+
         for volume in store.mirrored_volumes() {
             let is_foreign = volume.node.is_some_and(|node| store.is_isolated_from(node));
             if is_foreign || seen.contains(&volume.id) {
                 continue;
             }
+
             if volume.mirror.as_ref().is_some_and(|mirror| mirror.restored) {
                 if let Some(new) = restored::recover(store, volume, &mut ports, context) {
                     changes.update(context, new);
@@ -114,6 +121,7 @@ impl Mirrors {
                 self.advance(&group, &mut ports, &mut verifications, context, changes);
             }
         }
+
         self.wake_after(uptime)
     }
 
@@ -141,11 +149,13 @@ impl Mirrors {
             };
             group.pairs.iter().map(advance).collect()
         });
+
         for (pair, new) in group.pairs.iter().zip(volumes) {
             if new != *pair.volume {
                 changes.update(context, new);
             }
         }
+
         if group.all(|pair| pair.mirror.state() == MirrorState::Switching) {
             let users = group::users(group.store, group.volumes);
             for (task, volume) in users.into_values() {

@@ -24,7 +24,10 @@ impl<'a> Side<'a> {
         let node = id.and_then(|id| store.node(id)).map(|node| &**node);
         let last = node.and_then(|node| node.status.mirrors.get(&mirror.id));
         let side = Self { node, last, current: None };
-        Self { current: last.filter(|one| one.epoch == mirror.epoch && side.is_ready()), ..side }
+        Self {
+            current: last.filter(|report| report.epoch == mirror.epoch && side.is_ready()),
+            ..side
+        }
     }
 
     pub(super) fn is_ready(&self) -> bool {
@@ -181,7 +184,9 @@ impl<'a> Pair<'a> {
         if !self.primary.seems(fits) {
             return Some(&self.volume.node_name);
         }
-        self.standby.seems(|one| one.is_attached() && !fits(one)).then(|| self.standby_name())
+        self.standby
+            .seems(|report| report.is_attached() && !fits(report))
+            .then(|| self.standby_name())
     }
 
     /// Returns the node that has reported that it lacks the disk space for the requested size.

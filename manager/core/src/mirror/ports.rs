@@ -43,6 +43,7 @@ impl Ports {
         let free: Vec<u32> = free
             .filter(|port| nodes.iter().all(|node| !self.0.contains(&(*node, *port))))
             .collect();
+
         let index = usize::try_from(context.bits().checked_rem(free.len() as u128)?).ok()?;
         self.0.extend(nodes.map(|node| (node, free[index])));
         Some(free[index])
@@ -52,12 +53,14 @@ impl Ports {
 /// Returns the ports that no service publishes and no mirror of either node uses.
 pub(super) fn free_ports(store: &Store, nodes: [NodeId; 2]) -> impl Iterator<Item = u32> {
     let neighbors = nodes.into_iter().flat_map(|node| store.node_volumes(node));
-    let used: BTreeSet<u32> =
-        neighbors.filter_map(|one| Some(one.mirror.as_ref()?.standby.as_ref()?.port)).collect();
+    let used: BTreeSet<u32> = neighbors
+        .filter_map(|volume| Some(volume.mirror.as_ref()?.standby.as_ref()?.port))
+        .collect();
     let published = store.services().flat_map(|service| &service.spec.ports);
     let published: Vec<&PortSpec> = published
         .filter(|port| (1..=u32::from(*PORTS.end())).contains(&port.published_port))
         .collect();
+
     PORTS.map(u32::from).filter(move |port| {
         let own = PortSpec { published_port: *port, ..PortSpec::default() };
         !used.contains(port) && !published.iter().any(|other| own.overlaps(other))

@@ -4,7 +4,7 @@
 //! that has done so. Following the newest roles until both of their nodes know of none newer
 //! therefore finds the last record that had any effect.
 
-use shoal_proto::v1::{MirrorRoles, MirrorState, VolumeState};
+use shoal_proto::v1::{MirrorRoles, MirrorState, VolumeMirror, VolumeState};
 
 use super::pair::Pair;
 use super::ports::Ports;
@@ -34,6 +34,7 @@ pub(super) fn recover(
     if known.len() < 1 + usize::from(pair.mirror.standby.is_some()) {
         return None;
     }
+
     // The word of one node gives another no role: the primary must know the device, unless that is
     // new, and the two must remember each other.
     if known[0].epoch == 0 && !volume.is_unwritten() {
@@ -43,36 +44,14 @@ pub(super) fn recover(
         let named = [&roles.primary_id, &roles.standby_id].map(|id| Some(store.host(id)?.id));
         named.contains(&volume.node) && named.contains(&volume.standby())
     });
-    let mut new = edited(&pair, |mirror| {
-        mirror.standby.take_if(|_| !is_mutual);
-        // The standby must prove again that it is up to date.
-        let is_alone = mirror.state() == MirrorState::Standalone;
-        let state = if is_alone { MirrorState::Standalone } else { MirrorState::Syncing };
-        mirror.epoch += EPOCH_GAP;
-        enter(mirror, state, "the cluster was restored");
-        (mirror.restored, mirror.forced) = (false, false);
-        mirror.primary_attachment_id.clear();
-        mirror.checks_copies = pair.can_check_copies();
-        if let Some(standby) = &mut mirror.standby {
-            standby.attachment_id.clear();
-        }
-        // The roles may have changed any number of times since the backup.
-        mirror.trusted_node_id.clear();
-        mirror.filesystem_repair = 0;
-        // A verification since the backup may have found a difference.
-        if let Some(verification) = &mut mirror.verification {
-            verification.requested = true;
-        }
-        mirror.next_standby_id.clear();
-        // Either copy may have grown first, and DRBD refuses a connection that would shrink a copy.
-        let reports = [pair.primary.last, pair.standby.last.filter(|_| is_mutual)];
-        let sizes = reports.into_iter().flatten().map(|report| report.size_bytes);
-        mirror.size_bytes = sizes.fold(mirror.size_bytes, u64::max);
-    });
+
+    let mut new = edited(&pair, |mirror| resume(&pair, mirror, is_mutual));
+
     let mirror = new.mirror.as_ref()?;
     if new.mirror_bytes > 0 {
         new.mirror_bytes = new.mirror_bytes.max(mirror.size_bytes);
     }
+
     // Failovers since the backup have given the copy a newer identity.
     let copy = pair.primary.node?.copy(&volume.name);
     let copy = copy.filter(|copy| copy.mirror.as_ref().is_some_and(|own| own.id == mirror.id));
@@ -81,6 +60,39 @@ pub(super) fn recover(
         new.copy_id.clone_from(&copy.copy_id);
     }
     Some(new)
+}
+
+/// Starts the first epoch after a restore. The standby stays only if the two nodes remember each
+/// other, which `is_mutual` says.
+fn resume(pair: &Pair<'_>, mirror: &mut VolumeMirror, is_mutual: bool) {
+    mirror.standby.take_if(|_| !is_mutual);
+
+    // The standby must prove again that it is up to date.
+    let is_alone = mirror.state() == MirrorState::Standalone;
+    let state = if is_alone { MirrorState::Standalone } else { MirrorState::Syncing };
+    mirror.epoch += EPOCH_GAP;
+    enter(mirror, state, "the cluster was restored");
+    mirror.restored = false;
+    mirror.forced = false;
+    mirror.primary_attachment_id.clear();
+    mirror.checks_copies = pair.can_check_copies();
+    if let Some(standby) = &mut mirror.standby {
+        standby.attachment_id.clear();
+    }
+
+    // The roles may have changed any number of times since the backup.
+    mirror.trusted_node_id.clear();
+    mirror.filesystem_repair = 0;
+    // A verification since the backup may have found a difference.
+    if let Some(verification) = &mut mirror.verification {
+        verification.requested = true;
+    }
+    mirror.next_standby_id.clear();
+
+    // Either copy may have grown first, and DRBD refuses a connection that would shrink a copy.
+    let reports = [pair.primary.last, pair.standby.last.filter(|_| is_mutual)];
+    let sizes = reports.into_iter().flatten().map(|report| report.size_bytes);
+    mirror.size_bytes = sizes.fold(mirror.size_bytes, u64::max);
 }
 
 /// Returns the record with newer roles, which their nodes have yet to confirm.
@@ -97,22 +109,28 @@ fn follow(
         // A new identity ends the claims of the tasks on the former primary.
         new.backup.history = new.history().to_owned();
         new.copy_id = new.next_copy_id(primary, context);
-        (new.node, new.node_name) = (Some(primary.id), primary.spec.name.clone());
+        new.node = Some(primary.id);
+        new.node_name.clone_from(&primary.spec.name);
     }
+
     // Only a volume that is ready gets a second epoch.
     if new.is_unwritten() {
         new.state = VolumeState::Ready;
     }
+
     let mut standby = None;
     if !roles.standby_id.is_empty() {
         let node = store.host(&roles.standby_id).filter(|node| node.id != primary.id)?;
         standby = Some(ports.new_standby(store, &new, node, context)?);
     }
+
     let mirror = new.mirror.as_mut()?;
     mirror.set_state(if roles.standalone { MirrorState::Standalone } else { MirrorState::Syncing });
-    (mirror.epoch, mirror.standby_count, mirror.standby) =
-        (roles.epoch, roles.standby_count, standby);
+    mirror.epoch = roles.epoch;
+    mirror.standby_count = roles.standby_count;
+    mirror.standby = standby;
     mirror.primary_saved_epoch = 0;
+
     let members = [new.node, new.standby()];
     new.stale_copies.retain(|stale| !members.contains(&stale.node_id.parse().ok()));
     Some(new)

@@ -27,7 +27,8 @@ pub fn status(store: &Store, volume: &Volume) -> Option<MirrorStatus> {
         return None;
     }
     let Some(pair) = Pair::new(store, volume).filter(|_| volume.state == VolumeState::Ready) else {
-        let (protection, message) = (Protection::Unprotected.into(), without_device(store, volume));
+        let protection = Protection::Unprotected.into();
+        let message = without_device(store, volume);
         return Some(MirrorStatus { protection, message, ..MirrorStatus::default() });
     };
 
@@ -70,11 +71,13 @@ fn without_device(store: &Store, volume: &Volume) -> String {
     if let Some(error) = Pair::new(store, volume).and_then(|pair| pair.primary.error()) {
         return format!("{name} cannot provide the device: {error}");
     }
+
     let missing = volume.node.and_then(|id| incapability(store.node(id)?));
     if let Some(missing) = missing {
         let also = obstacle(store).map(|reason| format!("; also, {reason}")).unwrap_or_default();
         return format!("{name} cannot hold a mirror: {missing}{also}");
     }
+
     obstacle(store).unwrap_or_else(|| match volume.state {
         VolumeState::Removed => "the volume was deleted".to_owned(),
         VolumeState::Ready => "the data is in a plain directory; deploy the stack again to \
@@ -86,15 +89,18 @@ fn without_device(store: &Store, volume: &Volume) -> String {
 
 /// Describes a mirror that does not serve its users.
 fn outage(store: &Store, pair: &Pair<'_>) -> Option<(Protection, String)> {
-    let (state, reason) = (pair.mirror.state(), wait_reason(store, pair.volume)?);
+    let state = pair.mirror.state();
+    let reason = wait_reason(store, pair.volume)?;
+
     // Without its agent, a connected primary still serves.
     let is_running = !pair.primary.is_ready() && pair.standby.seems(MirrorReport::is_connected);
     let is_starting = pair.primary.is_ready()
         && pair.primary.last.is_none_or(|report| {
-            report.error.is_empty()
-                && !report.reverted
-                && (state == MirrorState::Standalone || report.primary || report.is_connected())
+            let can_serve =
+                state == MirrorState::Standalone || report.primary || report.is_connected();
+            report.error.is_empty() && !report.reverted && can_serve
         });
+
     let protection = match state {
         _ if pair.mirror.restored => Protection::Waiting,
         MirrorState::FailingOver => Protection::FailingOver,
@@ -173,7 +179,10 @@ fn unusable_standby(
     members: &[Arc<Volume>],
     standby: &Node,
 ) -> (Protection, String) {
-    let (mirror, name, lacking) = (pair.mirror, pair.standby_name(), lacking_protection(pair));
+    let mirror = pair.mirror;
+    let name = pair.standby_name();
+    let lacking = lacking_protection(pair);
+
     if !pair.standby.is_ready() {
         let reason = format!(
             "the standby {name} is down; bring it back, or it is replaced after 30 minutes if \
@@ -188,6 +197,7 @@ fn unusable_standby(
     let is_connected = pair.standby.seems(MirrorReport::is_connected);
     let is_resync_due = matches!(mirror.state(), MirrorState::Standalone | MirrorState::Syncing);
     let is_comparing = mirror.standby.as_ref().is_some_and(|standby| standby.comparing);
+
     if is_connected && !is_resync_due && pair.differs() {
         // The difference is described separately. A chosen standby must be able to take over.
         let is_chosen = pair.trusts(pair.standby);
@@ -268,6 +278,7 @@ fn without_standby(store: &Store, pair: &Pair<'_>, members: &[Arc<Volume>]) -> S
             refusals.push(format!("{} {refusal}", node.spec.name));
         }
     }
+
     if !incapable.is_empty() {
         let names = node_names(store, incapable.iter().map(|node| node.id));
         refusals.push(format!("{names} cannot hold a mirror (see \"ctl node check\")"));

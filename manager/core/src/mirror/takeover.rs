@@ -35,7 +35,8 @@ pub(super) fn advance(
     context: &mut Context<'_>,
 ) -> Option<Vec<Volume>> {
     let first = group.pairs.first()?;
-    let (state, demoting) = (first.mirror.state(), first.mirror.demoting);
+    let state = first.mirror.state();
+    let demoting = first.mirror.demoting;
     let standby = first.standby.node.filter(|_| can_follow(group, first));
     let is_primary_unfit = group.any(|pair| pair.is_stalled() || is_primary_behind(pair));
 
@@ -43,7 +44,8 @@ pub(super) fn advance(
         group.any(|pair| pair.primary.confirms(|report| report.requests_exclusion));
     // The exclusion of one volume would end a failover that another volume of the group needs.
     let needs_failover = is_primary_unfit || group.any(has_primary_restarted);
-    if requests_exclusion && !(standby.is_some() && needs_failover) {
+    let must_fail_over = standby.is_some() && needs_failover;
+    if requests_exclusion && !must_fail_over {
         // Every volume is asked, so that their timers run at the same time.
         let waiting = group.pairs.iter().filter(|pair| awaits_standby_report(pair, timers)).count();
         let must_wait = standby.is_some() && waiting > 0;
@@ -149,6 +151,7 @@ fn has_lost_primary(group: &Group<'_>, pair: &Pair<'_>, timers: &mut Timers) -> 
             || has_restarted
             || timers.exceeds(pair.mirror, Timer::Disconnected, EXCLUSION_TIMEOUT);
     }
+
     // Only the agent is gone. That stops no user, but no user can start either.
     let is_serving = pair.mirror.state() == Protected
         && pair.primary.node.is_some()
@@ -160,7 +163,7 @@ fn has_lost_primary(group: &Group<'_>, pair: &Pair<'_>, timers: &mut Timers) -> 
 fn awaits_first_user(group: &Group<'_>) -> bool {
     let Group { store, volumes, .. } = *group;
     let mut tasks =
-        group::services(store, volumes).flat_map(|one| group::tasks(store, one, volumes));
+        group::services(store, volumes).flat_map(|service| group::tasks(store, service, volumes));
     group::users(store, volumes).is_empty() && tasks.any(|task| task.is_live())
 }
 
@@ -180,6 +183,7 @@ fn promote(
     if expired.count() < group.pairs.len() {
         return None;
     }
+
     let promoted = group.pairs.iter().map(|pair| {
         let mut volume = edited(pair, |mirror| {
             enter(mirror, Standalone, format!("failed over from {}", pair.volume.node_name));
@@ -220,6 +224,7 @@ fn switch_reason(group: &Group<'_>, standby: &Node, timers: &mut Timers) -> Opti
     } else {
         return None;
     };
+
     let is_suitable =
         standby.is_connected() && failover_refusal(group.store, group.volumes, standby).is_none();
     (is_suitable && group.all(Pair::can_switch)).then_some(reason)
@@ -228,7 +233,7 @@ fn switch_reason(group: &Group<'_>, standby: &Node, timers: &mut Timers) -> Opti
 fn has_unscheduled_user(group: &Group<'_>) -> bool {
     let Group { store, volumes, .. } = *group;
     let mut tasks =
-        group::services(store, volumes).flat_map(|one| group::tasks(store, one, volumes));
+        group::services(store, volumes).flat_map(|service| group::tasks(store, service, volumes));
     tasks.any(|task| task.is_live() && task.node.is_none())
 }
 
@@ -266,6 +271,7 @@ fn finish_switch(
             timers.exceeds(group.pairs.first()?.mirror, Timer::Demoting, DEMOTION_TIMEOUT);
         return abandon(group, "the primary did not release the volume").filter(|_| is_late);
     }
+
     let switched = group.pairs.iter().map(|pair| {
         let mut volume = edited(pair, |mirror| enter(mirror, Protected, &pair.mirror.reason));
         exchange_roles(&mut volume, standby, context);

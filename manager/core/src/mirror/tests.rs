@@ -195,7 +195,10 @@ fn volume_grows_only_when_both_nodes_have_the_space() {
     assert!(!world.mirror().excluding);
     world.report(3, |report| report.growable_bytes = 2 * SIZE);
     assert_eq!((world.mirror().excluding, world.mirror().size_bytes), (true, SIZE));
-    world.report(PRIMARY, |one| (one.growable_bytes, one.requests_exclusion) = (2 * SIZE, true));
+    world.report(PRIMARY, |report| {
+        report.growable_bytes = 2 * SIZE;
+        report.requests_exclusion = true;
+    });
     assert_eq!((world.mirror().planned, world.mirror().size_bytes), (true, 2 * SIZE));
 }
 
@@ -222,7 +225,7 @@ fn reports_are_bounded_and_accepted_only_from_nodes_with_a_copy() {
     let reports = [(world.mirror().id, report.clone()), ("other".into(), report)].into();
     let kept = |number| sanitize(&world.cluster.store, NodeId::from_bits(number), &reports);
     assert!(kept(3).is_empty());
-    assert!(kept(PRIMARY).values().map(|one| one.error.len() <= MAX_TEXT_LEN).eq([true]));
+    assert!(kept(PRIMARY).values().map(|report| report.error.len() <= MAX_TEXT_LEN).eq([true]));
 }
 
 #[test]

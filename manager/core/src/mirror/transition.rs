@@ -13,10 +13,12 @@ pub(super) fn enter(mirror: &mut VolumeMirror, state: MirrorState, reason: impl 
     mirror.set_state(state);
     mirror.epoch = mirror.epoch.saturating_add(1);
     mirror.reason = reason.into();
-    (mirror.excluding, mirror.demoting) = (false, false);
+    mirror.excluding = false;
+    mirror.demoting = false;
 
     if let Some(standby) = &mut mirror.standby {
-        (standby.seal, standby.sealing) = (0, false);
+        standby.seal = 0;
+        standby.sealing = false;
         standby.comparing = false;
     }
     if let Some(verification) = &mut mirror.verification {
@@ -53,14 +55,17 @@ pub(super) fn exchange_roles(volume: &mut Volume, node: &Node, context: &mut Con
     if let Some(standby) = &mut mirror.standby {
         std::mem::swap(&mut mirror.primary_saved_epoch, &mut standby.saved_epoch);
         mirror.primary_attachment_id = std::mem::take(&mut standby.attachment_id);
-        (standby.node_id, standby.node_name, standby.away_since) = (former_id, former_name, None);
+        standby.node_id = former_id;
+        standby.node_name = former_name;
+        standby.away_since = None;
     }
 }
 
 /// Starts to exchange the roles of a protected volume's copies. Call this for all volumes that are
 /// used together. If the switch fails, the state changes and the volume stays on its node.
 pub fn begin_switch(volume: &mut Volume) {
-    let protected = volume.mirror.as_mut().filter(|one| one.state() == MirrorState::Protected);
+    let protected =
+        volume.mirror.as_mut().filter(|mirror| mirror.state() == MirrorState::Protected);
     if let Some(mirror) = protected {
         enter(mirror, MirrorState::Switching, "the volume is being moved");
     }

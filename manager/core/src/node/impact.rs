@@ -27,7 +27,7 @@ fn volumes(store: &Store, node: &Node) -> Vec<Arc<Volume>> {
             && !volume.is_unwritten()
             && volume.state != VolumeState::Removed
     });
-    volumes.sort_by(|one, other| one.name.cmp(&other.name));
+    volumes.sort_by(|left, right| left.name.cmp(&right.name));
     volumes
 }
 
@@ -42,8 +42,9 @@ fn pinned_services(store: &Store, node: &Node) -> BTreeMap<String, BTreeSet<Stri
     let mut pin = |service: &str, name: &str| {
         pinned.entry(service.to_owned()).or_default().insert(describe(name));
     };
+
     let switching = mirrors::switching(store, node);
-    for volume in volumes(store, node).iter().filter(|one| !switching.contains(&one.name)) {
+    for volume in volumes(store, node).iter().filter(|volume| !switching.contains(&volume.name)) {
         for service in volume.services().filter_map(|name| store.service_by_name(name)) {
             // Include tasks that wait to be restarted, and jobs that will run again.
             let needs_volume = |task: &Arc<Task>| {
@@ -59,6 +60,7 @@ fn pinned_services(store: &Store, node: &Node) -> BTreeMap<String, BTreeSet<Stri
             }
         }
     }
+
     for task in replicas(store, node) {
         let project = mounts::of_task(&task.spec).filter(|mount| !mount.node_id.is_empty());
         project.for_each(|mount| pin(&task.service_name, &mount.source));
@@ -85,7 +87,9 @@ pub fn node_impact(store: &Store, node: &Node) -> NodeImpact {
         pinned_services: pinned_services(store, node).into_keys().collect(),
         anonymous_volume_tasks: anonymous_volume_tasks(store, node).into_iter().collect(),
         switching_volumes: switching.into_iter().collect(),
-        standby_volumes: mirrors::standbys(store, node).map(|one| one.without_secret()).collect(),
+        standby_volumes: mirrors::standbys(store, node)
+            .map(|volume| volume.without_secret())
+            .collect(),
         drain_risks: mirrors::drain_risks(store, node),
     }
 }
@@ -144,6 +148,7 @@ fn check(
     if consequences.is_empty() {
         return Ok(());
     }
+
     let tasks = anonymous_volume_tasks(store, node).into_iter();
     consequences
         .extend(tasks.map(|task| format!("task {task} has anonymous volumes that stay behind")));

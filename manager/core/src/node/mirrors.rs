@@ -27,44 +27,69 @@ pub(super) fn standbys<'a>(
 
 /// Returns the names of the volumes that a drain of `node` switches to their standbys.
 pub(super) fn switching(store: &Store, node: &Node) -> BTreeSet<String> {
-    let can_leave = |volume: &&Arc<Volume>| {
-        let Some(standby) = volume.standby().and_then(|id| store.node(id)) else { return false };
-        let mut members = group::closure(store, slice::from_ref(*volume));
-        members.retain(|member| !member.is_unwritten() && !member.storage.shared);
-        let can_switch =
-            |one: &Arc<Volume>| one.standby() == Some(standby.id) && mirror::can_switch(store, one);
-        has_state(volume, MirrorState::Switching)
-            || (members.iter().all(can_switch)
-                && mirror::standby_refusal(store, &members, standby).is_none()
-                && mirror::failover_refusal(store, &members, standby).is_none())
+    let primaries = store.node_volumes(node.id).filter(|volume| volume.node == Some(node.id));
+    primaries.filter(|volume| can_leave(store, volume)).map(|volume| volume.name.clone()).collect()
+}
+
+/// Returns whether the volume is switching to its standby, or could do so together with the volumes
+/// that are used with it.
+fn can_leave(store: &Store, volume: &Arc<Volume>) -> bool {
+    let Some(standby) = volume.standby().and_then(|id| store.node(id)) else { return false };
+    if has_state(volume, MirrorState::Switching) {
+        return true;
+    }
+
+    let mut members = group::closure(store, slice::from_ref(volume));
+    members.retain(|member| !member.is_unwritten() && !member.storage.shared);
+
+    let can_switch = |member: &Arc<Volume>| {
+        member.standby() == Some(standby.id) && mirror::can_switch(store, member)
     };
-    let own = store.node_volumes(node.id).filter(|volume| volume.node == Some(node.id));
-    own.filter(can_leave).map(|volume| volume.name.clone()).collect()
+    members.iter().all(can_switch)
+        && mirror::standby_refusal(store, &members, standby).is_none()
+        && mirror::failover_refusal(store, &members, standby).is_none()
 }
 
 /// Describes the volumes that cannot switch away from `node`, or whose standby on it is catching up.
 pub(super) fn drain_risks(store: &Store, node: &Node) -> Vec<String> {
     let switching = switching(store, node);
-    let risks = store.node_volumes(node.id).filter_map(|volume| {
-        if volume.standby()? == node.id && mirror::awaits_choice(volume) {
-            return Some(format!(
-                "the copies of {volume} differ, and the standby's cannot be chosen after it has \
-                 disconnected (see \"ctl status\")"
-            ));
+
+    let mut risks = Vec::new();
+    for volume in store.node_volumes(node.id) {
+        let Some(standby) = volume.standby() else { continue };
+        if standby == node.id {
+            risks.extend(standby_drain_risk(volume));
+        } else if volume.node == Some(node.id) && !switching.contains(&volume.name) {
+            risks.extend(primary_drain_risk(store, volume));
         }
-        if volume.standby()? == node.id {
-            return has_state(volume, MirrorState::Syncing).then(|| {
-                format!("the standby of {volume} is catching up (wait until \"ctl volume ls\" shows it as protected)")
-            });
-        }
-        let stays = volume.node == Some(node.id) && !switching.contains(&volume.name);
-        let status = mirror::status(store, volume).filter(|_| stays)?;
-        Some(match status.message.as_str() {
-            "" => format!("{volume} cannot switch to its standby now"),
-            reason => format!("{volume} cannot switch to its standby ({reason})"),
-        })
-    });
-    risks.collect()
+    }
+    risks
+}
+
+/// Describes what draining the standby's node would interrupt.
+fn standby_drain_risk(volume: &Volume) -> Option<String> {
+    if mirror::awaits_choice(volume) {
+        return Some(format!(
+            "the copies of {volume} differ, and the standby's cannot be chosen after it has \
+             disconnected (see \"ctl status\")"
+        ));
+    }
+
+    has_state(volume, MirrorState::Syncing).then(|| {
+        format!(
+            "the standby of {volume} is catching up (wait until \"ctl volume ls\" shows it as \
+             protected)"
+        )
+    })
+}
+
+/// Describes why the volume stays on its primary's node.
+fn primary_drain_risk(store: &Store, volume: &Volume) -> Option<String> {
+    let status = mirror::status(store, volume)?;
+    Some(match status.message.as_str() {
+        "" => format!("{volume} cannot switch to its standby now"),
+        reason => format!("{volume} cannot switch to its standby ({reason})"),
+    })
 }
 
 /// Describes the volumes that need their standby on `node`. An excluded standby of a working
@@ -72,23 +97,27 @@ pub(super) fn drain_risks(store: &Store, node: &Node) -> Vec<String> {
 pub(super) fn removal_risks(store: &Store, node: &Node) -> Vec<String> {
     let needed = standbys(store, node).filter(|volume| {
         let primary = volume.node.and_then(|id| store.node(id));
-        !has_state(volume, MirrorState::Standalone)
-            || mirror::awaits_choice(volume)
-            || !primary.is_some_and(|one| one.is_connected())
+        let is_excluded = has_state(volume, MirrorState::Standalone);
+        let has_working_primary = primary.is_some_and(|primary| primary.is_connected());
+        !is_excluded || mirror::awaits_choice(volume) || !has_working_primary
     });
     needed.map(|volume| format!("{volume} loses its second copy")).collect()
 }
 
 /// Describes the volumes that could no longer fail over without the manager `node`.
 pub(super) fn demotion_risk(store: &Store, node: &Node) -> Option<String> {
-    let managers = store.nodes().filter(|one| one.spec.role() == NodeRole::Manager).count();
+    let managers = store.nodes().filter(|other| other.spec.role() == NodeRole::Manager).count();
+    let is_needed = node.spec.role() == NodeRole::Manager && managers == MIN_MANAGERS;
+
     let paired = store.mirrored_volumes().filter(|volume| volume.standby().is_some());
     let names: Vec<&str> = paired.map(|volume| volume.name.as_str()).take(MAX_NAMES).collect();
-    (node.spec.role() == NodeRole::Manager && managers == MIN_MANAGERS && !names.is_empty()).then(|| {
-        format!(
-            "with fewer than {MIN_MANAGERS} managers, mirrored volumes such as {} are unprotected, \
-             and losing a manager can freeze their writes; promote another node first",
-            names.join(", ")
-        )
-    })
+    if !is_needed || names.is_empty() {
+        return None;
+    }
+
+    Some(format!(
+        "with fewer than {MIN_MANAGERS} managers, mirrored volumes such as {} are unprotected, \
+         and losing a manager can freeze their writes; promote another node first",
+        names.join(", ")
+    ))
 }

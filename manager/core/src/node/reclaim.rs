@@ -63,20 +63,23 @@ pub fn reclaim(
     if node.status.state() != NodeState::Ready || node.description.volumes_outdated {
         return Err(ReclaimError::Down(node.spec.name.clone()));
     }
-    let (id, spec) =
-        find_former(store, node, if former.is_empty() { joined_as(node) } else { former })?;
+
+    let former = if former.is_empty() { joined_as(node) } else { former };
+    let (id, spec) = find_former(store, node, former)?;
     if let Some(old) = store.node(id) {
         if old.status.state() != NodeState::Down && !old.description.volumes_outdated {
             return Err(ReclaimError::Running(spec.name));
         }
         remove_entry(store, old, true, context, changes)?;
     }
+
     let mut new = node.clone();
     if store.node_by_name(&spec.name).is_none_or(|holder| holder.id == id) {
         new.spec.name.clone_from(&spec.name);
     }
     new.spec.labels = spec.labels.into_iter().chain(new.spec.labels).collect();
     new.spec.former_ids.extend(spec.former_ids.into_iter().chain([id.to_string()]));
+
     let response = transfer_volumes(store, id, &new, context, changes);
     let is_other_host = node.description.volumes.values().all(|copy| copy.copy_id.is_empty());
     if response.volumes.is_empty() && !response.missing.is_empty() && is_other_host {
@@ -106,13 +109,15 @@ fn find_former(store: &Store, node: &Node, text: &str) -> Result<(NodeId, NodeSp
         Some((volume.node?, NodeSpec { name: volume.node_name.clone(), ..NodeSpec::default() }))
     });
     let removed = store.cluster().into_iter().flat_map(|cluster| &cluster.state.removed);
-    let removed = removed.filter_map(|one| Some((one.id.parse().ok()?, one.spec.clone()?)));
+    let removed = removed.filter_map(|entry| Some((entry.id.parse().ok()?, entry.spec.clone()?)));
     let present = store.nodes().map(|other| (other.id, other.spec.clone()));
     let mut found: BTreeMap<NodeId, NodeSpec> = in_records.chain(removed).chain(present).collect();
     found.retain(|id, spec| {
         let is_reclaimed = || store.host(&id.to_string()).is_some_and(|host| host.id != *id);
-        (spec.name == text || text.parse() == Ok(*id)) && *id != node.id && !is_reclaimed()
+        let is_match = spec.name == text || text.parse() == Ok(*id);
+        is_match && *id != node.id && !is_reclaimed()
     });
+
     let matters = |id: NodeId| store.node(id).is_some() || store.node_volumes(id).next().is_some();
     if found.keys().any(|id| matters(*id)) {
         found.retain(|id, _| matters(*id));
@@ -132,50 +137,62 @@ fn transfer_volumes(
 ) -> ReclaimNodeResponse {
     let mut response = ReclaimNodeResponse { name: node.spec.name.clone(), ..Default::default() };
     for old in store.node_volumes(former) {
-        let mut volume = (**old).clone();
         if old.standby() == Some(node.id) && old.node == Some(former) {
             // The host has the other copy, which only a failover or an adoption makes current.
-            response.missing.push(volume.name);
+            response.missing.push(old.name.clone());
             continue;
         }
         if old.node != Some(former) {
-            let is_standby = old.standby() == Some(former) && old.node != Some(node.id);
-            let standby = volume.mirror.as_mut().and_then(|mirror| mirror.standby.as_mut());
-            if let Some(standby) = standby.filter(|_| is_standby) {
-                (standby.node_id, standby.node_name) =
-                    (node.id.to_string(), node.spec.name.clone());
-                standby.attachment_id.clear();
-            }
-            // Reconciliation lists the copy under the host's new ID.
-            volume.stale_copies.retain(|stale| stale.node_id != former.to_string());
-            changes.update(context, volume);
+            changes.update(context, with_replaced_standby(old, former, node));
             continue;
         }
+
         let local = store.volume_on(&old.name, node.id);
         if let Some(local) = local.filter(|_| old.per_node || old.is_path()) {
             // A task has used the same data since the host rejoined.
-            let mut merged = (**local).clone();
-            merged
-                .users
-                .extend(volume.users.into_iter().filter(|one| local.user(&one.service).is_none()));
-            merged.stale_copies.retain(|stale| stale.node_id != former.to_string());
             changes.delete(&Object::Volume(Arc::clone(old)));
-            changes.update(context, merged);
-            response.volumes.push(volume.name);
+            changes.update(context, merged(local, old, former));
+            response.volumes.push(old.name.clone());
             continue;
         }
+
         let copy = node.copy(&old.name).filter(|copy| copy.copy_id == old.copy_id && !copy.stale);
-        match old.state {
-            VolumeState::Ready if copy.is_none() && !old.is_path() && !old.storage.shared => {
-                &mut response.missing
-            }
-            _ => &mut response.volumes,
+        let needs_copy = old.state == VolumeState::Ready && !old.is_path() && !old.storage.shared;
+        match needs_copy && copy.is_none() {
+            true => response.missing.push(old.name.clone()),
+            false => response.volumes.push(old.name.clone()),
         }
-        .push(old.name.clone());
         let node_name = node.spec.name.clone();
-        changes.update(context, Volume { node: Some(node.id), node_name, ..volume });
+        changes.update(context, Volume { node: Some(node.id), node_name, ..(**old).clone() });
     }
+
     response.volumes.sort_unstable();
     response.missing.sort_unstable();
     response
+}
+
+/// Returns a record that has only a standby or a stale copy on `former`, with `node` in the place
+/// of that standby.
+fn with_replaced_standby(old: &Volume, former: NodeId, node: &Node) -> Volume {
+    let mut volume = old.clone();
+    let is_standby = old.standby() == Some(former) && old.node != Some(node.id);
+    let standby = volume.mirror.as_mut().and_then(|mirror| mirror.standby.as_mut());
+    if let Some(standby) = standby.filter(|_| is_standby) {
+        standby.node_id = node.id.to_string();
+        standby.node_name.clone_from(&node.spec.name);
+        standby.attachment_id.clear();
+    }
+
+    // Reconciliation lists the copy under the host's new ID.
+    volume.stale_copies.retain(|stale| stale.node_id != former.to_string());
+    volume
+}
+
+/// Returns `local` with the users of `old`, the record of the same data on the node `former`.
+fn merged(local: &Volume, old: &Volume, former: NodeId) -> Volume {
+    let mut volume = local.clone();
+    let other_users = old.users.iter().filter(|user| local.user(&user.service).is_none());
+    volume.users.extend(other_users.cloned());
+    volume.stale_copies.retain(|stale| stale.node_id != former.to_string());
+    volume
 }

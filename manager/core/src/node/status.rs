@@ -117,35 +117,10 @@ pub fn with_inventory(
     new.description.volumes.clone_from(&inventory.volumes);
     new.status.unschedulable_reason = inventory.unschedulable_reason.as_ref().map(sanitize);
 
-    let port = |conflict: &PortConflict| PortConflict {
-        holder: truncate(&conflict.holder, MAX_NAME_LEN),
-        ..conflict.clone()
-    };
-    new.status.port_conflicts =
-        inventory.port_conflicts.iter().take(MAX_PORT_CONFLICTS).map(port).collect();
-
-    new.status.warnings = inventory.warnings.as_ref().map(|warnings| NodeWarnings {
-        disk: truncate(&warnings.disk, MAX_TEXT_LEN),
-        ingress: truncate(&warnings.ingress, MAX_TEXT_LEN),
-        log_shipping: truncate(&warnings.log_shipping, MAX_TEXT_LEN),
-        unreachable_node_ids: warnings
-            .unreachable_node_ids
-            .iter()
-            .take(MAX_PROBED_PEERS)
-            .map(|id| truncate(id, MAX_NAME_LEN))
-            .collect(),
-        findings: crate::rules::host_features::sanitize(&warnings.findings),
-        overlay_port: warnings.overlay_port,
-        failing_routes: crate::rules::ingress::health::sanitize(&warnings.failing_routes),
-    });
-
-    let addresses = |is_ipv6| {
-        let all = inventory.host_addresses.iter().filter_map(|text| text.parse::<IpAddr>().ok());
-        all.filter(move |address| address.is_ipv6() == is_ipv6).take(MAX_HOST_ADDRESSES)
-    };
-    new.status.host_addresses =
-        addresses(false).chain(addresses(true)).map(|address| address.to_string()).collect();
-    new.status.host_addresses.retain(|address| !floating_address::contains(store, address));
+    let conflicts = inventory.port_conflicts.iter().take(MAX_PORT_CONFLICTS);
+    new.status.port_conflicts = conflicts.map(sanitize_port_conflict).collect();
+    new.status.warnings = inventory.warnings.as_ref().map(sanitize_warnings);
+    new.status.host_addresses = host_addresses(store, &inventory.host_addresses);
     new.status.floating_addresses =
         floating_address::sanitize(store, &inventory.floating_addresses);
 
@@ -163,6 +138,36 @@ pub fn with_inventory(
 
     check_description(&new.description)?;
     Ok((new != *node).then_some(new))
+}
+
+fn sanitize_port_conflict(conflict: &PortConflict) -> PortConflict {
+    PortConflict { holder: truncate(&conflict.holder, MAX_NAME_LEN), ..conflict.clone() }
+}
+
+fn sanitize_warnings(warnings: &NodeWarnings) -> NodeWarnings {
+    let unreachable = warnings.unreachable_node_ids.iter().take(MAX_PROBED_PEERS);
+    NodeWarnings {
+        disk: truncate(&warnings.disk, MAX_TEXT_LEN),
+        ingress: truncate(&warnings.ingress, MAX_TEXT_LEN),
+        log_shipping: truncate(&warnings.log_shipping, MAX_TEXT_LEN),
+        unreachable_node_ids: unreachable.map(|id| truncate(id, MAX_NAME_LEN)).collect(),
+        findings: crate::rules::host_features::sanitize(&warnings.findings),
+        overlay_port: warnings.overlay_port,
+        failing_routes: crate::rules::ingress::health::sanitize(&warnings.failing_routes),
+    }
+}
+
+/// Returns a limited number of the valid addresses in `reported`, without the floating addresses.
+fn host_addresses(store: &Store, reported: &[String]) -> Vec<String> {
+    let of_family = |is_ipv6| {
+        let all = reported.iter().filter_map(|text| text.parse::<IpAddr>().ok());
+        all.filter(move |address| address.is_ipv6() == is_ipv6).take(MAX_HOST_ADDRESSES)
+    };
+
+    let mut addresses: Vec<String> =
+        of_family(false).chain(of_family(true)).map(|address| address.to_string()).collect();
+    addresses.retain(|address| !floating_address::contains(store, address));
+    addresses
 }
 
 /// Returns the node marked as ready again, after it was marked down despite having a session.

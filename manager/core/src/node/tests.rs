@@ -147,10 +147,10 @@ fn concurrent_promotions_respect_manager_limit() {
         });
         done.map(|()| changes)
     };
-    let [one, other] = ["node-8", "node-9"].map(|name| promote(&mut cluster, name).unwrap());
-    cluster.apply(one);
+    let [first, second] = ["node-8", "node-9"].map(|name| promote(&mut cluster, name).unwrap());
+    cluster.apply(first);
     let index = cluster.store.version() + 1;
-    assert!(cluster.store.apply(index, other).is_err(), "concurrent promotions must conflict");
+    assert!(cluster.store.apply(index, second).is_err(), "concurrent promotions must conflict");
     assert_eq!(promote(&mut cluster, "node-9"), Err(NodeError::TooMany));
 }
 
