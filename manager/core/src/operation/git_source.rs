@@ -48,9 +48,11 @@ pub fn find<'a>(store: &'a Store, stack: &str) -> Result<&'a Arc<GitSource>, Sou
 /// Returns a note for the cluster's status about each suspended source.
 #[must_use]
 pub fn status_notes(store: &Store) -> Vec<String> {
-    let suspended = store.git_sources().filter(|one| one.is_suspended() && !store.is_paused());
+    let suspended =
+        store.git_sources().filter(|source| source.is_suspended() && !store.is_paused());
     let notes = suspended.map(|source| {
-        let (stack, reason) = (&source.status.stack, &source.status.suspension);
+let stack = &source.status.stack;
+let reason = &source.status.suspension;
         format!("stack {stack} does not sync from Git ({reason}) until `ctl stack source resume {stack}`")
     });
     notes.collect()

@@ -30,9 +30,9 @@ const LOCAL_IMAGE: &str = "the deployed image does not come from a registry";
 /// Lists the services that have a policy, in one stack or in all.
 #[must_use]
 pub fn list(store: &Store, stack: Option<StackId>, now: SystemTime) -> Vec<ImageUpdate> {
-    let services = store.services().filter(|one| stack.is_none() || one.stack == stack);
-    let mut all: Vec<_> = services.filter_map(|one| describe(store, one, now)).collect();
-    all.sort_by(|one, other| one.service.cmp(&other.service));
+    let services = store.services().filter(|service| stack.is_none() || service.stack == stack);
+    let mut all: Vec<_> = services.filter_map(|service| describe(store, service, now)).collect();
+    all.sort_by(|left, right| left.service.cmp(&right.service));
     all
 }
 
@@ -40,9 +40,9 @@ pub fn list(store: &Store, stack: Option<StackId>, now: SystemTime) -> Vec<Image
 #[must_use]
 pub fn status_notes(store: &Store) -> Vec<String> {
     use ImageUpdateState::{Available, Rejected};
-    let followers = store.services().filter(|one| image_policy::of(one).is_some());
-    let behind =
-        followers.filter(|one| matches!(image_policy::state(store, one), Available | Rejected));
+    let followers = store.services().filter(|service| image_policy::of(service).is_some());
+    let behind = followers
+        .filter(|service| matches!(image_policy::state(store, service), Available | Rejected));
     let subject = match behind.collect::<Vec<_>>().as_slice() {
         [] => return Vec::new(),
         [only] => format!("service {} does not run its", only.spec.name),
@@ -53,13 +53,16 @@ pub fn status_notes(store: &Store) -> Vec<String> {
 
 fn describe(store: &Store, service: &Service, now: SystemTime) -> Option<ImageUpdate> {
     use ImageUpdateState::{Available, Error, Rejected};
-    let (policy, stack) = (image_policy::of(service)?, store.stack(service.stack?)?);
-    let (state, status) = (image_policy::state(store, service), &service.image_update);
+    let policy = image_policy::of(service)?;
+    let stack = store.stack(service.stack?)?;
+    let state = image_policy::state(store, service);
+    let status = &service.image_update;
+
     let message = match state {
         Error => error(service).to_owned(),
         Rejected => objection(service).to_owned(),
         Available if is_due(store, service, now) => {
-            let group = group(store, stack, service, |one| is_due(store, one, now));
+            let group = group(store, stack, service, |other| is_due(store, other, now));
             hold::automatic(store, stack, &group)
                 .err()
                 .map(|hold| format!("waiting, because {hold}"))
@@ -67,6 +70,7 @@ fn describe(store: &Store, service: &Service, now: SystemTime) -> Option<ImageUp
         }
         _ => String::new(),
     };
+
     let is_behind = matches!(state, Available | Rejected);
     Some(ImageUpdate {
         service: service.spec.name.clone(),
@@ -84,7 +88,7 @@ fn describe(store: &Store, service: &Service, now: SystemTime) -> Option<ImageUp
 /// Explains why the tag's image is rejected.
 fn objection(service: &Service) -> &str {
     let status = &service.image_update;
-    match image_policy::rejection(service, &status.digest).map(|one| one.reason()) {
+    match image_policy::rejection(service, &status.digest).map(|rejection| rejection.reason()) {
         _ if !status.hazard.is_empty() => &status.hazard,
         Some(ImageRejection::Failed) => "the update failed and was rolled back",
         Some(ImageRejection::NotStarted) => "the image did not start, and is skipped for an hour",

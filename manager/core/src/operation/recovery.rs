@@ -22,7 +22,7 @@ pub use volumes::{SnapshotConflict, choose_snapshot, snapshot_query};
 
 use crate::clock_random::Context;
 use crate::orchestrator::run_state::with_state;
-use crate::store::{Changes, Conflict, Observation, Service, Store};
+use crate::store::{Changes, Conflict, Node, Observation, Service, Store, Volume};
 
 /// Tells an operator how to restore a newer backup on the host of a drill.
 pub const ERASE_DRILL_HINT: &str = "stop the agent, run \"agent --end-containers\", delete its whole \
@@ -43,7 +43,27 @@ pub fn begin(
     let Some(mut cluster) = store.cluster().map(|cluster| (**cluster).clone()) else {
         return Ok(());
     };
-    let nodes = store.nodes().map(|node| FormerNode {
+    let recovery = ClusterRecovery {
+        instance: NodeId::from_random(context.bits()).to_string(),
+        former_instance: store.instance().to_owned(),
+        nodes: store.nodes().map(|node| former_node(node)).collect(),
+        volumes: store.volumes().map(|volume| recovered_volume(volume)).collect(),
+        ..origin
+    };
+
+    let mut changes = Changes::default();
+    disconnect_former_nodes(store, &recovery, &mut changes);
+    hold_back_updates(store, &recovery, context, &mut changes);
+
+    cluster.state.recovery = Some(recovery);
+    crate::rules::floating_address::suspend(&mut cluster.state);
+    edit(&mut cluster.state);
+    changes.update(context, cluster);
+    store.apply(store.version() + 1, changes.into_vec()).map(drop)
+}
+
+fn former_node(node: &Node) -> FormerNode {
+    FormerNode {
         id: node.id.to_string(),
         name: node.spec.name.clone(),
         address: node.status.address.clone(),
@@ -51,8 +71,11 @@ pub fn begin(
         labels: node.spec.labels.clone(),
         engine_labels: node.description.labels.clone(),
         successor_id: String::new(),
-    });
-    let volumes = store.volumes().map(|volume| RecoveredVolume {
+    }
+}
+
+fn recovered_volume(volume: &Volume) -> RecoveredVolume {
+    RecoveredVolume {
         id: volume.id.to_string(),
         name: volume.name.clone(),
         former_node_id: volume.node.map(|node| node.to_string()).unwrap_or_default(),
@@ -60,16 +83,17 @@ pub fn begin(
         former_mirror: volume.without_secret().mirror,
         snapshot_id: volume.backup.snapshot_id.clone(),
         ..RecoveredVolume::default()
-    });
-    let recovery = ClusterRecovery {
-        instance: NodeId::from_random(context.bits()).to_string(),
-        former_instance: store.instance().to_owned(),
-        nodes: nodes.collect(),
-        volumes: volumes.collect(),
-        ..origin
-    };
-    let mut changes = Changes::default();
-    disconnect_former_nodes(store, &recovery, &mut changes);
+    }
+}
+
+/// Keeps image updates and Git syncs from replacing the restored services. In an isolated cluster,
+/// also stops the services of clones.
+fn hold_back_updates(
+    store: &Store,
+    recovery: &ClusterRecovery,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
     for service in store.services() {
         if is_cloned(store, service) && recovery.is_isolated() {
             changes.update(context, with_state(store, service, RunState::Stopped, context));
@@ -79,21 +103,20 @@ pub fn begin(
             changes.update(context, restored);
         }
     }
+
     // The newest commit may be the reason for the restore.
     for source in store.git_sources().filter(|source| !source.is_suspended()) {
         let reason = "the cluster was restored from a backup".to_owned();
-        crate::operation::git_source::suspend(source, reason, context, &mut changes);
+        crate::operation::git_source::suspend(source, reason, context, changes);
     }
-    cluster.state.recovery = Some(recovery);
-    crate::rules::floating_address::suspend(&mut cluster.state);
-    edit(&mut cluster.state);
-    changes.update(context, cluster);
-    store.apply(store.version() + 1, changes.into_vec()).map(drop)
 }
 
 /// Returns whether a service belongs to a clone, whose data no backup has.
 fn is_cloned(store: &Store, service: &Service) -> bool {
-    service.stack.and_then(|id| store.stack(id)).is_some_and(|one| one.spec.clone_origin.is_some())
+    service
+        .stack
+        .and_then(|id| store.stack(id))
+        .is_some_and(|stack| stack.spec.clone_origin.is_some())
 }
 
 /// Stores a [`plan`], which the leader then carries out.
@@ -136,7 +159,7 @@ pub fn contents(store: &Store, node: NodeId) -> Option<&'static str> {
     if store.nodes().any(|other| other.id != node && !store.is_isolated_from(other.id)) {
         return Some("other nodes");
     }
-    if store.recovery().is_some_and(|one| one.mode() == RecoveryMode::Held) {
+    if store.recovery().is_some_and(|recovery| recovery.mode() == RecoveryMode::Held) {
         return None;
     }
     let has_key = store.cluster().is_some_and(|cluster| cluster.state.backup.is_some());

@@ -113,6 +113,7 @@ impl RestorePoint {
         let mut point = Self::new(archived, stack).ok_or_else(missing)?;
         point.backup = Some(backup.clone());
         point.warnings.extend(run::deploys::warning(run, record));
+
         if let Some(replaced) = contents::replaced_revision(archived, run, record) {
             point.revision = history::with_data(archived, replaced);
             point.warnings.push(format!(
@@ -121,18 +122,20 @@ impl RestorePoint {
                 replaced.id.number
             ));
         }
-        let specs = point.revision.snapshot.services.iter().flat_map(|one| &one.spec);
+
+        let specs = point.revision.snapshot.services.iter().flat_map(|service| &service.spec);
         let images = specs.flat_map(|spec| &spec.task).flat_map(contents::images_of);
         point.images = images.map(|(name, _)| name.to_owned()).collect();
         let tags: BTreeSet<_> = point.images.iter().filter(|name| !name.contains('@')).collect();
         point.warnings.extend(tags.iter().map(|name| {
             format!("image {name} has no digest, so a node that has this tag uses its own image")
         }));
-        for entry in run.volumes.iter().filter(|one| one.revisions.contains_key(stack)) {
+
+        for entry in run.volumes.iter().filter(|entry| entry.revisions.contains_key(stack)) {
             point.add_volume(current, entry)?;
         }
         for (volume, _) in run::covered(archived, stack) {
-            if !point.volumes.iter().any(|one| one.volume.id == volume.id) {
+            if !point.volumes.iter().any(|saved| saved.volume.id == volume.id) {
                 point.warnings.push(format!("the backup has no snapshot of {volume}"));
             }
         }
@@ -148,7 +151,7 @@ impl RestorePoint {
         let missing = || PointError::NoPolicy(stack.to_owned());
         let mut point = Self::new(store, stack).ok_or_else(missing)?;
         point.warnings.push(run::VOLUMES_ONLY.to_owned());
-        for volume in store.volumes().filter(|one| run::is_in_scope(store, one, stack)) {
+        for volume in store.volumes().filter(|volume| run::is_in_scope(store, volume, stack)) {
             let Ok(policy) = policy::effective(store, volume, None) else { continue };
             point.volumes.push(VolumePoint::new(volume, policy, store.instance()));
         }
@@ -157,7 +160,9 @@ impl RestorePoint {
 
     /// Returns whether the point has the data of a mount source.
     pub(crate) fn has(&self, source: &str) -> bool {
-        self.volumes.iter().any(|one| crate::volume::mounts::overlap(&one.volume.source, source))
+        self.volumes
+            .iter()
+            .any(|saved| crate::volume::mounts::overlap(&saved.volume.source, source))
     }
 
     fn new(store: &Store, stack: &str) -> Option<Self> {
@@ -175,15 +180,18 @@ impl RestorePoint {
     fn add_volume(&mut self, current: &Store, entry: &BackupRunVolume) -> Result<(), PointError> {
         let record = entry.volume_id.parse().ok().and_then(|id| self.store.volume(id));
         let record =
-            record.filter(|one| entry.result.is_some() || one.backup.succeeded_at.is_some());
-        let Some(volume) = record.map(|one| &**one) else { return Ok(()) };
+            record.filter(|volume| entry.result.is_some() || volume.backup.succeeded_at.is_some());
+        let Some(volume) = record.map(|volume| &**volume) else { return Ok(()) };
+
         let mut policy = policy::for_restore(&self.store, &volume.name, Some(volume), None)?;
-        if let Some(own) = policy.repository.as_mut().filter(|one| !one.key_name.is_empty())
+        if let Some(own) =
+            policy.repository.as_mut().filter(|repository| !repository.key_name.is_empty())
             && let Some(moved) = policy::keyed_repository(current, &own.key_name)
         {
             // The repositories may have been copied to another location since the backup.
             *own = moved;
         }
+
         // A load command may have been added or corrected since, when a restore needed it.
         let declared = policy::declared_for(current, volume).map(|(_, declared)| declared);
         if let Some(now) = declared
@@ -191,14 +199,16 @@ impl RestorePoint {
         {
             policy.load.clone_from(&now.load);
         }
+
         // Without a load command, only the repository tells whether the snapshot is restorable.
         let is_certain = run::follows_cluster_retention(&self.store, &policy)
             && (policy.dump.is_none() || policy.load.is_some());
         let mut point = VolumePoint::new(volume, policy, self.store.instance());
         if let Some(result) =
-            entry.result.as_ref().filter(|one| is_certain && one.inconsistency.is_empty())
+            entry.result.as_ref().filter(|result| is_certain && result.inconsistency.is_empty())
         {
-            (point.job.snapshot, point.created_at) = (result.snapshot_id.clone(), entry.started_at);
+            point.job.snapshot.clone_from(&result.snapshot_id);
+            point.created_at = entry.started_at;
         }
         self.volumes.push(point);
         Ok(())
@@ -220,57 +230,81 @@ impl RestorePoint {
         let Some(point) = self.volumes.get_mut(index) else { return Ok(()) };
         let run_id = self.backup.as_ref().map_or(id, |backup| backup.id.as_str());
         add_missing_tags(&self.store, &point.volume, &mut snapshots);
-        let is_of_run = |one: &VolumeSnapshot| !run_id.is_empty() && one.run_id.starts_with(run_id);
-        let is_exact = snapshots.iter().any(is_of_run) || self.backup.is_none() && !id.is_empty();
+
+        let is_of_run =
+            |snapshot: &VolumeSnapshot| !run_id.is_empty() && snapshot.run_id.starts_with(run_id);
+        let is_selected_by_id = self.backup.is_none() && !id.is_empty();
+        let is_exact = is_selected_by_id || snapshots.iter().any(is_of_run);
         let selected = self.backup.as_ref().filter(|_| !id.is_empty());
         let limit = at.or(selected.and_then(|backup| backup.created_at));
         let mut fitting = snapshots.clone();
-        fitting.retain(|one| if is_exact { is_of_run(one) } else { is_by(one.created_at, limit) });
+        fitting.retain(|snapshot| {
+            if is_exact { is_of_run(snapshot) } else { is_by(snapshot.created_at, limit) }
+        });
+
         let volume = &point.volume;
         let mut repositories = point.job.policy.iter().flat_map(|policy| &policy.repository);
-        if !is_exact && repositories.any(|one| !one.key_name.is_empty()) {
+        if !is_exact && repositories.any(|repository| !repository.key_name.is_empty()) {
             // A deleted volume of the same name may have belonged to another stack.
-            fitting.retain(|one| volume.is_source_of(one));
+            fitting.retain(|snapshot| volume.is_source_of(snapshot));
         }
         if let Some(backup) = self.backup.as_ref().filter(|_| !is_exact) {
-            let follows_deploy = |one: &VolumeSnapshot| {
-                !is_by(one.created_at, backup.created_at)
-                    && is_of_other_revision(&self.store, volume, one)
-            };
-            self.warnings.extend(fitting.last().filter(|one| follows_deploy(one)).map(|one| {
-                format!(
-                    "the newer snapshot {:.8} of {volume} is from a later deploy; to keep the \
-                     current revision, use \"ctl volume restore\" instead",
-                    one.id
-                )
-            }));
-            fitting.retain(|one| !follows_deploy(one));
+            self.warnings.extend(drop_later_deploys(&self.store, backup, volume, &mut fitting));
         }
+
         if fitting.is_empty() {
             return Err(PointError::NoSnapshot(volume.name.clone()));
         }
         let chosen = snapshot::select(&fitting, "", &point.job.instance)
             .map_err(|error| PointError::Snapshot(volume.name.clone(), error))?;
+
         if !is_exact {
             let time = describe_time(chosen.created_at);
             self.warnings.push(format!("{volume} has its own snapshot, taken at {time}"));
         }
         self.warnings.extend(chosen.inconsistent.then(|| inconsistent(volume, chosen, &snapshots)));
+
         if !chosen.dump {
             point.job.policy.get_or_insert_default().dump = None;
         }
-        (point.job.snapshot, point.created_at) = (chosen.id.clone(), chosen.created_at);
+        point.job.snapshot.clone_from(&chosen.id);
+        point.created_at = chosen.created_at;
         Ok(())
     }
+}
+
+/// Drops the snapshots that follow a deploy which `backup` lacks. Returns a warning if the newest
+/// snapshot is among them.
+fn drop_later_deploys(
+    store: &Store,
+    backup: &BackupSummary,
+    volume: &Volume,
+    snapshots: &mut Vec<VolumeSnapshot>,
+) -> Option<String> {
+    let follows_deploy = |snapshot: &VolumeSnapshot| {
+        !is_by(snapshot.created_at, backup.created_at)
+            && is_of_other_revision(store, volume, snapshot)
+    };
+    let warning = snapshots.last().filter(|newest| follows_deploy(newest)).map(|newest| {
+        format!(
+            "the newer snapshot {:.8} of {volume} is from a later deploy; to keep the current \
+             revision, use \"ctl volume restore\" instead",
+            newest.id
+        )
+    });
+
+    snapshots.retain(|snapshot| !follows_deploy(snapshot));
+    warning
 }
 
 /// Completes the snapshots of release 0.1, which have no tags, from the results of the stored runs.
 fn add_missing_tags(store: &Store, volume: &Volume, snapshots: &mut [VolumeSnapshot]) {
     let id = volume.id.to_string();
     for run in store.backup_runs().map(|record| &record.run) {
-        if let Some(entry) = run.volumes.iter().find(|one| one.volume_id == id)
+        if let Some(entry) = run.volumes.iter().find(|entry| entry.volume_id == id)
             && let Some(result) = &entry.result
-            && let Some(own) = snapshots.iter_mut().find(|one| one.is_untagged(&result.snapshot_id))
+            && let Some(own) =
+                snapshots.iter_mut().find(|snapshot| snapshot.is_untagged(&result.snapshot_id))
         {
             own.run_id.clone_from(&run.id);
             own.inconsistent = !result.inconsistency.is_empty();
@@ -280,10 +314,16 @@ fn add_missing_tags(store: &Store, volume: &Volume, snapshots: &mut [VolumeSnaps
 
 /// Warns of the inconsistent snapshot `chosen`, and names the last consistent snapshot before it.
 fn inconsistent(volume: &Volume, chosen: &VolumeSnapshot, all: &[VolumeSnapshot]) -> String {
-    let earlier = all.iter().take_while(|one| one.id != chosen.id);
-    let last = earlier.filter(|one| !one.inconsistent && one.instance == chosen.instance).last();
-    let alternative = last.map_or("no earlier snapshot is consistent".to_owned(), |one| {
-        format!("the last consistent snapshot is {:.8} ({})", one.id, describe_time(one.created_at))
+    let earlier = all.iter().take_while(|snapshot| snapshot.id != chosen.id);
+    let last = earlier
+        .filter(|snapshot| !snapshot.inconsistent && snapshot.instance == chosen.instance)
+        .last();
+    let alternative = last.map_or("no earlier snapshot is consistent".to_owned(), |snapshot| {
+        format!(
+            "the last consistent snapshot is {:.8} ({})",
+            snapshot.id,
+            describe_time(snapshot.created_at)
+        )
     });
     format!(
         "the snapshot of {volume} was taken while in use and may be inconsistent; {alternative}"

@@ -30,22 +30,20 @@ pub(super) fn of_deploy(
     let mirrors = summary.removed_mirrors.iter();
     let found = mirrors.map(|name| format!("removes the mirror of volume {name}")).collect();
     let mut review = Review { before, after, found };
+
     let name = &source.status.stack;
     if let Some((old, new)) = before.stack_by_name(name).zip(after.stack_by_name(name)) {
         review.backups(old, new);
         if old.spec.source != new.spec.source {
             review.lost_variables(old, request);
         }
+
         for service in before.stack_services(old.id).filter(|service| !service.removing) {
             if let Some(next) = after.service(service.id).filter(|next| !next.removing) {
-                review.updated_service(service, next);
-                review.run_settings(service, next);
-                review.image_of_deployer(service, next);
-                if let Some(images) = images {
-                    review.image_volumes(service, next, images);
-                }
+                review.kept_service(service, next, images);
                 continue;
             }
+
             review.removed_service(service, summary);
             if source.spec.prune.is_none() && !is_from_same_source(old, &new.spec, service) {
                 let name = &service.spec.name;
@@ -53,6 +51,7 @@ pub(super) fn of_deploy(
             }
         }
     }
+
     if source.choices.secrets() == SecretChoice::Unspecified {
         for secret in request.spec.iter().flat_map(|spec| secret_conflicts(before, spec)) {
             review.add(format!(
@@ -61,6 +60,7 @@ pub(super) fn of_deploy(
             ));
         }
     }
+
     review.found.into_iter().collect()
 }
 
@@ -98,29 +98,37 @@ impl Review<'_> {
     }
 
     fn backups(&mut self, old: &Stack, new: &Stack) {
-        let (before, after) = (self.before, self.after);
+        let before = self.before;
+        let after = self.after;
+
         let mut ended = Vec::new();
         for volume in &old.spec.volumes {
-            let Some(was) = volume.backup.as_ref().filter(|one| !one.disabled) else { continue };
-            let kept = new.spec.volumes.iter().find(|one| one.name == volume.name);
-            let is_kept = kept.and_then(|one| one.backup.as_ref()).is_some_and(|now| {
+            let Some(was) = volume.backup.as_ref().filter(|policy| !policy.disabled) else {
+                continue;
+            };
+            let kept = new.spec.volumes.iter().find(|other| other.name == volume.name);
+            let is_kept = kept.and_then(|kept| kept.backup.as_ref()).is_some_and(|now| {
                 !now.disabled && (was.schedule.is_empty() || !now.schedule.is_empty())
             });
             ended.extend((!is_kept).then_some(&volume.name));
         }
+
         // A mount or a volume can also opt out of the cluster's policy.
         for service in after.stack_services(new.id).filter(|service| !service.removing) {
             let name = before.service(service.id).map_or(&service.spec.name, |old| &old.spec.name);
-            for volume in before.service_volumes(name).filter(|one| policy::has_policy(before, one))
+            for volume in
+                before.service_volumes(name).filter(|volume| policy::has_policy(before, volume))
             {
                 let mut used =
-                    mounts::of_service(service).filter(|one| one.source == volume.source);
-                if used.any(|one| one.disposable || policy::effective(after, volume, None).is_err())
-                {
+                    mounts::of_service(service).filter(|mount| mount.source == volume.source);
+                if used.any(|mount| {
+                    mount.disposable || policy::effective(after, volume, None).is_err()
+                }) {
                     ended.push(&volume.source);
                 }
             }
         }
+
         for name in ended {
             self.add(format!("removes the backup policy of {}", describe(name)));
         }
@@ -139,10 +147,20 @@ impl Review<'_> {
         // A service that is renamed together with its volume appears as a new service.
         let after = self.after;
         for new in summary.created.iter().filter_map(|name| after.service_by_name(name)) {
-            for mount in mounts::of_service(old).filter(|one| mount_at(new, &one.target).is_some())
+            for mount in
+                mounts::of_service(old).filter(|mount| mount_at(new, &mount.target).is_some())
             {
                 self.named_mount(mount, new);
             }
+        }
+    }
+
+    fn kept_service(&mut self, old: &Service, new: &Service, images: Option<&ImageVolumes>) {
+        self.updated_service(old, new);
+        self.run_settings(old, new);
+        self.image_of_deployer(old, new);
+        if let Some(images) = images {
+            self.image_volumes(old, new, images);
         }
     }
 
@@ -150,19 +168,23 @@ impl Review<'_> {
         for mount in mounts::of_service(old) {
             self.named_mount(mount, new);
         }
-        let (name, count) = (&old.spec.name, self.anonymous_volumes(old));
+
+        let name = &old.spec.name;
+        let count = self.anonymous_volumes(old);
         if count == 0 {
             return;
         }
-        let listed: Vec<_> = mounts::of_service(old).filter(|one| is_anonymous(one)).collect();
+
+        let listed: Vec<_> = mounts::of_service(old).filter(|mount| is_anonymous(mount)).collect();
         for Mount { target, .. } in &listed {
             if !mount_at(new, target).is_some_and(is_anonymous) {
                 self.add(format!("deletes the anonymous volume at {target} of service {name}"));
             }
         }
+
         let [was, now] =
-            [old, new].map(|one| one.spec.task().placement.clone().unwrap_or_default());
-        if now.constraints.iter().any(|one| !was.constraints.contains(one)) {
+            [old, new].map(|service| service.spec.task().placement.clone().unwrap_or_default());
+        if now.constraints.iter().any(|constraint| !was.constraints.contains(constraint)) {
             self.add(format!("may move service {name} away from its anonymous volumes"));
         }
     }
@@ -171,8 +193,8 @@ impl Review<'_> {
     fn named_mount(&mut self, old: &Mount, service: &Service) {
         let store = self.before;
         let stack = service.stack.and_then(|id| store.stack(id));
-        let is_project_path =
-            stack.is_some_and(|one| old.source.starts_with(&format!("{}_project-", one.spec.name)));
+        let is_project_path = stack
+            .is_some_and(|stack| old.source.starts_with(&format!("{}_project-", stack.spec.name)));
         let is_data = match old.r#type() {
             // A large read-only path gets a new volume for each version of its files.
             MountType::Volume if old.read_only && is_project_path => false,
@@ -182,6 +204,7 @@ impl Review<'_> {
         if !is_data {
             return;
         }
+
         let has_data = match mount_at(service, &old.target) {
             None => old.read_only,
             Some(new) if new.source == old.source => {
@@ -192,8 +215,11 @@ impl Review<'_> {
             // Another volume may be left over from a failed commit, so it proves nothing.
             Some(new) => new.external,
         };
+
         if !has_data {
-            let (name, target, data) = (&service.spec.name, &old.target, describe(&old.source));
+            let name = &service.spec.name;
+            let target = &old.target;
+            let data = describe(&old.source);
             self.add(format!(
                 "starts service {name} on empty or other data at {target}, instead of the data in \
                  {data}"

@@ -78,7 +78,7 @@ pub fn resolve(refs: &GitRefs, name: &str) -> Result<String, GitError> {
         _ if name.starts_with("refs/") => vec![name.to_owned()],
         _ => vec![format!("refs/heads/{name}"), format!("refs/tags/{name}")],
     };
-    candidates.iter().find_map(|one| refs.get(one)).cloned().ok_or_else(|| {
+    candidates.iter().find_map(|candidate| refs.get(candidate)).cloned().ok_or_else(|| {
         GitError::Permanent(match name {
             "" => "the repository has no default branch; name a branch as URL#BRANCH".to_owned(),
             _ => format!("the repository has no branch or tag {name}"),
@@ -96,7 +96,9 @@ pub fn record_poll(
     if generation != source.status.generation || source.is_suspended() {
         return;
     }
-    let (is_first, status) = (source.needs_poll(), &mut source.status);
+
+    let is_first = source.needs_poll();
+    let status = &mut source.status;
     status.polled_generation = generation;
     match head {
         Ok(head) => {
@@ -123,41 +125,59 @@ pub fn advance(store: &Store, source: &mut GitSource, job: Job<'_>, context: &Co
         source.log.clone_from(&result.log);
         describe_commit(source, result.commit.as_ref());
     }
+
     match source.sync_state() {
         Building => supervise(store, source, job, context),
         Deploying => {
             let rollout = stack.and_then(|stack| Some((stack, stack.rollout.as_ref()?)));
-            if rollout.is_some_and(|(stack, one)| one.is_active() && awaits(source, stack, one)) {
+            if rollout.is_some_and(|(stack, rollout)| {
+                rollout.is_active() && awaits(source, stack, rollout)
+            }) {
                 return false;
             }
             enter(source, Canceled, context);
         }
         _ => {}
     }
+
     if source.is_suspended() || source.needs_poll() || source.status.unreachable_since.is_some() {
         return false;
     }
     if !source.has_current_sync() {
-        // A user's choices were for the earlier commit.
-        if source.status.sync.as_ref().is_some_and(|old| old.generation == source.status.generation)
-        {
-            source.choices = GitSyncChoices::default();
-        }
-        let commit = Some(GitCommit { id: source.status.head.clone(), ..GitCommit::default() });
-        queue(source, GitSync { commit, ..GitSync::default() }, context);
+        queue_head(source, context);
     }
     if retry_at(source).is_some_and(|at| at <= context.now) {
         enter(source, Pending, context);
     }
-    if source.sync_state() != Pending {
-        return false;
+
+    source.sync_state() == Pending && start_pending(store, source, job, context)
+}
+
+/// Queues a sync of the commit that the latest poll has found.
+fn queue_head(source: &mut GitSource, context: &Context<'_>) {
+    // A user's choices were for the earlier commit.
+    if source.status.sync.as_ref().is_some_and(|old| old.generation == source.status.generation) {
+        source.choices = GitSyncChoices::default();
     }
+
+    let commit = Some(GitCommit { id: source.status.head.clone(), ..GitCommit::default() });
+    queue(source, GitSync { commit, ..GitSync::default() }, context);
+}
+
+/// Moves a pending sync to `Building` if nothing prevents that. Returns whether it did.
+fn start_pending(
+    store: &Store,
+    source: &mut GitSource,
+    job: Job<'_>,
+    context: &Context<'_>,
+) -> bool {
     if has_expired_owner(store, source, context.now) {
         let reason = format!("{} set the URL and has expired", source.status.configured_by);
         enter(source, Failed, context).error.clone_from(&reason);
         source.status.suspension = reason;
         return false;
     }
+
     source.status.hold.clear();
     match (obstacle(store, &source.status.stack), job) {
         (Some(Obstacle::Hold(reason)), _) => reason.clone_into(&mut source.status.hold),
@@ -175,8 +195,9 @@ pub fn advance(store: &Store, source: &mut GitSource, job: Job<'_>, context: &Co
 /// Returns whether the deployer who controls the repository may no longer deploy.
 fn has_expired_owner(store: &Store, source: &GitSource, now: SystemTime) -> bool {
     let token = source.owner.as_ref().and_then(|_| token_of(store, &source.status.configured_by));
-    let expiry =
-        token.filter(|one| one.access.role() != UserRole::Admin).and_then(|one| one.expires_at);
+    let expiry = token
+        .filter(|token| token.access.role() != UserRole::Admin)
+        .and_then(|token| token.expires_at);
     expiry.is_some_and(|at| system_time(&at) <= now)
 }
 
@@ -187,6 +208,7 @@ fn supervise(store: &Store, source: &mut GitSource, job: Job<'_>, context: &Cont
         sync.attempts = sync.attempts.saturating_sub(1);
         return;
     }
+
     // A leader change counts as an attempt, because the commit may have caused it.
     let (next, error) = match job {
         Job::Running => return,
@@ -197,6 +219,7 @@ fn supervise(store: &Store, source: &mut GitSource, job: Job<'_>, context: &Cont
             None => (Failed, "the sync ended without a deploy"),
         },
     };
+
     let attempts = source.status.sync.as_ref().map_or(0, |sync| sync.attempts as usize);
     let next = if attempts > RETRY_DELAYS.len() { Failed } else { next };
     enter(source, next, context).error = printable(error);
@@ -227,14 +250,18 @@ pub(crate) fn record_rollout(
     context: &Context<'_>,
     changes: &mut Changes,
 ) {
-    let found = store.git_source(&stack.spec.name).filter(|one| awaits(one, stack, rollout));
-    let Some(mut source) = found.map(|one| GitSource::clone(one)) else { return };
-    let services = || rollout.services.iter().filter_map(|one| store.service(one.id.parse().ok()?));
+    let found = store.git_source(&stack.spec.name).filter(|source| awaits(source, stack, rollout));
+    let Some(mut source) = found.map(|source| GitSource::clone(source)) else { return };
+
+    let services =
+        || rollout.services.iter().filter_map(|awaited| store.service(awaited.id.parse().ok()?));
     let submitted_at = source.status.sync.as_ref().and_then(|sync| sync.updated_at);
-    let is_interrupted = store.stack_services(stack.id).any(|one| {
-        one.run.state() == RunState::Stopped
-            && one.run.changed_at.as_ref().map(system_time) > submitted_at.as_ref().map(system_time)
+    let is_interrupted = store.stack_services(stack.id).any(|service| {
+        service.run.state() == RunState::Stopped
+            && service.run.changed_at.as_ref().map(system_time)
+                > submitted_at.as_ref().map(system_time)
     });
+
     if rollout.state() == StackRolloutState::Succeeded {
         source.status.deployed = enter(&mut source, Synced, context).commit.clone();
     } else if is_interrupted {
@@ -242,12 +269,14 @@ pub(crate) fn record_rollout(
         enter(&mut source, Pending, context).attempts = 0;
     } else {
         let sync = enter(&mut source, Failed, context);
-        let undo = rollout.rollback_reasons.iter().map(|one| format!("the rollback failed: {one}"));
+        let undo =
+            rollout.rollback_reasons.iter().map(|reason| format!("the rollback failed: {reason}"));
         let reasons: Vec<_> = rollout.reasons.iter().cloned().chain(undo).collect();
         sync.error = printable(&reasons.join("\n"));
         sync.rolled_back = rollout.state() == StackRolloutState::RolledBack;
+
         // The source raises one alert, also for the services that have rolled themselves back.
-        for service in services().filter(|one| one.update.after_failure) {
+        for service in services().filter(|service| service.update.after_failure) {
             let mut service = Service::clone(service);
             service.update.after_failure = false;
             changes.update(context, service);
@@ -261,7 +290,8 @@ pub(super) fn describe_commit(source: &mut GitSource, fetched: Option<&GitCommit
     let line = |text: &str| truncate(text, MAX_NAME_LEN).replace(char::is_control, " ");
     let commit = source.status.sync.as_mut().and_then(|sync| sync.commit.as_mut());
     if let Some((commit, fetched)) = commit.zip(fetched) {
-        (commit.subject, commit.author) = (line(&fetched.subject), line(&fetched.author));
+        commit.subject = line(&fetched.subject);
+        commit.author = line(&fetched.author);
     }
 }
 

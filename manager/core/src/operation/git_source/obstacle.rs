@@ -26,29 +26,38 @@ pub(super) fn obstacle(store: &Store, name: &str) -> Option<Obstacle> {
     if store.latest_restore(name).is_some_and(|restore| restore.plan.is_some()) {
         return Some(Obstacle::Hold("the stack is being restored"));
     }
+
     let stack = store.stack_by_name(name)?;
     let services = || store.stack_services(stack.id).filter(|service| !service.removing);
     // Replacing such a rollout would cancel its automatic rollback.
     let is_guarded = stack.rollout.as_ref().is_some_and(StackRollout::is_guarded);
-    if stack.removing || is_guarded || services().any(|one| one.run.state() == RunState::Restarting)
+    if stack.removing
+        || is_guarded
+        || services().any(|service| service.run.state() == RunState::Restarting)
     {
         return Some(Obstacle::Busy);
     }
     if stack.cutover.is_some() {
         return Some(Obstacle::Hold("the stack is being migrated"));
     }
-    let is_stopped = |one: &Service| manual_stop::is_stopped_by_operator(store, one);
-    let is_stack_stopped = services().any(|one| is_stopped(one))
-        && services().all(|one| is_stopped(one) || counts(store, one).desired == 0);
+
+    let is_stopped = |service: &Service| manual_stop::is_stopped_by_operator(store, service);
+    let is_stack_stopped = services().any(|service| is_stopped(service))
+        && services().all(|service| is_stopped(service) || counts(store, service).desired == 0);
     if is_stack_stopped {
         return Some(Obstacle::Hold("the stack is stopped"));
     }
+
     // New tasks would wait for the dependency until the rollout times out.
-    let needed = services().filter(|one| !is_stopped(one)).flat_map(|one| &one.spec.depends_on);
-    let needed =
-        needed.filter(|one| one.required && one.condition() != DependencyCondition::Completed);
-    let is_blocked =
-        needed.filter_map(|one| store.service_by_name(&one.service)).any(|one| is_stopped(one));
+    let needed = services()
+        .filter(|service| !is_stopped(service))
+        .flat_map(|service| &service.spec.depends_on);
+    let needed = needed.filter(|dependency| {
+        dependency.required && dependency.condition() != DependencyCondition::Completed
+    });
+    let is_blocked = needed
+        .filter_map(|dependency| store.service_by_name(&dependency.service))
+        .any(|service| is_stopped(service));
     is_blocked.then_some(Obstacle::Hold("a service that others depend on is stopped"))
 }
 
@@ -58,13 +67,14 @@ pub(super) fn is_starting(store: &Store, name: &str, now: SystemTime) -> bool {
         time.is_some_and(|time| abs_diff(now, system_time(&time)) < period)
     };
     let services =
-        store.stack_by_name(name).into_iter().flat_map(|one| store.stack_services(one.id));
-    services.filter(|one| !one.is_stopped() && is_within(one.run.changed_at, START_TIMEOUT)).any(
-        |service| {
-            let mut tasks = store.service_tasks(service.id).filter(|task| task.is_live());
-            is_within(service.run.changed_at, SETTLE_PERIOD)
-                || tasks
-                    .any(|task| !task.is_healthy() || is_within(task.status.since, SETTLE_PERIOD))
-        },
-    )
+        store.stack_by_name(name).into_iter().flat_map(|stack| store.stack_services(stack.id));
+    let mut started = services.filter(|service| {
+        !service.is_stopped() && is_within(service.run.changed_at, START_TIMEOUT)
+    });
+
+    started.any(|service| {
+        let mut tasks = store.service_tasks(service.id).filter(|task| task.is_live());
+        is_within(service.run.changed_at, SETTLE_PERIOD)
+            || tasks.any(|task| !task.is_healthy() || is_within(task.status.since, SETTLE_PERIOD))
+    })
 }

@@ -87,6 +87,7 @@ pub fn request_sync(
     if !reason.is_empty() && !request.resume {
         return Err(SourceError::Suspended { stack: request.stack.clone(), reason });
     }
+
     resume(store, &mut source, caller)?;
     next_generation(&mut source, request.choices.as_ref(), context)?;
     changes.update(context, source);
@@ -111,6 +112,7 @@ pub fn review(
     if source.sync_state() != GitSourceState::AwaitingApproval {
         return Err(SourceError::NothingToReview(request.stack.clone()));
     }
+
     let reviewed_by = caller.name.to_owned();
     if request.approve {
         store.check_not_paused()?;
@@ -147,10 +149,11 @@ pub fn suspend_after_rollback(
         _ => None,
     });
     let restored = revisions.max_by_key(|revision| revision.id.number);
-    source.status.deployed = restored.and_then(|one| one.source.as_ref()?.commit.clone());
+    source.status.deployed = restored.and_then(|revision| revision.source.as_ref()?.commit.clone());
     if source.sync_state() == GitSourceState::Deploying {
         enter(&mut source, GitSourceState::Canceled, context);
     }
+
     suspend(&source, reason, context, changes);
     Some(format!(
         "syncing from Git is suspended; after you push a fix, run \"ctl stack source resume {stack}\""
@@ -161,7 +164,8 @@ pub fn suspend_after_rollback(
 /// deployer could otherwise keep deploying by pushing to the repository.
 pub fn suspend_for_revoked_tokens(store: &Store, context: &Context<'_>, changes: &mut Changes) {
     for (old, access) in changed_access(store, changes) {
-        let (user, policy) = (old.author_name(), Policy::new(store, &access));
+        let user = old.author_name();
+        let policy = Policy::new(store, &access);
         for source in store.git_sources().filter(|source| source.owner.is_some()) {
             if source.status.configured_by == user && !policy.manages(&source.status.stack) {
                 suspend(

@@ -55,10 +55,13 @@ pub fn prepare(
         let expected = "0, because only a Git source may set it";
         return Err(SourceError::Invalid { field: "git_sync".to_owned(), expected });
     }
-    let (settings, spec) = (&source.spec, request.spec.get_or_insert_default());
+
+    let settings = &source.spec;
+    let spec = request.spec.get_or_insert_default();
     let files =
         [&*settings.url, &settings.directory, &settings.compose_files.join("\n")].join("\n");
     spec.source = format!("git-{:016x}", stable_hash(files));
+
     let secrets = match source.choices.secrets() {
         SecretChoice::Unspecified => replace_only_conflicts(store, spec),
         choice => choice,
@@ -108,11 +111,12 @@ pub fn await_approval(
     let sync = source.status.sync.clone().unwrap_or_default();
     let is_accepted = match sync.reviewed_by.is_empty() {
         true => found.is_empty() && !source.spec.require_approval,
-        false => found.iter().all(|one| sync.consequences.contains(one)),
+        false => found.iter().all(|consequence| sync.consequences.contains(consequence)),
     };
     if is_accepted {
         return Ok(None);
     }
+
     let options =
         PlanOptions { source: request.source.as_ref(), is_rollback: false, reveal: false };
     let name = stack_name(request);
@@ -121,8 +125,10 @@ pub fn await_approval(
     if found.is_empty() && plan.changes.is_empty() && summary.updated.is_empty() {
         return Ok(None);
     }
+
     let sync = enter(&mut source, GitSourceState::AwaitingApproval, context);
-    (sync.consequences, sync.reviewed_by) = (found, String::new());
+    sync.consequences = found;
+    sync.reviewed_by.clear();
     source.plan = Some(bounded(plan));
     Ok(Some(source))
 }
@@ -162,19 +168,22 @@ pub fn record(
     let name = stack_name(request);
     if request.git_sync == 0 {
         check_unmanaged(store, name)?;
-        if let Some(mut source) = store.git_source(name).map(|one| GitSource::clone(one)) {
+        if let Some(mut source) = store.git_source(name).map(|source| GitSource::clone(source)) {
             source.status.deployed = None;
             changes.update(context, source);
         }
         return Ok(());
     }
+
     if await_approval(store, request, summary, None, context, changes)?.is_some() {
         return Err(SourceError::Stale(name.to_owned()));
     }
+
     let mut source = syncing(store, request)?;
     let sync = enter(&mut source, GitSourceState::Deploying, context);
     if let Some(stack) = changes.stack_mut() {
-        (sync.stack_id, sync.revision) = (stack.id.to_string(), stack.revision);
+        sync.stack_id = stack.id.to_string();
+        sync.revision = stack.revision;
         sync.rollout_number = stack.rollout.as_ref().map_or(0, |rollout| rollout.number);
     }
     changes.update(context, source);

@@ -238,8 +238,10 @@ impl Site {
 
     /// Returns the conditions of the alerts that were announced.
     fn announced(&self) -> Vec<String> {
-        let pending = self.cluster.store.notifiers().flat_map(|one| &one.outbox.pending);
-        let raised = pending.filter(|one| one.resolved_at.is_none()).flat_map(|one| &one.alert);
+        let pending = self.cluster.store.notifiers().flat_map(|notifier| &notifier.outbox.pending);
+        let raised = pending
+            .filter(|notification| notification.resolved_at.is_none())
+            .flat_map(|notification| &notification.alert);
         raised.map(|alert| alert.condition().name()).collect()
     }
 }

@@ -51,6 +51,7 @@ fn is_host_key(key: &str) -> bool {
 pub(super) fn spec(spec: &GitSourceSpec) -> Result<(), SourceError> {
     require(spec.encoded_len() <= MAX_SPEC_BYTES, "settings", "at most 64 KiB")?;
     let is_ssh = spec.url.parse::<GitUrl>()?.scheme == GitScheme::Ssh;
+
     // See git-check-ref-format(1).
     let name = &spec.reference;
     let is_reference = name.len() <= MAX_NAME_LEN
@@ -58,11 +59,13 @@ pub(super) fn spec(spec: &GitSourceSpec) -> Result<(), SourceError> {
         && !name.contains("..")
         && !name.contains(|c: char| c.is_control() || " ~^:?*[\\".contains(c));
     require(is_reference, &format!("reference {name:?}"), "the name of a branch or tag")?;
+
     path("directory", "", &spec.directory)?;
     for file in spec.compose_files.iter().chain(&spec.env_files) {
         path("file", &spec.directory, file)?;
     }
-    require(spec.profiles.iter().all(|one| is_name(one)), "profiles", "names of profiles")?;
+    require(spec.profiles.iter().all(|profile| is_name(profile)), "profiles", "names of profiles")?;
+
     let is_user = !spec.username.contains(|c: char| c.is_control() || c == ':');
     require(is_user, "user name", "one line without \":\"")?;
     let ca = &spec.ca_pem;
@@ -71,6 +74,7 @@ pub(super) fn spec(spec: &GitSourceSpec) -> Result<(), SourceError> {
     let has_keys =
         spec.host_keys.iter().all(|key| is_host_key(key)) && !(is_ssh && spec.host_keys.is_empty());
     require(has_keys, "host key", "the SSH server's public key, such as \"ssh-ed25519 AAAA...\"")?;
+
     let interval = spec.poll_interval.as_ref().map(std_duration).unwrap_or_default();
     let is_interval = interval.is_zero() || interval >= MIN_POLL_INTERVAL;
     require(is_interval, "poll interval", "at least 1s, or 0 to turn polling off")?;

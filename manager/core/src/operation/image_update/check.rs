@@ -17,7 +17,7 @@ use crate::alert::{outbox, silence};
 use crate::clock_random::Context;
 use crate::rules::image_policy::{self, digest, tag};
 use crate::store::text::truncate;
-use crate::store::{Changes, Service, Store};
+use crate::store::{Changes, Service, Stack, Store};
 
 /// Maximum length of a stored error in bytes. It quotes the registry.
 const MAX_ERROR_LEN: usize = 400;
@@ -47,10 +47,10 @@ pub enum CheckOutcome {
 #[must_use]
 pub fn checks(store: &Store, stack: Option<StackId>) -> Vec<Check> {
     let mut all: BTreeMap<CheckKey, Vec<Arc<Service>>> = BTreeMap::new();
-    let followers = store.services().filter(|one| {
-        image_policy::of(one).is_some()
-            && !image_policy::is_local(&one.spec)
-            && (stack.is_none() || one.stack == stack)
+    let followers = store.services().filter(|service| {
+        image_policy::of(service).is_some()
+            && !image_policy::is_local(&service.spec)
+            && (stack.is_none() || service.stack == stack)
     });
     for service in followers {
         all.entry(key(store, service)).or_default().push(Arc::clone(service));
@@ -78,15 +78,19 @@ impl Check {
         let nodes: BTreeSet<Platform> = nodes.map(Platform::from).collect();
         let services = || self.services.iter();
         let platforms: BTreeSet<Platform> =
-            services().flat_map(|one| one.spec.task().image_platforms(&nodes)).collect();
-        let running = distinct(services().map(|one| digest(&one.spec)));
-        let seen = services().map(|one| one.image_update.digest.as_str());
-        let rejected = services().filter_map(|one| one.image_update.rejected.last());
-        let others = distinct(seen.chain(rejected.map(|one| one.digest.as_str())));
+            services().flat_map(|service| service.spec.task().image_platforms(&nodes)).collect();
+
+        let running = distinct(services().map(|service| digest(&service.spec)));
+        let seen = services().map(|service| service.image_update.digest.as_str());
+        let rejected = services().filter_map(|service| service.image_update.rejected.last());
+        let others = distinct(seen.chain(rejected.map(|rejection| rejection.digest.as_str())));
         let mut vetted = [running.as_slice(), others.as_slice()].concat();
         vetted.retain(|known| {
-            services().all(|one| known == digest(&one.spec) || *known == one.image_update.digest)
+            services().all(|service| {
+                known == digest(&service.spec) || *known == service.image_update.digest
+            })
         });
+
         CheckImageTagRequest {
             reference: self.key.0.clone(),
             registry_auth: self.key.1.as_deref().and_then(|data| RegistryAuth::decode(data).ok()),
@@ -99,7 +103,7 @@ impl Check {
 }
 
 fn distinct<'a>(digests: impl Iterator<Item = &'a str>) -> Vec<String> {
-    let digests: BTreeSet<&str> = digests.filter(|one| !one.is_empty()).collect();
+    let digests: BTreeSet<&str> = digests.filter(|digest| !digest.is_empty()).collect();
     digests.into_iter().map(str::to_owned).collect()
 }
 
@@ -118,23 +122,15 @@ pub fn record(
             old.image() == checked.image() && old.image_update.digest == checked.image_update.digest
         });
         let Some(old) = old else { continue };
+
         let stack = old.stack.and_then(|id| store.stack(id));
         let Some((policy, stack)) = image_policy::of(old).zip(stack) else { continue };
         let new = with_outcome(old, outcome, context.now);
-        let (known, name) = (&old.image_update.digest, &old.spec.name);
+
         if let CheckOutcome::Resolved(found) = outcome
             && (policy.mode() == ImageUpdateMode::Notify || !new.image_update.hazard.is_empty())
-            && found.digest != *known
-            && !found.same_as.contains(known)
-            && !image_policy::is_current(&new)
-            && image_policy::rejection(&new, &found.digest).is_none()
-            && !silence::applies(
-                store,
-                &stack.spec.name,
-                name,
-                AlertCondition::Unspecified,
-                context.now,
-            )
+            && is_news(old, &new, found)
+            && !is_silenced(store, stack, old, context.now)
         {
             let notice = notices.entry(stack.id).or_insert_with(|| ImageNotice {
                 stack: stack.spec.name.clone(),
@@ -142,21 +138,37 @@ pub fn record(
                 tag: tag(&old.spec),
                 digest: found.digest.clone(),
             });
-            notice.services.push(name.clone());
+            notice.services.push(old.spec.name.clone());
             notice.services.sort();
         }
         if new.image_update != old.image_update {
             changes.update(context, new);
         }
     }
+
     let notification = |notice| Notification { image: Some(notice), ..Notification::default() };
     let notifications: Vec<_> = notices.into_values().map(notification).collect();
     outbox::publish(store, &notifications, context, changes);
 }
 
+/// Returns whether `found` is an image that the service has not seen, does not run and has not
+/// rejected. `new` is `old` with the outcome of the check.
+fn is_news(old: &Service, new: &Service, found: &CheckImageTagResponse) -> bool {
+    let known = &old.image_update.digest;
+    found.digest != *known
+        && !found.same_as.contains(known)
+        && !image_policy::is_current(new)
+        && image_policy::rejection(new, &found.digest).is_none()
+}
+
+fn is_silenced(store: &Store, stack: &Stack, service: &Service, now: SystemTime) -> bool {
+    silence::applies(store, &stack.spec.name, &service.spec.name, AlertCondition::Unspecified, now)
+}
+
 fn with_outcome(old: &Service, outcome: &CheckOutcome, now: SystemTime) -> Service {
     let mut new = old.clone();
-    let (status, running) = (&mut *new.image_update, digest(&old.spec));
+    let status = &mut *new.image_update;
+    let running = digest(&old.spec);
     let found = match outcome {
         CheckOutcome::Resolved(found) => found,
         CheckOutcome::Failed(error) => {
@@ -164,15 +176,17 @@ fn with_outcome(old: &Service, outcome: &CheckOutcome, now: SystemTime) -> Servi
             return new;
         }
     };
+
     status.error.clear();
     if found.digest == running {
         (status.digest, status.same_as, status.hazard) = Default::default();
     } else if found.digest != status.digest {
         status.hazard = found.hazards.get(running).map(|text| one_line(text)).unwrap_or_default();
-        let rejected = old.image_update.rejected.iter().map(|one| one.digest.as_str());
+        let rejected = old.image_update.rejected.iter().map(|rejection| rejection.digest.as_str());
         let mut known = std::iter::once(running).chain(rejected);
-        let same = known.find(|known| found.same_as.iter().any(|one| one == known));
-        (status.digest, status.same_as) = (found.digest.clone(), same.unwrap_or("").to_owned());
+        let same = known.find(|known| found.same_as.iter().any(|other| other == known));
+        status.digest = found.digest.clone();
+        status.same_as = same.unwrap_or("").to_owned();
     }
     image_policy::review_rejections(&mut new, now);
     new

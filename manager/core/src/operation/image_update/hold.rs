@@ -27,7 +27,7 @@ pub(super) fn automatic(store: &Store, stack: &Stack, group: &[&Arc<Service>]) -
     if store.is_paused() {
         return Err(Hold::Paused);
     }
-    if stack.maintenance.iter().any(|one| one.page.is_some()) {
+    if stack.maintenance.iter().any(|maintenance| maintenance.page.is_some()) {
         return Err(Hold::Stack("in maintenance"));
     }
     requested(store, stack, group)
@@ -35,57 +35,101 @@ pub(super) fn automatic(store: &Store, stack: &Stack, group: &[&Arc<Service>]) -
 
 /// Checks that the services of `group` can be updated now.
 pub(super) fn requested(store: &Store, stack: &Stack, group: &[&Arc<Service>]) -> Result<(), Hold> {
+    if let Some(activity) = stack_activity(store, stack) {
+        return Err(Hold::Stack(activity));
+    }
+
+    // Idle services are updated only along with a service that tests the image.
+    let is_tested = group.iter().any(|member| serves(stack, member));
+    for service in store.stack_services(stack.id).filter(|service| !service.removing) {
+        if let Some(problem) = service_problem(store, service, group, is_tested) {
+            return Err(Hold::Service(service.spec.name.clone(), problem));
+        }
+    }
+    Ok(())
+}
+
+/// Describes the other operation that is in progress on the stack.
+fn stack_activity(store: &Store, stack: &Stack) -> Option<&'static str> {
     let restore = store.latest_restore(&stack.spec.name);
     // The commit may have settings that the new image needs.
     let sync = store.git_source(&stack.spec.name).map(|source| source.state());
+
     let activities = [
         (stack.removing, "being removed"),
         (stack.cutover.is_some(), "being migrated"),
-        (stack.rollout.as_ref().is_some_and(|one| one.is_active()), "being deployed"),
+        (stack.rollout.as_ref().is_some_and(|rollout| rollout.is_active()), "being deployed"),
         (matches!(sync, Some(Pending | Building | Retrying)), "being synced from Git"),
-        (restore.is_some_and(|one| one.plan.is_some()), "being restored"),
+        (restore.is_some_and(|restore| restore.plan.is_some()), "being restored"),
     ];
-    if let Some((_, activity)) = activities.into_iter().find(|(applies, _)| *applies) {
-        return Err(Hold::Stack(activity));
+    activities.into_iter().find(|(applies, _)| *applies).map(|(_, activity)| activity)
+}
+
+/// Describes why `service` holds up the update of `group`. `is_tested` says whether a service of the
+/// group will run the new image.
+fn service_problem(
+    store: &Store,
+    service: &Service,
+    group: &[&Arc<Service>],
+    is_tested: bool,
+) -> Option<&'static str> {
+    let name = &service.spec.name;
+    let is_member = group.iter().any(|member| member.id == service.id);
+    let is_awaited = group.iter().any(|member| !is_idle(member) && requires(member, name));
+    let restarts = group.iter().any(|member| restarts_with(service, &member.spec.name));
+
+    let is_untested_member = is_member && !is_tested && is_idle(service);
+    let is_stopped_dependency = is_awaited && service.is_stopped();
+    let is_active_member = is_member && !is_idle(service);
+    let needs_node = is_active_member || is_awaited;
+    let is_involved = is_member || is_awaited || restarts;
+
+    if is_untested_member || is_stopped_dependency {
+        Some("is not running")
+    } else if !service.is_stopped() && !service.is_updated() {
+        Some("has an unfinished update")
+    } else if store.service_volumes(name).any(|volume| volume.running_operation().is_some()) {
+        Some("has a backup or another volume operation in progress")
+    } else if is_involved && store.service_tasks(service.id).any(|task| task.is_suspended()) {
+        Some("has a container that was stopped manually")
+    } else if is_member && is_unfinished_job(service) {
+        Some("has not finished its run")
+    } else if needs_node && lacks_node(store, service) {
+        Some("has a task that no node can run")
+    } else if is_awaited && !is_member && is_down(store, service) {
+        Some("is not healthy")
+    } else {
+        None
     }
-    // Idle services are updated only along with a service that tests the image.
-    let is_idle = |one: &Service| one.is_stopped() || replicas(&one.spec) == Some(0);
-    let serves = |one: &Service| {
-        !is_idle(one) && !one.is_job() && one_shots(&stack.spec).all(|name| name != one.spec.name)
-    };
-    let is_tested = group.iter().any(|one| serves(one));
-    for service in store.stack_services(stack.id).filter(|one| !one.removing) {
-        let name = &service.spec.name;
-        let is_member = group.iter().any(|one| one.id == service.id);
-        let mut awaited =
-            group.iter().filter(|one| !is_idle(one)).flat_map(|one| &one.spec.depends_on);
-        let is_awaited = awaited.any(|one| one.required && one.service == *name);
-        let restarts = service.spec.depends_on.iter().any(|dependency| {
-            dependency.restart && group.iter().any(|one| one.spec.name == dependency.service)
-        });
-        let problem =
-            if is_member && !is_tested && is_idle(service) || is_awaited && service.is_stopped() {
-                "is not running"
-            } else if !service.is_stopped() && !service.is_updated() {
-                "has an unfinished update"
-            } else if store.service_volumes(name).any(|one| one.running_operation().is_some()) {
-                "has a backup or another volume operation in progress"
-            } else if (is_member || is_awaited || restarts)
-                && store.service_tasks(service.id).any(|task| task.is_suspended())
-            {
-                "has a container that was stopped manually"
-            } else if is_member && is_unfinished_job(service) {
-                "has not finished its run"
-            } else if (is_member && !is_idle(service) || is_awaited) && lacks_node(store, service) {
-                "has a task that no node can run"
-            } else if is_awaited && !is_member && is_down(store, service) {
-                "is not healthy"
-            } else {
-                continue;
-            };
-        return Err(Hold::Service(name.clone(), problem));
-    }
-    Ok(())
+}
+
+fn is_idle(service: &Service) -> bool {
+    service.is_stopped() || replicas(&service.spec) == Some(0)
+}
+
+/// Returns whether the service has tasks that keep running.
+fn serves(stack: &Stack, service: &Service) -> bool {
+    !is_idle(service)
+        && !service.is_job()
+        && one_shots(&stack.spec).all(|name| name != service.spec.name)
+}
+
+/// Returns whether `service` cannot start without the service `name`.
+fn requires(service: &Service, name: &str) -> bool {
+    service
+        .spec
+        .depends_on
+        .iter()
+        .any(|dependency| dependency.required && dependency.service == name)
+}
+
+/// Returns whether `service` restarts when the service `name` is updated.
+fn restarts_with(service: &Service, name: &str) -> bool {
+    service
+        .spec
+        .depends_on
+        .iter()
+        .any(|dependency| dependency.restart && dependency.service == name)
 }
 
 fn is_unfinished_job(service: &Service) -> bool {

@@ -48,8 +48,10 @@ struct Follower {
 impl Poller {
     /// Returns the checks to start. Report the end of each to [`Self::finish`].
     pub fn due_checks(&mut self, store: &Store, uptime: Duration, now: SystemTime) -> Vec<Check> {
-        let (mut known, mut due) = (std::mem::take(&mut self.tags), Vec::new());
+        let mut known = std::mem::take(&mut self.tags);
+        let mut due = Vec::new();
         self.wake_at = None;
+
         for check in check::checks(store, None) {
             let mut tag = known.remove(&check.key).unwrap_or_default();
             let followers = self.followers(&check, uptime, now);
@@ -66,6 +68,7 @@ impl Poller {
             }
             self.tags.insert(key, tag);
         }
+
         due.sort_by_key(|(at, _)| *at);
         due.truncate(MAX_CONCURRENT_CHECKS.saturating_sub(self.running.len()));
         self.running.extend(due.iter().map(|(_, check)| check.key.clone()));
@@ -105,7 +108,8 @@ impl Poller {
     ) {
         self.running.remove(&check.key);
         let Some(tag) = self.tags.get_mut(&check.key) else { return };
-        let mut delay = tag.followers.iter().map(|one| one.interval).min().unwrap_or_default();
+        let mut delay =
+            tag.followers.iter().map(|follower| follower.interval).min().unwrap_or_default();
         if matches!(outcome, CheckOutcome::Failed(_)) {
             delay = delay.min(RETRY_INTERVAL * 2_u32.saturating_pow(tag.failures));
             tag.failures = tag.failures.saturating_add(1);
@@ -122,16 +126,19 @@ impl Poller {
         uptime: Duration,
         context: &Context<'_>,
     ) -> Changes {
-        let (now, mut examined) = (context.now, BTreeSet::new());
-        for service in store.services().filter(|one| is_due(store, one, now)) {
+        let now = context.now;
+        let mut examined = BTreeSet::new();
+        for service in store.services().filter(|service| is_due(store, service, now)) {
             let stack = service.stack.and_then(|id| store.stack(id));
             let Some(stack) = stack.filter(|_| !examined.contains(&service.id)) else { continue };
-            let group = group(store, stack, service, |one| is_due(store, one, now));
-            examined.extend(group.iter().map(|one| one.id));
+            let group = group(store, stack, service, |other| is_due(store, other, now));
+            examined.extend(group.iter().map(|member| member.id));
+
             // The tag may have moved again since its digest was stored.
             if self.tags.get(&check::key(store, service)).is_none_or(|tag| tag.due_at <= uptime) {
                 continue;
             }
+
             let mut changes = Changes::default();
             self.wake_by(uptime + HOLD_INTERVAL);
             if hold::automatic(store, stack, &group).is_ok()

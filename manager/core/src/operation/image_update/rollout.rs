@@ -64,6 +64,7 @@ pub fn apply(
     use ImageUpdateState::{Available, Current, Error, Rejected, Updating};
     let stack = image_policy::of(service).and(service.stack).and_then(|id| store.stack(id));
     let stack = stack.ok_or(ApplyError::NoPolicy)?;
+
     match image_policy::state(store, service) {
         Current => return Ok(None),
         // The request's own check can have started an automatic update.
@@ -77,6 +78,7 @@ pub fn apply(
         }
         _ => {}
     }
+
     let group = group(store, stack, service, |other| match image_policy::state(store, other) {
         Rejected => request.retry,
         state => state == Available,
@@ -94,24 +96,15 @@ pub(super) fn start(
     context: &Context<'_>,
     changes: &mut Changes,
 ) -> Result<DeploySummary, Conflict> {
-    let change = |service: &&Arc<Service>| ImageChange {
-        service_id: service.id.to_string(),
-        image: format!("{}@{}", tag(&service.spec), service.image_update.digest),
-        previous_image: service.image().to_owned(),
-        previous_origin: service.spec.task().image_origin,
-        retried: service
-            .image_update
-            .rejected
-            .iter()
-            .any(|one| one.digest == service.image_update.digest),
-    };
-    let images: Vec<ImageChange> = group.iter().map(change).collect();
+    let images: Vec<ImageChange> = group.iter().map(|service| image_change(service)).collect();
     let wanted = group.iter().zip(&images).map(|(service, change)| {
         (service.spec.name.as_str(), (change.image.as_str(), ImageOrigin::Registry))
     });
     let updated = replace_images(store, stack, &wanted.collect(), ORIGIN, context, changes);
+
     let cause = Cause { origin: ORIGIN, author, source: None, after_failure: false };
     let previous = record(store, stack, cause, context, changes)?;
+
     let services = awaited(&updated, changes);
     if let Some(stack) = changes.stack_mut() {
         stack.rollout = Some(StackRollout {
@@ -131,6 +124,17 @@ pub(super) fn start(
     Ok(DeploySummary { stack: Some(stack.id), updated, ..DeploySummary::default() })
 }
 
+fn image_change(service: &Service) -> ImageChange {
+    let status = &service.image_update;
+    ImageChange {
+        service_id: service.id.to_string(),
+        image: format!("{}@{}", tag(&service.spec), status.digest),
+        previous_image: service.image().to_owned(),
+        previous_origin: service.spec.task().image_origin,
+        retried: status.rejected.iter().any(|rejection| rejection.digest == status.digest),
+    }
+}
+
 /// Returns the changes that restore the images from before a failed update, and reject the new image.
 pub(crate) fn undo(
     store: &Store,
@@ -138,66 +142,97 @@ pub(crate) fn undo(
     rollout: &StackRollout,
     context: &Context<'_>,
 ) -> Result<Changes, Conflict> {
-    let find = |id: &str| store.service(id.parse().ok()?).filter(|one| !one.removing);
-    let members = || rollout.images.iter().filter_map(|one| Some((find(&one.service_id)?, one)));
-    // A service with `failure_action: rollback` already has its previous image.
-    let wanted = members()
-        .filter(|(service, one)| {
-            service.image() == one.image || service.image() == one.previous_image
-        })
-        .map(|(service, one)| {
-            (service.spec.name.as_str(), (one.previous_image.as_str(), one.previous_origin()))
-        });
-    let origin = format!("{ROLLBACK_ORIGIN} {}", rollout.previous_revision);
+    let mut members = Vec::new();
+    for change in &rollout.images {
+        members.extend(find_service(store, &change.service_id).map(|service| (service, change)));
+    }
+
     let mut changes = Changes::default();
-    let own_origin = "rolled back after an image update";
-    let mut updated =
-        replace_images(store, stack, &wanted.collect(), own_origin, context, &mut changes);
+    let mut updated = restore_images(store, stack, &members, context, &mut changes);
+
     // A user who stops or removes a service fails the rollout, which is not the image's fault.
-    let is_interrupted =
-        rollout.services.iter().any(|one| find(&one.id).is_none_or(|one| one.is_stopped()));
-    let was_tested = members().any(|(service, change)| {
-        let mut tasks = store.service_tasks(service.id);
-        change.retried
-            || tasks.any(|task| task.spec.container().image == change.image && task.had_container())
-    });
-    let reason = if was_tested { ImageRejection::Failed } else { ImageRejection::NotStarted };
+    let is_interrupted = rollout
+        .services
+        .iter()
+        .any(|awaited| find_service(store, &awaited.id).is_none_or(|service| service.is_stopped()));
+    let reason = rejection_reason(store, &members);
     let detail = truncate(rollout.reasons.first().map_or("", String::as_str), MAX_DETAIL_LEN);
-    for (old, change) in members() {
+    for (old, change) in members {
         let name = &old.spec.name;
         if !updated.contains(name) {
             updated.push(name.clone());
             changes.update(context, Service::clone(old));
         }
+
         let Some(new) = changes.service_mut(name) else { continue };
         if new.spec_version != old.spec_version {
             mark_rollback(stack, new, context);
         }
         // The rejection raises the alert.
         new.update.after_failure = false;
+
         let digest = change.image.rsplit('@').next().unwrap_or_default();
         let is_manual = image_policy::rejection(old, digest)
-            .is_some_and(|one| one.reason() == ImageRejection::RolledBack);
+            .is_some_and(|rejection| rejection.reason() == ImageRejection::RolledBack);
         if is_interrupted && !is_manual {
-            new.image_update.rejected.retain(|one| one.digest != digest);
+            new.image_update.rejected.retain(|rejection| rejection.digest != digest);
         } else if !is_manual {
             image_policy::reject(new, digest, reason, &detail, context);
         }
     }
+
+    let origin = format!("{ROLLBACK_ORIGIN} {}", rollout.previous_revision);
     let author = rollout.author.as_ref();
     let cause = Cause { origin: &origin, author, source: None, after_failure: true };
     record(store, stack, cause, context, &mut changes)?;
+
     let services = awaited(&updated, &mut changes);
     if let Some(stack) = changes.stack_mut() {
-        let (state, started_at) = (StackRolloutState::RollingBack.into(), Some(context.stamp()));
+        let state = StackRolloutState::RollingBack.into();
+        let started_at = Some(context.stamp());
         stack.rollout = Some(StackRollout { state, services, started_at, ..rollout.clone() });
     }
     Ok(changes)
 }
 
+/// Returns the service with the ID `id`, unless it is being removed.
+fn find_service<'a>(store: &'a Store, id: &str) -> Option<&'a Arc<Service>> {
+    store.service(id.parse().ok()?).filter(|service| !service.removing)
+}
+
+/// Gives the members of an update their previous images. Returns the names of the changed services.
+fn restore_images(
+    store: &Store,
+    stack: &Stack,
+    members: &[(&Arc<Service>, &ImageChange)],
+    context: &Context<'_>,
+    changes: &mut Changes,
+) -> Vec<String> {
+    let mut images = BTreeMap::new();
+    for &(service, change) in members {
+        // A service with `failure_action: rollback` already has its previous image.
+        if service.image() == change.image || service.image() == change.previous_image {
+            let previous = (change.previous_image.as_str(), change.previous_origin());
+            images.insert(service.spec.name.as_str(), previous);
+        }
+    }
+    replace_images(store, stack, &images, "rolled back after an image update", context, changes)
+}
+
+/// Decides whether the new image has failed, or has never run.
+fn rejection_reason(store: &Store, members: &[(&Arc<Service>, &ImageChange)]) -> ImageRejection {
+    let was_tested = members.iter().any(|(service, change)| {
+        let mut tasks = store.service_tasks(service.id);
+        change.retried
+            || tasks.any(|task| task.spec.container().image == change.image && task.had_container())
+    });
+    if was_tested { ImageRejection::Failed } else { ImageRejection::NotStarted }
+}
+
 /// Turns the pending update of `service` into a rollback, in which a migration does not run again.
 fn mark_rollback(stack: &Stack, service: &mut Service, context: &Context<'_>) {
-    let runs_once = service.is_job() || one_shots(&stack.spec).any(|one| one == service.spec.name);
+    let runs_once =
+        service.is_job() || one_shots(&stack.spec).any(|name| name == service.spec.name);
     if runs_once && service.spec.schedule.is_none() {
         finished_work::skip(service, context);
     } else if service.update.state() == UpdateState::Updating {
@@ -216,16 +251,19 @@ fn replace_images(
     context: &Context<'_>,
     changes: &mut Changes,
 ) -> Vec<String> {
-    let services: Vec<_> = store.stack_services(stack.id).filter(|one| !one.removing).collect();
-    let mut specs: Vec<_> = services.iter().map(|one| (*one.spec).clone()).collect();
+    let services: Vec<_> =
+        store.stack_services(stack.id).filter(|service| !service.removing).collect();
+    let mut specs: Vec<_> = services.iter().map(|service| (*service.spec).clone()).collect();
     let mut stack = stack.clone();
-    let declared = Arc::make_mut(&mut stack.spec).services.iter_mut().flat_map(|one| &mut one.spec);
+    let declared =
+        Arc::make_mut(&mut stack.spec).services.iter_mut().flat_map(|service| &mut service.spec);
     for spec in specs.iter_mut().chain(declared) {
         if let Some((image, origin)) = images.get(spec.name.as_str()) {
             set_image(spec, image, *origin);
         }
     }
     changes.update(context, stack);
+
     restart_in_stack(store, &mut specs, &BTreeMap::new(), context);
     let mut updated = Vec::new();
     for (old, spec) in services.into_iter().zip(specs).filter(|(old, spec)| *old.spec != *spec) {
@@ -241,17 +279,19 @@ fn replace_images(
 /// Passes on the limit of an image that a deployer chose. The deployer's registry could otherwise
 /// point the tag at the digest of another stack's private image.
 fn inherit_limit(store: &Store, old: &Service, new: &mut Service) {
-    let limit = |image: &str| old.image_limits.iter().find(|one| one.image == image);
+    let limit = |image: &str| old.image_limits.iter().find(|limit| limit.image == image);
     let Some(inherited) = limit(old.image()).filter(|_| limit(new.image()).is_none()) else {
         return;
     };
-    let revisions = store.revisions(old.id).map(|one| one.spec.task());
+
+    let revisions = store.revisions(old.id).map(|revision| revision.spec.task());
     let mut used: BTreeSet<&String> = BTreeSet::new();
     for task in revisions.chain(store.service_tasks(old.id).map(|task| &*task.spec)) {
         let container = task.container();
         used.extend(container.mounts.iter().map(|mount| &mount.source).chain([&container.image]));
     }
-    new.image_limits.retain(|one| used.contains(&one.image));
+
+    new.image_limits.retain(|limit| used.contains(&limit.image));
     let image = new.image().to_owned();
     new.image_limits.push(ImageLimit { image, ..inherited.clone() });
 }
@@ -274,7 +314,7 @@ fn record(
 
 fn awaited(names: &[String], changes: &mut Changes) -> Vec<RolloutService> {
     let services = names.iter().filter_map(|name| {
-        let service = changes.service_mut(name).filter(|one| !one.is_stopped())?;
+        let service = changes.service_mut(name).filter(|service| !service.is_stopped())?;
         Some(RolloutService {
             id: service.id.to_string(),
             name: name.clone(),
@@ -287,7 +327,8 @@ fn awaited(names: &[String], changes: &mut Changes) -> Vec<RolloutService> {
 
 fn options(store: &Store, names: &[String]) -> RolloutOptions {
     let length = |duration: Option<_>| duration.as_ref().map(std_duration);
-    let (mut monitor, mut timeout) = (None, BASE_TIMEOUT);
+    let mut monitor = None;
+    let mut timeout = BASE_TIMEOUT;
     for service in names.iter().filter_map(|name| store.service_by_name(name)) {
         let update = service.spec.update.unwrap_or_default();
         monitor = monitor.max(length(update.monitor));
@@ -296,6 +337,7 @@ fn options(store: &Store, names: &[String]) -> RolloutOptions {
         let tasks = u32::try_from(counts(store, service).desired).unwrap_or(u32::MAX);
         timeout = timeout.saturating_add(per_task.saturating_mul(tasks.max(1)));
     }
+
     RolloutOptions {
         monitor: Some(proto_duration(monitor.unwrap_or(DEFAULT_MONITOR))),
         rollback_on_failure: true,

@@ -62,6 +62,7 @@ pub fn plan(
 ) -> Result<Option<ClusterRecovery>, RecoveryError> {
     let old = store.recovery().ok_or(RecoveryError::NotRestored)?;
     check(store, old, request, running)?;
+
     let mut new = ClusterRecovery { mode: request.mode, ..old.clone() };
     if old.mode == new.mode {
         return Ok(retry(store, new));
@@ -71,10 +72,12 @@ pub fn plan(
         new.volumes.clear();
         return Ok(Some(new));
     }
+
     new.set_step(RecoveryStep::Stopping);
     for former in &mut new.nodes {
-        let is_kept = (running.contains(&former.id) && !former.manager)
-            || request.keep_nodes.iter().any(|text| is_named(former, text));
+        let is_running_worker = running.contains(&former.id) && !former.manager;
+        let is_kept =
+            is_running_worker || request.keep_nodes.iter().any(|text| is_named(former, text));
         former.successor_id = match is_kept {
             true => String::new(),
             false => {
@@ -82,21 +85,27 @@ pub fn plan(
             }
         };
     }
-    // The volumes that a drill has created had no data at the time of the backup.
-    let known: BTreeSet<&str> = old.volumes.iter().map(|entry| entry.id.as_str()).collect();
-    let created = store.volumes().filter(|one| !known.contains(one.id.to_string().as_str()));
-    let created = created.filter(|_| old.mode() == Mode::Drill).map(|volume| RecoveredVolume {
-        id: volume.id.to_string(),
-        name: volume.name.clone(),
-        ..RecoveredVolume::default()
-    });
-    let mut volumes: Vec<_> = old.volumes.iter().cloned().chain(created).collect();
+
+    let mut volumes = all_volumes(store, old);
     for entry in &mut volumes {
         let (state, message) = decide(store, (old.mode(), &new), entry, request.keep_drill_data)?;
         entry.set_state(state);
         message.clone_into(&mut entry.message);
     }
     Ok(Some(ClusterRecovery { volumes, ..new }))
+}
+
+/// Returns the volumes of the backup, and those that a drill has created since. The latter had no
+/// data at the time of the backup.
+fn all_volumes(store: &Store, old: &ClusterRecovery) -> Vec<RecoveredVolume> {
+    let known: BTreeSet<&str> = old.volumes.iter().map(|entry| entry.id.as_str()).collect();
+    let created = store.volumes().filter(|volume| !known.contains(volume.id.to_string().as_str()));
+    let created = created.filter(|_| old.mode() == Mode::Drill).map(|volume| RecoveredVolume {
+        id: volume.id.to_string(),
+        name: volume.name.clone(),
+        ..RecoveredVolume::default()
+    });
+    old.volumes.iter().cloned().chain(created).collect()
 }
 
 fn is_named(former: &FormerNode, text: &str) -> bool {
@@ -121,8 +130,10 @@ fn check(
         }
         _ => {}
     }
+
     for former in &old.nodes {
-        let (name, address) = (former.name.clone(), former.address.clone());
+        let name = former.name.clone();
+        let address = former.address.clone();
         let is_back = store.host(&former.id).is_some_and(|host| !host.description.volumes_outdated);
         if request.mode() == Mode::Drill && is_back {
             return Err(RecoveryError::Reconnected(name));
@@ -131,6 +142,7 @@ fn check(
             return Err(RecoveryError::OriginalRuns { name, address });
         }
     }
+
     let is_unknown = |text: &&String| !old.nodes.iter().any(|former| is_named(former, text));
     let unknown = request.keep_nodes.iter().find(is_unknown);
     unknown.map_or(Ok(()), |name| Err(RecoveryError::UnknownNode(name.clone())))
@@ -178,6 +190,7 @@ fn decide(
     let Some(volume) = record(store, entry) else { return Ok((State::Unspecified, "")) };
     let is_resume = plan.mode() == Mode::Resume;
     let is_here = volume.node.and_then(|id| store.node(id)).is_some_and(|node| node.is_connected());
+
     if keep_drill_data
         && volume.may_be_shared()
         && entry.state() == State::Restored
@@ -194,6 +207,7 @@ fn decide(
     if is_resume && from == Mode::Held && is_here {
         return Ok((State::Unspecified, "already recovered"));
     }
+
     if entry.former_copy_id.is_empty() {
         let is_discarded = from == Mode::Drill && !volume.is_unwritten();
         return Ok((if is_discarded { State::Empty } else { State::Unspecified }, ""));
@@ -201,6 +215,7 @@ fn decide(
     if plan.node(&entry.former_node_id).is_some_and(|node| node.successor_id.is_empty()) {
         return Ok((State::Kept, "its node has survived"));
     }
+
     let copy = successor(store, plan, entry).and_then(|node| node.copy(&volume.name));
     let is_intact = copy.is_some_and(|copy| copy.copy_id == entry.former_copy_id && !copy.stale);
     Ok(match is_intact && is_resume && !plan.point_in_time {

@@ -17,13 +17,13 @@ pub fn candidates<'a>(
     at: Option<Timestamp>,
 ) -> Vec<&'a BackupSummary> {
     let mut seen = BTreeSet::new();
-    let later = all.iter().rev().take_while(|one| one.id != base.id).filter(|one| {
-        one.instance == base.instance
-            && !one.stack.is_empty()
-            && !one.incomplete
+    let later = all.iter().rev().take_while(|backup| backup.id != base.id).filter(|backup| {
+        backup.instance == base.instance
+            && !backup.stack.is_empty()
+            && !backup.incomplete
             && (at.is_none()
-                || one.created_at.as_ref().map(system_time) <= at.as_ref().map(system_time))
-            && seen.insert(one.stack.clone())
+                || backup.created_at.as_ref().map(system_time) <= at.as_ref().map(system_time))
+            && seen.insert(backup.stack.clone())
     });
     let mut chosen: Vec<_> = later.chain([base]).collect();
     chosen.reverse();
@@ -49,19 +49,25 @@ impl Sources {
             let state = &backups[*index].1;
             state.services().all(|service| {
                 let stack = stack_of(state, service);
-                let own = backups[..=*index].iter().rfind(|(one, _)| one.stack == stack);
+                let own = backups[..=*index].iter().rfind(|(backup, _)| backup.stack == stack);
                 super::is_cloned(state, service) || is_in(service, &own.unwrap_or(&backups[0]).1)
             })
         };
+
         let mut sources =
             Self { state: (0..backups.len()).rfind(fits).unwrap_or(0), ..Self::default() };
+
         for (BackupSummary { id, stack, .. }, later) in backups.iter().skip(sources.state + 1) {
-            let services: Vec<_> =
-                later.services().filter(|one| stack_of(later, one) == stack.as_str()).collect();
+            let services: Vec<_> = later
+                .services()
+                .filter(|service| stack_of(later, service) == stack.as_str())
+                .collect();
             if services.iter().all(|service| is_in(service, &backups[sources.state].1)) {
-                let volumes = services.iter().flat_map(|one| later.service_volumes(&one.spec.name));
+                let volumes =
+                    services.iter().flat_map(|service| later.service_volumes(&service.spec.name));
                 sources.snapshots.extend(
-                    volumes.map(|one| (one.id.to_string(), one.backup.snapshot_id.clone())),
+                    volumes
+                        .map(|volume| (volume.id.to_string(), volume.backup.snapshot_id.clone())),
                 );
             } else {
                 sources.warnings.push(format!(

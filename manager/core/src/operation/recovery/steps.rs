@@ -87,7 +87,8 @@ fn appoint_successors(
     changes: &mut Changes,
 ) -> bool {
     for old in store.nodes().filter(|node| !store.is_isolated_from(node.id)) {
-        let (mut new, id) = ((**old).clone(), old.id.to_string());
+        let mut new = (**old).clone();
+        let id = old.id.to_string();
         for former in &recovery.nodes {
             let spec = former_node(store, former).map(|node| node.spec.clone()).unwrap_or_default();
             let mut ids = spec.former_ids;
@@ -100,6 +101,7 @@ fn appoint_successors(
                 new.spec.stands_in_for.push(former.clone());
             }
         }
+
         new.spec.former_ids.sort();
         new.spec.stands_in_for.sort_by(|a, b| a.id.cmp(&b.id));
         if store.node_by_name(joined_as(old)).is_none() {

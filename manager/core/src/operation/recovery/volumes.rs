@@ -41,7 +41,7 @@ pub(super) fn successor<'a>(
 pub(super) fn has_standby(recovery: &ClusterRecovery, entry: &RecoveredVolume) -> bool {
     let standby = entry.former_mirror.as_ref().and_then(|mirror| mirror.standby.as_ref());
     standby
-        .and_then(|one| recovery.node(&one.node_id))
+        .and_then(|standby| recovery.node(&standby.node_id))
         .is_some_and(|node| node.successor_id.is_empty())
 }
 
@@ -104,57 +104,27 @@ pub fn choose_snapshot(
     snapshots: &[VolumeSnapshot],
 ) -> Option<SnapshotConflict> {
     let volume = record(store, entry)?;
-    let is_known = |one: &VolumeSnapshot| {
-        !entry.snapshot_id.is_empty() && one.id.starts_with(&entry.snapshot_id)
-    };
-    let is_later = |one: &VolumeSnapshot| {
-        recovery.backup_at.is_some()
-            && one.instance == recovery.former_instance
-            && one.run_id != recovery.backup
-            && one.created_at.as_ref().map(system_time)
-                > recovery.backup_at.as_ref().map(system_time)
-    };
-    // From the next backup of the cluster or the stack on, the data may be of another revision.
-    let known = snapshots.iter().position(is_known).map_or(0, |index| index + 1);
-    let next_run =
-        snapshots[known..].iter().position(|one| is_later(one) && !one.run_id.is_empty());
-    let (snapshots, omitted) =
-        snapshots.split_at(next_run.map_or(snapshots.len(), |index| known + index));
-    let newest =
-        |wanted: &dyn Fn(&VolumeSnapshot) -> bool| snapshots.iter().rfind(|one| wanted(one));
-    let limit = recovery.backup_at.as_ref().map(system_time).filter(|_| recovery.point_in_time);
-    let is_in_time = |one: &VolumeSnapshot| {
-        limit.is_none() || is_known(one) || one.created_at.as_ref().map(system_time) <= limit
-    };
-    let chosen = newest(&|one| one.instance == recovery.former_instance && is_in_time(one))
-        .or_else(|| newest(&is_known))
-        // Release 0.1 records no owner.
-        .or_else(|| newest(&|one| one.instance.is_empty() && is_in_time(one)));
+    let (usable, omitted) = split_at_next_run(recovery, entry, snapshots);
+    let chosen = newest_of_original(recovery, entry, usable);
+
+    let inconsistency = describe_inconsistency(recovery, entry, usable, chosen);
+    let omission = describe_omission(recovery, omitted);
     let is_excluded = policy::declared_for(store, volume).is_some_and(|(_, own)| own.disabled);
-    let is_own =
-        |one: &VolumeSnapshot| chosen.is_some_and(|chosen| chosen.instance == one.instance);
-    let inconsistency = match newest(&|one| !one.inconsistent && is_own(one) && is_in_time(one)) {
-        Some(one) => format!("it is inconsistent; the last consistent snapshot is {:.8}", one.id),
-        None => "it is inconsistent, and there is no consistent snapshot".to_owned(),
-    };
-    let omission =
-        omitted.iter().rfind(|one| is_later(one) && !recovery.point_in_time).map(|one| {
-            format!(
-                "the newer snapshot {:.8} may need another revision; see \"ctl backup ls\"",
-                one.id
-            )
-        });
     let mut users = volume.services().filter_map(|name| store.service_by_name(name));
     let is_needed = users.any(|service| !super::is_cloned(store, service));
     let is_drill = recovery.mode() == RecoveryMode::Drill;
     let follows_deploy = !is_excluded
-        && chosen.is_some_and(|one| is_later(one) && is_of_other_revision(store, volume, one));
+        && chosen.is_some_and(|chosen| {
+            is_later(recovery, chosen) && is_of_other_revision(store, volume, chosen)
+        });
+    let is_uncovered_in_drill = || is_drill && policy::effective(store, volume, None).is_err();
+
     let (state, message) = match chosen {
         None if !is_needed => {
             (State::Unspecified, "it has no backup, and is unused or a stopped clone's")
         }
         _ if is_excluded => (State::Empty, "it is excluded from backups"),
-        Some(one) if one.inconsistent => (State::Pending, inconsistency.as_str()),
+        Some(chosen) if chosen.inconsistent => (State::Pending, inconsistency.as_str()),
         Some(_) if follows_deploy => {
             (State::Pending, "it is from a later deploy; repeat that deploy")
         }
@@ -162,21 +132,105 @@ pub fn choose_snapshot(
         None if !entry.snapshot_id.is_empty() => {
             (State::Failed, "its repository lacks the snapshot")
         }
-        None if (is_drill && policy::effective(store, volume, None).is_err())
-            || volume.per_node =>
-        {
-            (State::Empty, "it has no backup")
-        }
+        None if is_uncovered_in_drill() || volume.per_node => (State::Empty, "it has no backup"),
         None => (State::Failed, "it has no backup"),
     };
+
     if let Some(chosen) = chosen {
-        (entry.snapshot_id, entry.snapshot_at) = (chosen.id.clone(), chosen.created_at);
+        entry.snapshot_id.clone_from(&chosen.id);
+        entry.snapshot_at = chosen.created_at;
     }
     entry.set_state(state);
     message.clone_into(&mut entry.message);
     follows_deploy
         .then_some(SnapshotConflict::LaterDeploy)
         .or(omission.map(|_| SnapshotConflict::NewerBackup))
+}
+
+/// Returns whether the restored state names the snapshot.
+fn is_known(entry: &RecoveredVolume, snapshot: &VolumeSnapshot) -> bool {
+    !entry.snapshot_id.is_empty() && snapshot.id.starts_with(&entry.snapshot_id)
+}
+
+/// Returns whether the original cluster took the snapshot after the restored backup.
+fn is_later(recovery: &ClusterRecovery, snapshot: &VolumeSnapshot) -> bool {
+    recovery.backup_at.is_some()
+        && snapshot.instance == recovery.former_instance
+        && snapshot.run_id != recovery.backup
+        && snapshot.created_at.as_ref().map(system_time)
+            > recovery.backup_at.as_ref().map(system_time)
+}
+
+/// Returns whether the snapshot is not after the point in time that the operator has chosen, if any.
+fn is_in_time(
+    recovery: &ClusterRecovery,
+    entry: &RecoveredVolume,
+    snapshot: &VolumeSnapshot,
+) -> bool {
+    let limit = recovery.backup_at.as_ref().map(system_time).filter(|_| recovery.point_in_time);
+    limit.is_none()
+        || is_known(entry, snapshot)
+        || snapshot.created_at.as_ref().map(system_time) <= limit
+}
+
+/// Splits the snapshots at the next backup of the cluster or the stack. From there on, the data may
+/// be of another revision.
+fn split_at_next_run<'a>(
+    recovery: &ClusterRecovery,
+    entry: &RecoveredVolume,
+    snapshots: &'a [VolumeSnapshot],
+) -> (&'a [VolumeSnapshot], &'a [VolumeSnapshot]) {
+    let known = snapshots.iter().position(|snapshot| is_known(entry, snapshot));
+    let start = known.map_or(0, |index| index + 1);
+    let next_run = snapshots[start..]
+        .iter()
+        .position(|snapshot| is_later(recovery, snapshot) && !snapshot.run_id.is_empty());
+    snapshots.split_at(next_run.map_or(snapshots.len(), |index| start + index))
+}
+
+/// Returns the newest snapshot of the original cluster, or else the snapshot that the restored state
+/// names, or else the newest snapshot without an owner.
+fn newest_of_original<'a>(
+    recovery: &ClusterRecovery,
+    entry: &RecoveredVolume,
+    snapshots: &'a [VolumeSnapshot],
+) -> Option<&'a VolumeSnapshot> {
+    let newest_of = |instance: &str| {
+        snapshots.iter().rfind(|snapshot| {
+            snapshot.instance == instance && is_in_time(recovery, entry, snapshot)
+        })
+    };
+    newest_of(&recovery.former_instance)
+        .or_else(|| snapshots.iter().rfind(|snapshot| is_known(entry, snapshot)))
+        // Release 0.1 records no owner.
+        .or_else(|| newest_of(""))
+}
+
+/// Returns the message for an inconsistent `chosen` snapshot, which names a consistent alternative.
+fn describe_inconsistency(
+    recovery: &ClusterRecovery,
+    entry: &RecoveredVolume,
+    snapshots: &[VolumeSnapshot],
+    chosen: Option<&VolumeSnapshot>,
+) -> String {
+    let consistent = snapshots.iter().rfind(|snapshot| {
+        let is_own = chosen.is_some_and(|chosen| chosen.instance == snapshot.instance);
+        !snapshot.inconsistent && is_own && is_in_time(recovery, entry, snapshot)
+    });
+    match consistent {
+        Some(last) => format!("it is inconsistent; the last consistent snapshot is {:.8}", last.id),
+        None => "it is inconsistent, and there is no consistent snapshot".to_owned(),
+    }
+}
+
+/// Names the newest of the `omitted` snapshots, unless the operator has chosen a point in time.
+fn describe_omission(recovery: &ClusterRecovery, omitted: &[VolumeSnapshot]) -> Option<String> {
+    let newer =
+        omitted.iter().rfind(|snapshot| is_later(recovery, snapshot) && !recovery.point_in_time)?;
+    Some(format!(
+        "the newer snapshot {:.8} may need another revision; see \"ctl backup ls\"",
+        newer.id
+    ))
 }
 
 /// Returns whether another record has the volume's name on `node`.
@@ -196,15 +250,9 @@ pub(super) fn revert(
         let Some(old) = record(store, entry) else { continue };
         // An operation ends by itself when its node is down or it is from an earlier epoch.
         let Ok(mut new) = old.idle(store) else { return false };
-        let heir = recovery.node(&entry.former_node_id).map_or("", |node| &node.successor_id);
-        let heir = ready_node(store, heir).filter(|node| !is_taken(store, old, node));
-        // If only the standby has survived, no node stands in for the primary.
-        let heir = heir.filter(|node| {
-            !has_standby(recovery, entry)
-                || node.copy(&old.name).is_some_and(|copy| copy.copy_id == entry.former_copy_id)
-        });
+
         let stays = |node: &&Arc<Node>| old.per_node || (old.is_path() && node.is_connected());
-        match (entry.state(), heir) {
+        match (entry.state(), heir(store, recovery, entry, old)) {
             (State::Empty, _) if old.is_unwritten() || old.storage.backup_only => continue,
             (State::Empty, _) => match old.node.and_then(|id| store.node(id)).filter(stays) {
                 Some(node) => {
@@ -214,7 +262,8 @@ pub(super) fn revert(
             },
             (State::Kept, Some(node)) => {
                 new = original(recovery, entry, &new);
-                (new.node, new.node_name) = (Some(node.id), node.spec.name.clone());
+                new.node = Some(node.id);
+                new.node_name.clone_from(&node.spec.name);
             }
             _ => {
                 new = original(recovery, entry, &new);
@@ -223,6 +272,7 @@ pub(super) fn revert(
                 }
             }
         }
+
         if (new.node, &new.copy_id) != (old.node, &old.copy_id) {
             let standby = new.mirror.as_mut().and_then(|mirror| mirror.standby.as_mut());
             if let Some(standby) = standby.filter(|standby| standby.secret.is_empty()) {
@@ -235,6 +285,21 @@ pub(super) fn revert(
     true
 }
 
+/// Returns the ready node that takes the place of the volume's former node.
+fn heir<'a>(
+    store: &'a Store,
+    recovery: &ClusterRecovery,
+    entry: &RecoveredVolume,
+    volume: &Volume,
+) -> Option<&'a Arc<Node>> {
+    let id = recovery.node(&entry.former_node_id).map_or("", |node| &node.successor_id);
+    let node = ready_node(store, id).filter(|node| !is_taken(store, volume, node))?;
+
+    // If only the standby has survived, no node stands in for the primary.
+    let has_copy = node.copy(&volume.name).is_some_and(|copy| copy.copy_id == entry.former_copy_id);
+    (has_copy || !has_standby(recovery, entry)).then_some(node)
+}
+
 /// Records the result of one restore, or starts one. Returns whether all have ended.
 pub(super) fn restore(
     store: &Store,
@@ -242,24 +307,28 @@ pub(super) fn restore(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> bool {
-    let with_state =
-        |state| recovery.volumes.iter().enumerate().filter(move |(_, one)| one.state() == state);
+    let with_state = |state| {
+        recovery.volumes.iter().enumerate().filter(move |(_, entry)| entry.state() == state)
+    };
     let running = with_state(State::Restoring).count();
     let ended = with_state(State::Restoring)
         .find_map(|(index, entry)| Some((index, restore::outcome(store, &entry.operation_id)?)));
+
     // A database may need its other files while it loads a dump.
     let loads = |entry: &RecoveredVolume| {
         let own = record(store, entry).and_then(|volume| policy::declared_for(store, volume));
         own.is_some_and(|(_, own)| own.load.is_some())
     };
-    let has_files =
-        with_state(State::Pending).chain(with_state(State::Restoring)).any(|(_, one)| !loads(one));
+    let has_files = with_state(State::Pending)
+        .chain(with_state(State::Restoring))
+        .any(|(_, entry)| !loads(entry));
     let mut due = with_state(State::Pending).filter(|(_, entry)| !has_files || !loads(entry));
     // Records of the same name compete for one place on their successor.
     let next = due.find(|(_, entry)| {
         running < MAX_RESTORES
             && with_state(State::Restoring).all(|(_, other)| other.name != entry.name)
     });
+
     let (index, mut entry) = match (ended, next) {
         (Some((index, result)), _) => {
             let mut entry = recovery.volumes[index].clone();
@@ -276,6 +345,7 @@ pub(super) fn restore(
         }
         (None, None) => return running == 0,
     };
+
     let is_unused = record(store, &entry).is_none_or(|volume| volume.services().next().is_none());
     if entry.state() == State::Failed && is_unused {
         entry.set_state(State::Unspecified);
@@ -301,7 +371,8 @@ fn begin(
         return fail(entry, "the node that was to receive it has been removed");
     };
     if is_taken(store, old, node) {
-        let (name, former) = (&node.spec.name, &old.node_name);
+        let name = &node.spec.name;
+        let former = &old.node_name;
         fail(entry, &format!("the copy of {former} is not restored, because {name} has another"));
         // No task waits for a global service's data on a lost node.
         if old.per_node || old.storage.backup_only {
@@ -309,6 +380,7 @@ fn begin(
         }
         return;
     }
+
     let policy = match restore_policy(store, old) {
         Ok(policy) => policy,
         Err(error) => return fail(entry, &error.to_string()),
@@ -316,9 +388,10 @@ fn begin(
     let mut volume = (**old).clone();
     if recovery.mode() == RecoveryMode::Drill && old.may_be_shared() {
         let name = drill::substitute(&old.name);
-        let existing = store.volume_by_name(&name).map(|one| (**one).clone());
+        let existing = store.volume_by_name(&name).map(|existing| (**existing).clone());
         volume = existing.unwrap_or_else(|| Volume::new(&name, context));
     }
+
     let job = BackupJob {
         load_as: old.source.clone(),
         policy: Some(policy),
@@ -346,6 +419,7 @@ fn complete(
     entry.set_state(State::Restored);
     let Some(substitute) = store.volume_by_name(&drill::substitute(&entry.name)) else { return };
     changes.delete(&Object::Volume(Arc::clone(substitute)));
+
     if recovery.mode() == RecoveryMode::Drill
         && let Some((old, node)) = record(store, entry).zip(successor(store, recovery, entry))
     {

@@ -21,19 +21,22 @@ pub fn select<'a>(
     instance: &str,
 ) -> Result<(&'a BackupSummary, Vec<String>), PointError> {
     let subject = if stack.is_empty() { "the cluster".into() } else { format!("stack {stack}") };
-    let mut all: Vec<&BackupSummary> = backups.iter().filter(|one| one.contains(stack)).collect();
+    let mut all: Vec<&BackupSummary> =
+        backups.iter().filter(|backup| backup.contains(stack)).collect();
+
     // A host that restores a cluster has no policy yet, so it cannot run "ctl backup ls".
     let missing = || match stack {
         "" => PointError::NoClusterBackup,
         _ => PointError::NoBackup(subject.clone()),
     };
     let oldest = all.first().ok_or_else(missing)?.created_at;
+
     if !id.is_empty() && at.is_some() {
         return Err(PointError::IdAndTime);
     }
-    all.retain(|one| one.id.starts_with(id) && is_by(one.created_at, at));
+    all.retain(|backup| backup.id.starts_with(id) && is_by(backup.created_at, at));
     if !id.is_empty() && all.len() != 1 {
-        let newest = backups.iter().rev().filter(|one| one.contains(stack)).take(3);
+        let newest = backups.iter().rev().filter(|backup| backup.contains(stack)).take(3);
         let newest = newest.map(describe).collect::<Vec<_>>().join(", ");
         return Err(PointError::NoUniqueMatch {
             subject,
@@ -42,30 +45,47 @@ pub fn select<'a>(
             newest,
         });
     }
+
     let too_early =
         || PointError::TooEarly { at: describe_time(at), oldest: describe_time(oldest) };
     let latest = *all.last().ok_or_else(too_early)?;
     if let Some(rival) = rival(&all, latest, instance) {
         return Err(PointError::Histories(format!("{} or {}", describe(latest), describe(rival))));
     }
-    let is_usable =
-        |one: &&BackupSummary| one.instance == latest.instance && !one.lacks_part_of(stack);
+
+    let is_usable = |backup: &&BackupSummary| {
+        backup.instance == latest.instance && !backup.lacks_part_of(stack)
+    };
     let chosen = all.into_iter().rfind(is_usable).unwrap_or(latest);
+    Ok((chosen, warnings(chosen, latest, stack, &subject, instance)))
+}
+
+/// Returns the warnings about choosing `chosen`, where `latest` is the newest backup that fits.
+fn warnings(
+    chosen: &BackupSummary,
+    latest: &BackupSummary,
+    stack: &str,
+    subject: &str,
+    instance: &str,
+) -> Vec<String> {
     let mut warnings = Vec::new();
     if chosen.id != latest.id {
         let latest = describe(latest);
         warnings.push(format!("skipping the newer backup {latest}, which lacks part of {subject}"));
     }
-    if chosen.lacks_part_of(stack) || stack.is_empty() && chosen.incomplete {
+
+    let lacks_part_of_cluster = stack.is_empty() && chosen.incomplete;
+    if chosen.lacks_part_of(stack) || lacks_part_of_cluster {
         warnings.push(format!("backup {} lacks a volume or an image", describe(chosen)));
     }
+
     if !instance.is_empty() && chosen.instance != instance {
         warnings.push(format!(
             "backup {} was written by another cluster, or before this cluster was restored",
             describe(chosen)
         ));
     }
-    Ok((chosen, warnings))
+    warnings
 }
 
 /// Returns a backup of another cluster that may be meant instead of `latest`. A cluster whose
@@ -78,9 +98,9 @@ fn rival<'a>(
     if latest.instance == instance {
         return None;
     }
-    let began = all.iter().position(|one| one.instance == latest.instance)?;
-    let own = all.iter().rfind(|one| one.instance == instance);
-    own.or_else(|| all[began..].iter().rfind(|one| one.instance != latest.instance)).copied()
+    let began = all.iter().position(|backup| backup.instance == latest.instance)?;
+    let own = all.iter().rfind(|backup| backup.instance == instance);
+    own.or_else(|| all[began..].iter().rfind(|backup| backup.instance != latest.instance)).copied()
 }
 
 /// Returns whether `time` is not after `limit`. A limit in whole seconds includes that second, so

@@ -42,7 +42,11 @@ impl Original<'_> {
     }
 
     fn job(&self, record: &Volume) -> Option<&BackupJob> {
-        self.backup?.volumes.iter().find(|one| one.volume.id == record.id).map(|one| &one.job)
+        self.backup?
+            .volumes
+            .iter()
+            .find(|saved| saved.volume.id == record.id)
+            .map(|saved| &saved.job)
     }
 
     /// Returns whether the clone must receive the data of `record`.
@@ -70,23 +74,49 @@ pub(super) fn fill(
     let pairs = pairs(store, original, names, warnings, context)?;
     let filled: BTreeSet<String> = pairs.iter().map(|(_, new)| new.name.clone()).collect();
     let declared =
-        lookup::stack(store, names.clone)?.spec.volumes.iter().filter(|one| !one.external);
-    for name in filled.iter().chain(declared.map(|one| &one.name)).collect::<BTreeSet<_>>() {
-        let is_used = |old: &Arc<Volume>| {
-            !old.is_unwritten() && old.state != VolumeState::Removed
-                || old.running_operation().is_some()
-        };
-        if store.copies(name).any(|(_, copy)| !copy.stale) || store.volumes_named(name).any(is_used)
-        {
-            return Err(CloneError::VolumeExists(name.clone()));
-        }
-        // An earlier clone of this name has left a record without data.
-        store.volumes_named(name).for_each(|old| changes.delete(&Object::Volume(Arc::clone(old))));
+        lookup::stack(store, names.clone)?.spec.volumes.iter().filter(|volume| !volume.external);
+    for name in filled.iter().chain(declared.map(|volume| &volume.name)).collect::<BTreeSet<_>>() {
+        free_name(store, name, changes)?;
     }
+
     if let Some(stack) = changes.stack_mut() {
         Arc::make_mut(&mut stack.spec).clone_origin.get_or_insert_default().volumes.extend(filled);
     }
-    let (mut fills, mut by_node) = (Vec::new(), BTreeMap::<Option<NodeId>, Vec<Pair>>::new());
+
+    start_operations(store, original, names, pairs, context, changes)?;
+    let started = changes.objects_mut().filter_map(|object| match object {
+        Object::Volume(volume) => Some(volume.running_operation()?.id.clone()),
+        _ => None,
+    });
+    Ok(started.collect())
+}
+
+/// Checks that no volume named `name` has data, and deletes the records that an earlier clone of the
+/// same name has left.
+fn free_name(store: &Store, name: &str, changes: &mut Changes) -> Result<(), CloneError> {
+    let is_used = |old: &Arc<Volume>| {
+        let has_data = !old.is_unwritten() && old.state != VolumeState::Removed;
+        has_data || old.running_operation().is_some()
+    };
+    if store.copies(name).any(|(_, copy)| !copy.stale) || store.volumes_named(name).any(is_used) {
+        return Err(CloneError::VolumeExists(name.to_owned()));
+    }
+
+    store.volumes_named(name).for_each(|old| changes.delete(&Object::Volume(Arc::clone(old))));
+    Ok(())
+}
+
+/// Starts one copy for each node with live originals, or the restore of the backup's snapshots.
+fn start_operations(
+    store: &Store,
+    original: &Original<'_>,
+    names: CloneNames<'_>,
+    pairs: Vec<Pair>,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> Result<(), CloneError> {
+    let mut fills = Vec::new();
+    let mut by_node = BTreeMap::<Option<NodeId>, Vec<Pair>>::new();
     for (old, volume) in pairs {
         let Some(mut job) = original.job(&old).cloned() else {
             if original.backup.is_some() {
@@ -95,24 +125,22 @@ pub(super) fn fill(
             by_node.entry(old.node).or_default().push((old, volume));
             continue;
         };
+
         for command in
-            job.policy.iter_mut().flat_map(|one| one.load.iter_mut().chain(&mut one.dump))
+            job.policy.iter_mut().flat_map(|policy| policy.load.iter_mut().chain(&mut policy.dump))
         {
             command.service = names.own(&command.service);
         }
         fills.push(Fill { node: volume.node, volume, job });
     }
+
     for pairs in by_node.values() {
         start_copy(store, pairs, context, changes)?;
     }
     if !fills.is_empty() {
         restore::fill(store, fills, context, changes)?;
     }
-    let started = changes.objects_mut().filter_map(|object| match object {
-        Object::Volume(volume) => Some(volume.running_operation()?.id.clone()),
-        _ => None,
-    });
-    Ok(started.collect())
+    Ok(())
 }
 
 /// Matches the mounts of both stacks by service and target. Warns of the data that is not copied.
@@ -123,32 +151,22 @@ fn pairs(
     warnings: &mut Vec<String>,
     context: &mut Context<'_>,
 ) -> Result<Vec<Pair>, CloneError> {
-    let (mut pairs, mut empty) = (BTreeMap::<String, Pair>::new(), BTreeMap::new());
+    let mut pairs = BTreeMap::<String, Pair>::new();
+    let mut empty = BTreeMap::new();
     for old in original.services() {
         let new = lookup::service(store, &names.own(&old.spec.name))?;
-        if original
-            .store
-            .service_tasks(old.id)
-            .any(|task| !task.status.anonymous_volumes.is_empty())
-        {
+        let mut tasks = original.store.service_tasks(old.id);
+        if tasks.any(|task| !task.status.anonymous_volumes.is_empty()) {
             warnings.push(format!(
                 "the anonymous volumes of {} are not copied; give them names to copy them",
                 old.spec.name
             ));
         }
-        for to in mounts::of_service(new)
-            .filter(|one| one.r#type() == MountType::Volume && one.is_node_local())
-        {
-            let Some(from) = mounts::of_service(old).find(|one| one.target == to.target) else {
-                continue;
-            };
-            // A path inside another project path is copied with it.
-            if from.r#type() == MountType::Bind && !["", SINGLE_FILE].contains(&&*to.subpath) {
-                continue;
-            }
+
+        for (from, to) in matching_mounts(old, new) {
             empty.insert(&to.source, &from.source);
             for record in
-                original.records(old, from).into_iter().filter(|one| original.has_data(one))
+                original.records(old, from).into_iter().filter(|record| original.has_data(record))
             {
                 let Some(copy) = record_of_copy(store, record, (new, to), context) else {
                     continue;
@@ -162,12 +180,33 @@ fn pairs(
             }
         }
     }
+
     empty.retain(|name, _| pairs.values().all(|(_, copy)| copy.source != **name));
     let holder = if original.backup.is_some() { "backup" } else { "cluster" };
     warnings.extend(empty.iter().map(|(to, from)| {
         format!("volume {to} starts empty, because the {holder} has no data of {}", describe(from))
     }));
     Ok(pairs.into_values().collect())
+}
+
+/// Returns the node-local volume mounts of the clone's service `new`, each after the mount that the
+/// original's service `old` has at the same target.
+fn matching_mounts<'a>(old: &'a Service, new: &'a Service) -> Vec<(&'a Mount, &'a Mount)> {
+    let volumes = mounts::of_service(new)
+        .filter(|mount| mount.r#type() == MountType::Volume && mount.is_node_local());
+
+    let mut matching = Vec::new();
+    for to in volumes {
+        let Some(from) = mounts::of_service(old).find(|mount| mount.target == to.target) else {
+            continue;
+        };
+        // A path inside another project path is copied with it.
+        if from.r#type() == MountType::Bind && !["", SINGLE_FILE].contains(&&*to.subpath) {
+            continue;
+        }
+        matching.push((from, to));
+    }
+    matching
 }
 
 /// Returns the record that the scheduler looks for when the clone's `service` needs `mount`.
@@ -182,11 +221,16 @@ fn record_of_copy(
     if slot != FIRST_SLOT && !mounts::has_slot_template(service, mount) {
         name = format!("{name}.slot{slot}");
     }
+
     let mut new = Volume::new(&name, context);
-    (new.source, new.slot, new.replicas) = (mount.source.clone(), old.slot, old.replicas);
+    new.source.clone_from(&mount.source);
+    new.slot = old.slot;
+    new.replicas = old.replicas;
     if old.per_node {
         let node = store.node(old.node?)?;
-        (new.per_node, new.node, new.node_name) = (true, Some(node.id), node.spec.name.clone());
+        new.per_node = true;
+        new.node = Some(node.id);
+        new.node_name.clone_from(&node.spec.name);
     }
     Some(new)
 }

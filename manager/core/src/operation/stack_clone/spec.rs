@@ -24,14 +24,21 @@ pub(super) fn renamed(
 ) -> Result<StackSpec, CloneError> {
     let mut spec = original.revision.snapshot.clone();
     check_prefix(&spec, names.clone)?;
+
     names.clone.clone_into(&mut spec.name);
-    let services = spec.services.iter_mut().flat_map(|one| &mut one.spec).map(|one| &mut one.name);
+    let services = spec
+        .services
+        .iter_mut()
+        .flat_map(|service| &mut service.spec)
+        .map(|service| &mut service.name);
     services.chain(&mut spec.inactive).for_each(|name| *name = names.own(name));
     spec.project_secrets.clear();
+
     let mut paths = project_paths(original, names);
     let inherited = spec.clone_origin.take().unwrap_or_default().paths;
     paths.extend(inherited.into_iter().map(|(path, copy)| (path, names.own(&copy))));
-    let (stack, nodes) = (names.original.to_owned(), pinned_nodes(original, names, &paths));
+    let stack = names.original.to_owned();
+    let nodes = pinned_nodes(original, names, &paths);
     Ok(StackSpec {
         clone_origin: Some(CloneOrigin { stack, volumes: Vec::new(), paths, nodes }),
         ..spec
@@ -40,16 +47,19 @@ pub(super) fn renamed(
 
 /// Checks that nothing that the original uses would be mistaken for the clone's own.
 fn check_prefix(spec: &StackSpec, clone: &str) -> Result<(), CloneError> {
-    let services = spec.services.iter().flat_map(|one| &one.spec);
-    let sources =
-        services.clone().flat_map(|one| mounts::of_task(one.task())).map(|mount| &mount.source);
+    let services = spec.services.iter().flat_map(|service| &service.spec);
+    let sources = services
+        .clone()
+        .flat_map(|service| mounts::of_task(service.task()))
+        .map(|mount| &mount.source);
     let networks = spec
         .networks
         .iter()
-        .filter(|one| !one.external)
-        .flat_map(|one| &one.spec)
-        .map(|one| &one.name);
-    let mut all = services.map(|one| &one.name).chain(sources).chain(networks);
+        .filter(|network| !network.external)
+        .flat_map(|network| &network.spec)
+        .map(|network| &network.name);
+
+    let mut all = services.map(|service| &service.name).chain(sources).chain(networks);
     match all.find(|name| has_stack_prefix(name, clone)) {
         Some(name) => Err(CloneError::Prefix(name.clone(), clone.to_owned())),
         None => Ok(()),
@@ -60,15 +70,16 @@ fn check_prefix(spec: &StackSpec, clone: &str) -> Result<(), CloneError> {
 fn project_paths(original: &Original<'_>, names: CloneNames<'_>) -> BTreeMap<String, String> {
     let mut written = BTreeMap::new();
     for service in original.services() {
-        for mount in mounts::of_service(service).filter(|one| one.r#type() == MountType::Bind) {
+        for mount in mounts::of_service(service).filter(|mount| mount.r#type() == MountType::Bind) {
             let mut delivered = original.revision.source.iter().flat_map(|source| &source.mounts);
-            let delivered = delivered.find(|one| one.host_path == mount.source);
+            let delivered = delivered.find(|path| path.host_path == mount.source);
             let is_project = delivered.is_some() || !mount.node_id.is_empty();
             let is_file =
-                delivered.map_or_else(|| looks_like_file(&mount.source), |one| one.is_file);
+                delivered.map_or_else(|| looks_like_file(&mount.source), |path| path.is_file);
+
             // An empty volume can stand in for a directory, but not for a file.
             let has_data =
-                || original.records(service, mount).iter().any(|one| original.has_data(one));
+                || original.records(service, mount).iter().any(|record| original.has_data(record));
             let is_written =
                 !mount.read_only && !mount.shared_storage && !is_system_path(&mount.source);
             if is_project && is_written && (!is_file || has_data()) {
@@ -76,12 +87,14 @@ fn project_paths(original: &Original<'_>, names: CloneNames<'_>) -> BTreeMap<Str
             }
         }
     }
+
     let mut paths = BTreeMap::<String, String>::new();
     let mut counts = BTreeMap::<String, usize>::new();
     for (path, is_file) in written {
         if paths.keys().any(|root| path.starts_with(root)) {
             continue;
         }
+
         let file_name = path.file_name().unwrap_or_default().to_string_lossy();
         let mut slug = file_name.replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
         slug.truncate(MAX_SLUG_LEN);
@@ -130,12 +143,14 @@ pub(super) fn source(original: &Original<'_>, names: CloneNames<'_>) -> Option<S
         mount.service = names.own(&mount.service);
         mount.volume = names.counterpart(&mount.volume).unwrap_or_default();
     }
+
     let payload_files = old.payload_files.into_iter().map(|(key, path)| {
         let own = key
             .split_once('/')
             .and_then(|(kind, name)| Some(format!("{kind}/{}", names.counterpart(name)?)));
         (own.unwrap_or(key), path)
     });
+
     // Every field is listed, so that a new field, such as an upstream to follow, is not inherited.
     Some(StackSource {
         project: old.project,

@@ -131,7 +131,8 @@ fn overrides_survive_deploys_and_updates() {
     deploy(&mut cluster, file("live")).unwrap();
     clone_as(&mut cluster, "stage").unwrap();
     let db = staged(&cluster);
-    let mounted = mounts::of_service(&db).map(|one| (&*one.source, &*one.subpath, one.read_only));
+    let mounted =
+        mounts::of_service(&db).map(|mount| (&*mount.source, &*mount.subpath, mount.read_only));
     let expected = [
         ("stage_v0", "", false),
         ("stage_v1", "", true),
@@ -310,7 +311,10 @@ fn second_writer_must_declare_the_volume_external() {
             .is_empty()
     );
     let warnings = deploy(&mut cluster, project("stage", &["pgdata"])).unwrap().warnings;
-    assert_eq!(warnings.iter().filter(|one| one.contains("also written by live_db")).count(), 1);
+    assert_eq!(
+        warnings.iter().filter(|warning| warning.contains("also written by live_db")).count(),
+        1
+    );
 }
 
 #[test]

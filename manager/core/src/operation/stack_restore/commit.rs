@@ -66,12 +66,14 @@ pub(super) fn deploy(
             DeploySummary::default()
         }
     };
+
     // Do not join an earlier deploy, whose automatic rollback would not match the restored data.
     if let Some(last) = changes.stack_mut().and_then(|stack| stack.rollout.as_mut()) {
         last.set_state(StackRolloutState::Failed);
     }
     let rollout = StackRollout { author: plan.author.clone(), ..StackRollout::default() };
     stack_rollout::begin(store, &summary, rollout, context, &mut changes)?;
+
     if let Some(access) = &plan.access {
         let user = plan.author.as_ref().map_or("", |author| &author.user);
         Policy::new(store, access).for_user(user).authorize_changes(&mut changes)?;
@@ -87,10 +89,11 @@ fn deploy_revision(
     changes: &mut Changes,
 ) -> Result<DeploySummary, RestoreError> {
     let mut unmarked = spec.clone();
-    let specs = unmarked.services.iter_mut().flat_map(|one| &mut one.spec);
+    let specs = unmarked.services.iter_mut().flat_map(|service| &mut service.spec);
     let complete: Vec<String> = specs
-        .filter_map(|one| one.labels.remove(COMPLETE_LABEL).map(|_| one.name.clone()))
+        .filter_map(|service| service.labels.remove(COMPLETE_LABEL).map(|_| service.name.clone()))
         .collect();
+
     let summary = deploy_stack(store, unmarked, true, context, changes)?;
     for name in complete {
         let Some(new) = changes.service_mut(&name) else { continue };
@@ -99,11 +102,15 @@ fn deploy_revision(
             finished_work::skip(new, context);
         }
     }
+
     // The next deploy must not take services from other compose files for deleted services.
     if let Some(stack) = changes.stack_mut() {
         let declared = &mut Arc::make_mut(&mut stack.spec).services;
-        declared.retain(|one| one.spec.iter().all(|spec| !plan.undeclared.contains(&spec.name)));
+        declared.retain(|service| {
+            service.spec.iter().all(|spec| !plan.undeclared.contains(&spec.name))
+        });
     }
+
     // An existing service keeps its login, which is more likely to be valid.
     for name in &summary.created {
         if let Some(new) = changes.service_mut(name) {
@@ -112,7 +119,9 @@ fn deploy_revision(
         let login = plan.logins.get(name).and_then(|data| RegistryAuth::decode(&data[..]).ok());
         registry_auth::set_for_service(store, name, login.as_ref(), context, changes);
     }
-    let (author, source) = (plan.author.as_ref(), plan.source.as_ref());
+
+    let author = plan.author.as_ref();
+    let source = plan.source.as_ref();
     let cause = Cause { origin, author, source, after_failure: false };
     history::record(store, &spec.name, cause, context, changes)?;
     history::drift::record_deploy(store, &spec.name, None, cause, context, changes)?;

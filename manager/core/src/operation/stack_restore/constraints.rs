@@ -19,21 +19,25 @@ pub(super) fn adapt(store: &Store, stack: &mut StackSpec, fallback: Option<&Node
             .nodes()
             .any(|node| node.status.state() == NodeState::Ready && meets(node, constraints))
     };
+
     let mut warnings = Vec::new();
-    for service in stack.services.iter_mut().flat_map(|one| &mut one.spec) {
+    for service in stack.services.iter_mut().flat_map(|service| &mut service.spec) {
         let mode = service.mode.as_ref().and_then(|mode| mode.mode.as_ref());
         let is_global = matches!(mode, Some(Mode::Global(_) | Mode::GlobalJob(_)));
         let placement = service.task.as_mut().and_then(|task| task.placement.as_mut());
         let old = placement.map(|placement| &mut placement.constraints);
         let Some(old) = old.filter(|old| !is_global && !is_met(old)) else { continue };
+
         let current = store.service_by_name(&service.name);
-        let current =
-            current.map(|one| one.spec.task().placement.clone().unwrap_or_default().constraints);
+        let current = current
+            .map(|current| current.spec.task().placement.clone().unwrap_or_default().constraints);
         let pinned = fallback.map(|node| {
-            let kept = old.iter().filter(|one| meets(node, slice::from_ref(*one))).cloned();
+            let kept =
+                old.iter().filter(|constraint| meets(node, slice::from_ref(*constraint))).cloned();
             kept.chain([format!("node.hostname=={}", node.spec.name)]).collect()
         });
         let Some(new) = current.filter(|current| is_met(current)).or(pinned) else { continue };
+
         warnings.push(format!(
             "no reachable node meets the constraints [{}] of service {}, so it gets [{}]; change the \
              compose file too",

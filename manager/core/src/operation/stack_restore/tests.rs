@@ -133,8 +133,11 @@ impl Site {
     }
 
     fn running(&self) -> Vec<String> {
-        let tasks =
-            self.0.store.tasks().filter(|one| one.is_live() && one.state() == TaskState::Running);
+        let tasks = self
+            .0
+            .store
+            .tasks()
+            .filter(|task| task.is_live() && task.state() == TaskState::Running);
         let images: BTreeSet<_> = tasks.map(|task| task.spec.container().image.clone()).collect();
         images.into_iter().collect()
     }
@@ -403,10 +406,10 @@ fn deployer_loads_no_dump_in_a_privileged_service() {
             .privileged = privileged;
         site.deploy(&spec);
         point.revision = history::as_running(&site.0.store, "app").unwrap();
-        let one =
+        let volume_fill =
             Fill { volume: site.volume("app_data"), job: point.volumes[0].job.clone(), node: None };
         let (of_volume, _) = site.0.propose(|store, context, changes| {
-            fill(store, vec![one], context, changes).unwrap();
+            fill(store, vec![volume_fill], context, changes).unwrap();
             Policy::new(store, &access).authorize_changes(changes)
         });
         assert_eq!(of_volume.is_err(), privileged, "{of_volume:?}");
@@ -432,7 +435,7 @@ fn only_the_owner_reads_the_output_of_a_load() {
         .unwrap()
         .volumes
         .into_iter()
-        .find(|one| one.name == "app_data")
+        .find(|volume| volume.name == "app_data")
         .unwrap()
         .operation_id;
     site.run_agent("app_data", "exit code 1\nROW");

@@ -10,12 +10,12 @@ use shoal_proto::v1::{RolloutState, RolloutStatus, RunState, StackRollout, Stack
 use super::{awaited_services, finish, targets, tracker};
 use crate::access::{Denied, Policy};
 use crate::clock_random::Context;
-use crate::deploy::DeployError;
+use crate::deploy::{DeployError, DeploySummary};
 use crate::orchestrator::rollout::{self, RolloutOutcome, Tracker};
 use crate::orchestrator::{one_shots, run_state};
 use crate::stack::history::{self, Cause, RollbackOptions};
 use crate::store::text::{MAX_TEXT_LEN, truncate};
-use crate::store::{Changes, Conflict, Object, Stack, Store};
+use crate::store::{Changes, Conflict, Object, Stack, StackRevision, Store};
 
 /// Maximum number of reasons that are stored for a failure.
 const MAX_REASONS: usize = 30;
@@ -61,7 +61,8 @@ impl Supervisor {
         if let Object::Stack(stack) = object {
             self.queue.insert(stack.id);
         }
-        let affected = self.followed.iter().filter(|(_, one)| one.tracker.concerns(object));
+        let affected =
+            self.followed.iter().filter(|(_, followed)| followed.tracker.concerns(object));
         self.queue.extend(affected.map(|(id, _)| *id));
     }
 
@@ -80,19 +81,23 @@ impl Supervisor {
 
     /// Returns the changes that advance at most one rollout. `uptime` comes from a monotonic clock.
     pub fn run(&mut self, store: &Store, uptime: Duration, context: &mut Context<'_>) -> Changes {
-        let due =
-            self.followed.iter().filter(|(_, one)| one.wake_at().is_some_and(|at| at <= uptime));
+        let due = self
+            .followed
+            .iter()
+            .filter(|(_, followed)| followed.wake_at().is_some_and(|at| at <= uptime));
         self.queue.extend(due.map(|(id, _)| *id));
+
         while let Some(id) = self.queue.pop_first() {
             let known = self.followed.remove(&id);
             let Some(stack) = store.stack(id) else { continue };
-            let Some(rollout) = stack.rollout.as_ref().filter(|one| one.is_active()) else {
+            let Some(rollout) = stack.rollout.as_ref().filter(|rollout| rollout.is_active()) else {
                 continue;
             };
             if let Some(changes) = follow_updates(store, stack, rollout, context) {
                 self.queue.insert(id);
                 return changes;
             }
+
             let known = known.filter(|known| known.rollout == *rollout);
             let followed = known.unwrap_or_else(|| Followed::new(rollout, uptime));
             let status = self.followed.entry(id).or_insert(followed).poll(store, uptime, context);
@@ -146,7 +151,8 @@ fn follow_updates(
     context: &mut Context<'_>,
 ) -> Option<Changes> {
     use shoal_proto::v1::UpdateState::{RollbackPaused, RolledBack, RollingBack};
-    let (mut rollout, mut changes) = (old.clone(), Changes::default());
+    let mut rollout = old.clone();
+    let mut changes = Changes::default();
     for (index, awaited) in old.services.iter().enumerate() {
         let Some(service) = awaited.id.parse().ok().and_then(|id| store.service(id)) else {
             continue;
@@ -158,9 +164,11 @@ fn follow_updates(
         {
             continue;
         }
-        let deployed =
-            store.revisions(service.id).rfind(|one| one.spec_version == awaited.spec_version);
-        let container = deployed.and_then(|one| one.spec.task().container.as_ref());
+
+        let deployed = store
+            .revisions(service.id)
+            .rfind(|revision| revision.spec_version == awaited.spec_version);
+        let container = deployed.and_then(|revision| revision.spec.task().container.as_ref());
         if container.is_none_or(|container| container.image != service.image()) {
             rollout.set_state(StackRolloutState::Failed);
             rollout.reasons.push(format!(
@@ -170,9 +178,11 @@ fn follow_updates(
             finish(store, stack, rollout, context, &mut changes);
             return Some(changes);
         }
+
         let followed = &mut rollout.services[index];
         (followed.spec_version, followed.job_iteration) = current;
     }
+
     (rollout != *old).then(|| {
         changes.update(context, Stack { rollout: Some(rollout), ..stack.clone() });
         changes
@@ -190,9 +200,11 @@ fn conclude(
     use StackRolloutState::{Failed, RollbackFailed, RolledBack, RollingBack, Succeeded};
     let reasons = status.reasons.iter().take(MAX_REASONS);
     let reasons = reasons.map(|reason| truncate(reason, MAX_TEXT_LEN)).collect();
-    let must_undo = rollout.options.is_some_and(|options| options.rollback_on_failure)
-        && rollout.previous_revision != 0
-        && !stack.removing;
+    let wants_rollback = rollout.options.is_some_and(|options| options.rollback_on_failure)
+        && rollout.previous_revision != 0;
+    let is_image_update = !rollout.images.is_empty();
+    let must_undo = (wants_rollback || is_image_update) && !stack.removing;
+
     let state = match (rollout.state(), status.state()) {
         (RollingBack, RolloutState::Done) => RolledBack,
         (_, RolloutState::Done) => Succeeded,
@@ -200,7 +212,7 @@ fn conclude(
             rollout.rollback_reasons = reasons;
             RollbackFailed
         }
-        _ if must_undo || !rollout.images.is_empty() && !stack.removing => {
+        _ if must_undo => {
             rollout.reasons = reasons;
             match undo(store, stack, &rollout, context) {
                 Ok(changes) => return changes,
@@ -214,6 +226,7 @@ fn conclude(
             Failed
         }
     };
+
     rollout.set_state(state);
     let mut changes = Changes::default();
     finish(store, stack, rollout, context, &mut changes);
@@ -222,8 +235,9 @@ fn conclude(
 
 /// Returns whether a user has stopped the whole stack.
 fn is_stopped(store: &Store, stack: &Stack) -> bool {
-    let mut services = store.stack_services(stack.id).filter(|one| !one.removing).peekable();
-    services.peek().is_some() && services.all(|one| one.run.state() == RunState::Stopped)
+    let mut services =
+        store.stack_services(stack.id).filter(|service| !service.removing).peekable();
+    services.peek().is_some() && services.all(|service| service.run.state() == RunState::Stopped)
 }
 
 /// Returns the changes that roll a failed deploy back, with the permissions of its author.
@@ -236,43 +250,20 @@ fn undo(
     if !rollout.images.is_empty() {
         return Ok(crate::operation::image_update::undo(store, stack, rollout, context)?);
     }
+
     let number = rollout.previous_revision;
-    let target = store.stack_revisions(stack.id).find(|one| one.id.number == number);
+    let target = store.stack_revisions(stack.id).find(|revision| revision.id.number == number);
     let target = target.ok_or(UndoError::Missing(number))?;
+
     let mut changes = Changes::default();
-    let options = RollbackOptions { after_failure: true, ..RollbackOptions::default() };
-    let mut summary = history::roll_back(store, target, options, context, &mut changes)?;
-    crate::deploy::keep_stopped(store, &mut summary, &mut changes);
-    let is_stopped = is_stopped(store, stack);
-    for name in summary.created.iter().chain(&summary.updated) {
-        if let Some(service) = changes.service_mut(name) {
-            // The stack raises one alert, instead of each restored service.
-            service.update.after_failure = false;
-            if is_stopped {
-                *service = run_state::with_state(store, service, RunState::Stopped, context);
-            }
-        }
-    }
-    let source = history::restored_source(store, target);
-    let cause = Cause {
-        origin: &format!("{} {number}", crate::rules::revision::ROLLBACK_ORIGIN),
-        author: rollout.author.as_ref(),
-        source: source.as_ref(),
-        after_failure: true,
-    };
-    history::record(store, &stack.spec.name, cause, context, &mut changes)?;
-    history::drift::record_deploy(
-        store,
-        &stack.spec.name,
-        Some(target),
-        cause,
-        context,
-        &mut changes,
-    )?;
+    let summary = restore_services(store, stack, target, context, &mut changes)?;
+    record_rollback(store, stack, rollout, target, context, &mut changes)?;
+
     if let Some(access) = &rollout.access {
         let user = rollout.author.as_ref().map_or("", |author| &author.user);
         Policy::new(store, access).for_user(user).authorize_changes(&mut changes)?;
     }
+
     let next = history::applied(store, &changes)?;
     let unrestored = history::unrestored_paths(store, target);
     let unrestored = unrestored.iter().take(MAX_REASONS).map(|text| truncate(text, MAX_TEXT_LEN));
@@ -289,6 +280,53 @@ fn undo(
     Ok(changes)
 }
 
+/// Returns the stack's services to the revision `target`. Stopped services stay stopped.
+fn restore_services(
+    store: &Store,
+    stack: &Stack,
+    target: &StackRevision,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> Result<DeploySummary, UndoError> {
+    let options = RollbackOptions { after_failure: true, ..RollbackOptions::default() };
+    let mut summary = history::roll_back(store, target, options, context, changes)?;
+    crate::deploy::keep_stopped(store, &mut summary, changes);
+
+    let is_stopped = is_stopped(store, stack);
+    for name in summary.created.iter().chain(&summary.updated) {
+        if let Some(service) = changes.service_mut(name) {
+            // The stack raises one alert, instead of each restored service.
+            service.update.after_failure = false;
+            if is_stopped {
+                *service = run_state::with_state(store, service, RunState::Stopped, context);
+            }
+        }
+    }
+    Ok(summary)
+}
+
+/// Adds the rollback of `rollout` to the stack's history.
+fn record_rollback(
+    store: &Store,
+    stack: &Stack,
+    rollout: &StackRollout,
+    target: &StackRevision,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> Result<(), UndoError> {
+    let source = history::restored_source(store, target);
+    let cause = Cause {
+        origin: &format!("{} {}", crate::rules::revision::ROLLBACK_ORIGIN, target.id.number),
+        author: rollout.author.as_ref(),
+        source: source.as_ref(),
+        after_failure: true,
+    };
+
+    history::record(store, &stack.spec.name, cause, context, changes)?;
+    history::drift::record_deploy(store, &stack.spec.name, Some(target), cause, context, changes)?;
+    Ok(())
+}
+
 /// Names the next step after a deploy or a requested rollback in which a job has failed.
 fn failed_job_hint(
     store: &Store,
@@ -301,7 +339,8 @@ fn failed_job_hint(
         (is_job || one_shots(&stack.spec).any(|name| name == target.name))
             && matches!(rollout::evaluate(store, target, context.now).0, RolloutOutcome::Failed(_))
     })?;
-    let (job, name) = (failed.name, &stack.spec.name);
+    let job = failed.name;
+    let name = &stack.spec.name;
     match (rollout.restored_revision, rollout.previous_revision) {
         (0, 0) => None,
         (0, _) => Some(format!(

@@ -150,7 +150,7 @@ impl Site {
     fn previous(&self) -> Arc<store::StackRevision> {
         let number = history::previous_revision(&self.cluster.store, self.stack()).unwrap();
         let mut all = self.cluster.store.stack_revisions(self.stack().id);
-        Arc::clone(all.find(|one| one.id.number == number).unwrap())
+        Arc::clone(all.find(|revision| revision.id.number == number).unwrap())
     }
 
     fn roll_back(&mut self, options: RollbackOptions) -> StackRolloutState {

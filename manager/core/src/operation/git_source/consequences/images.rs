@@ -28,14 +28,17 @@ pub fn images_to_inspect<'a>(
     else {
         return found;
     };
+
     let access = source.access();
-    let declared = || spec.services.iter().flat_map(|one| &one.spec);
+    let declared = || spec.services.iter().flat_map(|service| &service.spec);
     for old in store.stack_services(stack.id).filter(|old| has_data(store, old)) {
         let is_kept = declared().any(|new| new.name == old.spec.name);
         // Any new service may turn out to be the renamed one.
         let successors = declared().filter(|new| {
-            new.name == old.spec.name || !is_kept && store.service_by_name(&new.name).is_none()
+            let may_be_renamed = || !is_kept && store.service_by_name(&new.name).is_none();
+            new.name == old.spec.name || may_be_renamed()
         });
+
         for new in successors.take(MAX_IMAGES) {
             let [was, now] = [old.spec.task(), new.task()].map(TaskSpec::container);
             if (&was.image, &was.mounts) != (&now.image, &now.mounts)
@@ -51,8 +54,9 @@ pub fn images_to_inspect<'a>(
 
 fn has_data(store: &Store, service: &Service) -> bool {
     store.service_tasks(service.id).any(|task| task.has_anonymous_volumes())
-        || mounts::of_service(service)
-            .any(|one| !one.read_only && !one.disposable && one.r#type() != MountType::Tmpfs)
+        || mounts::of_service(service).any(|mount| {
+            !mount.read_only && !mount.disposable && mount.r#type() != MountType::Tmpfs
+        })
 }
 
 impl Review<'_> {
@@ -60,16 +64,20 @@ impl Review<'_> {
         if !has_data(self.before, old) {
             return;
         }
-        let (name, was, now) = (&old.spec.name, images.get(old.image()), images.get(new.image()));
+
+        let name = &old.spec.name;
+        let was = images.get(old.image());
+        let now = images.get(new.image());
         let is_unmounted = |path: &String| mount_at(new, path).is_none();
         let Some((was, now)) = was.zip(now) else {
-            let listed = mounts::of_service(old).filter(|one| is_anonymous(one)).count();
+            let listed = mounts::of_service(old).filter(|mount| is_anonymous(mount)).count();
             let has_volumes = self.anonymous_volumes(old) > listed
                 || was.is_some_and(|paths| !paths.is_empty())
                 || now.is_some_and(|paths| paths.iter().any(is_unmounted));
             let has_new_mount =
-                mounts::of_service(new).any(|one| mount_at(old, &one.target).is_none());
-            if has_volumes && (old.image() != new.image() || has_new_mount) {
+                mounts::of_service(new).any(|mount| mount_at(old, &mount.target).is_none());
+            let has_changed = old.image() != new.image() || has_new_mount;
+            if has_volumes && has_changed {
                 self.add(format!(
                     "may delete an anonymous volume of service {name} or start it on empty data, \
                      because its old or new image cannot be read"
@@ -77,6 +85,7 @@ impl Review<'_> {
             }
             return;
         };
+
         let added = now.iter().find(|path| !was.contains(path) && is_unmounted(path));
         for path in was {
             let is_kept = mount_at(new, path).map_or(now.contains(path), is_anonymous);
@@ -96,12 +105,14 @@ impl Review<'_> {
     pub(super) fn image_of_deployer(&mut self, old: &Service, new: &Service) {
         let limit = old.image_limits.iter().find(|limit| limit.image == new.image());
         let Some(reader) = limit.and_then(|limit| limit.reader.as_ref()) else { return };
-        let (name, user) = (&old.spec.name, &reader.user);
+        let name = &old.spec.name;
+        let user = &reader.user;
         if user.starts_with(shoal_proto::api::git_source::USER_PREFIX)
             || old.spec.task == new.spec.task
         {
             return;
         }
+
         let grants = token_of(self.before, user).map(|token| token.access.grants.clone());
         let access = Access {
             role: shoal_proto::v1::UserRole::Deployer.into(),

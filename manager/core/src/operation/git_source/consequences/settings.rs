@@ -24,13 +24,15 @@ impl Review<'_> {
         let last = self.before.stack_revisions(stack.id).next_back();
         let old = last.and_then(|last| last.source.as_ref());
         let Some((old, new)) = old.zip(request.source.as_ref()) else { return };
+
         let files = new.project.iter().flat_map(|project| &project.files);
         let is_separator = |byte: &u8| !byte.is_ascii_alphanumeric() && *byte != b'_';
         let mut unset: BTreeSet<_> =
-            files.flat_map(|one| one.content.split(is_separator)).collect();
+            files.flat_map(|file| file.content.split(is_separator)).collect();
         for (name, _) in variables(new).filter(|(_, value)| !value.is_empty()) {
             unset.remove(name.as_bytes());
         }
+
         let stack = &stack.spec.name;
         for (name, value) in variables(old) {
             if !value.is_empty() && unset.contains(name.as_bytes()) {
@@ -44,11 +46,13 @@ impl Review<'_> {
 
     /// Checks a service that starts or stops running through its spec.
     pub(super) fn run_settings(&mut self, old: &Service, new: &Service) {
-        let (store, name) = (self.before, &old.spec.name);
+        let store = self.before;
+        let name = &old.spec.name;
         let declared = store.declaration(old).and_then(|declared| declared.spec.as_ref());
         if is_idle(&old.spec) && !is_idle(&new.spec) && !declared.is_some_and(is_idle) {
             self.add(format!("starts service {name}, which was scaled to 0 or suspended by hand"));
         }
+
         if is_idle(&old.spec) || !is_idle(&new.spec) {
             return;
         }

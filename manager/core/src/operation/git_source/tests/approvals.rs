@@ -27,7 +27,7 @@ fn assert_waits(site: &Site, spec: &StackSpec, consequence: &str) {
     let revision = site.revision();
     assert_eq!((site.push("second", spec), site.revision()), (AwaitingApproval, revision));
     let sync = site.sync();
-    assert!(sync.consequences.iter().any(|one| one.contains(consequence)), "{sync:?}");
+    assert!(sync.consequences.iter().any(|text| text.contains(consequence)), "{sync:?}");
     assert_eq!(site.announced(), ["approval_required"]);
     site.review(ADMIN, sync.number, true).unwrap();
     assert_eq!(site.poll("second"), Building);

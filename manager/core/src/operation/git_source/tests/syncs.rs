@@ -15,7 +15,8 @@ impl Site {
     fn commits(&self) -> Vec<String> {
         let store = &self.cluster.store;
         let revisions = store.stack_revisions(store.stack_by_name("app").unwrap().id);
-        let commits = revisions.flat_map(|one| &one.source).flat_map(|one| &one.commit);
+        let commits =
+            revisions.flat_map(|revision| &revision.source).flat_map(|source| &source.commit);
         commits.map(|GitCommit { id, .. }| id.clone()).collect()
     }
 }
@@ -44,7 +45,7 @@ fn branch_takes_precedence_over_a_tag() {
     let refs = ["refs/heads/a", "refs/tags/a", "refs/tags/b", "HEAD"];
     let refs = refs.map(|name| (name.to_owned(), name.to_owned())).into();
     let found = ["a", "b", "refs/tags/a", "", "c"]
-        .map(|one| machine::resolve(&refs, one).unwrap_or_default());
+        .map(|name| machine::resolve(&refs, name).unwrap_or_default());
     assert_eq!(found, ["refs/heads/a", "refs/tags/b", "refs/tags/a", "HEAD", ""]);
 }
 

@@ -30,7 +30,7 @@ fn following(mut spec: StackSpec, digest: &str, policy: &ImageUpdatePolicy) -> S
 }
 
 fn resolved(digest: &str, same_as: &[&str]) -> CheckOutcome {
-    let same_as = same_as.iter().map(|one| (*one).to_owned()).collect();
+    let same_as = same_as.iter().map(|other| (*other).to_owned()).collect();
     CheckOutcome::Resolved(CheckImageTagResponse {
         digest: digest.to_owned(),
         same_as,
@@ -212,10 +212,10 @@ fn update_waits_for_maintenance_and_stopped_services() {
     assert_eq!(site.listed().1, "waiting, because the stack is in maintenance");
     site.cluster.put(Stack { maintenance: Vec::new(), ..site.stack().clone() });
     for name in ["app_db", "app_web"] {
-        site.edit_service(name, |one| one.run.set_state(RunState::Stopped));
+        site.edit_service(name, |service| service.run.set_state(RunState::Stopped));
         assert_eq!(site.listed().1, format!("waiting, because service {name} is not running"));
         assert!(matches!(site.apply_image(false), Err(ApplyError::Held(_))));
-        site.edit_service(name, |one| one.run.set_state(RunState::Started));
+        site.edit_service(name, |service| service.run.set_state(RunState::Started));
     }
     site.push("b");
     assert_eq!(site.serving(), ["app:1@b"; 2]);

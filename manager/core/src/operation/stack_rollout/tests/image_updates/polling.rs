@@ -61,8 +61,11 @@ fn each_new_image_is_announced_once() {
         assert!(site.poll(&outcome) && !site.poll(&outcome), "{outcome:?}");
     }
     let store = &site.cluster.store;
-    let sent = store.notifiers().flat_map(|one| &one.outbox.pending).flat_map(|one| &one.image);
-    assert_eq!(sent.map(|one| one.digest.as_str()).collect::<Vec<_>>(), ["b", "c"]);
+    let sent = store
+        .notifiers()
+        .flat_map(|notifier| &notifier.outbox.pending)
+        .flat_map(|notification| &notification.image);
+    assert_eq!(sent.map(|notice| notice.digest.as_str()).collect::<Vec<_>>(), ["b", "c"]);
     assert_eq!(image_update::checks(store, None)[0].request(store).vetted, ["a", "c"]);
     assert_eq!(site.web().image(), "app:1@a");
     assert_eq!(site.apply_image(false).unwrap(), Succeeded);
