@@ -21,6 +21,7 @@ impl Policy<'_> {
             {
                 continue;
             }
+
             let after = after.get_or_insert_with(|| history::applied(self.store, changes));
             // The commit reports conflicts. It may succeed on a newer state, so assume a change.
             let after = after.as_ref().ok();
@@ -30,6 +31,7 @@ impl Policy<'_> {
             if after.is_some_and(|after| data(after) == data(self.store)) {
                 continue;
             }
+
             for (volume, repository) in repositories_using(after.unwrap_or(self.store), name) {
                 // An operation has the volume's own repository, below the granted location.
                 let parent = repository

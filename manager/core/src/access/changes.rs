@@ -34,6 +34,7 @@ impl Policy<'_> {
             let old = self.store.object(key);
             old.iter().try_for_each(|old| self.check_owner(old))?;
             old.iter().try_for_each(|old| self.check_source_of(old))?;
+
             let Some(new) = self.pending.get(&key) else { continue };
             self.check_owner(new)?;
             self.check_source_of(new)?;
@@ -46,6 +47,7 @@ impl Policy<'_> {
                 _ => {}
             }
         }
+
         self.check_backup_secrets(changes)?;
         self.check_automatic_rollbacks(changes)?;
         self.check_quota(changes)
@@ -59,18 +61,20 @@ impl Policy<'_> {
             let Object::Service(new) = object else { continue };
             let Some(old) = self.store.service(new.id) else { continue };
             let action = new.spec.update.as_ref().map(|update| update.failure_action());
-            if action != Some(UpdateFailureAction::Rollback)
-                || new.update.state() != UpdateState::Updating
-                || (old.update == new.update
-                    && without_counts(&old.spec) == without_counts(&new.spec))
-            {
+            let rolls_back = action == Some(UpdateFailureAction::Rollback)
+                && new.update.state() == UpdateState::Updating;
+            let is_unchanged = || {
+                old.update == new.update && without_counts(&old.spec) == without_counts(&new.spec)
+            };
+            if !rolls_back || is_unchanged() {
                 continue;
             }
+
             let after = after.get_or_insert_with(|| history::applied(self.store, changes));
             // The commit reports conflicts.
             let Ok(after) = after else { break };
             let target = revision::rollback_target(after, new);
-            if let Some(target) = target.filter(|one| one.spec_version != old.spec_version) {
+            if let Some(target) = target.filter(|target| target.spec_version != old.spec_version) {
                 let restored = Service { spec: Arc::clone(&target.spec), ..(**new).clone() };
                 let kind = format!("an automatic rollback to revision {} of", target.id.number);
                 self.check_service(&restored).map_err(|why| why.within(&kind, &new.spec.name))?;
@@ -108,14 +112,18 @@ impl Policy<'_> {
             Object::Stack(stack) => self.require_stack(&stack.spec.name),
             Object::GitSource(source) => self.require_stack(&source.status.stack),
             Object::Restore(restore) => self.require_stack(&restore.status.stack),
-            Object::BackupRun(one) if !one.run.stack.is_empty() => {
-                self.require_stack(&one.run.stack)
+            Object::BackupRun(record) if !record.run.stack.is_empty() => {
+                self.require_stack(&record.run.stack)
             }
             Object::StackRevision(revision) => check_parent(Key::Stack(revision.id.stack)),
-            Object::Service(one) => self.require_owner(one.stack, "service", &one.spec.name),
+            Object::Service(service) => {
+                self.require_owner(service.stack, "service", &service.spec.name)
+            }
             Object::Revision(revision) => check_parent(Key::Service(revision.id.service)),
             Object::Task(task) => check_parent(Key::Service(task.service)),
-            Object::Network(one) => self.require_owner(one.stack, "network", &one.spec.name),
+            Object::Network(network) => {
+                self.require_owner(network.stack, "network", &network.spec.name)
+            }
             Object::Volume(volume) if volume.is_path() => {
                 self.require_grant(GrantKind::Bind, &volume.name, "a bind mount")
             }
@@ -137,7 +145,8 @@ impl Policy<'_> {
         if self.owns_payload(payload) {
             return Ok(());
         }
-        let (kind, name) = (payload.kind().to_string(), payload.spec.name.clone());
+        let kind = payload.kind().to_string();
+        let name = payload.spec.name.clone();
         match self.store.newest_payload(payload.kind(), &name) {
             None if payload.stack.is_none() => Err(Denied::Name { kind, name }),
             _ => self.require_owner(payload.stack, &kind, &name),
@@ -151,6 +160,7 @@ impl Policy<'_> {
         if self.store.stack(stack.id).is_some_and(|old| old.spec == stack.spec) {
             return Ok(());
         }
+
         // A network that must be recreated gets its new spec later, from the orchestrator.
         let owned = stack.spec.networks.iter().filter(|declared| !declared.external);
         for spec in owned.filter_map(|declared| declared.spec.as_ref()) {
@@ -163,9 +173,15 @@ impl Policy<'_> {
                 })?;
             }
         }
+
         // These parts become objects, which are checked individually.
-        let (services, networks, payloads) = (Vec::new(), Vec::new(), Vec::new());
-        self.check_fields(&StackSpec { services, networks, payloads, ..(*stack.spec).clone() })?;
+        self.check_fields(&StackSpec {
+            services: Vec::new(),
+            networks: Vec::new(),
+            payloads: Vec::new(),
+            ..(*stack.spec).clone()
+        })?;
+
         let old = self.store.stack(stack.id).map_or(&[][..], |old| &old.spec.volumes);
         self.check_removed_backups(old, &stack.spec)?;
         stack.spec.volumes.iter().try_for_each(|volume| {
@@ -179,18 +195,21 @@ impl Policy<'_> {
     }
 
     fn check_service_write(&self, service: &Service) -> Result<(), Denied> {
-        let (old, name) = (self.store.service(service.id), &service.spec.name);
+        let old = self.store.service(service.id);
+        let name = &service.spec.name;
         if let Some(old) = old.filter(|old| old.spec != service.spec)
             && mounts::of_service(old).any(|mount| mount.docker_socket_role().is_some())
         {
             let subject = format!("changing service {name}, which mounts the Docker socket,");
             return Err(Denied::Admin { subject });
         }
+
         // Deploying a service that is being removed claims its ports and host names again.
         if old.is_some_and(|old| old.removing) && !service.removing {
             let checked = self.check_ports(service).and_then(|()| self.check_routes(service));
             checked.map_err(|denied| denied.within("service", name))?;
         }
+
         // A deployer may scale, restart and remove a service to which an admin gave more access.
         if old.is_some_and(|old| without_counts(&old.spec) == without_counts(&service.spec)) {
             return Ok(());
@@ -198,6 +217,7 @@ impl Policy<'_> {
         if old.is_none_or(|old| old.spec.name != *name) && self.namespace(name, &['_']).is_none() {
             return Err(Denied::Name { kind: "service".to_owned(), name: name.clone() });
         }
+
         if let Some(container) = service.container_name()
             && old.and_then(|old| old.container_name()) != Some(container)
         {
@@ -210,12 +230,16 @@ impl Policy<'_> {
     /// container would receive that user's `exec` and `cp`.
     fn check_container_name(&self, name: &str) -> Result<(), Denied> {
         let prefixes = name.match_indices('.').map(|(end, _)| &name[..end]).chain([name]);
-        let composed = self.store.services().filter(|one| {
-            shoal_proto::lookup::compose_slot(name, &one.spec.name, &one.short_name).is_some()
+        let composed = self.store.services().filter(|service| {
+            shoal_proto::lookup::compose_slot(name, &service.spec.name, &service.short_name)
+                .is_some()
         });
         let mut services =
             prefixes.filter_map(|prefix| self.store.service_by_name(prefix)).chain(composed);
-        let Some(other) = services.find(|one| !self.manages_id(one.stack)) else { return Ok(()) };
+        let Some(other) = services.find(|service| !self.manages_id(service.stack)) else {
+            return Ok(());
+        };
+
         let subject =
             format!("container_name {name}, which refers to service {},", other.spec.name);
         Err(Denied::Admin { subject })
@@ -233,8 +257,10 @@ impl Policy<'_> {
                 subject: format!("network {}: the label {label}", spec.name),
             });
         }
+
         let subject = format!("network {}: a fixed subnet", spec.name);
-        let mut subnets = [&spec.subnet, &spec.subnet6].into_iter().filter(|one| !one.is_empty());
+        let mut subnets =
+            [&spec.subnet, &spec.subnet6].into_iter().filter(|subnet| !subnet.is_empty());
         subnets.try_for_each(|subnet| self.require_grant(GrantKind::Subnet, subnet, &subject))
     }
 

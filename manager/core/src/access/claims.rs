@@ -26,10 +26,11 @@ impl Policy<'_> {
 
     /// Checks the host names of the service's routes, and the secrets that they use.
     pub(super) fn check_routes(&self, service: &Service) -> Result<(), Denied> {
-        let current = self.services_of(service.stack).flat_map(|one| one.routes());
+        let current = self.services_of(service.stack).flat_map(|other| other.routes());
         let current: Vec<&HttpRoute> = current.collect();
         let reserved = self.stack_of(service).into_iter().flat_map(|stack| &stack.reserved.hosts);
         let owned: Vec<&String> = current.iter().map(|route| &route.host).chain(reserved).collect();
+
         for route in &service.spec.routes {
             self.check_auth_service(service, route, &current)?;
             let host = &route.host;
@@ -38,6 +39,7 @@ impl Policy<'_> {
             if !owned.iter().any(covers) {
                 self.require_grant(GrantKind::Domain, host, &format!("a route for {host}"))?;
             }
+
             let is_kept = |old: &&HttpRoute| {
                 (&old.host, &old.certificate, &old.key, &old.basic_auth)
                     == (host, &route.certificate, &route.key, &route.basic_auth)
@@ -63,6 +65,7 @@ impl Policy<'_> {
         if current.iter().any(|old| text(old) == wanted) {
             return Ok(());
         }
+
         let own = self.stack_name(service.stack).unwrap_or_default();
         let (name, stack) = url.service();
         let stack = stack.unwrap_or(&own);
@@ -80,9 +83,10 @@ impl Policy<'_> {
     /// Checks the ports of the service that are not assigned automatically.
     pub(super) fn check_ports(&self, service: &Service) -> Result<(), Denied> {
         let reserved = self.stack_of(service).into_iter().flat_map(|stack| &stack.reserved.ports);
-        let current = self.services_of(service.stack).flat_map(|one| one.chosen_ports());
+        let current = self.services_of(service.stack).flat_map(|other| other.chosen_ports());
         let owned: Vec<PortSpec> = current.chain(reserved.cloned()).collect();
         let granted: Vec<_> = self.grants().filter_map(|grant| grant.ports()).collect();
+
         for port in &service.spec.ports {
             // Another address is another port: the host may use it there.
             let kept = owned.iter().filter(|own| {
@@ -90,6 +94,7 @@ impl Policy<'_> {
                     && (own.host_ip.is_empty() || address(own) == address(port))
             });
             let kept: Vec<_> = kept.filter_map(PortSpec::chosen_ports).collect();
+
             let pool =
                 (port.published_from != 0).then_some(port.published_from..=port.published_to);
             let wanted = port.chosen_ports().into_iter().chain(pool);
@@ -113,17 +118,11 @@ impl Policy<'_> {
         port: &PortSpec,
         numbers: &RangeInclusive<u32>,
     ) -> Result<(), Denied> {
-        let overlaps = |other: &PortSpec| {
-            let is_wildcard = |one: &PortSpec| address(one).is_none_or(|ip| ip.is_unspecified());
-            other.protocol == port.protocol
-                && other.chosen_ports().is_some_and(|theirs| {
-                    theirs.start() <= numbers.end() && numbers.start() <= theirs.end()
-                })
-                && (is_wildcard(port) || is_wildcard(other) || address(port) == address(other))
-        };
+        let overlaps = |other: &PortSpec| is_overlapping(port, numbers, other);
         let owned = |name: &str, owner: String, remedy: String| {
             Err(Denied::Owned { subject: format!("port {name}"), owner, remedy })
         };
+
         let mut has_routes = self.store.has_routes();
         for stack in self.store.stacks().filter(|stack| !stack.removing) {
             let name = &stack.spec.name;
@@ -136,13 +135,16 @@ impl Policy<'_> {
                 return owned(&port, format!("stack {name}"), remedy);
             }
         }
+
         for other in self.store.services() {
             let published = other.chosen_ports().find(overlaps);
             if let Some(port) = published.filter(|_| !self.manages_id(other.stack)) {
-                let (owner, remedy) = (format!("service {}", other.spec.name), "use another port");
+                let owner = format!("service {}", other.spec.name);
+                let remedy = "use another port";
                 return owned(&port.reservation_name(), owner, remedy.to_owned());
             }
         }
+
         let mut proxy_ports = ingress::settings(self.store).ports().into_iter().map(u32::from);
         match proxy_ports.find(|number| numbers.contains(number)) {
             Some(number) if has_routes && port.protocol() == PortProtocol::Tcp => {
@@ -152,6 +154,16 @@ impl Policy<'_> {
             _ => Ok(()),
         }
     }
+}
+
+/// Returns whether `other` publishes one of `numbers` with the protocol and on the address of `port`.
+fn is_overlapping(port: &PortSpec, numbers: &RangeInclusive<u32>, other: &PortSpec) -> bool {
+    let shares_number = other
+        .chosen_ports()
+        .is_some_and(|theirs| theirs.start() <= numbers.end() && numbers.start() <= theirs.end());
+    let is_wildcard = |spec: &PortSpec| address(spec).is_none_or(|ip| ip.is_unspecified());
+    let shares_address = is_wildcard(port) || is_wildcard(other) || address(port) == address(other);
+    other.protocol == port.protocol && shares_number && shares_address
 }
 
 /// Returns the port's host address, or `None` for all addresses.

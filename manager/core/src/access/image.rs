@@ -21,21 +21,8 @@ impl Policy<'_> {
     pub(super) fn check_tag(&self, name: &str) -> Result<(), Denied> {
         let repository = image_name::repository(name);
         let path = local_path(&repository).filter(|_| repository != "sha256");
-        let is_affected = |service: &Arc<Service>| {
-            let is_own = self.manages_id(service.stack);
-            // A digest does not protect a service that follows its tag.
-            let is_pinned =
-                |image: &str| image.contains('@') && service.spec.image_update.is_none();
-            // The user can make an update fail, which may restore an earlier revision.
-            let revisions = self.store.revisions(service.id).take_while(|_| is_own);
-            revisions.flat_map(|one| &one.spec.task).chain(&service.spec.task).any(|task| {
-                let is_harmless = |image: &str| {
-                    image_name::repository(image) != repository
-                        || is_own && (is_pinned(image) || self.check_task(service, task).is_ok())
-                };
-                !images(task).all(is_harmless)
-            })
-        };
+        let is_affected = |service: &Arc<Service>| self.is_affected_by_tag(service, &repository);
+
         if let Some(stack) = self.rival_stack(&repository) {
             let subject = format!(
                 "the image name {repository}, which belongs to stack {stack} (name your images \
@@ -50,11 +37,30 @@ impl Policy<'_> {
             let granted = self.require_grant(GrantKind::Image, &repository, "");
             return granted.or_else(|_| self.require_source_access(stack));
         }
+
         let subject = format!(
             "the image name {repository}, which is not STACK or STACK-* or is used outside your \
              stacks,"
         );
         self.require_grant(GrantKind::Image, &repository, &subject)
+    }
+
+    /// Returns whether moving a tag of `repository` could change the image of another user's service,
+    /// or of a service with access that the user lacks.
+    fn is_affected_by_tag(&self, service: &Service, repository: &str) -> bool {
+        let is_own = self.manages_id(service.stack);
+        // A digest does not protect a service that follows its tag.
+        let is_pinned = |image: &str| image.contains('@') && service.spec.image_update.is_none();
+
+        // The user can make an update fail, which may restore an earlier revision.
+        let revisions = self.store.revisions(service.id).take_while(|_| is_own);
+        revisions.flat_map(|revision| &revision.spec.task).chain(&service.spec.task).any(|task| {
+            let may_choose = |image: &str| {
+                is_own && (is_pinned(image) || self.check_task(service, task).is_ok())
+            };
+            images(task)
+                .any(|image| image_name::repository(image) == repository && !may_choose(image))
+        })
     }
 
     /// Returns another user's stack that has a better claim to `repository` than a pattern does.
@@ -67,7 +73,8 @@ impl Policy<'_> {
             return creator.rival_stack(repository);
         }
 
-        let (own, path) = (self.stack_named_in(repository)?, local_path(repository)?);
+        let own = self.stack_named_in(repository)?;
+        let path = local_path(repository)?;
         if path.strip_suffix('/') != Some(own.as_str()) || self.access.stacks.contains(&own) {
             return None;
         }
@@ -97,7 +104,8 @@ impl Policy<'_> {
         let is_built_for_stack = |service: &Service, repository: &str| {
             let is_local = service.spec.task.as_ref()?.image_origin() == ImageOrigin::Local
                 || image_name::split_registry(repository).0 == CLUSTER;
-            let (path, stack) = (local_path(repository)?, self.stack_name(service.stack)?);
+            let path = local_path(repository)?;
+            let stack = self.stack_name(service.stack)?;
             Some(is_local && path.strip_prefix(&stack)?.starts_with(STACK_SEPARATORS))
         };
         self.store
@@ -120,8 +128,34 @@ impl Policy<'_> {
         if !matches!(spec.network.as_str(), "" | "default" | "none") {
             self.require_host(&format!("the build network {}", spec.network))?;
         }
+
         spec.tags.iter().try_for_each(|tag| self.check_tag(tag))?;
-        // Importing a cache pulls its tag, and exporting a cache assigns it.
+        self.check_caches(spec)?;
+
+        // A Git source may have grants that the other deployers of its stack lack.
+        spec.cache_scope = match self.user.starts_with(git_source::USER_PREFIX) {
+            true => format!("[{}]", self.user),
+            false => format!("[{}]", self.access.stacks.join(",")),
+        };
+        spec.denied_images = self.denied_repositories().into_iter().collect();
+        spec.reader = Some(self.image_reader());
+        spec.owners = self.image_owners(&spec.tags);
+
+        for context in spec.context.iter_mut().chain(spec.additional_contexts.values_mut()) {
+            match &mut context.source {
+                Some(Source::Listed(name)) => name.insert_str(0, &spec.cache_scope),
+                Some(Source::Url(url)) if !is_http(url) => {
+                    self.require_host("a build context that is not fetched over HTTP or HTTPS")?;
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the tags of a build's caches. Importing a cache pulls its tag, and exporting a cache
+    /// assigns it.
+    fn check_caches(&self, spec: &BuildSpec) -> Result<(), Denied> {
         for entry in spec.cache_from.iter().chain(&spec.cache_to) {
             for option in entry.split(',') {
                 match option.split_once('=') {
@@ -131,28 +165,13 @@ impl Policy<'_> {
                 }
             }
         }
-        // A Git source may have grants that the other deployers of its stack lack.
-        spec.cache_scope = match self.user.starts_with(git_source::USER_PREFIX) {
-            true => format!("[{}]", self.user),
-            false => format!("[{}]", self.access.stacks.join(",")),
-        };
-        spec.denied_images = self.denied_repositories().into_iter().collect();
-        (spec.reader, spec.owners) = (Some(self.image_reader()), self.image_owners(&spec.tags));
-        for context in spec.context.iter_mut().chain(spec.additional_contexts.values_mut()) {
-            match &mut context.source {
-                Some(Source::Listed(name)) => name.insert_str(0, &spec.cache_scope),
-                Some(Source::Url(url))
-                    if !["http://", "https://", "github.com/"]
-                        .iter()
-                        .any(|start| url.starts_with(start)) =>
-                {
-                    self.require_host("a build context that is not fetched over HTTP or HTTPS")?;
-                }
-                _ => {}
-            }
-        }
         Ok(())
     }
+}
+
+/// Returns whether the URL of a build context is fetched over HTTP or HTTPS.
+fn is_http(url: &str) -> bool {
+    ["http://", "https://", "github.com/"].iter().any(|start| url.starts_with(start))
 }
 
 /// Returns the images that a task runs or mounts.

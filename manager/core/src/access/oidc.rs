@@ -116,10 +116,12 @@ pub fn configure(
     changes: &mut Changes,
     request: &SetOidcProviderRequest,
 ) -> Result<SetOidcProviderResponse, OidcError> {
-    let (old, new) = (provider(store), request.provider.as_ref());
+    let old = provider(store);
+    let new = request.provider.as_ref();
     if request.previous_provider.as_ref().is_some_and(|previous| Some(previous) != old) {
         return Err(OidcError::Changed);
     }
+
     // Subjects, claims and the secret are specific to the client.
     let same_client = new.filter(|new| {
         old.is_some_and(|old| old.issuer == new.issuer && old.client_id == new.client_id)
@@ -137,9 +139,19 @@ pub fn configure(
     });
     changes.update(context, cluster);
 
+    Ok(update_users(store, same_client, context, changes))
+}
+
+/// Applies the rules of `provider` to its users. Without a provider, removes all of them.
+fn update_users(
+    store: &Store,
+    provider: Option<&OidcProvider>,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) -> SetOidcProviderResponse {
     let mut response = SetOidcProviderResponse::default();
     for old in users(store) {
-        let Some(new) = same_client.and_then(|provider| reevaluate(provider, old)) else {
+        let Some(new) = provider.and_then(|provider| reevaluate(provider, old)) else {
             response.removed_users.push(old.short_name().to_owned());
             changes.delete(&Object::Token(Arc::clone(old)));
             continue;
@@ -151,7 +163,7 @@ pub fn configure(
             changes.update(context, new);
         }
     }
-    Ok(response)
+    response
 }
 
 /// Returns a user under the settings of `provider`, or `None` if no rule matches.
@@ -176,13 +188,18 @@ pub fn log_in(
     changes: &mut Changes,
     request: &RecordOidcLoginRequest,
 ) -> Result<Option<TokenId>, OidcError> {
-    let (identity, now) = (request.identity.clone().unwrap_or_default(), context.now);
+    let identity = request.identity.clone().unwrap_or_default();
+    let now = context.now;
     let provider = provider(store)
-        .filter(|one| one.issuer == identity.issuer && one.client_id == request.client_id)
+        .filter(|provider| {
+            provider.issuer == identity.issuer && provider.client_id == request.client_id
+        })
         .ok_or(OidcError::Changed)?;
+
     let old = users(store).find(|user| {
-        user.identity()
-            .is_some_and(|one| one.issuer == identity.issuer && one.subject == identity.subject)
+        user.identity().is_some_and(|known| {
+            known.issuer == identity.issuer && known.subject == identity.subject
+        })
     });
     let Some(access) = rules::evaluate(&provider.rules, &identity.claims) else {
         if let Some(old) = old {
@@ -190,10 +207,12 @@ pub fn log_in(
         }
         return Ok(None);
     };
+
     if old.is_none() && users(store).count() >= MAX_USERS {
         let idle = users(store).find(|user| session::live(user, now).next().is_none());
         changes.delete(&Object::Token(Arc::clone(idle.ok_or(OidcError::TooManyUsers)?)));
     }
+
     let mut user = match old {
         Some(old) => Token { access, ..Token::clone(old) },
         None => user::new_record(context, &unused_name(store, &request.name), access),
@@ -213,7 +232,9 @@ fn unused_name(store: &Store, wanted: &str) -> String {
     let start = wanted.trim_start_matches(|c: char| !c.is_ascii_alphanumeric());
     let base: String = start.chars().map(valid).take(MAX_NAME_CHARS).collect();
     let base = if base.is_empty() { "user" } else { base.as_str() };
-    let (mut name, mut number) = (base.to_owned(), 1);
+
+    let mut name = base.to_owned();
+    let mut number = 1;
     while user::find(store, &name).is_ok() {
         number += 1;
         name = format!("{base}-{number}");

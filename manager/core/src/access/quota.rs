@@ -52,8 +52,9 @@ impl Usage {
         self.add(true, stored(stack.spec.encoded_len(), 1 + reserved));
         // Nodes receive the maintenance pages with each service that has routes.
         let pages: usize = stack.maintenance.iter().map(|entry| entry.encoded_len()).sum();
-        let routed = store.stack_services(stack.id).filter(|one| !one.routes().is_empty());
+        let routed = store.stack_services(stack.id).filter(|service| !service.routes().is_empty());
         self.add(true, stored(pages * routed.count().max(1), 0));
+
         for revision in store.stack_revisions(stack.id) {
             let source = revision.source.as_ref().map_or(0, |source| source.encoded_len());
             self.add(false, stored(revision.snapshot.encoded_len() + source, 0));
@@ -67,13 +68,15 @@ impl Usage {
     }
 
     fn add_service(&mut self, store: &Store, service: &Service) {
-        let (spec, is_current) = (&service.spec, !service.removing);
+        let spec = &service.spec;
+        let is_current = !service.removing;
         let login = service.registry_auth.and_then(|id| store.payload(id));
         let login = login.map_or(0, |login| login.data.len());
         // The ports and routes of a removed service have become reservations.
         let claims = if is_current { spec.ports.len() + spec.routes.len() } else { 0 };
         let bytes = spec.encoded_len() + service.short_name.len() + login;
         self.add(is_current, stored(bytes, 1 + claims));
+
         // Nodes receive password and CA files with each service, and proxies load them per route.
         for route in service.routes() {
             let used = route.basic_auth.iter().chain(ca_references(route));
@@ -83,15 +86,17 @@ impl Usage {
         for revision in store.revisions(service.id) {
             self.add(false, stored(revision.spec.encoded_len(), 0));
         }
+
         // Each task is stored with a copy of the spec, and may get its own volume records.
         let tasks = match service.mode() {
             ServiceMode::Replicated(count) => count,
             ServiceMode::ReplicatedJob { completions, .. } => completions,
             ServiceMode::Global | ServiceMode::GlobalJob => store.nodes().count() as u64,
         };
-        let volumes = mounts::of_service(service).filter(|one| one.r#type() != MountType::Tmpfs);
-        let each = [spec.encoded_len() as u64, volumes.count() as u64, 1];
-        self.add(is_current, each.map(|amount| amount.saturating_mul(tasks)));
+        let volumes =
+            mounts::of_service(service).filter(|mount| mount.r#type() != MountType::Tmpfs);
+        let per_task = [spec.encoded_len() as u64, volumes.count() as u64, 1];
+        self.add(is_current, per_task.map(|amount| amount.saturating_mul(tasks)));
     }
 }
 
@@ -109,12 +114,16 @@ impl Policy<'_> {
 
         let store = history::applied(self.store, changes)?;
         self.check_mirror_quota(&store)?;
-        let (after, mut before) = (Policy::new(&store, self.access).usage(), None);
+
+        let after = Policy::new(&store, self.access).usage();
+        let mut before = None;
         for (index, (kind, default)) in LIMITS.into_iter().enumerate() {
-            let (total, limit) = (after.total[index], self.limit(kind, default));
+            let total = after.total[index];
+            let limit = self.limit(kind, default);
             if total <= limit {
                 continue;
             }
+
             let before = before.get_or_insert_with(|| self.usage());
             // A deploy that shrinks a stack still adds a revision. The allowance for that must be
             // finite, because revisions accumulate.
@@ -147,11 +156,13 @@ impl Policy<'_> {
             },
             _ => false,
         };
+
         if !writes {
             return Ok(());
         }
         let (kind, default) = LIMITS[0];
-        let (total, limit) = (self.usage().total[0], self.limit(kind, default));
+        let total = self.usage().total[0];
+        let limit = self.limit(kind, default);
         if total > limit { Err(exceeded(kind, total, limit).into()) } else { Ok(()) }
     }
 
@@ -161,7 +172,8 @@ impl Policy<'_> {
     }
 
     fn usage(&self) -> Usage {
-        let (store, mut usage) = (self.store, Usage::default());
+        let store = self.store;
+        let mut usage = Usage::default();
         for stack in store.stacks().filter(|stack| self.manages(&stack.spec.name)) {
             usage.add_stack(store, stack);
         }
@@ -169,6 +181,7 @@ impl Policy<'_> {
             let bytes = source.spec.encoded_len() + source.secrets.encoded_len();
             usage.add(true, stored(bytes + GIT_STATUS_BYTES, 1));
         }
+
         for payload in store.payloads() {
             let bytes = payload.spec.encoded_len() + payload.data.len();
             match payload.kind() {
@@ -183,10 +196,11 @@ impl Policy<'_> {
                 _ => {}
             }
         }
+
         let grants: Vec<Grant> = self.grants().collect();
         for volume in store.volumes() {
             if self.counts_volume(volume, &grants) {
-                let job = volume.operation.as_ref().and_then(|one| one.backup.as_ref());
+                let job = volume.operation.as_ref().and_then(|operation| operation.backup.as_ref());
                 let job = job.map_or(0, |job| job.encoded_len());
                 usage.add(true, stored(volume.name.len() + job, 1));
             }
@@ -215,9 +229,9 @@ fn is_current(store: &Store, payload: &Payload) -> bool {
         PayloadKind::Files => {
             store.users(Key::Payload(payload.id)).any(|user| matches!(user, Key::Service(_)))
         }
-        kind => {
-            store.newest_payload(kind, &payload.spec.name).is_some_and(|one| one.id == payload.id)
-        }
+        kind => store
+            .newest_payload(kind, &payload.spec.name)
+            .is_some_and(|newest| newest.id == payload.id),
     }
 }
 
@@ -232,6 +246,7 @@ fn exceeded(kind: GrantKind, total: u64, limit: u64) -> Denied {
         GrantKind::QuotaTasks => (format!("{total} tasks"), limit.to_string(), enough.to_string()),
         _ => (format!("{total} objects"), limit.to_string(), enough.to_string()),
     };
+
     let subject = format!(
         "your stacks would have {amount} in the cluster state, but the token's quota is {limit}; \
          remove what you no longer use. A higher quota"

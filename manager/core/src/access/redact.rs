@@ -66,9 +66,11 @@ static RULES: LazyLock<BTreeMap<String, Redaction>> = LazyLock::new(|| {
             }
         }
     }
+
     let mut rules: BTreeMap<String, Redaction> = BTreeMap::new();
     while let Some((field, action)) = queue.pop() {
-        let (message, name) = (field.parent_message(), field.parent_message().full_name());
+        let message = field.parent_message();
+        let name = message.full_name();
         let rule = rules.entry(name.to_owned()).or_default();
         rule.actions.insert(field.number(), action);
         let owner = OWNERS.into_iter().find(|(owned, ..)| *owned == message.name());
@@ -92,6 +94,7 @@ fn marked_action(field: &FieldDescriptor) -> Option<Action> {
     ) {
         return Some(Action::MaskOutput);
     }
+
     let is_marked = field.options().get_field_by_name("debug_redact")?.as_bool()?;
     is_marked.then(|| match field.kind() {
         Kind::Message(entry)
@@ -161,6 +164,7 @@ impl Policy<'_> {
         if is_own == Some(true) {
             return Ok(message.to_vec());
         }
+
         let mut output = Vec::with_capacity(message.len());
         for Field { number, encoded, value } in fields {
             let replacement = match rules.actions.get(&number) {

@@ -82,10 +82,8 @@ impl Policy<'_> {
             "CheckImageUpdates" => {
                 let subject = "checking the images of all stacks".to_owned();
                 let name = Some(target(message)?).filter(|name| !name.is_empty());
-                lookup::stack(self.store, &name.ok_or(Denied::Admin { subject })?)?
-                    .spec
-                    .name
-                    .clone()
+                let name = name.ok_or(Denied::Admin { subject })?;
+                lookup::stack(self.store, &name)?.spec.name.clone()
             }
             "GetStackRestore" => target(message)?,
             "SetGitSource" | "GetGitSource" | "RemoveGitSource" | "SyncGitSource"
@@ -93,13 +91,7 @@ impl Policy<'_> {
                 target(message)?
             }
             "StartBackupRun" | "ListBackups" | "GetBackupRun" => {
-                let name = target(message)?;
-                let stack = match method {
-                    "GetBackupRun" => self.store.backup_run(&name).map(|one| one.run.stack.clone()),
-                    _ => Some(name),
-                };
-                let denied = || Denied::Admin { subject: "a backup of the cluster".to_owned() };
-                stack.filter(|name| !name.is_empty()).ok_or_else(denied)?
+                self.stack_of_backup_call(method, message)?
             }
             "DeployStack" => nested_target(message)?,
             "PlanStack" => {
@@ -110,8 +102,20 @@ impl Policy<'_> {
             "ValidateProject" | "PlanProject" | "DeployProject" => return Ok(true),
             _ => return Ok(false),
         };
+
         self.require_stack(&name)?;
         Ok(true)
+    }
+
+    /// Returns the stack whose backups a call concerns. Only admins may access those of the cluster.
+    fn stack_of_backup_call(&self, method: &str, message: &[u8]) -> Result<String, RequestError> {
+        let name = target(message)?;
+        let stack = match method {
+            "GetBackupRun" => self.store.backup_run(&name).map(|record| record.run.stack.clone()),
+            _ => Some(name),
+        };
+        let denied = || Denied::Admin { subject: "a backup of the cluster".to_owned() };
+        Ok(stack.filter(|name| !name.is_empty()).ok_or_else(denied)?)
     }
 
     /// Checks a call that concerns a service, secret or config. Returns `false` for other methods.
@@ -165,6 +169,7 @@ impl Policy<'_> {
             self.require_stack(&pinned.stack)?;
             return Ok(pinned);
         }
+
         let task = match lookup::service(self.store, &request.service) {
             _ if !request.task.is_empty() => lookup::task(self.store, &request.task)?,
             Err(error) => lookup::task(self.store, &request.service).map_err(|_| error)?,
@@ -192,6 +197,7 @@ impl Policy<'_> {
             "ExecContainer" | "AttachContainer" | "CopyToContainer" | "ForwardPort" => (true, true),
             _ => return Ok(false),
         };
+
         let name = if has_header { nested_target(message)? } else { target(message)? };
         let name = name.trim_start_matches('/');
         let task = lookup::container(self.store, name)
@@ -202,12 +208,14 @@ impl Policy<'_> {
             let checked = self.check_task(service, &task.spec);
             checked.map_err(|denied| denied.within("entering a task of", &service.spec.name))?;
         }
+
         // The last value of a field wins.
         let id = Target { name: task.id.to_string() };
         message.extend(match has_header {
             true => NestedTarget { inner: Some(id) }.encode_to_vec(),
             false => id.encode_to_vec(),
         });
+
         if method == "ExecContainer"
             && let Some(exec_stream_request::Part::Header(header)) =
                 v1::ExecStreamRequest::decode(&message[..])?.part
@@ -267,6 +275,7 @@ impl Policy<'_> {
             }
             _ => return Ok(false),
         }
+
         self.set_reader(method, message)?;
         Ok(true)
     }

@@ -30,7 +30,8 @@ pub fn new(token: &Token, hash: Vec<u8>, now: SystemTime) -> TokenSession {
 
 /// Returns `session` with the times of a login at `now`.
 pub(super) fn started(session: TokenSession, now: SystemTime, lifetime: Duration) -> TokenSession {
-    let (start, expires_at) = (Some(timestamp(now)), Some(timestamp(now + lifetime)));
+    let start = Some(timestamp(now));
+    let expires_at = Some(timestamp(now + lifetime));
     TokenSession { created_at: start, used_at: start, expires_at, ..session }
 }
 
@@ -47,9 +48,11 @@ pub fn is_use_due(session: &TokenSession, now: SystemTime) -> bool {
 
 /// Records a use, which extends the session of an invited user. Never revives a session.
 pub fn record_use(record: &mut Token, used: &TokenSession, now: SystemTime) {
-    let found = live(record, now).find(|one| one.hash == used.hash && is_use_due(one, now));
+    let found =
+        live(record, now).find(|session| session.hash == used.hash && is_use_due(session, now));
     let Some(mut session) = found.cloned() else { return };
-    (session.used_at, session.address) = (Some(timestamp(now)), used.address.clone());
+    session.used_at = Some(timestamp(now));
+    session.address.clone_from(&used.address);
     if record.login_method() == LoginMethod::Invitation {
         session.expires_at = Some(timestamp(now + IDLE_TIMEOUT));
     }

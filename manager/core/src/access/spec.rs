@@ -23,6 +23,7 @@ impl Policy<'_> {
         self.check_fields(&*service.spec)?;
         self.check_ports(service)?;
         self.check_routes(service)?;
+
         // Routes also reach the tasks of earlier specs, which may be in the host's namespace.
         for task in self.store.service_tasks(service.id).filter(|_| !service.routes().is_empty()) {
             if task.holds_resources()
@@ -31,6 +32,7 @@ impl Policy<'_> {
                 self.check_task(service, &task.spec)?;
             }
         }
+
         let Some(task) = &service.spec.task else { return Ok(()) };
         if task.priority > 0 {
             self.require_host("a priority above 0, which preempts other stacks' tasks,")?;
@@ -58,11 +60,14 @@ impl Policy<'_> {
             if !seen.insert(name.clone()) {
                 continue;
             }
+
             let subject = format!("sharing with service {name}, which does not exist,");
             let service = self.service_by_name(&name).ok_or(Denied::Admin { subject })?;
             self.require_owner(service.stack, "service", &name)?;
             self.require_source_access_by_id(service.stack)?;
-            let revisions = self.store.revisions(service.id).flat_map(|one| &one.spec.task);
+
+            let revisions =
+                self.store.revisions(service.id).flat_map(|revision| &revision.spec.task);
             let tasks = self.store.service_tasks(service.id).filter(|task| task.holds_resources());
             let mut specs: Vec<&TaskSpec> = tasks.map(|task| &*task.spec).collect();
             specs.extend(revisions.chain(&service.spec.task));
@@ -97,6 +102,7 @@ impl Policy<'_> {
                 _ => self.require_shared(GrantKind::Network, &attached.network_id)?,
             }
         }
+
         let Some(container) = &task.container else { return Ok(()) };
         self.check_privileges(container)?;
         container.payloads.iter().try_for_each(|used| self.check_reference(used))?;
@@ -118,6 +124,7 @@ impl Policy<'_> {
                 self.require_host(&format!("the {namespace} namespace mode {mode}"))?;
             }
         }
+
         for name in container.cap_add.iter().map(|name| capability_name(name)) {
             if !DEFAULT_CAPABILITIES.split(' ').any(|default| default == name) {
                 self.require_grant(GrantKind::Capability, &name, "cap_add")?;
@@ -128,6 +135,7 @@ impl Policy<'_> {
                 self.require_host(&format!("the security option {name}"))?;
             }
         }
+
         if container.oom_score_adj.is_some_and(|score| score < 0) {
             self.require_host("a negative oom_score_adj")?;
         }
@@ -172,6 +180,7 @@ impl Policy<'_> {
                 OptionAccess::HostFile => self.require_host(&subject)?,
             }
         }
+
         let name = &driver.name;
         let has_option = |suffix| driver.options.contains_key(&format!("{name}-{suffix}"));
         if log::is_remote(name) && !has_option("address") && !has_option("url") {

@@ -98,7 +98,7 @@ fn git_source_shares_no_build_cache_with_the_deployers_of_its_stack() {
 #[test]
 fn allowlist_names_only_existing_fields() {
     for (name, fields) in allowlist::ALLOWED {
-        let message = DESCRIPTORS.all_messages().find(|one| one.name() == *name).unwrap();
+        let message = DESCRIPTORS.all_messages().find(|message| message.name() == *name).unwrap();
         for field in fields.split(' ') {
             assert!(message.get_field_by_name(field).is_some(), "{name}.{field}");
         }

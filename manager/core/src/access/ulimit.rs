@@ -28,7 +28,7 @@ impl Policy<'_> {
                 None if UNRESTRICTED.contains(&name.as_str()) => continue,
                 None => format!("the unknown ulimit {name}"),
                 // A negative value means unlimited.
-                Some((_, max)) if [soft, hard].iter().all(|one| (0..=*max).contains(one)) => {
+                Some((_, max)) if [soft, hard].iter().all(|value| (0..=*max).contains(value)) => {
                     continue;
                 }
                 // The capability lifts this limit, so the limit adds nothing to it.

@@ -46,6 +46,7 @@ impl Policy<'_> {
         if !volume.is_path() && (!is_template || volume.backup.is_some()) {
             self.check_volume(&volume.name)?;
         }
+
         let Some(backup) = &volume.backup else { return Ok(()) };
         if volume.is_path() {
             self.require_grant(GrantKind::Bind, &volume.name, "a bind mount")?;
@@ -71,8 +72,8 @@ impl Policy<'_> {
         for volume in old {
             let Some(backup) = &volume.backup else { continue };
             // A host path has an entry only for its policy.
-            let kept = new.volumes.iter().find(|one| one.name == volume.name);
-            if kept.map_or(volume.is_path(), |one| one.backup.is_none()) {
+            let kept = new.volumes.iter().find(|other| other.name == volume.name);
+            if kept.map_or(volume.is_path(), |kept| kept.backup.is_none()) {
                 let subject = format!("removing x-shoal-backup from {}", volume.name);
                 match &backup.repository {
                     Some(own) => self.require_grant(GrantKind::Backup, &own.location, &subject)?,
@@ -86,8 +87,9 @@ impl Policy<'_> {
     /// Checks a mount that newly declares covered data disposable or shared, which ends its backups.
     fn check_untracked_mount(&self, service: &Service, mount: &Mount) -> Result<(), Denied> {
         let store = self.store;
-        let is_untracked =
-            |one: &Mount| one.source == mount.source && (one.disposable || one.shared_storage);
+        let is_untracked = |other: &Mount| {
+            other.source == mount.source && (other.disposable || other.shared_storage)
+        };
         if !is_untracked(mount)
             || policy::cluster_policy(store).is_none()
             || store
@@ -96,11 +98,14 @@ impl Policy<'_> {
         {
             return Ok(());
         }
-        let own =
-            store.service_volumes(&service.spec.name).filter(|one| one.source == mount.source);
+
+        let own = store
+            .service_volumes(&service.spec.name)
+            .filter(|volume| volume.source == mount.source);
         let mut records = own.chain(store.volumes_named(&mount.source));
-        match records.find(|one| {
-            (mount.disposable || !one.storage.shared) && policy::effective(store, one, None).is_ok()
+        match records.find(|volume| {
+            (mount.disposable || !volume.storage.shared)
+                && policy::effective(store, volume, None).is_ok()
         }) {
             Some(volume) => {
                 self.require_cluster_backups(&format!("ending the backups of {volume}"))
@@ -113,12 +118,17 @@ impl Policy<'_> {
     /// request would affect whichever location an admin chooses later.
     fn require_cluster_backups(&self, subject: &str) -> Result<(), Denied> {
         let current = policy::config(self.store).and_then(|config| config.repositories.last());
-        self.require_grant(GrantKind::Backup, current.map_or("*", |one| &one.location), subject)
+        self.require_grant(
+            GrantKind::Backup,
+            current.map_or("*", |repository| &repository.location),
+            subject,
+        )
     }
 
     /// Checks that the user may have the credentials of the cluster's policy sent to `node`, if any.
     pub(super) fn check_backup_node(&self, node: &str) -> Result<(), Denied> {
-        let is_worker = || lookup::node(self.store, node).is_ok_and(|one| one.raft_id.is_none());
+        let is_worker =
+            || lookup::node(self.store, node).is_ok_and(|found| found.raft_id.is_none());
         match !node.is_empty() && policy::config(self.store).is_some() && is_worker() {
             true => self.require_cluster_backups(&format!("reading backups on worker {node}")),
             false => Ok(()),
@@ -140,7 +150,9 @@ impl Policy<'_> {
             self.check_volume(name)?;
             // Nothing shows who owned a volume that no longer exists.
             let found = policy::for_restore(self.store, name, None, source.repository.as_ref());
-            if found.is_ok_and(|one| one.repository.is_some_and(|one| !one.key_name.is_empty())) {
+            if found.is_ok_and(|found| {
+                found.repository.is_some_and(|repository| !repository.key_name.is_empty())
+            }) {
                 self.require_cluster_backups(&format!(
                     "reading the backups of removed volume {name}"
                 ))?;
@@ -157,11 +169,12 @@ impl Policy<'_> {
             new.kind() == VolumeOperationKind::Restore && old.is_none_or(|old| old.id != new.id)
         });
         let Some(started) = started else { return Ok(()) };
+
         if policy::needs_admin(self.store, volume) {
             return Err(Denied::Admin { subject: format!("restoring {volume}") });
         }
         // A stack's restore checks the services of its own revision.
-        let has_plan = self.pending.values().any(|one| matches!(one, Object::Restore(_)));
+        let has_plan = self.pending.values().any(|object| matches!(object, Object::Restore(_)));
         let job = started.job(&volume.name).filter(|_| !has_plan);
         job.map_or(Ok(()), |job| self.check_load(job))
     }
@@ -175,18 +188,17 @@ impl Policy<'_> {
     /// Returns whether the operation is a restore whose dumps only the user's services load.
     pub(super) fn owns_restore(&self, id: &str) -> bool {
         let mut all = self.store.volumes().filter_map(|volume| volume.operation.as_ref());
-        all.find(|one| one.id == id && one.kind() == VolumeOperationKind::Restore).is_some_and(
-            |one| {
-                let policies = one.jobs.values().flat_map(|job| &job.policy);
-                let mut loads = policies.flat_map(|policy| &policy.load).peekable();
-                loads.peek().is_some()
-                    && loads.all(|load| {
-                        self.store
-                            .service_by_name(&load.service)
-                            .is_some_and(|one| self.manages_id(one.stack))
-                    })
-            },
-        )
+        let restore = all.find(|operation| {
+            operation.id == id && operation.kind() == VolumeOperationKind::Restore
+        });
+        let Some(restore) = restore else { return false };
+
+        let policies = restore.jobs.values().flat_map(|job| &job.policy);
+        let mut loads = policies.flat_map(|policy| &policy.load).peekable();
+        let is_own = |name: &str| {
+            self.store.service_by_name(name).is_some_and(|service| self.manages_id(service.stack))
+        };
+        loads.peek().is_some() && loads.all(|load| is_own(&load.service))
     }
 
     pub(super) fn check_repository(
@@ -221,41 +233,61 @@ impl Policy<'_> {
     /// volume that it might expand to.
     pub(super) fn check_volume(&self, name: &str) -> Result<(), Denied> {
         let Err(foreign) = self.require_shared(GrantKind::Volume, name) else { return Ok(()) };
-        // `{{-` removes the whitespace before it.
-        let (prefix, is_template) =
-            name.split_once("{{").map_or((name, false), |(text, _)| (text.trim_end(), true));
-        let is_covered = |other: &str| {
-            let rest = other.strip_prefix(prefix);
-            rest.is_some_and(|rest| is_template || rest.is_empty() || rest.starts_with(".slot"))
-        };
+        let pattern = NamePattern::new(name);
+
+        let is_declared = self.check_declarations(&pattern, &foreign)?;
+        if !is_declared {
+            let Some(stack) = self.namespace(pattern.prefix, &['_']) else { return Err(foreign) };
+            self.require_source_access(stack)?;
+        }
+
+        self.check_copies(&pattern, is_declared, &foreign)
+    }
+
+    /// Checks the stacks that declare a volume which `pattern` covers, and fails with `foreign` for
+    /// another user's stack. Returns whether a stack declares the exact name.
+    fn check_declarations(
+        &self,
+        pattern: &NamePattern<'_>,
+        foreign: &Denied,
+    ) -> Result<bool, Denied> {
         let mut is_declared = false;
         for stack in self.store.stacks() {
             let owned = stack.spec.volumes.iter().filter(|volume| !volume.external);
             let owned = owned.filter(|volume| has_stack_prefix(&volume.name, &stack.spec.name));
-            for volume in owned.filter(|volume| is_covered(&volume.name)) {
+            for volume in owned.filter(|volume| pattern.covers(&volume.name)) {
                 if !self.manages(&stack.spec.name) {
-                    return Err(foreign);
+                    return Err(foreign.clone());
                 }
                 self.require_source_access(&stack.spec.name)?;
                 self.check_volume_options(volume.options.as_ref())?;
-                is_declared |= volume.name == name;
+                is_declared |= volume.name == pattern.name;
             }
         }
-        if !is_declared {
-            let Some(stack) = self.namespace(prefix, &['_']) else { return Err(foreign) };
-            self.require_source_access(stack)?;
-        }
+        Ok(is_declared)
+    }
+
+    /// Checks the data on nodes that `pattern` covers, and fails with `foreign` for another user's.
+    fn check_copies(
+        &self,
+        pattern: &NamePattern<'_>,
+        is_declared: bool,
+        foreign: &Denied,
+    ) -> Result<(), Denied> {
+        let prefix = pattern.prefix;
         for node in self.store.nodes() {
             let copies = node.description.volumes.range(prefix.to_owned()..);
             let copies = copies.take_while(|(other, _)| other.starts_with(prefix));
-            for (other, copy) in copies.filter(|(other, copy)| is_covered(other) && !copy.removed) {
+            for (other, copy) in
+                copies.filter(|(other, copy)| pattern.covers(other) && !copy.removed)
+            {
                 let is_own = match copy.stack.as_str() {
-                    _ if is_declared && !is_template => true,
+                    _ if is_declared && !pattern.is_template => true,
                     "" => self.owns_unlabeled(other),
                     stack => self.manages(stack),
                 };
                 if !is_own {
-                    return Err(foreign);
+                    return Err(foreign.clone());
                 }
                 if copy.external_storage {
                     self.require_host(&format!("volume {other}, which has driver options,"))?;
@@ -279,5 +311,28 @@ impl Policy<'_> {
                     && self.manages_id(service.stack)
             }),
         }
+    }
+}
+
+/// The volumes that a name or a template may refer to.
+struct NamePattern<'a> {
+    name: &'a str,
+    /// The text before the first template action, or else the whole name.
+    prefix: &'a str,
+    is_template: bool,
+}
+
+impl<'a> NamePattern<'a> {
+    fn new(name: &'a str) -> Self {
+        // `{{-` removes the whitespace before it.
+        let (prefix, is_template) =
+            name.split_once("{{").map_or((name, false), |(text, _)| (text.trim_end(), true));
+        Self { name, prefix, is_template }
+    }
+
+    /// Returns whether `other` is the volume, the volume of a slot, or a possible expansion.
+    fn covers(&self, other: &str) -> bool {
+        let rest = other.strip_prefix(self.prefix);
+        rest.is_some_and(|rest| self.is_template || rest.is_empty() || rest.starts_with(".slot"))
     }
 }

@@ -37,11 +37,15 @@ impl<'a> Cause<'a> {
         if status.error.is_empty() {
             return Self::quoted("its command exited with code 0");
         }
-        let has_hooks = task.spec.container.as_ref().is_some_and(|one| !one.post_start.is_empty());
+
+        let has_hooks =
+            task.spec.container.as_ref().is_some_and(|container| !container.post_start.is_empty());
+        let has_commands = has_hooks || status.health() != Health::None;
         // A rejected task never had a running container.
-        if task.state() == TaskState::Rejected || (status.health() == Health::None && !has_hooks) {
+        if task.state() == TaskState::Rejected || !has_commands {
             return Self::quoted(&status.error);
         }
+
         let summary = match (status.health(), status.exit_code) {
             (Health::Unhealthy, _) => "it was unhealthy".to_owned(),
             (Health::Starting, _) => "it never became healthy".to_owned(),

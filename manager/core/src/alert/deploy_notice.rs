@@ -23,10 +23,11 @@ pub(crate) fn publish(
     let succeeded = rollout.state() == StackRolloutState::Succeeded;
     let condition =
         if succeeded { AlertCondition::Unspecified } else { AlertCondition::DeployFailed };
-    if (succeeded && !rollout.changed) || silence::applies(store, stack, "", condition, context.now)
-    {
+    let had_no_effect = succeeded && !rollout.changed;
+    if had_no_effect || silence::applies(store, stack, "", condition, context.now) {
         return;
     }
+
     let action = match rollout.restored_revision {
         0 if !rollout.images.is_empty() => format!("image update to revision {}", rollout.revision),
         0 => format!("deploy of revision {}", rollout.revision),
@@ -41,6 +42,7 @@ pub(crate) fn publish(
     let author = rollout.author.as_ref().map(|author| author.user.clone()).unwrap_or_default();
     let by = if author.is_empty() { "" } else { " by " };
     let reasons = [&rollout.reasons[..], &rollout.rollback_reasons[..]].concat().join("; ");
+
     let notice = DeployNotice {
         stack: stack.to_owned(),
         revision: rollout.revision,

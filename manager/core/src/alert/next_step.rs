@@ -2,6 +2,8 @@
 
 pub(super) mod mirror;
 
+use std::sync::Arc;
+
 use shoal_proto::v1::{
     Health, NodeAvailability, NodeState, TaskActivity, TaskState, VolumeOperation,
     VolumeOperationKind,
@@ -16,9 +18,11 @@ use crate::volume::{advice, placement};
 
 /// Returns the next step for a task that has terminated.
 pub(super) fn exited(task: &Task) -> String {
-    let (name, status) = (&task.service_name, &task.status);
+    let name = &task.service_name;
+    let status = &task.status;
     let has_limit =
         task.spec.container().limits.as_ref().is_some_and(|limits| limits.memory_bytes > 0);
+
     match (task.state(), status.health(), status.exit_code) {
         _ if status.oom_killed && has_limit => {
             format!("Raise the limit: `ctl service update --limit-memory SIZE {name}`.")
@@ -75,7 +79,8 @@ pub(super) fn failed_job(store: &Store, job: &Service) -> String {
         task.job_iteration == job.job.iteration
             && matches!(task.state(), TaskState::Failed | TaskState::Rejected)
     });
-    let (name, last) = (&job.spec.name, failed.max_by_key(|task| task.order()));
+    let name = &job.spec.name;
+    let last = failed.max_by_key(|task| task.order());
     let step = last.map_or_else(|| read_logs(name), |task| exited(task));
     format!("{step} Rerun the job with `ctl service update --force {name}`.")
 }
@@ -120,18 +125,18 @@ pub(super) fn unschedulable(store: &Store, task: &Task) -> String {
         Ok(data) => data,
         Err(error) => return unavailable_data(store, &error).unwrap_or(see_error),
     };
+
     let rules = PlacementRules::for_task(store, task);
     let nodes = Vec::from_iter(store.nodes().filter(|node| {
         task.pinned_node.is_none_or(|id| id == node.id)
             && rules.violation(node).is_none()
-            && data.iter().all(|one| one.allows(node.id))
+            && data.iter().all(|requirement| requirement.allows(node.id))
     }));
     let lacks_image = |node: &Node| {
         matches!(rules.violation(node), Some(Violation::Image(_)))
-            && data.iter().all(|one| one.allows(node.id))
+            && data.iter().all(|requirement| requirement.allows(node.id))
     };
-    let pinned = data.iter().filter(|one| one.only.is_some());
-    let volume = pinned.filter_map(|one| store.volume(one.record?)).min_by_key(|one| one.is_path());
+
     let step = match nodes.iter().find_map(|node| unavailable_node(node)) {
         Some(step) if nodes.iter().all(|node| unavailable_node(node).is_some()) => step,
         Some(step) => {
@@ -148,6 +153,21 @@ pub(super) fn unschedulable(store: &Store, task: &Task) -> String {
         }
         None => capacity(task).map_or(see_error, str::to_owned),
     };
+    with_data_advice(store, step, &data, &nodes)
+}
+
+/// Adds to `step` what an operator can do about the data that ties a task to `nodes`.
+fn with_data_advice(
+    store: &Store,
+    step: String,
+    data: &[placement::Requirement],
+    nodes: &[&Arc<Node>],
+) -> String {
+    let pinned = data.iter().filter(|requirement| requirement.only.is_some());
+    let volume = pinned
+        .filter_map(|requirement| store.volume(requirement.record?))
+        .min_by_key(|volume| volume.is_path());
+
     match volume {
         _ if nodes.iter().any(|node| node.is_shutting_down()) => step,
         Some(volume) if nodes.iter().any(|node| node.status.state() == NodeState::Down) => {
@@ -165,7 +185,10 @@ pub(super) fn unschedulable(store: &Store, task: &Task) -> String {
 pub(super) fn without_advice<'a>(store: &Store, task: &'a Task) -> &'a str {
     let error = task.status.error.as_str();
     let cause = match placement::for_task(store, task) {
-        Ok(data) => data.iter().find_map(|one| one.remedy(store)).and(error.rsplit_once("; ")),
+        Ok(data) => data
+            .iter()
+            .find_map(|requirement| requirement.remedy(store))
+            .and(error.rsplit_once("; ")),
         Err(_) => error.split_once("; "),
     };
     cause.map_or(error, |(cause, _)| cause)
@@ -174,7 +197,8 @@ pub(super) fn without_advice<'a>(store: &Store, task: &'a Task) -> &'a str {
 /// Returns the next step for a task that does not fit on its nodes, if only one of its settings can
 /// be the reason.
 fn capacity(task: &Task) -> Option<&'static str> {
-    let (spec, placement) = (&task.spec, task.spec.placement());
+    let spec = &task.spec;
+    let placement = spec.placement();
     let limits = [
         (
             spec.reservations.is_some_and(|all| all != Default::default())
@@ -188,6 +212,7 @@ fn capacity(task: &Task) -> Option<&'static str> {
         (placement.max_replicas_per_node > 0, "Raise `max_replicas_per_node`, or add a node."),
         (!placement.affinities.is_empty(), "Relax the service's affinity rules, or add a node."),
     ];
+
     let mut steps = limits.into_iter().filter(|(applies, _)| *applies).map(|(_, step)| step);
     let first = steps.next()?;
     Some(steps.next().map_or(first, |_| "Relax the limit that the error names, or add a node."))
@@ -232,8 +257,9 @@ fn dependencies(volume: &Volume, operation: &VolumeOperation) -> &'static str {
 
 /// Returns the next step for a volume operation that takes too long.
 pub(super) fn slow(volume: &Volume, operation: &VolumeOperation) -> String {
-    let (parts, kind, name) =
-        (dependencies(volume, operation), operation.kind(), volume.unique_name());
+    let parts = dependencies(volume, operation);
+    let kind = operation.kind();
+    let name = volume.unique_name();
     format!("Check {parts}. To end the {kind}, run `ctl volume cancel {name}`.")
 }
 

@@ -65,7 +65,10 @@ pub(crate) fn publish(
     context: &Context<'_>,
     changes: &mut Changes,
 ) {
-    for old in store.notifiers().filter(|one| notifications.iter().any(|new| is_wanted(one, new))) {
+    for old in store
+        .notifiers()
+        .filter(|notifier| notifications.iter().any(|new| is_wanted(notifier, new)))
+    {
         let mut notifier = Notifier::clone(old);
         enqueue(&mut notifier, notifications, context.now);
         changes.update(context, notifier);
@@ -78,6 +81,7 @@ pub(super) fn enqueue(notifier: &mut Notifier, notifications: &[Notification], n
         if !is_wanted(notifier, &new) {
             continue;
         }
+
         let outbox = &mut notifier.outbox;
         if let Some(deploy) = new.deploy.as_mut().filter(|_| !notifier.include_output) {
             deploy.detail.clear();
@@ -85,6 +89,7 @@ pub(super) fn enqueue(notifier: &mut Notifier, notifications: &[Notification], n
         if let Some(alert) = new.alert.as_mut().filter(|_| !notifier.include_output) {
             alert.detail.clear();
         }
+
         // A recovery that is already due may be in flight, so it cannot be withdrawn.
         let is_withdrawn = |old: &Notification| is_held(old, now) && problem(old) == problem(&new);
         match outbox.pending.iter().position(is_withdrawn) {

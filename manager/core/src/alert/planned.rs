@@ -41,8 +41,11 @@ impl Interruptions {
             services.retain(|_, at| abs_diff(now, *at) < AFTERMATH_PERIOD);
             !services.is_empty()
         });
+
         let held = store.busy_volumes().flat_map(|volume| held_services(store, volume));
-        for service in store.services().filter(|one| is_restarting(store, one, now)).chain(held) {
+        for service in
+            store.services().filter(|service| is_restarting(store, service, now)).chain(held)
+        {
             for scope in scopes(service) {
                 all.entry(scope).or_default().insert(service.id, now);
             }
@@ -66,7 +69,7 @@ impl Interruptions {
 
 fn scopes(service: &Service) -> impl Iterator<Item = String> {
     let networks = service.spec.task.iter().flat_map(|task| &task.networks);
-    networks.map(|one| one.network_id.clone()).chain(service.stack.map(|id| id.to_string()))
+    networks.map(|network| network.network_id.clone()).chain(service.stack.map(|id| id.to_string()))
 }
 
 /// Returns the services that have a task waiting for the operation on a volume.
@@ -75,9 +78,10 @@ pub(super) fn held_services<'a>(
     volume: &'a Volume,
 ) -> impl Iterator<Item = &'a Arc<Service>> {
     // The users of a volume on a drained node wait during all phases of its move.
-    let is_moving = volume.running_operation().is_some_and(|one| {
-        matches!(one.kind(), VolumeOperationKind::Move | VolumeOperationKind::Switch)
+    let is_moving = volume.running_operation().is_some_and(|operation| {
+        matches!(operation.kind(), VolumeOperationKind::Move | VolumeOperationKind::Switch)
     });
+
     let users = volume.services().filter(move |_| is_moving || volume.held_by().is_some());
     users.filter_map(move |name| store.service_by_name(name)).filter(move |service| {
         store.service_tasks(service.id).any(|task| task.is_live() && task.node.is_none())
@@ -93,30 +97,44 @@ pub(super) fn is_held(store: &Store, service: &Service) -> bool {
 /// Returns whether a service has no healthy task because the managers are replacing it, or because
 /// an operator has just stopped its container.
 fn is_restarting(store: &Store, service: &Service, now: SystemTime) -> bool {
-    let is_recent = |at: &Timestamp| abs_diff(now, system_time(at)) < MAX_RESTART_PERIOD;
-    let is_replacement = |task: &Arc<Task>| {
-        let is_stopped = |old: &Arc<Task>| {
-            !old.is_live() && matches!(old.state(), TaskState::Running | TaskState::Shutdown)
-        };
-        task.is_live()
-            && task.failures == 0
-            && task.state() < TaskState::Running
-            && is_recent(&task.meta.created_at)
-            && predecessor(store, task).is_some_and(is_stopped)
-    };
-    // Only a container that was started again is running before its first health check.
-    let is_manual = |task: &Arc<Task>| {
-        task.state() == TaskState::Running
-            && (task.status.manual_state() != ManualState::Unspecified
-                || task.status.health() == Health::Starting)
-            && task.status.since.as_ref().is_some_and(is_recent)
-    };
-    let newest = || store.service_tasks(service.id).max_by_key(|task| task.order());
+    if service.is_job() || ready_tasks(store, service).next().is_some() {
+        return false;
+    }
+
     let is_stopping = service.run.state() == RunState::Restarting
-        && service.run.changed_at.as_ref().is_some_and(is_recent);
-    !service.is_job()
-        && ready_tasks(store, service).next().is_none()
-        && (is_stopping || newest().is_some_and(|task| is_replacement(task) || is_manual(task)))
+        && service.run.changed_at.as_ref().is_some_and(|at| is_recent(at, now));
+    if is_stopping {
+        return true;
+    }
+
+    let newest = store.service_tasks(service.id).max_by_key(|task| task.order());
+    newest.is_some_and(|task| is_replacement(store, task, now) || is_manual_restart(task, now))
+}
+
+fn is_recent(at: &Timestamp, now: SystemTime) -> bool {
+    abs_diff(now, system_time(at)) < MAX_RESTART_PERIOD
+}
+
+/// Returns whether a new task is starting in place of a task that was stopped on purpose.
+fn is_replacement(store: &Store, task: &Task, now: SystemTime) -> bool {
+    let is_stopped = |old: &Arc<Task>| {
+        !old.is_live() && matches!(old.state(), TaskState::Running | TaskState::Shutdown)
+    };
+    task.is_live()
+        && task.failures == 0
+        && task.state() < TaskState::Running
+        && is_recent(&task.meta.created_at, now)
+        && predecessor(store, task).is_some_and(is_stopped)
+}
+
+/// Returns whether an operator has just stopped or restarted the task's container.
+fn is_manual_restart(task: &Task, now: SystemTime) -> bool {
+    // Only a container that was started again is running before its first health check.
+    let is_manual = task.status.manual_state() != ManualState::Unspecified
+        || task.status.health() == Health::Starting;
+    task.state() == TaskState::Running
+        && is_manual
+        && task.status.since.as_ref().is_some_and(|at| is_recent(at, now))
 }
 
 /// Returns the previous task in a task's slot.
@@ -145,19 +163,23 @@ pub(super) fn is_starting(store: &Store, service: &Service, task: &Task) -> bool
         || task.status.activity() == TaskActivity::AwaitingDiskSpace
         || predecessor(store, task).is_some_and(|old| store.is_lost(old))
         || failed_dependency(store, service, task).is_some();
+
     let is_public = !service.routes().is_empty() || !service.spec.ports.is_empty();
-    // A site that was stopped only moments before its start is being restarted.
-    let is_restart = |old: &Task| {
-        let times = old.status.since.zip(service.run.changed_at);
-        times.is_some_and(|(end, start)| {
-            abs_diff(system_time(&end), system_time(&start)) < MAX_RESTART_PERIOD
-        })
-    };
-    let has_served = |old: &Arc<Task>| {
-        old.status.run_seconds > 0 && !old.dormant && (!service.has_retired(old) || is_restart(old))
-    };
-    let is_outage = is_public && store.service_tasks(service.id).any(has_served);
+    let is_outage =
+        is_public && store.service_tasks(service.id).any(|old| has_served(service, old));
+
     task.failures == 0 && !is_blocked && !is_outage
+}
+
+/// Returns whether clients have used the task `old`, so that they miss its service now.
+fn has_served(service: &Service, old: &Task) -> bool {
+    // A site that was stopped only moments before its start is being restarted.
+    let times = old.status.since.zip(service.run.changed_at);
+    let is_restart = times.is_some_and(|(end, start)| {
+        abs_diff(system_time(&end), system_time(&start)) < MAX_RESTART_PERIOD
+    });
+    let is_missed = is_restart || !service.has_retired(old);
+    old.status.run_seconds > 0 && !old.dormant && is_missed
 }
 
 /// Returns a dependency of a waiting task that is failing or stopped.
@@ -168,13 +190,16 @@ pub(super) fn failed_dependency<'a>(
 ) -> Option<&'a Arc<Service>> {
     let awaited = service.spec.depends_on.iter().filter(|_| !task.waiting_for.is_empty());
     let awaited = awaited.filter(|dependency| dependency.required);
-    awaited.filter_map(|dependency| store.service_by_name(&dependency.service)).find(|other| {
-        let last = store.service_tasks(other.id).max_by_key(|task| task.order());
-        other.run.state() == RunState::Stopped
-            || last.is_some_and(|last| match last.state() {
-                TaskState::Failed | TaskState::Rejected => true,
-                TaskState::Running => !last.is_healthy(),
-                _ => last.is_live() && last.failures > 1,
-            })
+    let mut others = awaited.filter_map(|dependency| store.service_by_name(&dependency.service));
+    others.find(|other| other.run.state() == RunState::Stopped || is_failing(store, other))
+}
+
+/// Returns whether the service's newest task has failed, is unhealthy or follows several failures.
+fn is_failing(store: &Store, service: &Service) -> bool {
+    let last = store.service_tasks(service.id).max_by_key(|task| task.order());
+    last.is_some_and(|last| match last.state() {
+        TaskState::Failed | TaskState::Rejected => true,
+        TaskState::Running => !last.is_healthy(),
+        _ => last.is_live() && last.failures > 1,
     })
 }

@@ -4,7 +4,7 @@
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::api::time::{std_duration, system_time, timestamp};
-use shoal_proto::v1::{AlertCondition, ClusterState, CreateSilenceRequest, Silence};
+use shoal_proto::v1::{AlertCondition, ClusterState, CreateSilenceRequest, Silence, SilenceScope};
 
 use super::notifier::{NotifierError, ensure};
 use crate::clock_random::Context;
@@ -34,7 +34,7 @@ pub(crate) fn applies(
     now: SystemTime,
 ) -> bool {
     // The notifiers are the original's, and a clone is a place for experiments.
-    if store.stack_by_name(stack).is_some_and(|one| one.spec.clone_origin.is_some()) {
+    if store.stack_by_name(stack).is_some_and(|record| record.spec.clone_origin.is_some()) {
         return true;
     }
     active(store, now).filter_map(|silence| silence.scope.as_ref()).any(|scope| {
@@ -57,30 +57,17 @@ pub fn create(
     author: &str,
     context: &mut Context<'_>,
 ) -> Result<Silence, NotifierError> {
-    let (scope, comment) = (request.scope.clone().unwrap_or_default(), request.comment.clone());
+    let scope = request.scope.clone().unwrap_or_default();
+    let comment = request.comment.clone();
     let duration = request.duration.as_ref().map(std_duration).unwrap_or_default();
-    ensure(
-        (Duration::from_secs(1)..=MAX_DURATION).contains(&duration),
-        "invalid duration: a silence must last between 1 second and 30 days",
-    )?;
-    ensure(
-        comment.len() <= MAX_COMMENT_LEN && !comment.contains(char::is_control),
-        "invalid comment: expected one line of at most 200 bytes",
-    )?;
-    ensure(AlertCondition::try_from(scope.condition).is_ok(), "unknown alert condition")?;
-    ensure(
-        scope.stack.is_empty() || store.stack_by_name(&scope.stack).is_some(),
-        "the stack to silence does not exist; see \"ctl stack ls\"",
-    )?;
-    ensure(
-        scope.subject.is_empty() || is_subject(store, &scope.subject),
-        "the subject to silence does not exist; use the full name of a service, node, volume or host",
-    )?;
+    validate(store, &scope, &comment, duration)?;
+
     state.silences = active(store, context.now).cloned().collect();
     ensure(
         state.silences.len() < MAX_SILENCES,
         "a cluster can have at most 100 silences; end one with \"ctl notify unsilence\"",
     )?;
+
     let silence = Silence {
         id: format!("{:012x}", context.bits() % (1 << 48)),
         scope: Some(scope),
@@ -90,6 +77,32 @@ pub fn create(
     };
     state.silences.push(silence.clone());
     Ok(silence)
+}
+
+fn validate(
+    store: &Store,
+    scope: &SilenceScope,
+    comment: &str,
+    duration: Duration,
+) -> Result<(), NotifierError> {
+    ensure(
+        (Duration::from_secs(1)..=MAX_DURATION).contains(&duration),
+        "invalid duration: a silence must last between 1 second and 30 days",
+    )?;
+    ensure(
+        comment.len() <= MAX_COMMENT_LEN && !comment.contains(char::is_control),
+        "invalid comment: expected one line of at most 200 bytes",
+    )?;
+
+    ensure(AlertCondition::try_from(scope.condition).is_ok(), "unknown alert condition")?;
+    ensure(
+        scope.stack.is_empty() || store.stack_by_name(&scope.stack).is_some(),
+        "the stack to silence does not exist; see \"ctl stack ls\"",
+    )?;
+    ensure(
+        scope.subject.is_empty() || is_subject(store, &scope.subject),
+        "the subject to silence does not exist; use the full name of a service, node, volume or host",
+    )
 }
 
 fn is_subject(store: &Store, name: &str) -> bool {

@@ -19,6 +19,7 @@ pub(super) fn validate(rules: &mut [OidcRule]) -> Result<(), OidcError> {
     if rules.is_empty() {
         return Err(OidcError::NoRules);
     }
+
     let mut all_deployers = Access::default();
     for (number, rule) in (1..).zip(rules) {
         let mut is_selective = false;
@@ -28,6 +29,7 @@ pub(super) fn validate(rules: &mut [OidcRule]) -> Result<(), OidcError> {
         if !is_selective {
             return Err(OidcError::MatchesAll(number));
         }
+
         let checked = |access| validate_access(access).map_err(|e| OidcError::Access(number, e));
         let access = checked(rule.access.take().unwrap_or_default())?;
         // One user may match all rules, so their union must fit too.
@@ -72,15 +74,15 @@ fn holds(condition: &str, claim: &str) -> bool {
     })
 }
 
-fn union(mut one: Access, other: &Access) -> Access {
-    if other.role() > one.role() {
+fn union(mut access: Access, other: &Access) -> Access {
+    if other.role() > access.role() {
         return other.clone();
     }
-    if other.role() == one.role() {
-        one.stacks.extend_from_slice(&other.stacks);
-        one.grants.extend_from_slice(&other.grants);
+    if other.role() == access.role() {
+        access.stacks.extend_from_slice(&other.stacks);
+        access.grants.extend_from_slice(&other.grants);
     }
-    one
+    access
 }
 
 /// Returns the permissions of a user with `claims`, or `None` if no rule matches.
@@ -119,12 +121,14 @@ fn values(value: &Value) -> Vec<String> {
         Value::Null => Vec::new(),
         Value::String(text) => vec![text.clone()],
         Value::Array(items) => {
-            items.iter().filter(|one| !one.is_object()).flat_map(values).collect()
+            items.iter().filter(|item| !item.is_object()).flat_map(values).collect()
         }
         // Some providers send a map from each role to its details. A flag that is off is no role.
-        Value::Object(map) => {
-            map.iter().filter(|(_, one)| one.is_object()).map(|(key, _)| key.clone()).collect()
-        }
+        Value::Object(map) => map
+            .iter()
+            .filter(|(_, details)| details.is_object())
+            .map(|(key, _)| key.clone())
+            .collect(),
         Value::Bool(_) | Value::Number(_) => vec![value.to_string()],
     }
 }
@@ -134,7 +138,8 @@ fn values(value: &Value) -> Vec<String> {
 #[must_use]
 pub fn relevant_claims(rules: &[OidcRule], documents: &[Value]) -> Vec<String> {
     let conditions = || rules.iter().flat_map(|rule| &rule.claims);
-    let names: BTreeSet<&str> = conditions().filter_map(|one| one.split('=').next()).collect();
+    let names: BTreeSet<&str> =
+        conditions().filter_map(|condition| condition.split('=').next()).collect();
     let mut all = BTreeSet::new();
     for document in documents {
         let has_email = verified_email(document).is_some();
@@ -143,8 +148,11 @@ pub fn relevant_claims(rules: &[OidcRule], documents: &[Value]) -> Vec<String> {
             all.extend(found.map(|value| pair(name, &value)));
         }
     }
-    let decisive = conditions().filter_map(|one| all.iter().find(|claim| holds(one, claim)));
-    let (mut kept, mut size) = (BTreeSet::new(), 0);
+
+    let decisive =
+        conditions().filter_map(|condition| all.iter().find(|claim| holds(condition, claim)));
+    let mut kept = BTreeSet::new();
+    let mut size = 0;
     for claim in decisive.chain(&all) {
         if size + claim.len() <= MAX_CLAIMS_BYTES && kept.insert(claim.clone()) {
             size += claim.len();

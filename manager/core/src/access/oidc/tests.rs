@@ -22,7 +22,10 @@ impl Team {
     fn new(rules: Vec<OidcRule>) -> Self {
         let mut team = Self(testing::Cluster::default());
         team.0.put(edge_cluster(&[]));
-        team.change(|one| (one.client_id, one.rules) = ("shoal".to_owned(), rules));
+        team.change(|provider| {
+            provider.client_id = "shoal".to_owned();
+            provider.rules = rules;
+        });
         team
     }
 
@@ -93,11 +96,14 @@ fn change_of_the_rules_or_the_issuer_applies_to_logged_in_users() {
     let namesake = team.log_in("2", json!({ "groups": "c" })).unwrap();
     assert_eq!((first.access.role(), &*namesake.name), (UserRole::Admin, "user:ann-2"));
 
-    assert_eq!(team.change(|one| one.rules.truncate(2)).removed_users, ["ann-2"]);
+    assert_eq!(team.change(|provider| provider.rules.truncate(2)).removed_users, ["ann-2"]);
     assert_eq!(team.0.store.token(first.id).unwrap().access.stacks, ["shop", "wiki"]);
     assert_eq!(stored(&team.0.store).unwrap().client_secret, "secret");
 
-    assert_eq!(team.change(|one| one.issuer = "https://other".to_owned()).removed_users, ["ann"]);
+    assert_eq!(
+        team.change(|provider| provider.issuer = "https://other".to_owned()).removed_users,
+        ["ann"]
+    );
     assert_eq!(stored(&team.0.store).unwrap().client_secret, "");
 }
 
@@ -106,7 +112,9 @@ fn session_cannot_be_extended_without_the_provider() {
     let mut team = Team::new(vec![rule("groups=a", "shop")]);
     let mut ann = team.log_in("1", json!({ "groups": "a" })).unwrap();
     let caller = Caller { name: "user:ann", session_hash: &[1], is_admin: false };
-    assert!(team.0.with(|store, it| link::issue(store, it, caller, &mut ann, None)).is_err());
+    assert!(
+        team.0.with(|store, context| link::issue(store, context, caller, &mut ann, None)).is_err()
+    );
 
     let later = team.0.now + HOUR * 11;
     let cli = TokenSession { hash: vec![2], ..TokenSession::default() };
@@ -114,6 +122,6 @@ fn session_cannot_be_extended_without_the_provider() {
     session::record_use(&mut used, &ann.sessions[0], later);
     assert_eq!([later, later + HOUR].map(|now| session::live(&used, now).count()), [2, 0]);
 
-    team.change(|one| one.session_lifetime = Some(proto_duration(HOUR)));
+    team.change(|provider| provider.session_lifetime = Some(proto_duration(HOUR)));
     assert_eq!(session::live(team.0.store.token(ann.id).unwrap(), later).count(), 0);
 }

@@ -14,10 +14,12 @@ impl Policy<'_> {
     /// Checks that the user's mirrors in `after` are within the quota, or have not grown.
     pub(super) fn check_mirror_quota(&self, after: &Store) -> Result<(), Denied> {
         let kind = GrantKind::QuotaMirror;
-        let (total, limit) = (Policy::new(after, self.access).mirror_bytes(), self.limit(kind, 0));
+        let total = Policy::new(after, self.access).mirror_bytes();
+        let limit = self.limit(kind, 0);
         if total <= limit || total <= self.mirror_bytes() {
             return Ok(());
         }
+
         let subject = format!(
             "your stacks would have {} of mirrored volumes, but the token's quota is {}. A higher \
              quota",
@@ -30,7 +32,8 @@ impl Policy<'_> {
 
     /// Returns the size of the mirrors that the user has, or that the user's stacks will create.
     fn mirror_bytes(&self) -> u64 {
-        let (store, mut by_source) = (self.store, BTreeMap::<&str, u64>::new());
+        let store = self.store;
+        let mut by_source = BTreeMap::<&str, u64>::new();
         let grants: Vec<Grant> = self.grants().collect();
         for volume in store.mirror_candidates() {
             let device = volume.mirror.as_ref().map_or(0, |mirror| mirror.size_bytes);
@@ -40,22 +43,28 @@ impl Policy<'_> {
                 *sum = sum.saturating_add(bytes);
             }
         }
+
         for stack in store.stacks().filter(|stack| self.manages(&stack.spec.name)) {
-            let mut declared =
-                Vec::from_iter(stack.spec.volumes.iter().map(|one| (&one.name, one.mirror_bytes)));
+            let mut declared = Vec::from_iter(
+                stack.spec.volumes.iter().map(|volume| (&volume.name, volume.mirror_bytes)),
+            );
             for service in store.stack_services(stack.id) {
                 let slots = match service.mode() {
                     ServiceMode::Replicated(count) => count,
                     ServiceMode::ReplicatedJob { completions, .. } => completions,
                     ServiceMode::Global | ServiceMode::GlobalJob => 1,
                 };
-                let separate = mounts::of_service(service).filter(|one| {
-                    mounts::replicas(store, service, one) == VolumeReplicas::Separate
+                let separate = mounts::of_service(service).filter(|mount| {
+                    mounts::replicas(store, service, mount) == VolumeReplicas::Separate
                 });
-                declared.extend(separate.map(|one| {
-                    (&one.source, store.declared_mirror_bytes(&one.source).saturating_mul(slots))
+                declared.extend(separate.map(|mount| {
+                    (
+                        &mount.source,
+                        store.declared_mirror_bytes(&mount.source).saturating_mul(slots),
+                    )
                 }));
             }
+
             for (source, bytes) in declared {
                 let known = by_source.entry(source).or_default();
                 *known = bytes.max(*known);

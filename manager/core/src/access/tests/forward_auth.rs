@@ -77,7 +77,7 @@ fn service_with_the_same_full_name_cannot_replace_the_auth_service() {
         cluster.commit(|_, context, changes| {
             crate::deploy::remove_service(&service, context, changes)
         });
-        let revisions = cluster.store.revisions(id).map(|one| Key::Revision(one.id));
+        let revisions = cluster.store.revisions(id).map(|revision| Key::Revision(revision.id));
         for key in revisions.chain([Key::Service(id)]).collect::<Vec<_>>() {
             cluster.delete(key);
         }
@@ -106,7 +106,9 @@ fn older_nodes_and_clients_cannot_drop_the_check() {
     publish(cluster, protected("http://auth"));
     assert!(compatibility::node_error(&cluster.store, &old).is_some());
     for sent in ["a_web", "a_auth"].map(|name| frontend(cluster, name)) {
-        assert!(sent.routes.iter().all(|one| !one.allow.is_empty() && one.basic_auth.is_some()));
+        assert!(
+            sent.routes.iter().all(|route| !route.allow.is_empty() && route.basic_auth.is_some())
+        );
         assert!(sent.http_routes().iter().all(|route| route.allow.is_empty()));
     }
     let stored = &*cluster.store.service_by_name("a_web").unwrap().spec;

@@ -42,16 +42,19 @@ pub fn issue(
         return Err(UserError::NotOwner);
     }
     check_invited(user)?;
+
     let lifetime = lifetime.unwrap_or(if is_own { OWN_LIFETIME } else { SENT_LIFETIME });
     if lifetime.is_zero() || lifetime > MAX_LIFETIME {
         return Err(UserError::LinkLifetime);
     }
+
     // Admins on the socket have no record.
     let issuer_id =
         match !is_own && matches!(caller.name.split_once(':'), Some(("token" | "user", _))) {
             true => sessions::owner(store, caller.name)?.id.to_string(),
             false => String::new(),
         };
+
     let code = format!("{}-{:032x}", user.id, context.bits());
     let expires_at = Some(timestamp(context.now + lifetime));
     user.user.get_or_insert_default().link = Some(StoredLoginLink {

@@ -32,7 +32,9 @@ fn redeem(cluster: &mut Cluster, code: &str, byte: u8) -> bool {
 
 fn end(cluster: &mut Cluster, caller: Caller<'_>, id: &str, user: &str) -> bool {
     let request = EndLoginSessionsRequest { id: id.to_owned(), user: user.to_owned() };
-    sessions::end(&cluster.store, caller, &request, cluster.now).map(|it| cluster.put(it)).is_ok()
+    sessions::end(&cluster.store, caller, &request, cluster.now)
+        .map(|record| cluster.put(record))
+        .is_ok()
 }
 
 /// Returns a cluster in which the viewers ann and bob have one session each.

@@ -47,23 +47,30 @@ fn time_limit(policy: Option<&BackupPolicy>, last: &BackupStatus, start: Timesta
 
 impl Scan<'_> {
     pub(super) fn volume_backups(&mut self, volume: &Volume) {
-        let (store, status) = (self.store, &volume.backup);
+        let store = self.store;
+        let status = &volume.backup;
         let inconsistency = status.result.as_ref().map_or("", |result| &result.inconsistency);
         let check = status.check.clone().unwrap_or_default();
         let problems = [inconsistency, &status.error, &check.damage, &check.error];
         if problems.iter().all(|problem| problem.is_empty()) {
             return;
         }
+
         let is_abandoned = !volume.users.is_empty()
             && volume.services().all(|name| store.service_by_name(name).is_none());
-        let (has_policy, subject) =
-            (policy::has_policy(store, volume), self.volume_subject(volume));
-        if has_policy || self.is_recent(check.scheduled_at) && !is_abandoned {
+        let has_policy = policy::has_policy(store, volume);
+        let is_relevant = |at| has_policy || (!is_abandoned && self.is_recent(at));
+        let reports_check = is_relevant(check.scheduled_at);
+        let reports_backup = is_relevant(status.attempted_at);
+
+        let subject = self.volume_subject(volume);
+        if reports_check {
             self.check(&subject, &volume.unique_name(), &check);
         }
-        if !has_policy && (is_abandoned || !self.is_recent(status.attempted_at)) {
+        if !reports_backup {
             return;
         }
+
         if !inconsistency.is_empty() {
             let text = format!(
                 "was backed up while in use, so its snapshot may be inconsistent: {inconsistency}"
@@ -73,7 +80,8 @@ impl Scan<'_> {
             self.report(BackupInconsistent, subject.clone(), &text, step);
         }
         if !status.error.is_empty() {
-            let (cause, step) = (Cause::of_backup(volume), next_step::failed_backup(store, volume));
+            let cause = Cause::of_backup(volume);
+            let step = next_step::failed_backup(store, volume);
             self.report_failure(BackupFailed, subject, "was not backed up", &cause, &step);
         }
     }
@@ -89,9 +97,11 @@ impl Scan<'_> {
             let Some(interval) = policy.and_then(|policy| interval(&policy, start)) else { return };
             interval + STALL_MARGIN
         };
+
         let text =
             format!("has an overdue backup, because its {} has not finished", operation.kind());
-        let (subject, step) = (self.volume_subject(volume), next_step::slow(volume, operation));
+        let subject = self.volume_subject(volume);
+        let step = next_step::slow(volume, operation);
         self.overdue(subject, &text, &step, start, limit);
     }
 
@@ -112,9 +122,11 @@ impl Scan<'_> {
     pub(super) fn cluster_backups(&mut self) {
         let store = self.store;
         let Some(policy) = policy::cluster_policy(store) else { return };
-        let (sender, status) = (Sender::from_store(store), run::status(store));
+        let sender = Sender::from_store(store);
+        let status = run::status(store);
         let subject = subject("cluster", &sender.id, &sender.name);
         self.check(&subject, CLUSTER_REPOSITORY, &check::status(store, CLUSTER_REPOSITORY));
+
         if let Some(start) = run::running(store).and_then(|run| run.started_at) {
             let text = "has an overdue backup, because a backup has not finished";
             let step =
@@ -127,10 +139,11 @@ impl Scan<'_> {
                 time_limit(Some(policy), &status, start),
             );
         }
+
         if !status.error.is_empty() && !store.is_paused() {
             // The error may quote a dump command.
-            let (cause, step) =
-                (Cause::withheld(&status.error), "Fix the cause, then run `ctl backup run`.");
+            let cause = Cause::withheld(&status.error);
+            let step = "Fix the cause, then run `ctl backup run`.";
             self.report_failure(
                 BackupFailed,
                 subject,

@@ -10,15 +10,19 @@ impl Scan<'_> {
     /// Reports the floating addresses that do not work. A drill is not meant to have any.
     pub(super) fn floating_addresses(&mut self) {
         let store = self.store;
-        for one in
-            floating_address::statuses(store).iter().filter(|one| !one.active && !store.is_paused())
-        {
+        let statuses = floating_address::statuses(store);
+        for status in statuses.iter().filter(|status| !status.active && !store.is_paused()) {
             let reason =
-                if one.error.is_empty() { "its move has not finished" } else { &one.error };
+                if status.error.is_empty() { "its move has not finished" } else { &status.error };
             let step =
                 "Correct the cause. `ctl ingress inspect` shows the holder and the standby nodes.";
             let text = format!("is not active: {reason}");
-            self.report(AddressDown, subject("address", &one.address, &one.address), &text, step);
+            self.report(
+                AddressDown,
+                subject("address", &status.address, &status.address),
+                &text,
+                step,
+            );
         }
     }
 
@@ -29,8 +33,9 @@ impl Scan<'_> {
         let Some(summary) = edge::summary(store) else { return };
         let is_in_use = || {
             store.dashboard_domain().is_some()
-                || store.services().any(|one| one.is_published() && !one.is_stopped())
+                || store.services().any(|service| service.is_published() && !service.is_stopped())
         };
+
         let (text, step) = match edge::unserved(store, edge::nodes(store)).first() {
             Some(port) => (
                 format!("has no edge node that can serve {port}"),
@@ -44,6 +49,7 @@ impl Scan<'_> {
             ),
             None => return,
         };
+
         let sender = Sender::from_store(store);
         self.report(EdgeDown, subject("cluster", &sender.id, &sender.name), &text, step);
     }

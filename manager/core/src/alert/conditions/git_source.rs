@@ -6,7 +6,7 @@ use shoal_proto::v1::AlertCondition::{
     ApprovalRequired, CrashLoop, DeployFailed, JobFailed, OomKill, ServiceDown, ServiceUnhealthy,
     ServiceUnschedulable, SourceUnreachable, SyncFailed, SyncHeld,
 };
-use shoal_proto::v1::{AlertSubject, GitSourceState, StackRollout, StackRolloutState};
+use shoal_proto::v1::{AlertSubject, GitSourceState, GitSync, StackRollout, StackRolloutState};
 
 use super::{Cause, Scan, subject};
 use crate::orchestrator::{counts, manual_stop};
@@ -21,10 +21,11 @@ const HELD_GRACE_PERIOD: Duration = Duration::from_secs(3600);
 /// being restored.
 fn is_in_service(store: &Store, name: &str) -> bool {
     let mut services =
-        store.stack_by_name(name).into_iter().flat_map(|one| store.stack_services(one.id));
+        store.stack_by_name(name).into_iter().flat_map(|stack| store.stack_services(stack.id));
     store.latest_restore(name).is_none_or(|restore| restore.plan.is_none())
-        && services.any(|one| {
-            !manual_stop::is_stopped_by_operator(store, one) && counts(store, one).desired > 0
+        && services.any(|service| {
+            !manual_stop::is_stopped_by_operator(store, service)
+                && counts(store, service).desired > 0
         })
 }
 
@@ -33,7 +34,9 @@ impl Scan<'_> {
         if source.is_suspended() && source.sync_state() != GitSourceState::Failed {
             return;
         }
-        let (status, name) = (&source.status, &source.status.stack);
+
+        let status = &source.status;
+        let name = &status.stack;
         let subject = || AlertSubject { stack: name.clone(), ..subject("stack", source.id, name) };
         if source.state() == GitSourceState::Unreachable {
             let text = "cannot read its branch or tag from Git";
@@ -41,6 +44,7 @@ impl Scan<'_> {
             self.report(SourceUnreachable, subject(), text, &step).grace_period =
                 UNREACHABLE_GRACE_PERIOD;
         }
+
         let Some(sync) = &status.sync else { return };
         let commit = sync.commit.as_ref().map_or("", |commit| commit.short_id());
         if source.state() == GitSourceState::Held && is_in_service(self.store, name) {
@@ -48,24 +52,12 @@ impl Scan<'_> {
             let step = format!("See `ctl stack services {name}`.");
             self.report(SyncHeld, subject(), &text, &step).grace_period = HELD_GRACE_PERIOD;
         }
+
         match sync.state() {
             GitSourceState::Synced => {}
             GitSourceState::Failed if source.is_suspended() && !self.is_recent(sync.updated_at) => {
             }
-            GitSourceState::Failed => {
-                let outcome = match (sync.rolled_back, sync.rollout_number) {
-                    (true, _) => "was rolled back",
-                    (false, 0) => "is unchanged",
-                    (false, _) => "could not be rolled back",
-                };
-                let text = format!("failed to deploy commit {commit} and {outcome}");
-                let logs = if sync.rollout_number > 0 { "logs" } else { "source logs" };
-                let step =
-                    format!("Find the cause with `ctl stack {logs} {name}`, then push a fix.");
-                // Viewers read alerts, and an error before the rollout may quote the project.
-                let cause = Cause::withheld(if sync.rollout_number > 0 { &sync.error } else { "" });
-                self.report_failure(SyncFailed, subject(), &text, &cause, &step);
-            }
+            GitSourceState::Failed => self.failed_sync(subject(), commit, sync),
             GitSourceState::AwaitingApproval => {
                 self.keep(SyncFailed, source.id);
                 let text = format!("waits for approval of commit {commit}");
@@ -77,6 +69,22 @@ impl Scan<'_> {
         }
     }
 
+    fn failed_sync(&mut self, subject: AlertSubject, commit: &str, sync: &GitSync) {
+        let outcome = match (sync.rolled_back, sync.rollout_number) {
+            (true, _) => "was rolled back",
+            (false, 0) => "is unchanged",
+            (false, _) => "could not be rolled back",
+        };
+        let text = format!("failed to deploy commit {commit} and {outcome}");
+
+        let name = &subject.name;
+        let logs = if sync.rollout_number > 0 { "logs" } else { "source logs" };
+        let step = format!("Find the cause with `ctl stack {logs} {name}`, then push a fix.");
+        // Viewers read alerts, and an error before the rollout may quote the project.
+        let cause = Cause::withheld(if sync.rollout_number > 0 { &sync.error } else { "" });
+        self.report_failure(SyncFailed, subject, &text, &cause, &step);
+    }
+
     /// Holds back new alerts of the services that a rollout has changed, if its result raises one
     /// alert for all of them.
     pub(super) fn defer_to_rollout(&mut self, stack: &Stack, rollout: &StackRollout) {
@@ -85,15 +93,19 @@ impl Scan<'_> {
         let is_failed_start = rollout.is_git_sync()
             && (rollout.state(), rollout.previous_revision) == (StackRolloutState::Failed, 0)
             && self.is_recent(rollout.ended_at);
-        if !rollout.changed || !(rollout.is_guarded() || is_failed_start) {
+        let has_own_alert = rollout.is_guarded() || is_failed_start;
+        if !rollout.changed || !has_own_alert {
             return;
         }
-        let revision =
-            store.stack_revisions(stack.id).rfind(|one| one.id.number == rollout.revision);
-        let Some(since) = revision.map(|one| one.meta.created_version) else { return };
+
+        let revision = store
+            .stack_revisions(stack.id)
+            .rfind(|revision| revision.id.number == rollout.revision);
+        let Some(since) = revision.map(|revision| revision.meta.created_version) else { return };
         let changed = store.stack_services(stack.id).filter(|service| {
-            store.revisions(service.id).any(|one| one.meta.created_version >= since)
+            store.revisions(service.id).any(|revision| revision.meta.created_version >= since)
         });
+
         let failures =
             [CrashLoop, DeployFailed, JobFailed, OomKill, ServiceUnhealthy, ServiceUnschedulable];
         for service in changed {

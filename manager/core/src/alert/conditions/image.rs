@@ -17,17 +17,23 @@ const CHECK_GRACE_PERIOD: Duration = Duration::from_secs(3600);
 
 impl Scan<'_> {
     pub(super) fn followed_images(&mut self, stack: &Stack) {
-        let (store, mut reported) = (self.store, BTreeSet::new());
-        let services = store.stack_services(stack.id).filter(|one| image_policy::of(one).is_some());
-        let mut services: Vec<_> = services.filter(|one| !one.is_stopped()).collect();
+        let store = self.store;
+        let services =
+            store.stack_services(stack.id).filter(|service| image_policy::of(service).is_some());
+        let mut services: Vec<_> = services.filter(|service| !service.is_stopped()).collect();
         // The application represents its migration.
-        services.sort_by_cached_key(|one| {
-            let name = one.spec.name.clone();
-            (one.is_job() || one_shots(&stack.spec).any(|job| job == name), name)
+        services.sort_by_cached_key(|service| {
+            let name = service.spec.name.clone();
+            (service.is_job() || one_shots(&stack.spec).any(|job| job == name), name)
         });
+
+        let mut reported = BTreeSet::new();
         for service in services {
-            let (status, tag) = (&service.image_update, image_policy::tag(&service.spec));
-            let (name, stack) = (&service.spec.name, &stack.spec.name);
+            let status = &service.image_update;
+            let tag = image_policy::tag(&service.spec);
+            let name = &service.spec.name;
+            let stack = &stack.spec.name;
+
             if !status.error.is_empty() && reported.insert((ImageCheckFailed, tag.clone())) {
                 let text = format!("cannot follow {tag}: {}", status.error);
                 let step = format!("Fix the cause, then run `ctl image updates check {stack}`.");
@@ -35,6 +41,7 @@ impl Scan<'_> {
                 self.report(ImageCheckFailed, subject, &text, &step).grace_period =
                     CHECK_GRACE_PERIOD;
             }
+
             if let Some(failed) = image_policy::rejection(service, &status.digest)
                 && matches!(failed.reason(), ImageRejection::Failed | ImageRejection::NotStarted)
                 && self.is_recent(failed.rejected_at)
@@ -48,8 +55,8 @@ impl Scan<'_> {
                     "Find the cause with `ctl stack logs {stack}`. Then push a fix, or run `ctl \
                      image updates apply --retry {name}`."
                 );
-                let (subject, cause) =
-                    (self.service_subject(service), Cause::withheld(&failed.detail));
+                let subject = self.service_subject(service);
+                let cause = Cause::withheld(&failed.detail);
                 self.report_failure(ImageUpdateFailed, subject, &text, &cause, &step);
             }
         }

@@ -39,11 +39,13 @@ impl Scan<'_> {
         if !service.is_job() && tasks.desired + tasks.completed == 0 {
             return;
         }
+
         let found = diagnose(self.store, service, self.now);
         self.failures(service, &found);
         if let Some(task) = found.unschedulable {
             self.unschedulable(service, task);
         }
+
         if service.is_job() {
             self.job(service, &found);
         } else if tasks.running > 0 && crate::rules::cutover::of(self.store, service).is_some() {
@@ -56,17 +58,10 @@ impl Scan<'_> {
         if let Some(interruption) = interruptions.affecting(service, self.now) {
             self.allow_for(interruption, service, tasks.running >= tasks.desired);
         }
+
         // This comes last, because the end of an interruption does not fix it.
         if let Some(task) = found.not_restarted {
-            let text = match task.state() {
-                TaskState::Complete | TaskState::Shutdown => {
-                    "has a stopped task that is not restarted"
-                }
-                _ => "has a failed task that is not restarted",
-            };
-            let (subject, cause) = (self.service_subject(service), Cause::of_task(task));
-            let step = next_step::not_restarted(task);
-            self.report_failure(ServiceUnhealthy, subject, text, &cause, &step);
+            self.not_restarted(service, task);
         }
     }
 
@@ -95,36 +90,53 @@ impl Scan<'_> {
 
     fn failures(&mut self, service: &Service, found: &Diagnosis<'_>) {
         if let Some(task) = found.crash_loop {
-            let (subject, cause) = (self.service_subject(service), Cause::of_task(task));
+            let subject = self.service_subject(service);
+            let cause = Cause::of_task(task);
             let text =
                 if task.status.error.is_empty() { "keeps restarting" } else { "keeps failing" };
             self.report_failure(CrashLoop, subject, text, &cause, &next_step::exited(task));
         }
+
         if let Some(task) = found.unhealthy {
-            let (subject, cause) =
-                (self.service_subject(service), Cause::withheld(task.status_text()));
+            let subject = self.service_subject(service);
+            let cause = Cause::withheld(task.status_text());
             let step = next_step::unhealthy(task);
             self.report_failure(ServiceUnhealthy, subject, "fails its health check", &cause, &step);
         }
+
         if let Some(task) = found.oom_killed {
-            let (subject, step) = (self.service_subject(service), next_step::exited(task));
+            let subject = self.service_subject(service);
+            let step = next_step::exited(task);
             self.report(OomKill, subject, "ran out of memory and was killed", &step);
         }
+    }
+
+    fn not_restarted(&mut self, service: &Service, task: &Task) {
+        let text = match task.state() {
+            TaskState::Complete | TaskState::Shutdown => "has a stopped task that is not restarted",
+            _ => "has a failed task that is not restarted",
+        };
+        let subject = self.service_subject(service);
+        let cause = Cause::of_task(task);
+        let step = next_step::not_restarted(task);
+        self.report_failure(ServiceUnhealthy, subject, text, &cause, &step);
     }
 
     fn unschedulable(&mut self, service: &Service, task: &Task) {
         let store = self.store;
         let host = host_shutdown::awaited_node(store, task);
         let is_outage = !service.is_job() && ready_tasks(store, service).next().is_none();
+        let can_await_host = host.is_some() && !is_outage;
         if planned::is_held(store, service)
             || planned::awaits_drained_node(store, service, task)
-            || host.is_some() && !is_outage
+            || can_await_host
         {
             return self.keep(ServiceUnschedulable, service.id);
         }
+
         let text = format!("cannot be scheduled: {}", next_step::without_advice(store, task));
-        let (subject, step) =
-            (self.service_subject(service), next_step::unschedulable(store, task));
+        let subject = self.service_subject(service);
+        let step = next_step::unschedulable(store, task);
         let problem = self.report(ServiceUnschedulable, subject, &text, &step);
         if host.is_some() {
             problem.grace_period = REBOOT_PERIOD;
@@ -141,12 +153,14 @@ impl Scan<'_> {
         if causes.iter().any(Option::is_some) || planned::is_held(store, service) {
             return self.keep(ServiceDown, service.id);
         }
+
         let Some(task) = store.service_tasks(service.id).max_by_key(|task| task.order()) else {
             return;
         };
         // The status message is omitted, because it changes with the progress of a pull.
         let reason = if store.is_lost(task) { "its node is down" } else { &task.waiting_for };
-        let (subject, cause) = (self.service_subject(service), Cause::quoted(reason));
+        let subject = self.service_subject(service);
+        let cause = Cause::quoted(reason);
         let step = next_step::not_running(store, service, task);
         let problem =
             self.report_failure(ServiceDown, subject, "has no running task", &cause, &step);
@@ -170,7 +184,8 @@ impl Scan<'_> {
         let failing = routes.filter_map(|route| Some((route, reports.failure(service, route)?)));
         match failing.min_by_key(|(_, failure)| !failure.is_recent) {
             Some((route, failure)) if failure.is_recent => {
-                let (host, path) = (&route.host, route.path.trim_end_matches('/'));
+                let host = &route.host;
+                let path = route.path.trim_end_matches('/');
                 let text = format!("fails requests for {host}{path}: {}", failure.reason);
                 self.report(RouteFailing, self.service_subject(service), &text, &failure.next_step);
             }
@@ -181,8 +196,8 @@ impl Scan<'_> {
 
     fn job(&mut self, service: &Service, found: &Diagnosis<'_>) {
         if found.has_failed_run {
-            let (subject, cause) =
-                (self.service_subject(service), Cause::withheld(&service.job.message));
+            let subject = self.service_subject(service);
+            let cause = Cause::withheld(&service.job.message);
             let step = next_step::failed_job(self.store, service);
             self.report_failure(JobFailed, subject, "failed its last run", &cause, &step);
         } else if service.job.ended_at.is_none() {
@@ -191,7 +206,8 @@ impl Scan<'_> {
     }
 
     fn update(&mut self, service: &Service) {
-        let (name, update) = (&service.spec.name, &service.update);
+        let name = &service.spec.name;
+        let update = &service.update;
         let outcome = match update.state() {
             UpdateState::Paused => "failed to update and is paused",
             UpdateState::RollbackPaused => "failed to roll back and is paused",
@@ -203,8 +219,10 @@ impl Scan<'_> {
             }
             _ => return,
         };
+
         let step = format!("Find the cause with `ctl service ps {name}`, then deploy a fix.");
-        let (subject, cause) = (self.service_subject(service), Cause::withheld(&update.message));
+        let subject = self.service_subject(service);
+        let cause = Cause::withheld(&update.message);
         self.report_failure(DeployFailed, subject, outcome, &cause, &step);
     }
 }

@@ -10,6 +10,7 @@ impl Scan<'_> {
         self.followed_images(stack);
         let Some(rollout) = stack.rollout.as_ref().filter(|_| !stack.removing) else { return };
         self.defer_to_rollout(stack, rollout);
+
         let text = match rollout.state() {
             // The source has its own alert.
             _ if rollout.is_git_sync() => return,
@@ -22,6 +23,7 @@ impl Scan<'_> {
             _ if rollout.is_active() => return self.keep(AlertCondition::DeployFailed, stack.id),
             _ => return,
         };
+
         let name = &stack.spec.name;
         let subject = AlertSubject { stack: name.clone(), ..subject("stack", stack.id, name) };
         let reasons = rollout.reasons.iter().take(1).chain(rollout.rollback_reasons.first());

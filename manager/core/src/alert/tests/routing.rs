@@ -57,9 +57,10 @@ fn prune(fixture: &mut Fixture) {
 #[test]
 fn notifiers_get_only_their_stacks_and_severities() {
     let (mut fixture, kind) = (upgraded(), NotifierKind::Webhook);
-    add(&mut fixture, "pager", kind, |one| one.set_min_severity(AlertSeverity::Critical)).unwrap();
-    add(&mut fixture, "team", kind, |one| one.stacks.push("shop".to_owned())).unwrap();
-    add(&mut fixture, "other", kind, |one| one.stacks.push("blog".to_owned())).unwrap();
+    add(&mut fixture, "pager", kind, |options| options.set_min_severity(AlertSeverity::Critical))
+        .unwrap();
+    add(&mut fixture, "team", kind, |options| options.stacks.push("shop".to_owned())).unwrap();
+    add(&mut fixture, "other", kind, |options| options.stacks.push("blog".to_owned())).unwrap();
     add(&mut fixture, "monitor", NotifierKind::Heartbeat, |_| ()).unwrap();
     change_leader(&mut fixture);
     let (shop, mut web) = (stack(1, "shop"), service(1, "shop_web", 0));
@@ -71,7 +72,10 @@ fn notifiers_get_only_their_stacks_and_severities() {
     fixture.after(1);
     let queued = ["ops", "pager", "team", "other", "monitor"].map(|name| {
         let pending = fixture.cluster.store.notifier_by_name(name).unwrap().outbox.pending.iter();
-        Vec::from_iter(pending.map(|one| one.alert.as_ref().unwrap().condition().name())).join(" ")
+        Vec::from_iter(
+            pending.map(|notification| notification.alert.as_ref().unwrap().condition().name()),
+        )
+        .join(" ")
     });
     assert_eq!(queued, ["node_down deploy_failed", "node_down", "deploy_failed", "", ""]);
 }
@@ -79,14 +83,14 @@ fn notifiers_get_only_their_stacks_and_severities() {
 #[test]
 fn settings_that_would_be_ignored_are_refused() {
     let (hook, heartbeat) = (NotifierKind::Webhook, NotifierKind::Heartbeat);
-    let outdated = add(&mut Fixture::new(), "new", hook, |one| one.deploys = true);
+    let outdated = add(&mut Fixture::new(), "new", hook, |options| options.deploys = true);
     assert_eq!(outdated, Err(NotifierError::OutdatedManagers));
     let fixture = &mut upgraded();
-    add(fixture, "new", heartbeat, |one| one.deploys = true).unwrap_err();
-    add(fixture, "new", heartbeat, |one| one.heartbeat_interval = Some(Default::default()))
+    add(fixture, "new", heartbeat, |options| options.deploys = true).unwrap_err();
+    add(fixture, "new", heartbeat, |options| options.heartbeat_interval = Some(Default::default()))
         .unwrap_err();
-    add(fixture, "new", hook, |one| one.email_to.push("a@b.test".to_owned())).unwrap_err();
-    add(fixture, "new", hook, |one| one.min_severity = 9).unwrap_err();
+    add(fixture, "new", hook, |options| options.email_to.push("a@b.test".to_owned())).unwrap_err();
+    add(fixture, "new", hook, |options| options.min_severity = 9).unwrap_err();
     for (seconds, subject) in [(0, ""), (u64::MAX, ""), (60, "typo")] {
         mute(fixture, seconds, subject).unwrap_err();
     }
@@ -147,7 +151,7 @@ fn noisy_job_evicts_only_its_own_successes() {
         }
     });
     prune(&mut fixture);
-    let kept = Vec::from_iter(fixture.cluster.store.job_runs().map(|one| one.id.number));
+    let kept = Vec::from_iter(fixture.cluster.store.job_runs().map(|run| run.id.number));
     assert_eq!(kept.len(), archive::MAX_RUNS);
     assert_eq!(kept[..9], [0, 1, 2, 3, 4, 5, 6, 7, 108]);
 }
@@ -157,7 +161,7 @@ fn deploy_messages_are_opt_in_and_never_displace_an_alert() {
     use v1::StackRolloutState::{RolledBack, Succeeded};
 
     let mut fixture = upgraded();
-    add(&mut fixture, "team", NotifierKind::Webhook, |one| one.deploys = true).unwrap();
+    add(&mut fixture, "team", NotifierKind::Webhook, |options| options.deploys = true).unwrap();
     fixture.set_node(1, NodeState::Down);
     fixture.after(1);
     // The successful deploys change nothing.
