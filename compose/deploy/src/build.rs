@@ -46,17 +46,18 @@ pub async fn plan<S: ProjectSource>(
     if policy == BuildPolicy::Never {
         return Ok(Vec::new());
     }
+
     let mut builds = Vec::new();
-    for build in
-        stack.builds.iter().filter(|one| source.pinned_image(one, &fingerprint(one)).is_none())
-    {
-        if policy == BuildPolicy::Always
-            || !build.only_missing
-            || !image_exists(client, source, build).await
-        {
+    for build in &stack.builds {
+        if source.pinned_image(build, &fingerprint(build)).is_some() {
+            continue;
+        }
+        let always_builds = policy == BuildPolicy::Always || !build.only_missing;
+        if always_builds || !image_exists(client, source, build).await {
             builds.push(build);
         }
     }
+
     let mut jobs = jobs(source, stack, &builds)?;
     if jobs.iter().any(|job| job.spec.platforms.len() > 1) {
         let nodes = client.list(ListNodesRequest::default()).await?;
@@ -81,27 +82,39 @@ pub fn select_builds<'a>(
     if let Some(name) = services.iter().find(|name| known(name).is_none()) {
         return Err(DeployError::UnknownService { name: name.clone() });
     }
+
     let mut selected: BTreeSet<&str> = services.iter().map(String::as_str).collect();
     if services.is_empty() {
         selected.extend(stack.builds.iter().map(|build| build.name.as_str()));
     }
+
     let mut next: Vec<&str> = selected.iter().copied().collect();
     while let Some(name) = next.pop() {
         let build = stack.builds.iter().find(|build| build.name == name);
         let mut others = build.map(ServiceBuild::bases).unwrap_or_default();
         if with_dependencies {
             let spec = known(name).and_then(|service| service.spec.as_ref());
-            let waits = spec.into_iter().flat_map(|spec| &spec.depends_on);
-            let full: BTreeSet<&str> = waits.map(|other| other.service.as_str()).collect();
-            let own = |spec: &Option<ServiceSpec>| {
-                spec.as_ref().is_some_and(|spec| full.contains(spec.name.as_str()))
-            };
-            let services = stack.spec.services.iter().filter(|service| own(&service.spec));
-            others.extend(services.map(|service| service.name.as_str()));
+            others.extend(dependencies_of(stack, spec));
         }
         next.extend(others.into_iter().filter(|other| selected.insert(other)));
     }
+
     Ok(stack.builds.iter().filter(|build| selected.contains(build.name.as_str())).collect())
+}
+
+/// Returns the compose file's names of the services that a service depends on.
+fn dependencies_of<'a>(stack: &'a Stack, spec: Option<&ServiceSpec>) -> Vec<&'a str> {
+    let depends_on = spec.into_iter().flat_map(|spec| &spec.depends_on);
+    let full_names: BTreeSet<&str> = depends_on.map(|other| other.service.as_str()).collect();
+    let is_dependency = |other: &ServiceSpec| full_names.contains(other.name.as_str());
+
+    stack
+        .spec
+        .services
+        .iter()
+        .filter(|service| service.spec.as_ref().is_some_and(is_dependency))
+        .map(|service| service.name.as_str())
+        .collect()
 }
 
 fn task_of(spec: &mut Option<ServiceSpec>) -> Option<&mut TaskSpec> {
@@ -110,7 +123,7 @@ fn task_of(spec: &mut Option<ServiceSpec>) -> Option<&mut TaskSpec> {
 
 /// Returns the image of a service in the stack.
 fn image_of(stack: &Stack, service: &str) -> Option<String> {
-    let service = stack.spec.services.iter().find(|one| one.name == service)?;
+    let service = stack.spec.services.iter().find(|candidate| candidate.name == service)?;
     Some(service.spec.as_ref()?.task.as_ref()?.container.as_ref()?.image.clone())
 }
 

@@ -80,7 +80,8 @@ impl From<DeployError> for CommitError {
 /// # Errors
 /// Fails if the project is invalid or exceeds a limit, a build fails or the leader refuses the stack.
 pub async fn deploy(client: Client, request: CommitDeploy) -> Result<(), CommitError> {
-    let (runtime, (sender, result)) = (tokio::runtime::Handle::current(), oneshot::channel());
+    let runtime = tokio::runtime::Handle::current();
+    let (sender, result) = oneshot::channel();
     let (_waiting, mut caller) = watch::channel(());
     let work = async move || {
         let submitted = submit(client, request, caller.clone());
@@ -90,6 +91,7 @@ pub async fn deploy(client: Client, request: CommitDeploy) -> Result<(), CommitE
             submitted = submitted => drop(sender.send(submitted)),
         }
     };
+
     // Parsing and hashing block, which must not delay the manager's other work.
     let thread = std::thread::Builder::new().name("git-sync".to_owned());
     let failed = |message| CommitError { message, is_transient: true };
@@ -115,20 +117,26 @@ async fn submit(
         log,
     } = request;
     let note = |text: String| shorten_paths(ROOT, &text).lines().for_each(&*log);
+
     let directory = absolute(ROOT, directory.trim_start_matches('/'));
     let settings = StackSource { directory, project: Some(project), ..StackSource::default() };
+
+    // A process with limits parses the commit first, so that it cannot exhaust this one's memory.
     let permit = PARSER.acquire().await;
     let copy = archive.try_clone().map_err(|error| Status::unavailable(error.to_string()))?;
     trial::check(&name, &settings, Some(copy), &parser_limit)?;
     let (mut checkout, mut stack) = Checkout::parse(&name, settings, archive, Some(caller))?;
     drop(permit);
     checkout.sync = (sync, commit);
+
     stack.warnings.iter().for_each(|warning| note(format!("warning: {warning}")));
     checkout.check_mounts(&stack)?;
     crate::read_files(&checkout, &mut stack)?;
+
     if !stack.builds.is_empty() {
         builds::run(&mut client, &mut checkout, &mut stack, &log).await?;
     }
+
     let state = DeployState::fetch(client.clone(), name).await?;
     // The leader sets the options that can remove or replace anything.
     let options =
@@ -136,6 +144,7 @@ async fn submit(
     let events = |event: Event| note(event.to_string());
     let deployed =
         crate::deploy(&mut client, &checkout, &mut stack, &state, options, &events).await?;
+
     deployed.warnings.iter().for_each(|warning| note(format!("warning: {warning}")));
     deployed.notes.into_iter().for_each(note);
     Ok(())

@@ -177,10 +177,16 @@ impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Mounts { notice, sources } => {
-                let entries = sources.iter().map(|(source, services)| {
-                    format!("{source} ({})", Vec::from_iter(services.iter().cloned()).join(", "))
-                });
-                notice.write(f, &entries.collect::<Vec<_>>().join(", "))
+                let entries: Vec<String> = sources
+                    .iter()
+                    .map(|(source, services)| {
+                        format!(
+                            "{source} ({})",
+                            Vec::from_iter(services.iter().cloned()).join(", ")
+                        )
+                    })
+                    .collect();
+                notice.write(f, &entries.join(", "))
             }
             Self::PathDeleted { path } => {
                 write!(f, "warning: {path} no longer exists and will be created empty")

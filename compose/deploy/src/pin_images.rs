@@ -98,6 +98,7 @@ impl PinTarget<'_> {
             Some(found) => Some(format!("{name}@{}", found.digest)),
             None => self.current_pin().cloned(),
         };
+
         let (Some(task), Some(image)) = (&mut self.spec.task, image) else { return };
         // An unchanged image keeps its origin, because any change to the spec replaces the tasks.
         let kept = self.current.as_ref().filter(|current| current.name == image);
@@ -142,12 +143,14 @@ pub(crate) async fn resolve_digests(
             digest.clone_into(deployed);
         }
     }
+
     let mut found = resolve_all(client, names, credentials, events).await;
     for response in found.values_mut() {
         if sends_credentials && response.origin() == ImageOrigin::Private {
             response.set_origin(ImageOrigin::Registry);
         }
     }
+
     let mut private = Vec::new();
     for mut service in services {
         let origin = service.image().and_then(|name| Some(found.get(&name)?.origin()));
@@ -169,25 +172,15 @@ async fn resolve_all(
 ) -> BTreeMap<String, ResolveImageResponse> {
     let mut lookups = JoinSet::new();
     for (name, deployed_local_digest) in names {
-        let mut client = client.clone();
-        let registry_auth = credentials(&name);
-        lookups.spawn(async move {
-            let request = ResolveImageRequest {
-                reference: name.clone(),
-                registry_auth,
-                deployed_local_digest,
-                reader: None,
-            };
-            let reason = match client.images.resolve_image(request).await {
-                Ok(response) => return Ok((name, response.into_inner())),
-                Err(status) => status.message().to_owned(),
-            };
-            Err(match other_nodes::find_builder(&client, &name).await {
-                Some((node, digest)) => Event::ImageOnOtherNode { image: name, node, digest },
-                None => Event::ImageUnresolved { image: name, reason },
-            })
-        });
+        let request = ResolveImageRequest {
+            registry_auth: credentials(&name),
+            reference: name,
+            deployed_local_digest,
+            reader: None,
+        };
+        lookups.spawn(resolve_image(client.clone(), request));
     }
+
     let mut found = BTreeMap::new();
     for result in lookups.join_all().await {
         match result {
@@ -201,6 +194,23 @@ async fn resolve_all(
         }
     }
     found
+}
+
+/// Returns an image's name with its digest and origin, or a warning if it cannot be resolved.
+async fn resolve_image(
+    mut client: Client,
+    request: ResolveImageRequest,
+) -> Result<(String, ResolveImageResponse), Event> {
+    let image = request.reference.clone();
+    let reason = match client.images.resolve_image(request).await {
+        Ok(response) => return Ok((image, response.into_inner())),
+        Err(status) => status.message().to_owned(),
+    };
+
+    Err(match other_nodes::find_builder(&client, &image).await {
+        Some((node, digest)) => Event::ImageOnOtherNode { image, node, digest },
+        None => Event::ImageUnresolved { image, reason },
+    })
 }
 
 #[cfg(test)]

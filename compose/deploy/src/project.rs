@@ -35,13 +35,16 @@ pub fn read_files(source: &impl ProjectSource, stack: &mut Stack) -> Result<(), 
             payload.keep_data = true;
             continue;
         }
+
         match (read_payload(source, stack, file), stack.spec.payloads.get_mut(file.payload)) {
             (Ok(data), Some(payload)) => payload.data = data,
             (Ok(_), None) => {}
             (Err(error), _) => errors.push(error),
         }
     }
+
     project_mounts::missing_sources(source, stack).into_iter().for_each(|error| errors.push(error));
+
     match errors.as_slice() {
         [] => Ok(()),
         _ => Err(DeployError::InvalidProject { errors }),
@@ -53,7 +56,8 @@ fn read_payload(
     stack: &Stack,
     file: &PayloadFile,
 ) -> Result<Vec<u8>, Diagnostic> {
-    let (path, limit) = (&file.path, file.limit);
+    let path = &file.path;
+    let limit = file.limit;
     let problem = match source.read_file(stack, path, limit) {
         Ok(data) => return Ok(data),
         Err(error) => match error.kind() {

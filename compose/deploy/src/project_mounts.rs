@@ -202,7 +202,6 @@ fn deliver(
     cluster: &Cluster<'_>,
 ) -> Result<ResolvedMounts, DeployError> {
     let mut plan = plan::plan(source, stack, cluster);
-    // These paths start empty on each node, and receive no files.
     let per_node: Vec<String> = plan
         .iter()
         .filter(|(_, delivery)| matches!(delivery, Delivery::EachNode))
@@ -210,21 +209,55 @@ fn deliver(
         .collect();
     let seeds = remote::store_paths(source, stack, cluster, &mut plan)
         .map_err(|errors| DeployError::InvalidProject { errors })?;
-    let mut notices = summary::summarize(&stack.spec, &plan, cluster);
+    let notices = summary::summarize(&stack.spec, &plan, cluster);
 
-    let mut errors = Errors::default();
-    let mut merges = Merges::default();
+    let mut recorder = Recorder {
+        source,
+        cluster,
+        per_node,
+        notices,
+        merges: Merges::default(),
+        errors: Errors::default(),
+    };
     let mut delivered = Vec::new();
     for (path, delivery) in plan {
-        let mut record = new_record(source, stack, &path);
-        let old = cluster.previous.iter().find(|old| old.path == record.path);
+        let (record, files) = recorder.record(stack, &path, delivery);
+        rewrite::apply(&mut stack.spec, &path, &record, files);
+        delivered.push(record);
+    }
 
-        let is_omitted =
-            matches!(delivery, Delivery::Inherited(_)) && source.inherited(&path.path).is_some();
-        let was_stored = old.is_some_and(|old| !old.stored_digest.is_empty());
-        if is_omitted && was_stored {
-            notices.push(Event::PathOmitted { path: path.path.clone() });
-        }
+    let Recorder { notices, merges, mut errors, .. } = recorder;
+    backup::move_policies(stack, &delivered, &mut errors);
+    if !errors.as_slice().is_empty() {
+        return Err(DeployError::InvalidProject { errors });
+    }
+    check_total_size(&stack.spec)?;
+    Ok(ResolvedMounts { notices, delivered, seeds, merges, deleted: Vec::new() })
+}
+
+/// Converts planned deliveries to records, and collects what the deploy must check or report.
+struct Recorder<'a, S> {
+    source: &'a S,
+    cluster: &'a Cluster<'a>,
+    /// The paths that start empty on each node, and receive no files.
+    per_node: Vec<String>,
+    notices: Vec<Event>,
+    merges: Merges,
+    errors: Errors,
+}
+
+impl<S: ProjectSource> Recorder<'_, S> {
+    /// Returns the record of `path`, and the encoded files that the stack carries for it, if any.
+    fn record(
+        &mut self,
+        stack: &Stack,
+        path: &ProjectPath,
+        delivery: Delivery,
+    ) -> (SourceMount, Option<Vec<u8>>) {
+        let source = self.source;
+        let cluster = self.cluster;
+        let mut record = new_record(source, stack, path);
+        let old = cluster.previous.iter().find(|old| old.path == record.path);
 
         let mut files = None;
         match (delivery, &cluster.home) {
@@ -233,46 +266,51 @@ fn deliver(
                 files = Some(tree.encode_to_vec());
             }
             (Delivery::Direct(_), Some(home)) => {
-                record.digest = job_input_digest(source, stack, &path).unwrap_or_default();
+                record.digest = job_input_digest(source, stack, path).unwrap_or_default();
                 record.host_path.clone_from(&path.path);
                 record.node_id.clone_from(&home.id);
             }
-            (Delivery::Direct(Some(reason)), None) => errors.push(undeliverable(&path, &reason)),
+            (Delivery::Direct(Some(reason)), None) => {
+                self.errors.push(undeliverable(path, &reason))
+            }
             (Delivery::EachNode | Delivery::Direct(None), _) => {
                 record.host_path.clone_from(&path.path)
             }
             (Delivery::Stored(Location::Host { path: host_path, node_id }), _) => {
                 record.host_path = host_path;
                 record.node_id = node_id;
-                merges.add_host_path(source, stack, &path, old);
+                self.merges.add_host_path(source, stack, path, old);
             }
             (Delivery::Stored(Location::Volume { name, subpath }), _) => {
                 record.volume = name;
                 record.subpath = subpath;
-                if !per_node.iter().any(|outer| below(outer, &path.path).is_some()) {
-                    files = merges.add(source, stack, cluster, &path, &mut record, &mut notices);
+                if !self.per_node.iter().any(|outer| below(outer, &path.path).is_some()) {
+                    files = self.merges.add(
+                        source,
+                        stack,
+                        cluster,
+                        path,
+                        &mut record,
+                        &mut self.notices,
+                    );
                 }
             }
             (Delivery::Stored(Location::Snapshot { name, subpath }), _) => {
                 record.volume = name;
                 record.subpath = subpath;
             }
-            (Delivery::Inherited(old), _) => {
+            (Delivery::Inherited(deployed), _) => {
+                let is_omitted = source.inherited(&path.path).is_some();
+                let was_stored = old.is_some_and(|old| !old.stored_digest.is_empty());
+                if is_omitted && was_stored {
+                    self.notices.push(Event::PathOmitted { path: path.path.clone() });
+                }
                 let SourceMount { service, target, read_only, .. } = record;
-                record = SourceMount { service, target, read_only, ..*old };
+                record = SourceMount { service, target, read_only, ..*deployed };
             }
         }
-
-        rewrite::apply(&mut stack.spec, &path, &record, files);
-        delivered.push(record);
+        (record, files)
     }
-
-    backup::move_policies(stack, &delivered, &mut errors);
-    if !errors.as_slice().is_empty() {
-        return Err(DeployError::InvalidProject { errors });
-    }
-    check_total_size(&stack.spec)?;
-    Ok(ResolvedMounts { notices, delivered, seeds, merges, deleted: Vec::new() })
 }
 
 /// Describes the mount of `path`, without the fields that depend on its delivery.

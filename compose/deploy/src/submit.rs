@@ -11,7 +11,7 @@ use shoal_proto::spec::image_name;
 use shoal_proto::v1::{
     DeployStackRequest, DeployStackResponse, GetDeployStateRequest, GetDeployStateResponse,
     GetInfoRequest, GetInfoResponse, PlanStackRequest, PlanStackResponse, RegistryAuth,
-    ServiceSpec, StackPlan, StackSpec, TaskSpec, VolumeReplicas, VolumeRequest,
+    ServiceSpec, StackPlan, StackSource, StackSpec, TaskSpec, VolumeReplicas, VolumeRequest,
 };
 use shoal_rpc::client::Client;
 use tonic::Status;
@@ -81,7 +81,7 @@ impl DeployState {
 
     /// Returns the source of the deployed stack, without its files, and the ID of that source.
     #[must_use]
-    pub fn source(&self) -> Option<(&shoal_proto::v1::StackSource, &str)> {
+    pub fn source(&self) -> Option<(&StackSource, &str)> {
         Some((self.stack.source.as_ref()?, &self.stack.source_id))
     }
 }
@@ -102,32 +102,68 @@ pub async fn deploy(
 ) -> Result<DeployStackResponse, DeployError> {
     let Prepared { request, mounts, private } =
         prepare(client, source, stack, state, &options, events).await?;
-    if !mounts.seeds.is_empty() {
-        // A volume pins its services, so it must be created where the scheduler would put them.
-        let nodes = simulate(client, stack, request.clone(), false).await?.volume_nodes;
-        for seed in &mounts.seeds {
-            let node = nodes.get(&seed.volume).unwrap_or(&state.info.node_id);
-            seed.import(client, source, stack, node, events).await?;
-            mounts.merges.record_seed(client, &seed.volume, node).await?;
-        }
-    }
+
+    // Put the data and the images in place before any task needs them.
+    seed_volumes(client, source, stack, state, &request, &mounts, events).await?;
     mounts.merges.record_choices(client).await?;
     mounts.forget_deleted(client, events).await;
     let _ = tokio::time::timeout(CLEANUP_TIMEOUT, delete_expired(client, &stack.spec, state)).await;
     pull_private(client, &private, &|image: &str| source.credentials(image), events).await;
-    let deployed = client.control.deploy_stack(request).await;
-    let mut deployed = deployed.map_err(|status| deploy_error(stack, status))?.into_inner();
+
+    let deployed = submit(client, stack, state, request).await?;
+    report_mounts(mounts.notices, &deployed, events);
+    Ok(deployed)
+}
+
+/// Creates the new volumes of project paths, and fills them with the project's files.
+async fn seed_volumes(
+    client: &mut Client,
+    source: &impl ProjectSource,
+    stack: &Stack,
+    state: &DeployState,
+    request: &DeployStackRequest,
+    mounts: &ResolvedMounts,
+    events: EventSink<'_>,
+) -> Result<(), DeployError> {
+    if mounts.seeds.is_empty() {
+        return Ok(());
+    }
+
+    // A volume pins its services, so it must be created where the scheduler would put them.
+    let nodes = simulate(client, stack, request.clone(), false).await?.volume_nodes;
+    for seed in &mounts.seeds {
+        let node = nodes.get(&seed.volume).unwrap_or(&state.info.node_id);
+        seed.import(client, source, stack, node, events).await?;
+        mounts.merges.record_seed(client, &seed.volume, node).await?;
+    }
+    Ok(())
+}
+
+/// Sends the request to the leader, which commits the stack's new revision.
+async fn submit(
+    client: &mut Client,
+    stack: &Stack,
+    state: &DeployState,
+    request: DeployStackRequest,
+) -> Result<DeployStackResponse, DeployError> {
+    let response = client.control.deploy_stack(request).await;
+    let mut deployed = response.map_err(|status| deploy_error(stack, status))?.into_inner();
+
     // A request that was repeated after a failover finds its own changes already made.
     let revision = deployed.stack.as_ref().map_or(0, |stack| stack.revision);
     if deployed.previous_revision == 0 && revision > state.stack.revision {
         deployed.previous_revision = revision - 1;
     }
-    // The leader gives a clone other mounts than its files name, and lists them in its notes.
-    let is_clone =
-        deployed.stack.iter().flat_map(|one| &one.spec).any(|one| one.clone_origin.is_some());
-    let applies = |notice: &Event| !is_clone || !matches!(notice, Event::Mounts { .. });
-    mounts.notices.into_iter().filter(applies).for_each(events);
     Ok(deployed)
+}
+
+/// Emits the notices about mounts that apply to the deployed stack.
+fn report_mounts(notices: Vec<Event>, deployed: &DeployStackResponse, events: EventSink<'_>) {
+    // The leader gives a clone other mounts than its files name, and lists them in its notes.
+    let spec = deployed.stack.as_ref().and_then(|stack| stack.spec.as_ref());
+    let is_clone = spec.is_some_and(|spec| spec.clone_origin.is_some());
+    let applies = |notice: &Event| !is_clone || !matches!(notice, Event::Mounts { .. });
+    notices.into_iter().filter(applies).for_each(events);
 }
 
 /// Deletes the old versions of large read-only paths, unless `spec` returns to them. The next deploy
@@ -161,6 +197,7 @@ pub async fn plan(
     Ok(planned.plan.unwrap_or_default())
 }
 
+/// Has the leader plan `request` without committing it.
 async fn simulate(
     client: &mut Client,
     stack: &Stack,
@@ -192,6 +229,8 @@ async fn prepare(
     let credentials = |image: &str| source.credentials(image);
     crate::build::pin_unbuilt(source, stack);
     let mut stored = stored_source::capture(source, stack);
+
+    // Pin the images while the nodes check the mounts of the current tasks.
     let targets = pin_targets(&mut stack.spec, state);
     let (private, changes) = tokio::join!(
         resolve_digests(
@@ -204,24 +243,42 @@ async fn prepare(
         ),
         project_mounts::list_changes(client, state, events),
     );
+
+    // Decide how each mounted project path reaches its tasks.
     let is_local = !client.is_remote && source.boot_id().as_ref() == Some(&state.info.boot_id);
     let cluster = project_mounts::Cluster::new(state, is_local, options.relocate_paths);
     let mut mounts = project_mounts::resolve(source, stack, &cluster, &changes)?;
     let checked = mounts.merges.check(client, &stored.directory, stack, &cluster, &options.files);
     mounts.notices.extend(checked.await?);
+
+    // Complete the copy of the project that the cluster stores with the revision.
     stored.mounts = std::mem::take(&mut mounts.delivered);
     stored.uploaded = options.is_upload;
     stack.mark_omitted_replicas();
     stored_source::mounted::store(source, stack, &mut stored);
+
+    let request = new_request(source, &stack.spec, stored, state, options, events);
+    Ok(Prepared { request, mounts, private })
+}
+
+fn new_request(
+    source: &impl ProjectSource,
+    spec: &StackSpec,
+    stored: StackSource,
+    state: &DeployState,
+    options: &DeployOptions,
+    events: EventSink<'_>,
+) -> DeployStackRequest {
     let registry_auths = match options.send_credentials {
-        true => credentials_by_service(&stack.spec, &credentials, events),
+        true => credentials_by_service(spec, &|image: &str| source.credentials(image), events),
         false => BTreeMap::new(),
     };
     // An image update may commit between reading the state and this request.
     let keep_followed_images = options.resolve != ResolvePolicy::Always
-        && state.services.values().any(|spec| spec.image_update.is_some());
-    let request = DeployStackRequest {
-        spec: Some(stack.spec.clone()),
+        && state.services.values().any(|service| service.image_update.is_some());
+
+    DeployStackRequest {
+        spec: Some(spec.clone()),
         cutover: options.cutover.clone(),
         rollout: options.rollout,
         secrets: options.secrets.into(),
@@ -234,8 +291,7 @@ async fn prepare(
         expected_revision: options.expected_revision,
         source: Some(stored),
         git_sync: source.git_sync().map_or(0, |(number, _)| number),
-    };
-    Ok(Prepared { request, mounts, private })
+    }
 }
 
 fn pin_targets<'a>(stack: &'a mut StackSpec, state: &DeployState) -> Vec<PinTarget<'a>> {
@@ -266,14 +322,20 @@ fn credentials_by_service(
     events: EventSink<'_>,
 ) -> BTreeMap<String, RegistryAuth> {
     let mut by_registry = BTreeMap::new();
-    let services = spec.services.iter().filter_map(|service| service.spec.as_ref());
-    let lookup = |service: &ServiceSpec| {
-        let image = &service.task.as_ref()?.container.as_ref()?.image;
-        let entry = by_registry.entry(image_name::split_registry(image).0.to_owned());
-        let found = entry.or_insert_with(|| credentials_to_send(image, credentials, events));
-        Some((service.name.clone(), found.clone()?))
-    };
-    services.filter_map(lookup).collect()
+    let mut by_service = BTreeMap::new();
+    for service in spec.services.iter().filter_map(|service| service.spec.as_ref()) {
+        let container = service.task.as_ref().and_then(|task| task.container.as_ref());
+        let Some(container) = container else { continue };
+
+        let registry = image_name::split_registry(&container.image).0;
+        let found = by_registry
+            .entry(registry.to_owned())
+            .or_insert_with(|| credentials_to_send(&container.image, credentials, events));
+        if let Some(auth) = found {
+            by_service.insert(service.name.clone(), auth.clone());
+        }
+    }
+    by_service
 }
 
 /// Converts a deploy error, adding its location in the compose file if the manager supplied one.

@@ -73,18 +73,23 @@ impl Projects for ProjectService {
     ) -> Reply<PlanProjectResponse> {
         let mut client = Client::of_caller(&request)?;
         let PlanProjectRequest { stack, project, options, reveal } = request.into_inner();
-        let (mut loader, notes) = (Loader::new(self, project).await?, Notes::default());
+        let mut loader = Loader::new(self, project).await?;
+        let notes = Notes::default();
+
         let planned = async {
             let Loaded { upload, mut stack, state } = loader.load(&client, stack).await?;
-            let (options, events) = (deploy_options(options, &state), |event| notes.add(event));
+            let options = deploy_options(options, &state);
+            let events = |event| notes.add(event);
             let options = DeployOptions { reveal, ..options };
             let mut plan =
                 crate::plan(&mut client, &upload, &mut stack, &state, options, &events).await?;
-            plan.warnings
-                .extend(hidden_values(&upload).iter().map(|one| loader.shorten(&one.message)));
+            plan.warnings.extend(
+                hidden_values(&upload).iter().map(|warning| loader.shorten(&warning.message)),
+            );
             Ok::<_, DeployError>((plan, stack.warnings))
         };
         let planned = planned.await;
+
         Ok(Response::new(match planned {
             Ok((mut plan, warnings)) => {
                 notes.report(&loader, &mut plan.warnings, &mut plan.notes);
@@ -101,11 +106,13 @@ impl Projects for ProjectService {
     ) -> Reply<DeployProjectResponse> {
         let mut client = Client::of_caller(&request)?;
         let DeployProjectRequest { stack, project, options } = request.into_inner();
-        let (mut loader, notes) = (Loader::new(self, project).await?, Notes::default());
+        let mut loader = Loader::new(self, project).await?;
+        let notes = Notes::default();
         let loaded = loader.load(&client, stack).await;
         let Loaded { upload, mut stack, state } =
             loaded.map_err(|error| to_status(&loader, error))?;
-        let (options, events) = (deploy_options(options, &state), |event| notes.add(event));
+        let options = deploy_options(options, &state);
+        let events = |event| notes.add(event);
         let deployed =
             crate::deploy(&mut client, &upload, &mut stack, &state, options, &events).await;
         let mut deployed = deployed.map_err(|error| to_status(&loader, error))?;
@@ -165,12 +172,12 @@ fn convert(
     all: &[Diagnostic],
 ) -> Vec<ProjectDiagnostic> {
     let number = |value: usize| u32::try_from(value.max(1)).unwrap_or(u32::MAX);
-    let converted = all.iter().map(|one| ProjectDiagnostic {
+    let converted = all.iter().map(|diagnostic| ProjectDiagnostic {
         severity: severity.into(),
-        file: relative(loader.directory(), &one.file),
-        line: number(one.line),
-        column: number(one.column),
-        message: loader.shorten(&one.message),
+        file: relative(loader.directory(), &diagnostic.file),
+        line: number(diagnostic.line),
+        column: number(diagnostic.column),
+        message: loader.shorten(&diagnostic.message),
     });
     converted.collect()
 }
@@ -196,10 +203,9 @@ fn to_status(loader: &Loader, error: DeployError) -> Status {
         Ok(found) => found,
         Err(status) => return status,
     };
-    let lines = found
-        .iter()
-        .take(MAX_LISTED)
-        .map(|one| format!("{}:{}:{}: {}", one.file, one.line, one.column, one.message));
+    let lines = found.iter().take(MAX_LISTED).map(|problem| {
+        format!("{}:{}:{}: {}", problem.file, problem.line, problem.column, problem.message)
+    });
     let more = (found.len() > MAX_LISTED).then(|| format!("and {} more", found.len() - MAX_LISTED));
     Status::invalid_argument(lines.chain(more).collect::<Vec<_>>().join("\n"))
 }

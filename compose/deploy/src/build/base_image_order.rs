@@ -31,9 +31,10 @@ pub(super) fn add_dependencies<C>(jobs: &mut [Job<C>]) {
     }
 }
 
-/// Returns whether job `one` depends on job `other`, directly or transitively.
-fn depends_on<C>(jobs: &[Job<C>], one: usize, other: usize) -> bool {
-    let (mut seen, mut next) = (BTreeSet::new(), vec![one]);
+/// Returns whether job `start` depends on job `other`, directly or transitively.
+fn depends_on<C>(jobs: &[Job<C>], start: usize, other: usize) -> bool {
+    let mut seen = BTreeSet::new();
+    let mut next = vec![start];
     while let Some(job) = next.pop() {
         next.extend(jobs[job].needs.values().copied().filter(|need| seen.insert(*need)));
     }
@@ -46,6 +47,7 @@ fn referenced_images<C>(job: &Job<C>) -> BTreeSet<String> {
     let spec = &job.spec;
     let Some(text) = &spec.dockerfile else { return BTreeSet::new() };
     let Ok(file) = Dockerfile::parse(&spec.dockerfile_name, text) else { return BTreeSet::new() };
+
     let mut images = BTreeSet::new();
     for node in NODE_PLATFORMS {
         let default = spec.platforms.is_empty().then(|| node.to_owned());
@@ -71,11 +73,16 @@ fn images_for_platform<C>(
         contexts: job.contexts.keys().chain(job.needs.keys()).cloned().collect(),
     };
     let Ok(plan) = file.plan(&options) else { return BTreeSet::new() };
+
     let mut images = BTreeSet::new();
     for &number in &plan.order {
-        let copied = file.stages[number].instructions.iter().filter_map(|one| match &one.kind {
-            Kind::Copy(copy) => plan.origin(number, copy.from.as_deref()?, &one.location).ok(),
-            _ => None,
+        let copied = file.stages[number].instructions.iter().filter_map(|instruction| {
+            match &instruction.kind {
+                Kind::Copy(copy) => {
+                    plan.origin(number, copy.from.as_deref()?, &instruction.location).ok()
+                }
+                _ => None,
+            }
         });
         let origins = copied.chain([plan.stages[number].base.clone()]);
         images.extend(origins.filter_map(|origin| match origin {

@@ -67,8 +67,9 @@ impl<C> Job<C> {
 
 /// Returns one job for each distinct build in `builds`, with the dependencies between the jobs.
 ///
-/// # Errors Returns [`DeployError::InvalidBuild`] with a diagnostic for each build whose inputs
-/// cannot be opened.
+/// # Errors
+/// Returns [`DeployError::InvalidBuild`] with a diagnostic for each build whose inputs cannot be
+/// opened.
 pub fn jobs<S: ProjectSource>(
     source: &S,
     stack: &Stack,
@@ -80,31 +81,25 @@ pub fn jobs<S: ProjectSource>(
             distinct.push(build);
         }
     }
-    let (mut jobs, mut errors) = (Vec::new(), Errors::default());
-    for (build, opened) in distinct.iter().zip(source.open_builds(stack, &distinct)) {
-        match opened {
-            Ok(job) => jobs.push(job),
-            Err(error) => errors.push(build.diagnostic(with_causes(&*error))),
-        }
-    }
-    if !errors.as_slice().is_empty() {
-        return Err(DeployError::InvalidBuild { errors });
-    }
+
+    let mut jobs = open_jobs(source, stack, &distinct)?;
+
+    // A context "service:NAME" is the result of that service's job, or else the service's image.
     for (number, build) in distinct.iter().enumerate() {
         for (name, context) in &build.additional_contexts {
-            let Some(other) = context.strip_prefix("service:") else { continue };
-            let base = builds.iter().find(|build| build.name == other);
-            let base = base.and_then(|base| distinct.iter().position(|one| is_same(one, base)));
-            match (base, image_of(stack, other)) {
-                (Some(base), _) => drop(jobs[number].needs.insert(name.clone(), base)),
-                (None, Some(image)) => {
-                    jobs[number].contexts.insert(name.clone(), S::Context::image(image));
-                }
-                (None, None) => {}
+            let Some(service) = context.strip_prefix("service:") else { continue };
+            let base = builds.iter().find(|other| other.name == service);
+            let base_job =
+                base.and_then(|base| distinct.iter().position(|other| is_same(other, base)));
+            if let Some(base_job) = base_job {
+                jobs[number].needs.insert(name.clone(), base_job);
+            } else if let Some(image) = image_of(stack, service) {
+                jobs[number].contexts.insert(name.clone(), S::Context::image(image));
             }
         }
     }
     base_image_order::add_dependencies(&mut jobs);
+
     // A lone job needs no label.
     if let [job] = &mut jobs[..] {
         job.name.clear();
@@ -112,14 +107,35 @@ pub fn jobs<S: ProjectSource>(
     Ok(jobs)
 }
 
-fn is_same(one: &ServiceBuild, other: &ServiceBuild) -> bool {
+/// Opens the inputs of each build, and reports all builds for which that fails.
+fn open_jobs<S: ProjectSource>(
+    source: &S,
+    stack: &Stack,
+    builds: &[&ServiceBuild],
+) -> Result<Vec<Job<S::Context>>, DeployError> {
+    let mut jobs = Vec::new();
+    let mut errors = Errors::default();
+    for (build, opened) in builds.iter().zip(source.open_builds(stack, builds)) {
+        match opened {
+            Ok(job) => jobs.push(job),
+            Err(error) => errors.push(build.diagnostic(with_causes(&*error))),
+        }
+    }
+
+    if !errors.as_slice().is_empty() {
+        return Err(DeployError::InvalidBuild { errors });
+    }
+    Ok(jobs)
+}
+
+fn is_same(left: &ServiceBuild, right: &ServiceBuild) -> bool {
     let parts = |build: &ServiceBuild| {
         let ServiceBuild {
             spec, context, additional_contexts, dockerfile, secret_files, ssh, ..
         } = build.clone();
         (spec, context, additional_contexts, dockerfile, secret_files, ssh)
     };
-    parts(one) == parts(other)
+    parts(left) == parts(right)
 }
 
 /// Formats an error and its causes on one line.

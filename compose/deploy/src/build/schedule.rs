@@ -60,6 +60,7 @@ where
     let mut running = JoinSet::new();
     let mut results: Vec<Option<BuildDone>> = vec![None; jobs.len()];
     let mut waiting: Vec<usize> = (0..jobs.len()).collect();
+
     loop {
         let free = limit.get().saturating_sub(running.len());
         let ready = waiting.extract_if(.., |index| is_ready(&jobs[*index], &results));
@@ -70,6 +71,7 @@ where
         if running.is_empty() {
             break;
         }
+
         tokio::select! {
             biased;
             // Deliver all of a build's progress before its result.
@@ -80,6 +82,7 @@ where
             },
         }
     }
+
     if !waiting.is_empty() {
         let names = waiting.iter().map(|index| jobs[*index].name.clone()).collect();
         return Err(BuildError::Cycle { names });

@@ -62,10 +62,10 @@ fn shared_image_is_built_once_and_pinned_everywhere() {
 #[test]
 fn skips_platforms_without_nodes() {
     let of = |names: &[&str]| -> Vec<Platform> {
-        let one = |name: &&str| {
+        let parse = |name: &&str| {
             Platform::from(name.parse::<shoal_proto::spec::platform::Platform>().unwrap())
         };
-        names.iter().map(one).collect()
+        names.iter().map(parse).collect()
     };
     for (requested, used, built) in [
         (&["linux/amd64", "linux/arm64"][..], &["linux/amd64"][..], &["linux/amd64"][..]),

@@ -27,6 +27,7 @@ impl BuildLog {
         let write = |label: &str, line: &[u8]| {
             (self.log)(&format!("{label} {}", plain(&String::from_utf8_lossy(line))));
         };
+
         match progress {
             Progress::Step(step) => {
                 let label = format!("{job}#{}", step.number);
@@ -34,6 +35,7 @@ impl BuildLog {
                     write(&label, step.name.as_bytes());
                     Default::default()
                 });
+
                 let result = match step.state() {
                     State::Unspecified | State::Running => return,
                     State::Done => "DONE",
@@ -41,6 +43,7 @@ impl BuildLog {
                     State::Failed => "ERROR",
                     State::Canceled => "CANCELED",
                 };
+
                 let rest = self.running.remove(&label).unwrap_or_default();
                 rest.iter().filter(|line| !line.is_empty()).for_each(|line| write(&label, line));
                 write(&label, result.as_bytes());
@@ -49,6 +52,7 @@ impl BuildLog {
                 let label = format!("{job}#{}", output.step);
                 let lines = self.running.entry(label.clone()).or_default();
                 let line = &mut lines[usize::from(output.is_stderr)];
+
                 for part in output.data.split_inclusive(|byte| *byte == b'\n') {
                     line.extend(part.iter().take(MAX_LINE_BYTES - line.len()));
                     if part.ends_with(b"\n") {

@@ -77,10 +77,12 @@ pub(super) async fn run(
         inputs: Mutex::default(),
         log: Arc::clone(log),
     });
+
     let mut output = BuildLog::new(Arc::clone(log));
     let start = |index, job, progress| Arc::clone(&builder).build(index, job, progress);
     let show = |index: usize, progress| output.add(&jobs[index].name, progress);
     let built = build::run(&jobs, build::max_parallel(stack)?.min(MAX_PARALLEL), start, show).await;
+
     let tags: Vec<String> = jobs.iter().map(tag).collect();
     let built = built.map_err(|error| match error {
         BuildError::Failed { job, error } => {
@@ -90,6 +92,7 @@ pub(super) async fn run(
         }
         other => Status::invalid_argument(other.to_string()),
     })?;
+
     build::pin(stack, &tags, &built);
     checkout.build_inputs = std::mem::take(&mut builder.inputs.lock());
     // Different builds of one tag leave it unclear which inputs the image has.
@@ -112,19 +115,24 @@ impl Builder {
         job: Job<Context>,
         progress: ProgressSender,
     ) -> Result<BuildDone, Status> {
-        let (tag, tree) = (tag(&job), Arc::clone(&self.tree));
+        let tag = tag(&job);
+        let tree = Arc::clone(&self.tree);
         let listed = spawn_blocking(move || ListedJob::new(&tree, job)).await;
         let listed = listed.map_err(invalid)?.map_err(invalid)?;
         self.inputs.lock().insert(tag.clone(), listed.inputs.clone());
+
         if let Some(digest) = self.deployed_image(&tag, &listed).await {
             (self.log)(&format!("Image {tag} is up to date"));
             return Ok(BuildDone { digest, ..BuildDone::default() });
         }
+
         (self.log)(&format!("Building {tag}"));
         let (requests, stream) = mpsc::channel(MAX_QUEUED_REQUESTS);
         let (cached, responses) = std::sync::mpsc::channel();
+
         // The stream must stay open until the build has finished.
-        let (tree, sender) = (Arc::clone(&self.tree), requests.clone());
+        let sender = requests.clone();
+        let tree = Arc::clone(&self.tree);
         let upload = async {
             match spawn_blocking(move || listed.send(&tree, &sender, &responses)).await {
                 Ok(Err(error)) if error.kind() != io::ErrorKind::BrokenPipe => invalid(error),
@@ -132,6 +140,7 @@ impl Builder {
                 _ => std::future::pending().await,
             }
         };
+
         let mut builds = self.client.builds.clone();
         let follow = async move {
             let mut updates = builds.build(ReceiverStream::new(stream)).await?.into_inner();
@@ -145,6 +154,7 @@ impl Builder {
             }
             Err(Status::unavailable("the build ended without a result"))
         };
+
         tokio::select! {
             error = upload => Err(error),
             built = follow => built,
@@ -167,7 +177,9 @@ impl Builder {
 
 impl ListedJob {
     pub(super) fn new(tree: &Tree, mut job: Job<Context>) -> io::Result<Self> {
-        let (mut files, mut hasher, mut list_bytes) = (BTreeMap::new(), Sha256::new(), 0);
+        let mut files = BTreeMap::new();
+        let mut hasher = Sha256::new();
+        let mut list_bytes = 0;
         let tag = tag(&job);
         for (name, context) in &job.contexts {
             let source = match context {
@@ -185,6 +197,7 @@ impl ListedJob {
                     Source::Listed(format!("{repository}:{}", path.display()))
                 }
             };
+
             if list_bytes > MAX_LIST_BYTES {
                 return Err(io::Error::other("the build contexts have too many files"));
             }
@@ -194,6 +207,7 @@ impl ListedJob {
                 _ => drop(job.spec.additional_contexts.insert(name.clone(), context)),
             }
         }
+
         hasher.update(BuildSpec { secrets: Vec::new(), ..job.spec.clone() }.encode_to_vec());
         Ok(Self { job, files, inputs: hex(&hasher.finalize()) })
     }
@@ -212,6 +226,7 @@ impl ListedJob {
             let mut writer = ContextWriter::new(name, requests);
             writer.list(files)?;
             let cached = responses.recv().map_err(|_| io::ErrorKind::BrokenPipe)?;
+
             let missing =
                 files.iter().enumerate().filter(|(index, _)| !build::is_cached(&cached, *index));
             let missing: BTreeSet<&[u8]> = missing.map(|(_, file)| file.path.as_slice()).collect();

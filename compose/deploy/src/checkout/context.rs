@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use sha2::{Digest, Sha256};
 use shoal_compose::ServiceBuild;
 use shoal_dockerfile::{Ignore, Matches};
-use shoal_proto::v1::{BuildSecret, ListedFile};
+use shoal_proto::v1::{BuildSecret, BuildSpec, ListedFile};
 
 use super::source::{MAX_TEXT_BYTES, first_existing, suggest_secret_file};
 use super::tree::{Node, ROOT, Tree};
@@ -44,13 +44,50 @@ pub(super) fn open_job(tree: &Tree, build: &ServiceBuild) -> io::Result<Job<Cont
             "a Git source has no SSH agent; pass a key as a build secret",
         ));
     }
+
     let mut spec = build.spec.clone();
+    let mut main = open_context(tree, &build.context)?;
+    set_dockerfile(tree, build, &mut main, &mut spec)?;
+    if let Context::Dir { ignore, .. } = &main {
+        spec.ignore = Some(ignore.clone());
+    }
+
+    for (id, path) in &build.secret_files {
+        spec.secrets.push(BuildSecret {
+            id: id.clone(),
+            data: read(tree, path, MAX_SECRET_BYTES).map_err(suggest_secret_file)?,
+        });
+    }
+
+    spec.cache_from.retain(|cache| is_supported_cache(cache));
+    spec.cache_to.retain(|cache| is_supported_cache(cache));
+    let epoch = spec.args.get("SOURCE_DATE_EPOCH").filter(|text| !text.is_empty());
+    spec.source_date_epoch = epoch.map(|text| text.parse()).transpose().map_err(|_| {
+        io::Error::other("invalid SOURCE_DATE_EPOCH: expected a Unix timestamp in seconds")
+    })?;
+
+    let mut contexts = BTreeMap::from([(String::new(), main)]);
+    for (name, context) in &build.additional_contexts {
+        if !context.starts_with("service:") {
+            contexts.insert(name.clone(), open_context(tree, context)?);
+        }
+    }
+    Ok(Job::new(build.name.clone(), spec, contexts))
+}
+
+/// Sets the Dockerfile and its name in `spec`. If the Dockerfile has its own ignore file, those
+/// rules replace the rules of the `main` context.
+fn set_dockerfile(
+    tree: &Tree,
+    build: &ServiceBuild,
+    main: &mut Context,
+    spec: &mut BuildSpec,
+) -> io::Result<()> {
     // The default name also allows the fallbacks, such as `Containerfile`.
     let named = build.dockerfile.as_deref().filter(|name| *name != DOCKERFILES[0]);
-    let mut main = open_context(tree, &build.context)?;
     if spec.dockerfile.is_some() {
         spec.dockerfile_name = format!("{}.dockerfile_inline", build.name);
-    } else if let Context::Dir { ignore, .. } = &mut main {
+    } else if let Context::Dir { ignore, .. } = main {
         let name = named.or_else(|| first_existing(tree, &build.context, &DOCKERFILES));
         let path = absolute(&build.context, name.unwrap_or(DOCKERFILES[0]));
         spec.dockerfile = Some(String::from_utf8_lossy(&read(tree, &path, MAX_TEXT_BYTES)?).into());
@@ -61,28 +98,7 @@ pub(super) fn open_job(tree: &Tree, build: &ServiceBuild) -> io::Result<Job<Cont
     } else {
         spec.dockerfile_name = named.unwrap_or_default().to_owned();
     }
-    if let Context::Dir { ignore, .. } = &main {
-        spec.ignore = Some(ignore.clone());
-    }
-    for (id, path) in &build.secret_files {
-        spec.secrets.push(BuildSecret {
-            id: id.clone(),
-            data: read(tree, path, MAX_SECRET_BYTES).map_err(suggest_secret_file)?,
-        });
-    }
-    spec.cache_from.retain(|cache| is_supported_cache(cache));
-    spec.cache_to.retain(|cache| is_supported_cache(cache));
-    let epoch = spec.args.get("SOURCE_DATE_EPOCH").filter(|text| !text.is_empty());
-    spec.source_date_epoch = epoch.map(|text| text.parse()).transpose().map_err(|_| {
-        io::Error::other("invalid SOURCE_DATE_EPOCH: expected a Unix timestamp in seconds")
-    })?;
-    let mut contexts = BTreeMap::from([(String::new(), main)]);
-    for (name, context) in &build.additional_contexts {
-        if !context.starts_with("service:") {
-            contexts.insert(name.clone(), open_context(tree, context)?);
-        }
-    }
-    Ok(Job::new(build.name.clone(), spec, contexts))
+    Ok(())
 }
 
 fn open_context(tree: &Tree, text: &str) -> io::Result<Context> {
@@ -119,6 +135,7 @@ fn ignore_rules(tree: &Tree, path: &str) -> io::Result<Option<String>> {
 pub(super) fn list(tree: &Tree, dir: &Path, rules: &str) -> io::Result<Vec<ListedFile>> {
     let ignore = Ignore::parse(".dockerignore", rules).map_err(io::Error::other)?;
     let mut files = Vec::new();
+
     // An ignored directory is listed only when one of its entries is.
     let mut ancestors: Vec<(Matches, Option<(&Path, &Node)>)> = vec![(Matches::default(), None)];
     for (name, node) in tree.walk(dir).skip(1) {
@@ -149,6 +166,7 @@ fn describe(tree: &Tree, dir: &Path, name: &Path, node: &Node) -> io::Result<Lis
     if let Node::Symlink(target) = node {
         hasher.0.update(target.as_os_str().as_bytes());
     }
+
     let (path, version) = (name.as_os_str().as_bytes().to_vec(), hasher.0.finalize().to_vec());
     Ok(ListedFile { path, version, is_dir: matches!(node, Node::Dir) })
 }

@@ -48,8 +48,10 @@ impl Checkout {
         archive: OwnedFd,
         caller: Option<watch::Receiver<()>>,
     ) -> Result<(Self, Stack), DeployError> {
-        let (base, mut project) = (settings.directory, settings.project.unwrap_or_default());
+        let base = settings.directory;
+        let mut project = settings.project.unwrap_or_default();
         limits::check_project(&project)?;
+
         let mut tree = Tree::open(archive, caller).map_err(unusable("the commit", ""))?;
         tree.find(&base).map_err(unusable("the directory ", &base))?;
         for file in project.files.drain(..) {
@@ -57,6 +59,7 @@ impl Checkout {
             tree.add_secret(Path::new(&path), file.content)
                 .map_err(unusable("the secret file ", &path))?;
         }
+
         project.variables.entry("PWD".to_owned()).or_insert_with(|| base.clone());
         project.env_files.iter_mut().for_each(|path| *path = absolute(&base, path));
         let dir_of = |files: &[String]| {
@@ -67,6 +70,7 @@ impl Checkout {
         let environment = Environment::read(&dir_of(&project.compose_files), &project, &|path| {
             read_text(&tree, path).map_err(suggest_secret_file)
         })?;
+
         if project.compose_files.is_empty() {
             project.compose_files = discover_files(&tree, &base, &environment)?;
             limits::check_project(&project)?;
@@ -76,6 +80,7 @@ impl Checkout {
             let text = read_text(&tree, &path).map_err(unusable("the compose file ", &path))?;
             compose_files.push(SourceFile::new(path, text));
         }
+
         let checkout = Self {
             tree: Arc::new(tree),
             dir: dir_of(&project.compose_files),
@@ -197,7 +202,9 @@ impl ProjectSource for Checkout {
     fn read_tree(&self, _: &Stack, path: &str) -> Result<FileTree, TreeError> {
         let unreadable = |error: io::Error| TreeError::Unreadable { why: error.to_string() };
         let (top, _) = self.tree.find(path).map_err(unreadable)?;
-        let (mut metadata, mut contents) = (0, 0_u64);
+
+        let mut metadata = 0;
+        let mut contents = 0_u64;
         for (name, node) in self.tree.walk(top) {
             let link = if let Node::Symlink(target) = node { target.as_os_str().len() } else { 0 };
             metadata += (TREE_ENTRY_OVERHEAD + name.as_os_str().len() + link) as u64;
@@ -207,6 +214,7 @@ impl ProjectSource for Checkout {
             }
         }
         self.tree.reserve(metadata).map_err(unreadable)?;
+
         let entries = self.tree.walk(top).map(|(name, node)| {
             let content = match node {
                 Node::Dir | Node::Submodule => None,
@@ -227,7 +235,8 @@ impl ProjectSource for Checkout {
     }
 
     fn archive(&self, _: &Stack, path: &str, with_times: bool) -> io::Result<ArchiveWriter> {
-        let (tree, top) = (Arc::clone(&self.tree), self.tree.find(path)?.0.to_owned());
+        let tree = Arc::clone(&self.tree);
+        let top = self.tree.find(path)?.0.to_owned();
         let own_name = PathBuf::from(if self.is_dir(path)? {
             "."
         } else {

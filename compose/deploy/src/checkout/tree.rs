@@ -75,8 +75,8 @@ pub(super) struct Tree {
 
 impl Tree {
     pub(super) fn open(archive: OwnedFd, caller: Option<watch::Receiver<()>>) -> io::Result<Self> {
-        let (nodes, mtime) =
-            (index::read(&archive)?, UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
+        let nodes = index::read(&archive)?;
+        let mtime = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
         Ok(Self { archive, nodes, mtime, loaded: 0.into(), streamed: 0.into(), caller })
     }
 
@@ -102,8 +102,10 @@ impl Tree {
             _ => io::Error::other("a symlink points outside the repository"),
         };
         let rest = path.strip_prefix(ROOT).map_err(|_| outside(0))?;
+
         let mut pending: Vec<OsString> = rest.iter().rev().map(OsString::from).collect();
-        let (mut current, mut links) = (PathBuf::from(ROOT), 0);
+        let mut current = PathBuf::from(ROOT);
+        let mut links = 0;
         while let Some(name) = pending.pop() {
             self.visit()?;
             if name == ".." {
@@ -111,6 +113,7 @@ impl Tree {
             } else if name != "." {
                 current.push(name);
             }
+
             match self.nodes.get(&current) {
                 _ if !current.starts_with(ROOT) => return Err(outside(links)),
                 Some(Node::Symlink(_)) if links == MAX_SYMLINKS => {
@@ -224,6 +227,7 @@ impl Tree {
                 Node::Symlink(_) => tar::EntryType::Symlink,
                 Node::Dir | Node::Submodule => tar::EntryType::Directory,
             });
+
             match node {
                 Node::Symlink(target) => archive.append_link(&mut header, name, target)?,
                 _ => archive.append_data(&mut header, name, self.reader(node)?)?,

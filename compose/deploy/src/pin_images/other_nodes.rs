@@ -36,6 +36,7 @@ pub(super) async fn find_builder(client: &Client, image: &str) -> Option<(String
     if nodes.len() < 2 {
         return None;
     }
+
     let mut lookups = JoinSet::new();
     for node in nodes.into_iter().take(MAX_SEARCHED_NODES) {
         let lookup = built_on(client.clone(), node, image.to_owned());
@@ -50,6 +51,7 @@ async fn built_on(client: Client, node: Node, image: String) -> Option<(String, 
     images.inspect_image(InspectImageRequest { image: image.clone() }).await.ok()?;
     let request = ResolveImageRequest { reference: image, ..Default::default() };
     let found = images.resolve_image(request).await.ok()?.into_inner();
+
     // The digest comes from an untrusted node and becomes part of a suggested command.
     let hex = found.digest.strip_prefix("sha256:")?;
     let is_valid = hex.len() == 64 && hex.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -67,6 +69,7 @@ pub(crate) async fn pull_private(
     if tasks.is_empty() {
         return;
     }
+
     let used = nodes(client).await.into_iter().filter_map(|node| node.description?.platform);
     let used: BTreeSet<Platform> = used.map(|platform| Platform::from(&platform)).collect();
     let mut wanted: BTreeMap<&str, BTreeSet<Platform>> = BTreeMap::new();
@@ -74,6 +77,7 @@ pub(crate) async fn pull_private(
         let Some(container) = &task.container else { continue };
         wanted.entry(&container.image).or_default().extend(task.image_platforms(&used));
     }
+
     let mut pulls = JoinSet::new();
     for (reference, platforms) in wanted {
         let image = image_name::without_digest(reference).to_owned();
@@ -88,6 +92,7 @@ pub(crate) async fn pull_private(
         let mut images = client.images.clone();
         pulls.spawn(async move { (image, images.replicate_image(request).await) });
     }
+
     for (image, result) in pulls.join_all().await {
         if let Err(status) = result {
             events(Event::PrivatePullFailed { image, reason: status.message().to_owned() });

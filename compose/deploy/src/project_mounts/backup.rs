@@ -13,21 +13,26 @@ use crate::stored_source::below;
 pub(super) fn move_policies(stack: &mut Stack, delivered: &[SourceMount], errors: &mut Errors) {
     let holder_of = |path: &ProjectPath| {
         let service = &service_of(&stack.spec, path)?.name;
-        let record =
-            delivered.iter().find(|one| one.service == *service && one.target == path.target)?;
+        let record = delivered
+            .iter()
+            .find(|record| record.service == *service && record.target == path.target)?;
         [&record.volume, &record.host_path].into_iter().find(|name| !name.is_empty())
     };
     let holders: Vec<_> =
         stack.paths.iter().filter_map(|path| Some((path, holder_of(path)?))).collect();
+
     let is_project_path =
         |entry: &StackVolume| stack.paths.iter().any(|path| path.path == entry.name);
     let (entries, mut volumes): (Vec<_>, Vec<_>) =
         std::mem::take(&mut stack.spec.volumes).into_iter().partition(is_project_path);
+
     for entry in entries {
         let mut seen = BTreeSet::new();
-        for &(path, holder) in
-            holders.iter().filter(|(path, holder)| path.path == entry.name && seen.insert(*holder))
-        {
+        for &(path, holder) in &holders {
+            if path.path != entry.name || !seen.insert(holder) {
+                continue;
+            }
+
             let mut sharing = holders.iter().filter(|(_, other)| *other == holder);
             if let Some((other, _)) =
                 sharing.find(|(other, _)| below(&path.path, &other.path).is_none())
@@ -38,6 +43,7 @@ pub(super) fn move_policies(stack: &mut Stack, delivered: &[SourceMount], errors
                     other.path
                 )));
             }
+
             match volumes.iter_mut().find(|volume| volume.name == *holder) {
                 Some(volume) => volume.backup.clone_from(&entry.backup),
                 None => volumes.push(StackVolume {

@@ -35,7 +35,8 @@ pub(crate) async fn list_changes(
     state: &DeployState,
     events: EventSink<'_>,
 ) -> MountChanges {
-    let (mut changes, mut queries) = (MountChanges::default(), JoinSet::new());
+    let mut changes = MountChanges::default();
+    let mut queries = JoinSet::new();
     for node in &state.stack.nodes {
         let mut services = node.services.clone();
         services
@@ -43,18 +44,22 @@ pub(crate) async fn list_changes(
         if services.is_empty() {
             continue;
         }
+
         let request = ListMountChangesRequest { services: services.clone() };
-        let (mut client, name) = (client.for_node(&node.id), node.name.clone());
+        let mut client = client.for_node(&node.id);
+        let name = node.name.clone();
         let query = tokio::time::timeout(QUERY_TIMEOUT, async move {
             Some(client.volumes.list_mount_changes(request).await.ok()?.into_inner())
         });
         queries.spawn(async move { (name, services, query.await.ok().flatten()) });
     }
+
     for (node, services, response) in queries.join_all().await {
         let Some(response) = response else {
             events(Event::MountsUnchecked { node });
             continue;
         };
+
         // A node must not affect services that it does not run.
         let is_own = |change: &MountChange| services.contains(&change.service);
         changes.replaced_sources.extend(response.replaced_sources.into_iter().filter(is_own));
@@ -80,6 +85,7 @@ impl MountChanges {
             if is_decided || !cluster.has_writable_copy(&service.name, &path.target) {
                 continue;
             }
+
             let copies: Vec<String> = self
                 .modified_copies
                 .iter()
@@ -96,6 +102,7 @@ impl MountChanges {
                 )));
             }
         }
+
         match errors.as_slice().is_empty() {
             true => Ok(()),
             false => Err(DeployError::InvalidProject { errors }),
@@ -112,7 +119,7 @@ impl MountChanges {
         let mut sources: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         for change in &self.replaced_sources {
             let old = deployed.get(&change.service).filter(|old| !runs_to_completion(spec, old));
-            let mut services = spec.services.iter_mut().filter_map(|one| one.spec.as_mut());
+            let mut services = spec.services.iter_mut().filter_map(|service| service.spec.as_mut());
             let new = services.find(|service| service.name == change.service);
             let Some((old, new)) = old.zip(new) else { continue };
             let forced = old.task.as_ref().map_or(0, |task| task.force_update);

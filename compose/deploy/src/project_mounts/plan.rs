@@ -44,6 +44,8 @@ struct ProjectMount<'a> {
     mount: &'a Mount,
     /// `None` if the path does not exist.
     is_dir: Option<bool>,
+    /// Why this mount needs the real path, regardless of other mounts.
+    copy_obstacle: Option<TreeError>,
 }
 
 /// Returns the delivery of each of the stack's project paths.
@@ -52,56 +54,96 @@ pub(super) fn plan(
     stack: &Stack,
     cluster: &Cluster<'_>,
 ) -> Vec<(ProjectPath, Delivery)> {
-    let mounts = stack.paths.iter().filter_map(|path| {
-        let (service, mount) = (service_of(&stack.spec, path)?, mount_of(&stack.spec, path)?);
-        let mount = ProjectMount { path, service, mount, is_dir: source.is_dir(&path.path).ok() };
-        Some((mount.reason_not_to_copy(source, cluster), mount))
-    });
-    let mounts: Vec<_> = mounts.collect();
-    let writers = mounts.iter().filter(|(reason, one)| reason.is_some() && !one.mount.read_only);
-    // A copy would miss writes made through a mount of this path, an ancestor or a descendant.
-    let writer_of = |path: &str| {
-        let overlaps = |other: &str| below(path, other).or(below(other, path)).is_some();
-        let writer = writers.clone().find(|(_, one)| overlaps(&one.path.path));
-        let writer = writer.map(|(_, one)| one.service.name.clone());
-        let name = writer.or_else(|| source.writing_service(stack, path))?;
-        Some(TreeError::WrittenByService { name })
-    };
+    let mounts: Vec<ProjectMount<'_>> = stack
+        .paths
+        .iter()
+        .filter_map(|path| ProjectMount::new(source, stack, cluster, path))
+        .collect();
+
     // A direct mount would keep services from failing over once more nodes have joined.
     let has_mirror = stack.spec.volumes.iter().any(|volume| volume.mirror_bytes > 0);
-    let deliveries = mounts.iter().map(|(reason, one)| {
-        let delivery = if let Some(deployed) =
-            one.inherited(source).or_else(|| one.unedited(source, stack, cluster))
-        {
+    let mounts_directly = cluster.is_single_node && cluster.home.is_some() && !has_mirror;
+
+    let mut deliveries = Vec::new();
+    for mount in &mounts {
+        let deployed = mount.inherited(source).or_else(|| mount.unedited(source, stack, cluster));
+        let delivery = if let Some(deployed) = deployed {
             Delivery::Inherited(Box::new(deployed.clone()))
-        } else if one.is_on_each_node() {
+        } else if mount.is_on_each_node() {
             Delivery::EachNode
-        } else if cluster.is_single_node && cluster.home.is_some() && !has_mirror {
+        } else if mounts_directly {
             Delivery::Direct(None)
         } else {
-            let reason = reason.clone().or_else(|| writer_of(&one.path.path));
-            match reason.map_or_else(|| source.read_tree(stack, &one.path.path), Err) {
+            match read_copy(source, stack, mount, &mounts) {
                 Ok(tree) => Delivery::Copy(tree),
                 Err(reason) => Delivery::Direct(Some(reason)),
             }
         };
-        (one.path.clone(), delivery)
-    });
-    deliveries.collect()
+        deliveries.push((mount.path.clone(), delivery));
+    }
+    deliveries
 }
 
-impl ProjectMount<'_> {
+/// Reads the files to copy for `mount`, or returns why it needs the real path.
+fn read_copy(
+    source: &impl ProjectSource,
+    stack: &Stack,
+    mount: &ProjectMount<'_>,
+    all_mounts: &[ProjectMount<'_>],
+) -> Result<FileTree, TreeError> {
+    if let Some(reason) = &mount.copy_obstacle {
+        return Err(reason.clone());
+    }
+
+    // A copy would miss writes made through a mount of this path, an ancestor or a descendant.
+    let path = mount.path.path.as_str();
+    let overlaps = |other: &str| below(path, other).or(below(other, path)).is_some();
+    let writer = all_mounts
+        .iter()
+        .find(|other| other.writes_real_path() && overlaps(&other.path.path))
+        .map(|writer| writer.service.name.clone())
+        .or_else(|| source.writing_service(stack, path));
+    match writer {
+        Some(name) => Err(TreeError::WrittenByService { name }),
+        None => source.read_tree(stack, path),
+    }
+}
+
+impl<'a> ProjectMount<'a> {
+    fn new(
+        source: &impl ProjectSource,
+        stack: &'a Stack,
+        cluster: &Cluster<'_>,
+        path: &'a ProjectPath,
+    ) -> Option<Self> {
+        let mut mount = Self {
+            path,
+            service: service_of(&stack.spec, path)?,
+            mount: mount_of(&stack.spec, path)?,
+            is_dir: source.is_dir(&path.path).ok(),
+            copy_obstacle: None,
+        };
+        mount.copy_obstacle = mount.reason_not_to_copy(source, cluster);
+        Some(mount)
+    }
+
+    fn writes_real_path(&self) -> bool {
+        self.copy_obstacle.is_some() && !self.mount.read_only
+    }
+
     /// Returns how the path was last delivered, if the project omits it and that suits this mount.
     fn inherited<'s>(&self, source: &'s impl ProjectSource) -> Option<&'s SourceMount> {
         let deployed = source.inherited(&self.path.path)?;
         let path = relative(&deployed.directory, &self.path.path);
         let is_same =
             |old: &SourceMount| old.service == self.service.name && old.target == self.path.target;
+
         let suitable = deployed.mounts.iter().filter(|old| {
             let is_copy = old.host_path.is_empty() && old.volume.is_empty();
-            let is_writable =
-                !old.host_path.is_empty() || !old.read_only && (!is_copy || is_same(old));
-            old.path == path && (self.mount.read_only || is_writable)
+            let keeps_writes = !is_copy || is_same(old);
+            let is_writable = !old.host_path.is_empty() || (!old.read_only && keeps_writes);
+            let is_compatible = self.mount.read_only || is_writable;
+            old.path == path && is_compatible
         });
         suitable.max_by_key(|old| is_same(old))
     }
@@ -119,23 +161,25 @@ impl ProjectMount<'_> {
             .previous
             .iter()
             .find(|old| old.service == self.service.name && old.target == self.path.target)?;
+
         let is_copy = old.host_path.is_empty();
         let is_suitable = old.volume.is_empty()
             && old.read_only == self.mount.read_only
             && !cluster.relocates
             && !(is_copy && self.path.live);
-        (is_suitable
-            && mounted::digest(&mounted::read(source, stack, &self.path.path)?)
-                == old.stored_digest)
-            .then_some(old)
+        if !is_suitable {
+            return None;
+        }
+
+        let files = mounted::read(source, stack, &self.path.path)?;
+        (mounted::digest(&files) == old.stored_digest).then_some(old)
     }
 
     fn is_on_each_node(&self) -> bool {
         let is_data_dir = !self.mount.read_only && self.is_dir != Some(false) && !self.path.live;
         let is_separate = self.mount.replicas() == VolumeReplicas::Separate;
-        self.mount.shared_storage
-            || is_separate
-            || is_data_dir && (self.mount.disposable || is_global(self.service))
+        let is_per_node_data = is_data_dir && (self.mount.disposable || is_global(self.service));
+        self.mount.shared_storage || is_separate || is_per_node_data
     }
 
     /// Returns why this mount needs the real path, regardless of other mounts.
@@ -170,10 +214,12 @@ impl ProjectMount<'_> {
     /// Returns whether the file has changed since a task first mounted it writable. A task's write
     /// looks the same as an edit on the host, so both count.
     fn may_be_modified(&self, source: &impl ProjectSource, cluster: &Cluster<'_>) -> bool {
-        let (service, target) = (&self.service.name, &self.path.target);
+        let service = &self.service.name;
+        let target = &self.path.target;
         if cluster.has_writable_copy(service, target) {
             return false;
         }
+
         let is_modified = |record: &ClusterVolume| {
             let is_here = cluster.home.as_ref().is_some_and(|home| home.id == record.node_id);
             if is_here && record.name == self.path.path {

@@ -28,23 +28,21 @@ pub(super) fn store_paths(
     cluster: &Cluster<'_>,
     plan: &mut [(ProjectPath, Delivery)],
 ) -> Result<Vec<Seed>, Errors> {
-    let written = plan.iter().filter(|(path, delivery)| {
-        let mount = mount_of(&stack.spec, path);
-        mount.is_some_and(|mount| !mount.read_only && !mount.shared_storage)
-            && !matches!(delivery, Delivery::Copy(_))
-    });
-    let written: Vec<ProjectPath> = written.map(|(path, _)| path.clone()).collect();
+    let written = written_paths(stack, plan);
     let finder = Finder { source, stack, cluster, dir: source.load_options(None).working_dir };
     let existing = finder.existing_data(&written);
+
     let mut seeds: Vec<Seed> = Vec::new();
     for (path, delivery) in plan {
         let is_shared = mount_of(&stack.spec, path).is_some_and(|mount| mount.shared_storage);
         if is_shared || !matches!(delivery, Delivery::Direct(_) | Delivery::EachNode) {
             continue;
         }
-        let roots = written.iter().filter(|root| below(&root.path, &path.path).is_some());
-        let root = roots.map(|root| root.path.as_str()).min_by_key(|root| root.len());
+
+        let root = outermost(&written, &path.path);
         let is_per_node = matches!(delivery, Delivery::EachNode);
+        let needs_snapshot = matches!(delivery, Delivery::Direct(Some(TreeError::TooLarge)))
+            && !service_of(&stack.spec, path).is_some_and(is_global);
         let (location, seed) = match (root, nearest(&existing, &path.path)) {
             (Some(_), Some(Location::Host { path, .. })) if is_per_node => {
                 (Location::Host { path, node_id: String::new() }, None)
@@ -57,22 +55,38 @@ pub(super) fn store_paths(
                 let seed = Seed { volume: finder.volume_name(root), path: root.to_owned() };
                 let rest = below(root, &path.path).unwrap_or_default();
                 let location = finder.volume(seed.volume.clone(), root).join(rest);
-                (location, (!is_per_node && source.is_dir(root).is_ok()).then_some(seed))
+                let needs_seed = !is_per_node && source.is_dir(root).is_ok();
+                (location, needs_seed.then_some(seed))
             }
-            _ if matches!(delivery, Delivery::Direct(Some(TreeError::TooLarge)))
-                && !service_of(&stack.spec, path).is_some_and(is_global) =>
-            {
-                let snapshot = finder.snapshot(&path.path);
-                snapshot.map_err(|error| {
-                    path.diagnostic(format!("cannot read {}: {error}", path.path))
-                })?
-            }
+            _ if needs_snapshot => finder
+                .snapshot(&path.path)
+                .map_err(|error| path.diagnostic(format!("cannot read {}: {error}", path.path)))?,
             _ => continue,
         };
+
         seeds.extend(seed.filter(|seed| !seeds.contains(seed)));
         *delivery = Delivery::Stored(location);
     }
     Ok(seeds)
+}
+
+/// Returns the paths that services write to, except for copies and shared storage.
+fn written_paths(stack: &Stack, plan: &[(ProjectPath, Delivery)]) -> Vec<ProjectPath> {
+    let written = plan.iter().filter(|(path, delivery)| {
+        let mount = mount_of(&stack.spec, path);
+        mount.is_some_and(|mount| !mount.read_only && !mount.shared_storage)
+            && !matches!(delivery, Delivery::Copy(_))
+    });
+    written.map(|(path, _)| path.clone()).collect()
+}
+
+/// Returns the outermost of `roots` that contains `path`.
+fn outermost<'a>(roots: &'a [ProjectPath], path: &str) -> Option<&'a str> {
+    roots
+        .iter()
+        .map(|root| root.path.as_str())
+        .filter(|root| below(root, path).is_some())
+        .min_by_key(|root| root.len())
 }
 
 /// Returns the location of `path` within the innermost path that has data.
@@ -137,6 +151,7 @@ impl<S: ProjectSource> Finder<'_, S> {
                 found.push((root.to_owned(), self.volume(name, root)));
             }
         }
+
         let previous = self.cluster.previous.iter().filter(|old| !old.read_only);
         found.extend(
             previous
@@ -145,6 +160,7 @@ impl<S: ProjectSource> Finder<'_, S> {
         found.extend(
             written.iter().filter_map(|path| Some((path.path.clone(), self.by_user(path)?))),
         );
+
         // A node mounts its own checkout, and the managers check that this leaves no data behind.
         if self.cluster.home.is_some() || self.cluster.relocates {
             found.retain(|(_, location)| !matches!(location, Location::Host { .. }));
@@ -175,6 +191,7 @@ impl<S: ProjectSource> Finder<'_, S> {
         // A commit cannot pass a flag. The leader holds it for approval instead.
         let is_allowed = self.cluster.relocates || self.source.git_sync().is_some();
         let Some(old) = old.filter(|_| !is_allowed) else { return Ok(()) };
+
         let place = match old.volume.as_str() {
             "" => format!("{} on its node", old.host_path),
             name => format!("volume {name}"),
@@ -203,12 +220,16 @@ impl<S: ProjectSource> Finder<'_, S> {
             // Within the project directory, another path is a deliberate change.
             return self.location_of(old).filter(|_| is_outside || old.path.starts_with('/'));
         }
+
         let prefix = format!("{}_", self.stack.spec.name);
         let suffix = format!("/{}", relative(self.dir, &path.path));
         let candidates = self.cluster.records.iter().filter(|record| {
             let is_seeded = record.name.starts_with(&self.volume_prefix());
-            is_in_use(record) && (record.name.starts_with('/') || is_outside && is_seeded)
+            let is_host_path = record.name.starts_with('/');
+            let is_outside_volume = is_outside && is_seeded;
+            is_in_use(record) && (is_host_path || is_outside_volume)
         });
+
         let uses =
             candidates.flat_map(|record| record.users.iter().map(move |user| (record, user)));
         let ranked = uses.filter_map(|(record, user)| {
@@ -218,6 +239,7 @@ impl<S: ProjectSource> Finder<'_, S> {
             let version = record.meta.map(|meta| meta.version);
             (is_same || is_renamed).then_some(((!user.former, is_same, has_name, version), record))
         });
+
         let (_, record) = ranked.max_by_key(|(rank, _)| *rank)?;
         Some(match record.name.starts_with('/') {
             true => Location::Host { path: record.name.clone(), node_id: record.node_id.clone() },
@@ -235,7 +257,8 @@ impl<S: ProjectSource> Finder<'_, S> {
 
     /// Returns a name that is the same in every checkout, and distinct for each path.
     fn volume_name(&self, path: &str) -> String {
-        let (prefix, path) = (self.volume_prefix(), relative(self.dir, path));
+        let prefix = self.volume_prefix();
+        let path = relative(self.dir, path);
         let words = path.split(|letter: char| !letter.is_ascii_alphanumeric());
         let mut slug = words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join("-");
         slug.truncate(MAX_SLUG_LEN);

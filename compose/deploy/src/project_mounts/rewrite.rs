@@ -66,6 +66,7 @@ fn mount_volume(spec: &mut StackSpec, path: &ProjectPath, record: &SourceMount) 
             ..Mount::default()
         };
     }
+
     if !spec.volumes.iter().any(|volume| volume.name == record.volume) {
         spec.volumes.push(StackVolume {
             key: record.volume.clone(),
@@ -78,7 +79,8 @@ fn mount_volume(spec: &mut StackSpec, path: &ProjectPath, record: &SourceMount) 
 
 fn copy(spec: &mut StackSpec, path: &ProjectPath, record: &SourceMount, files: Option<Vec<u8>>) {
     let Some(container) = container_mut(spec, path) else { return };
-    let (key, kind) = (&record.digest, PayloadKind::Files.into());
+    let key = &record.digest;
+    let kind = PayloadKind::Files.into();
     container.mounts.retain(|mount| !is_mount_of(mount, path));
     container.payloads.push(PayloadReference {
         kind,
@@ -89,7 +91,8 @@ fn copy(spec: &mut StackSpec, path: &ProjectPath, record: &SourceMount, files: O
         merge: !record.volume.is_empty(),
         ..PayloadReference::default()
     });
-    if !spec.payloads.iter().any(|one| one.key == *key) {
+
+    if !spec.payloads.iter().any(|payload| payload.key == *key) {
         spec.payloads.push(StackPayload {
             key: key.clone(),
             spec: Some(PayloadSpec { kind, name: key.clone(), ..PayloadSpec::default() }),

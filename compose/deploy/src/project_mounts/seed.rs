@@ -49,8 +49,10 @@ impl Seed {
             started => started?.into_inner().operation.unwrap_or_default(),
         };
         events(Event::Seeding { path: self.path.clone(), volume: self.volume.clone() });
+
         let (sender, chunks) = mpsc::channel(MAX_QUEUED_CHUNKS);
-        let (id, mut target) = (operation.id.clone(), client.for_node(&operation.target_node_id));
+        let id = operation.id.clone();
+        let mut target = client.for_node(&operation.target_node_id);
         let packed = tokio::task::spawn_blocking(move || ChunkSender(sender).send_all(id, archive));
         let uploaded = target.volumes.import_volume(ReceiverStream::new(chunks)).await;
         let request = VolumeOperationRequest { operation_id: operation.id };
@@ -64,6 +66,7 @@ impl Seed {
         {
             return Err(self.error(error));
         }
+
         match tokio::time::timeout(COMMIT_TIMEOUT, wait(client, request)).await {
             Ok(Ok(ended)) if ended.phase() == VolumePhase::Succeeded => Ok(()),
             Ok(ended) => Err(self.error(ended?.error)),
@@ -72,7 +75,8 @@ impl Seed {
     }
 
     fn error(&self, reason: impl ToString) -> DeployError {
-        let (path, volume) = (self.path.clone(), self.volume.clone());
+        let path = self.path.clone();
+        let volume = self.volume.clone();
         DeployError::Seed { path, volume, reason: reason.to_string() }
     }
 }

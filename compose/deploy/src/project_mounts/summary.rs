@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_compose::ProjectPath;
-use shoal_proto::v1::{MountType, StackSpec};
+use shoal_proto::v1::{Mount, MountType, StackSpec};
 
 use super::plan::{Delivery, Location};
 use super::{Cluster, container_of, is_global, is_mount_of, mount_of, service_of};
@@ -19,50 +19,81 @@ pub(super) fn summarize(
     let mut add = |notice, source: String, service: &str| {
         notices.entry(notice).or_default().entry(source).or_default().insert(service.to_owned());
     };
+
     for (path, delivery) in plan {
         let Some((service, mount)) = service_of(spec, path).zip(mount_of(spec, path)) else {
             continue;
         };
-        let source = path.path.clone();
-        match (delivery, &cluster.home) {
-            (Delivery::Copy(_), _) if mount.read_only || mount.disposable => {
-                add(MountNotice::Copied, source, &service.name);
-            }
-            (Delivery::Copy(_), _) => add(MountNotice::WritableCopy, source, &service.name),
-            (Delivery::Direct(Some(reason)), Some(home)) => {
-                let notice = MountNotice::PinnedToNode { node: home.name.clone() };
-                add(notice, format!("{source} {reason}"), &service.name);
-            }
-            (Delivery::EachNode, _) if !mount.shared_storage && !cluster.is_single_node => {
-                add(MountNotice::PerNode, source, &service.name);
-            }
-            (Delivery::Stored(location), _) => {
-                let (notice, place) = match location {
-                    Location::Volume { name, .. } => {
-                        (MountNotice::InVolume, format!("volume {name}"))
-                    }
-                    Location::Snapshot { name, .. } => {
-                        (MountNotice::CopiedToVolume, format!("volume {name}"))
-                    }
-                    Location::Host { path, .. } => (MountNotice::KeptOnNode, path.clone()),
-                };
-                add(notice, format!("{source} is {place}"), &service.name);
-            }
-            (Delivery::Direct(_) | Delivery::EachNode | Delivery::Inherited(_), _) => {}
+        if let Some((notice, source)) = describe_delivery(path, mount, delivery, cluster) {
+            add(notice, source, &service.name);
         }
     }
-    for (index, service) in spec.services.iter().enumerate().filter(|_| !cluster.is_single_node) {
-        let Some(service) = service.spec.as_ref().filter(|one| !is_global(one)) else { continue };
-        for mount in container_of(service).iter().flat_map(|container| &container.mounts) {
+
+    if !cluster.is_single_node {
+        for (service, mount) in pinning_mounts(spec, plan) {
+            add(MountNotice::PinnedToData, mount.source.clone(), service);
+        }
+    }
+
+    notices.into_iter().map(|(notice, sources)| Event::Mounts { notice, sources }).collect()
+}
+
+/// Returns the notice that applies to a delivery, if any, and the text that lists `path` in it.
+fn describe_delivery(
+    path: &ProjectPath,
+    mount: &Mount,
+    delivery: &Delivery,
+    cluster: &Cluster<'_>,
+) -> Option<(MountNotice, String)> {
+    let source = path.path.clone();
+    Some(match (delivery, &cluster.home) {
+        (Delivery::Copy(_), _) if mount.read_only || mount.disposable => {
+            (MountNotice::Copied, source)
+        }
+        (Delivery::Copy(_), _) => (MountNotice::WritableCopy, source),
+        (Delivery::Direct(Some(reason)), Some(home)) => {
+            (MountNotice::PinnedToNode { node: home.name.clone() }, format!("{source} {reason}"))
+        }
+        (Delivery::EachNode, _) if !mount.shared_storage && !cluster.is_single_node => {
+            (MountNotice::PerNode, source)
+        }
+        (Delivery::Stored(Location::Volume { name, .. }), _) => {
+            (MountNotice::InVolume, format!("{source} is volume {name}"))
+        }
+        (Delivery::Stored(Location::Snapshot { name, .. }), _) => {
+            (MountNotice::CopiedToVolume, format!("{source} is volume {name}"))
+        }
+        (Delivery::Stored(Location::Host { path, .. }), _) => {
+            (MountNotice::KeptOnNode, format!("{source} is {path}"))
+        }
+        (Delivery::Direct(_) | Delivery::EachNode | Delivery::Inherited(_), _) => return None,
+    })
+}
+
+/// Returns the mounts outside `plan` whose data pins a service to a node, with the service's name.
+fn pinning_mounts<'a>(
+    spec: &'a StackSpec,
+    plan: &[(ProjectPath, Delivery)],
+) -> Vec<(&'a str, &'a Mount)> {
+    let mut pinning = Vec::new();
+    for (index, service) in spec.services.iter().enumerate() {
+        let Some(service) = service.spec.as_ref().filter(|service| !is_global(service)) else {
+            continue;
+        };
+        let Some(container) = container_of(service) else { continue };
+
+        for mount in &container.mounts {
             let is_data = mount.r#type() == MountType::Volume || !mount.read_only;
             let is_planned =
                 plan.iter().any(|(path, _)| path.service == index && is_mount_of(mount, path));
-            let is_mirrored =
-                spec.volumes.iter().any(|one| one.name == mount.source && one.mirror_bytes > 0);
+            let is_mirrored = spec
+                .volumes
+                .iter()
+                .any(|volume| volume.name == mount.source && volume.mirror_bytes > 0);
             if is_data && mount.is_node_local() && !is_planned && !is_mirrored {
-                add(MountNotice::PinnedToData, mount.source.clone(), &service.name);
+                pinning.push((service.name.as_str(), mount));
             }
         }
     }
-    notices.into_iter().map(|(notice, sources)| Event::Mounts { notice, sources }).collect()
+    pinning
 }

@@ -27,24 +27,20 @@ pub(super) fn read(
     stack: &Stack,
     path: &str,
 ) -> io::Result<VolumeFiles> {
-    let (mut files, mut by_size) = (Vec::new(), BinaryHeap::new());
-    let (mut hashed, mut encoded) = (0_u64, 0);
-    let too_large = || {
-        io::Error::other(format!(
-            "it has more than {MAX_FILES} files or {} GiB",
-            MAX_HASHED_BYTES >> 30
-        ))
-    };
+    let mut files = Vec::new();
+    let mut by_size = BinaryHeap::new();
+    let mut hashed = 0_u64;
+    let mut encoded = 0;
+
     source.visit_files(stack, path, &mut |name, mode, size, reader| {
-        if name.split('/').any(|part| part == ".git")
-            || JOURNAL_SUFFIXES.iter().any(|end| name.ends_with(end))
-        {
+        if is_excluded(name) {
             return Ok(());
         }
         hashed = hashed.saturating_add(size);
         if files.len() == MAX_FILES || hashed > MAX_HASHED_BYTES {
             return Err(too_large());
         }
+
         let mut content = Vec::new();
         (&mut *reader).take(MAX_TREE_SIZE as u64).read_to_end(&mut content)?;
         let mut hasher = HashWriter(Sha256::new_with_prefix(&content));
@@ -53,6 +49,7 @@ pub(super) fn read(
         by_size.push((content.len(), files.len()));
         let digest = hex(&hasher.0.finalize());
         files.push(VolumeFile { path: name.to_owned(), digest, mode, content: Some(content) });
+
         while encoded > MAX_TREE_SIZE {
             let (size, largest) = by_size.pop().ok_or_else(too_large)?;
             files[largest].content = None;
@@ -60,8 +57,21 @@ pub(super) fn read(
         }
         Ok(())
     })?;
-    files.sort_by(|one, other| one.path.cmp(&other.path));
+
+    files.sort_by(|left, right| left.path.cmp(&right.path));
     Ok(VolumeFiles { files })
+}
+
+fn is_excluded(name: &str) -> bool {
+    name.split('/').any(|part| part == ".git")
+        || JOURNAL_SUFFIXES.iter().any(|suffix| name.ends_with(suffix))
+}
+
+fn too_large() -> io::Error {
+    io::Error::other(format!(
+        "it has more than {MAX_FILES} files or {} GiB",
+        MAX_HASHED_BYTES >> 30
+    ))
 }
 
 /// Returns the name of the payload for `files`. It is the same for every checkout and umask.

@@ -27,7 +27,8 @@ pub(crate) fn read(
     stack: &Stack,
     path: &str,
 ) -> Option<Vec<ProjectFile>> {
-    let (mut files, dir) = (Vec::new(), source.load_options(None).working_dir);
+    let mut files = Vec::new();
+    let dir = source.load_options(None).working_dir;
     for entry in source.read_tree(stack, path).ok()?.entries {
         let content = match entry.content {
             Some(Content::Data(content)) => content,
@@ -41,7 +42,8 @@ pub(crate) fn read(
         let path = relative(dir, &absolute(path, &name));
         files.push(ProjectFile { path, content, executable: entry.mode & 0o100 != 0 });
     }
-    files.sort_by(|one, other| one.path.cmp(&other.path));
+
+    files.sort_by(|left, right| left.path.cmp(&right.path));
     (1..=MAX_PATH_BYTES).contains(&size(&files)).then_some(files)
 }
 
@@ -78,60 +80,93 @@ fn is_host_secret(
             .read_tree(stack, &absolute(dir, &mount.path))
             .is_ok_and(|tree| tree.entries.iter().all(|entry| entry.mode & 0o004 != 0))
     };
-    !mount.host_path.is_empty() && (mount.path.starts_with('/') || !is_public())
+    let is_outside = mount.path.starts_with('/');
+    let is_on_host = !mount.host_path.is_empty();
+    is_on_host && (is_outside || !is_public())
 }
 
 /// Adds the files of the configs and of `stored.mounts` to `stored`.
 pub(crate) fn store(source: &impl ProjectSource, stack: &Stack, stored: &mut StackSource) {
     let dir = stored.directory.clone();
-    let (configs, secrets): (Vec<_>, Vec<_>) = stack.files.iter().partition(|file| {
-        let spec = stack.spec.payloads.get(file.payload).and_then(|one| one.spec.as_ref());
-        spec.is_some_and(|spec| spec.kind() == PayloadKind::Config)
-    });
-    let of_builds = stack.builds.iter().flat_map(|build| &build.secret_files).map(|(_, path)| path);
-    let secrets: Vec<&String> = secrets.iter().map(|file| &file.path).chain(of_builds).collect();
     let path_of = |mount: &SourceMount| absolute(&dir, &mount.path);
+    let (configs, secrets) = config_and_secret_paths(stack);
+
+    // Each directory precedes the paths inside it.
+    let paths: BTreeSet<String> = stored.mounts.iter().map(path_of).chain(configs).collect();
     let mut omitted: Vec<String> = stored
         .mounts
         .iter()
-        .filter(|one| !follows_project(one) || is_host_secret(source, stack, &dir, one))
+        .filter(|mount| !follows_project(mount) || is_host_secret(source, stack, &dir, mount))
         .map(path_of)
         .collect();
-    // Each directory precedes the paths inside it.
-    let paths: BTreeSet<String> = stored
-        .mounts
-        .iter()
-        .map(path_of)
-        .chain(configs.iter().map(|file| file.path.clone()))
-        .collect();
-    let mut room = MAX_SOURCE_BYTES.saturating_sub(stored.encoded_len());
-    let (mut all, mut digests) = (BTreeMap::new(), BTreeMap::new());
+
+    let mut selection = Selection {
+        files: BTreeMap::new(),
+        digests: BTreeMap::new(),
+        free_bytes: MAX_SOURCE_BYTES.saturating_sub(stored.encoded_len()),
+    };
     for path in paths {
         // Paths such as ~/.ssh and ~/.aws hold the user's credentials.
         let is_private = below(&dir, &path).is_none() && path.contains("/.");
         let is_allowed = !is_private
             && omitted.iter().all(|outer| below(outer, &path).is_none())
             && secrets.iter().all(|secret| below(&path, secret).is_none());
-        let mut files = is_allowed.then(|| read(source, stack, &path)).flatten();
-        let digest = files.as_deref().map(digest);
-        files.iter_mut().for_each(|files| files.retain(|file| !all.contains_key(&file.path)));
-        match files
-            .filter(|new| size(new) <= room && all.len() + new.len() <= MAX_FILES)
-            .zip(digest)
-        {
-            Some((files, digest)) => {
-                room -= size(&files);
-                all.extend(files.into_iter().map(|file| (file.path.clone(), file)));
-                digests.insert(path, digest);
-            }
-            None => omitted.push(path),
+        let files = if is_allowed { read(source, stack, &path) } else { None };
+        let is_added = files.is_some_and(|files| selection.try_add(&path, files));
+        if !is_added {
+            omitted.push(path);
         }
     }
+
     for mount in &mut stored.mounts {
-        mount.stored_digest = digests.get(&path_of(mount)).cloned().unwrap_or_default();
+        mount.stored_digest = selection.digests.get(&path_of(mount)).cloned().unwrap_or_default();
     }
     for text in stored.project.iter_mut().flat_map(|project| &mut project.files) {
-        text.executable = all.remove(&text.path).is_some_and(|file| file.executable);
+        text.executable = selection.files.remove(&text.path).is_some_and(|file| file.executable);
     }
-    stored.mounted_files = all.into_values().collect();
+    stored.mounted_files = selection.files.into_values().collect();
+}
+
+/// Returns the paths of the configs, and the paths of the secrets including build secrets.
+fn config_and_secret_paths(stack: &Stack) -> (Vec<String>, Vec<String>) {
+    let mut configs = Vec::new();
+    let mut secrets = Vec::new();
+    for file in &stack.files {
+        let spec = stack.spec.payloads.get(file.payload).and_then(|payload| payload.spec.as_ref());
+        if spec.is_some_and(|spec| spec.kind() == PayloadKind::Config) {
+            configs.push(file.path.clone());
+        } else {
+            secrets.push(file.path.clone());
+        }
+    }
+
+    let build_secrets = stack.builds.iter().flat_map(|build| &build.secret_files);
+    secrets.extend(build_secrets.map(|(_, path)| path.clone()));
+    (configs, secrets)
+}
+
+/// The files that have been chosen for storing.
+struct Selection {
+    /// The files, by their path in the project.
+    files: BTreeMap<String, ProjectFile>,
+    /// The digest of each stored mount or config, by its absolute path.
+    digests: BTreeMap<String, String>,
+    free_bytes: usize,
+}
+
+impl Selection {
+    /// Adds all files of `path`, or none if they do not fit. Returns whether they were added.
+    fn try_add(&mut self, path: &str, mut files: Vec<ProjectFile>) -> bool {
+        let path_digest = digest(&files);
+        files.retain(|file| !self.files.contains_key(&file.path));
+        let bytes = size(&files);
+        if bytes > self.free_bytes || self.files.len() + files.len() > MAX_FILES {
+            return false;
+        }
+
+        self.free_bytes -= bytes;
+        self.files.extend(files.into_iter().map(|file| (file.path.clone(), file)));
+        self.digests.insert(path.to_owned(), path_digest);
+        true
+    }
 }

@@ -29,18 +29,15 @@ impl Environment {
         let is_default = project.env_files.is_empty() && !matches!(switch, Some("1" | "true"));
         let names =
             project.env_files.iter().map(String::as_str).chain(is_default.then_some(ENV_FILE));
-        let (mut variables, mut files) = (BTreeMap::new(), Vec::new());
+        let is_absent = |error: &std::io::Error| {
+            matches!(error.kind(), ErrorKind::NotFound | ErrorKind::IsADirectory)
+        };
+
+        let mut variables = BTreeMap::new();
+        let mut files = Vec::new();
         for path in names.map(|name| absolute(dir, name)) {
             let text = match read(&path) {
-                Err(error)
-                    if is_default
-                        && matches!(
-                            error.kind(),
-                            ErrorKind::NotFound | ErrorKind::IsADirectory
-                        ) =>
-                {
-                    continue;
-                }
+                Err(error) if is_default && is_absent(&error) => continue,
                 text => text.map_err(|error| invalid(&path, 1, error))?,
             };
             dotenv::parse(&text, &mut variables, &|name| project.variables.get(name).cloned())
@@ -48,6 +45,7 @@ impl Environment {
             files.push(SourceFile::new(path, text));
         }
         variables.extend(project.variables.clone());
+
         let mut profiles = project.profiles.clone();
         if let Some(list) = variables.get("COMPOSE_PROFILES").filter(|_| profiles.is_empty()) {
             let names = list.split(',').map(str::trim).filter(|name| !name.is_empty());
@@ -74,7 +72,8 @@ impl Environment {
 
 /// Returns an error about a line of the file `path`.
 pub(super) fn invalid(path: &str, line: usize, problem: impl ToString) -> DeployError {
-    let (file, message) = (path.to_owned(), problem.to_string());
+    let file = path.to_owned();
+    let message = problem.to_string();
     let error = Diagnostic { file, line, column: 1, message, source_line: String::new() };
     DeployError::InvalidProject { errors: error.into() }
 }

@@ -73,16 +73,19 @@ impl Loader {
         if name.is_empty() {
             name = self.parse(String::new()).await?.1.spec.name;
         }
+
         let state = DeployState::fetch(client.clone(), name.clone()).await?;
         if let Some(deployed) =
-            state.stack.source.as_ref().filter(|one| one.directory.starts_with('/'))
+            state.stack.source.as_ref().filter(|source| source.directory.starts_with('/'))
         {
             limits::check_path(&deployed.directory)?;
             self.deployed = deployed.clone();
         }
+
         let (upload, mut stack) = self.parse(name).await?;
         crate::read_files(&upload, &mut stack)?;
         check_builds(&upload, &stack)?;
+
         // The upload is a new version of the deployed files, so it removes what it deletes.
         stack.spec.source = match state.stack.source_id.as_str() {
             "" => SOURCE_ID.to_owned(),
@@ -113,8 +116,10 @@ impl Loader {
 /// Fails unless every image was built for the deployed stack. An upload has no build contexts.
 fn check_builds(upload: &Upload, stack: &Stack) -> Result<(), DeployError> {
     let mut errors = Errors::default();
-    for build in
-        stack.builds.iter().filter(|one| upload.pinned_image(one, &fingerprint(one)).is_none())
+    for build in stack
+        .builds
+        .iter()
+        .filter(|build| upload.pinned_image(build, &fingerprint(build)).is_none())
     {
         errors.push(build.diagnostic(
             "cannot build a new or changed image from an upload; run \"ctl stack deploy\", or \

@@ -60,6 +60,7 @@ impl Upload {
             texts: BTreeSet::new(),
             bytes_read: AtomicUsize::new(0),
         };
+
         for file in &project.files {
             if upload.files.insert(absolute(&dir, &file.path), file.clone()).is_some() {
                 return Err(
@@ -67,12 +68,14 @@ impl Upload {
                 );
             }
         }
+
         let first = project.files.first().filter(|_| project.compose_files.is_empty());
         for name in project.compose_files.iter().chain(first.map(|file| &file.path)) {
             let path = absolute(&dir, name);
             let text = upload.read_text(&path).map_err(|error| invalid(&path, 1, error))?;
             upload.compose_files.push(SourceFile::new(path, text));
         }
+
         upload.environment = Environment::read(&dir, project, &|path| upload.read_text(path))?;
         Ok(upload)
     }
@@ -114,6 +117,7 @@ impl Upload {
             Some(file) => vec![("", file)],
             None => self.files_in(path).collect(),
         };
+
         let mut entries = BTreeMap::new();
         for (name, file) in files {
             let parents = name.match_indices('/').map(|(end, _)| &name[..end]).chain([""]);
@@ -194,8 +198,8 @@ impl ProjectSource for Upload {
     }
 
     fn archive(&self, _: &Stack, path: &str, with_times: bool) -> io::Result<ArchiveWriter> {
-        let (entries, own_name) =
-            (self.entries(path)?, path.rsplit('/').next().unwrap_or(path).to_owned());
+        let entries = self.entries(path)?;
+        let own_name = path.rsplit('/').next().unwrap_or(path).to_owned();
         let mtime = if with_times { UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() } else { 0 };
         Ok(Box::new(move |output| {
             let mut archive = tar::Builder::new(output);
@@ -211,6 +215,7 @@ impl ProjectSource for Upload {
                 header.set_gid(0);
                 header.set_mtime(mtime);
                 header.set_size(data.len() as u64);
+
                 let name = String::from_utf8_lossy(&entry.path);
                 archive.append_data(
                     &mut header,

@@ -55,11 +55,15 @@ impl Seek for HeaderReader<'_> {
 }
 
 pub(super) fn read(archive: &OwnedFd) -> io::Result<BTreeMap<PathBuf, Node>> {
-    let (cursor, remaining) = (Cursor { archive, position: 0 }, &Cell::new(MAX_HEADER_BYTES));
-    let (mut nodes, mut name_bytes) = (BTreeMap::from([(PathBuf::from(ROOT), Node::Dir)]), 0);
+    let cursor = Cursor { archive, position: 0 };
+    let remaining = &Cell::new(MAX_HEADER_BYTES);
+    let mut nodes = BTreeMap::from([(PathBuf::from(ROOT), Node::Dir)]);
+    let mut name_bytes = 0;
+
     for entry in tar::Archive::new(HeaderReader { cursor, remaining }).entries_with_seek()? {
         let entry = entry?;
-        let (name, target) = (entry.path()?, entry.link_name()?.unwrap_or_default());
+        let name = entry.path()?;
+        let target = entry.link_name()?.unwrap_or_default();
         let invalid = || io::Error::other(format!("invalid path {name:?}"));
         name_bytes += name.as_os_str().len() + target.as_os_str().len();
         if nodes.len() > MAX_ENTRIES || name_bytes > MAX_NAME_BYTES {
@@ -68,6 +72,7 @@ pub(super) fn read(archive: &OwnedFd) -> io::Result<BTreeMap<PathBuf, Node>> {
                 MAX_NAME_BYTES >> 20
             )));
         }
+
         let node = match entry.header().entry_type() {
             EntryType::XGlobalHeader => continue,
             // Git has no empty directories, except for submodules.
@@ -80,6 +85,7 @@ pub(super) fn read(archive: &OwnedFd) -> io::Result<BTreeMap<PathBuf, Node>> {
             },
             _ => return Err(invalid()),
         };
+
         let is_plain = name.components().all(|part| matches!(part, Component::Normal(_)));
         let path = Path::new(ROOT).join(name.components().as_path());
         match path.parent().and_then(|parent| nodes.get_mut(parent)) {
