@@ -105,6 +105,7 @@ pub(crate) fn parse_counted(
     let mut rest = text;
     let mut total = 0;
     let mut references = Vec::new();
+
     loop {
         rest = rest.trim_start();
         let before = &text[..text.len() - rest.len()];
@@ -115,16 +116,19 @@ pub(crate) fn parse_counted(
         if rest.is_empty() {
             return Ok(unset_warning(&references));
         }
+
         let at = |source| DotenvError { line: before.matches('\n').count() + 1, source };
         if copied.get() > MAX_TOTAL_BYTES {
             return Err(at(EntryError::TooLarge));
         }
+
         let (name, value) = parse_name(rest).map_err(at)?;
         let Some(value) = value else {
             variables.extend(count(copied, lookup(name)).map(|value| (name.to_owned(), value)));
             rest = rest.split_once('\n').map_or("", |(_, after)| after);
             continue;
         };
+
         let named = |source| at(EntryError::Interpolation { name: name.to_owned(), source });
         let (value, after) =
             parse_value(value).ok_or_else(|| at(EntryError::UnterminatedQuote(name.to_owned())))?;
@@ -144,6 +148,7 @@ pub(crate) fn parse_counted(
                 value
             }
         };
+
         total += value.len();
         if total > MAX_TOTAL_BYTES {
             return Err(at(EntryError::TooLarge));
@@ -189,6 +194,7 @@ pub(crate) fn parse_raw(
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
+
         let (name, value) = match line.split_once('=') {
             Some((name, value)) => (name, Some(value.to_owned())),
             None => (line, count(copied, lookup(line))),
@@ -237,6 +243,7 @@ fn parse_value(text: &str) -> Option<(ParsedValue, &str)> {
         let value = line.split_once(" #").map_or(line, |(value, _)| value);
         return Some((ParsedValue::Template(value.trim_end().to_owned()), after));
     };
+
     let mut inner = String::new();
     loop {
         match chars.next()? {
@@ -257,6 +264,7 @@ fn parse_value(text: &str) -> Option<(ParsedValue, &str)> {
             c => inner.push(c),
         }
     }
+
     let parsed =
         if quote == '"' { ParsedValue::Template(inner) } else { ParsedValue::Literal(inner) };
     Some((parsed, chars.as_str()))
@@ -283,7 +291,7 @@ mod tests {
         let unset = super::parse(text, &mut read, &lookup).unwrap();
         assert_eq!((read["PASSWORD"].as_str(), read["C"].as_str()), ("secretout", "$de$2"));
         let shown: Vec<String> =
-            unset.iter().map(|one| one.diagnostic(".env").to_string()).collect();
+            unset.iter().map(|warning| warning.diagnostic(".env").to_string()).collect();
         assert_eq!(shown.len(), 1, "{shown:?}");
         let expected = ".env:5:3: PASSWORD: the variable word1 is not set";
         assert!(shown[0].starts_with(expected) && !shown[0].contains("secret"), "{shown:?}");

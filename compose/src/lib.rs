@@ -153,7 +153,7 @@ pub fn project_name(
 ) -> Result<String, Errors> {
     let mut loader = Loader::new(read);
     let documents: Vec<_> =
-        files.into_iter().filter_map(|one| loader.parse(one)).flatten().collect();
+        files.into_iter().filter_map(|file| loader.parse(file)).flatten().collect();
     let name = name::project_name(&documents, options, &mut loader.log);
     loader.log.finish().map(|_| name.unwrap_or_default())
 }
@@ -167,7 +167,8 @@ pub fn variables(
     files: Vec<SourceFile>,
     read: ReadFile<'_>,
 ) -> Result<BTreeMap<String, Variable>, Errors> {
-    let (mut loader, mut variables) = (Loader::new(read), BTreeMap::new());
+    let mut loader = Loader::new(read);
+    let mut variables = BTreeMap::new();
     for file in files {
         let documents = loader.parse(file).into_iter().flatten();
         documents.for_each(|document| variable::collect(&document, &mut variables));
@@ -196,10 +197,12 @@ fn resolve(
             return Err(loader.log.finish().err().unwrap_or_default());
         }
     };
+
     let name = name::project_name(&documents, options, &mut loader.log).unwrap_or_default();
     let mut environment = options.environment.clone();
     environment.insert("COMPOSE_PROJECT_NAME".to_owned(), name.clone());
     let scope = loader.root_scope(options.working_dir, environment);
+
     let root = loader.project(documents, &scope);
     if root.value == syntax_tree::Value::Null {
         loader.log.error(
@@ -207,6 +210,7 @@ fn resolve(
             "the merged project is empty; a compose file needs a services section",
         );
     }
+
     let Loader { log, environments, .. } = loader;
     let dir = options.working_dir;
     Ok(Project::new(root, name, options.profiles, dir, environments, log, read))

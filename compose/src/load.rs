@@ -155,7 +155,9 @@ impl<'a> Loader<'a> {
     /// Interpolates variables and expands short syntax.
     fn read(&mut self, mut document: Node, scope: &Scope) -> Node {
         let services = document.as_map().and_then(|entries| entries.get("services"));
-        if let Some(node) = services.filter(|it| it.value == Value::Null && it.tag == Tag::Merged) {
+        if let Some(node) =
+            services.filter(|section| section.value == Value::Null && section.tag == Tag::Merged)
+        {
             self.log.error(node.location, "services: expected a mapping, found nothing");
         }
         let lookup = |name: &str| scope.environment.get(name).cloned();

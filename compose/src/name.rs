@@ -68,8 +68,9 @@ pub(crate) fn project_name(
     let own = documents.iter().rev().filter_map(|document| document.text_of("name"));
     let own = own.filter_map(|name| substitute(name, &lookup, &mut Vec::new()).ok());
     let mut names = own.chain([options.default_name.to_owned()]);
-    let name =
-        names.find_map(|name| Some(normalize_project_name(&name)).filter(|it| !it.is_empty()));
+    let name = names.find_map(|name| {
+        Some(normalize_project_name(&name)).filter(|normalized| !normalized.is_empty())
+    });
     if name.is_none() {
         let rule = match options.default_name {
             "" => "the stack has no name; specify one, or add a top-level \"name:\"",

@@ -68,6 +68,7 @@ impl Reader<'_> {
             node.value = Value::Null;
             return;
         }
+
         match kind {
             _ if node.value == Value::Invalid => return,
             Kind::Any => return,
@@ -93,6 +94,7 @@ impl Reader<'_> {
             _ if node.value == Value::Null => return,
             _ => {}
         }
+
         let value = std::mem::replace(&mut node.value, Value::Invalid);
         let read = match (kind, value) {
             (Kind::List(item, same), value) => self
@@ -114,10 +116,13 @@ impl Reader<'_> {
                 let count = items.iter().filter(|item| item.tag != Tag::Reset).count();
                 let words = self.list(&Kind::Text, node.location, Value::List(items));
                 // Dropping an invalid argument would change the command, so invalidate all of it.
-                words.map(|it| if it.len() == count { Value::List(it) } else { Value::Invalid })
+                words.map(
+                    |words| if words.len() == count { Value::List(words) } else { Value::Invalid },
+                )
             }
             (kind, value) => self.scalar(kind, node.location, value),
         };
+
         match read {
             Ok(value) => node.value = value,
             Err(rule) => self.error(node.location, rule),
@@ -139,6 +144,7 @@ impl Reader<'_> {
             }
             other => return Err(ValueError::Type { expected: "a list", found: other.describe() }),
         };
+
         items.retain(|item| item.tag != Tag::Reset);
         for empty in items.iter().filter(|item| item.value == Value::Null) {
             self.error(
@@ -164,6 +170,7 @@ impl Reader<'_> {
                 self.with_key(attribute.name, |reader| reader.read(&attribute.kind, node));
                 return true;
             }
+
             let name = key.name.as_str();
             if name.starts_with("x-") && !name.starts_with("x-shoal-") {
                 return true;
@@ -172,36 +179,52 @@ impl Reader<'_> {
             if self.log.is_full() {
                 return false;
             }
-            let home = EXTENSIONS.iter().find(|(extension, _)| *extension == name);
-            let below = attributes.iter().find(|attribute| attribute.kind.has(name));
-            let home = home.map(|(_, home)| *home).or(below.map(|attribute| attribute.name));
-            let known = attributes.iter().map(|attribute| attribute.name);
-            // Version 1 of the file format had services at the top level.
-            let is_service = self.path.is_empty()
-                && ["image", "build"].into_iter().any(|key| node.get(key).is_some());
-            let synonym = SYNONYMS
-                .iter()
-                .find(|(other, own)| *other == name && spec::attribute(attributes, own).is_some());
-            let rule = match (home, synonym.map(|(_, own)| *own).or(nearest(name, known))) {
-                // For example, `network` is valid under `build`, but in a service it is probably a
-                // typo.
-                (Some(home), Some(near)) if edit_distance(near, name) == 1 => {
-                    format!("{name:?} is not allowed here, only in {home}; did you mean {near:?}?")
-                }
-                (Some(home), _) => format!("{name:?} is not allowed here, only in {home}"),
-                (None, Some(near)) => format!("unknown key {name:?}; did you mean {near:?}?"),
-                (None, None) if is_service => {
-                    format!("unknown key {name:?}; services must be defined under services:")
-                }
-                (None, None) => format!("unknown key {name:?}"),
-            };
-            let rule = coolify_remedy(name, attributes)
-                .map_or(rule, |remedy| format!("{name:?} works only in Coolify; {remedy}"));
-            self.error(key.location, rule);
+
+            let message = self.unknown_key_message(attributes, name, node);
+            self.error(key.location, message);
             node.value = Value::Invalid;
             true
         });
         entries
+    }
+
+    /// Explains that `name` is not among `attributes`, and suggests what the user may have meant.
+    fn unknown_key_message(
+        &self,
+        attributes: &'static [Attribute],
+        name: &str,
+        value: &Node,
+    ) -> String {
+        if let Some(remedy) = coolify_remedy(name, attributes) {
+            return format!("{name:?} works only in Coolify; {remedy}");
+        }
+
+        let extension = EXTENSIONS.iter().find(|(extension, _)| *extension == name);
+        let below = attributes.iter().find(|attribute| attribute.kind.has(name));
+        let home = extension.map(|(_, home)| *home).or(below.map(|attribute| attribute.name));
+
+        let known = attributes.iter().map(|attribute| attribute.name);
+        let synonym = SYNONYMS
+            .iter()
+            .find(|(other, own)| *other == name && spec::attribute(attributes, own).is_some());
+        let suggestion = synonym.map(|(_, own)| *own).or(nearest(name, known));
+
+        // Version 1 of the file format had services at the top level.
+        let is_service = self.path.is_empty()
+            && ["image", "build"].into_iter().any(|key| value.get(key).is_some());
+        match (home, suggestion) {
+            // For example, `network` is valid under `build`, but in a service it is probably a
+            // typo.
+            (Some(home), Some(near)) if edit_distance(near, name) == 1 => {
+                format!("{name:?} is not allowed here, only in {home}; did you mean {near:?}?")
+            }
+            (Some(home), _) => format!("{name:?} is not allowed here, only in {home}"),
+            (None, Some(near)) => format!("unknown key {name:?}; did you mean {near:?}?"),
+            (None, None) if is_service => {
+                format!("unknown key {name:?}; services must be defined under services:")
+            }
+            (None, None) => format!("unknown key {name:?}"),
+        }
     }
 
     fn scalar(
@@ -218,12 +241,14 @@ impl Reader<'_> {
                 _ => Err(ValueError::Type { expected: "true or false", found }),
             };
         }
+
         let is_number = matches!(value, Value::Number(_));
         let text = match value {
             Value::Text(text) | Value::Number(text) => text,
             Value::Bool(flag) => flag.to_string(),
             _ => return Err(ValueError::Type { expected: "a string", found }),
         };
+
         match kind {
             Kind::Integer => parse_integer(&text).map(|number| Value::Number(number.to_string())),
             Kind::Count => match parse_integer(&text)? {

@@ -44,7 +44,7 @@ pub(crate) fn json(kind: &'static Kind, node: &Node) -> Json {
         (Kind::List(item, same), Value::List(items)) => {
             let mut items: Vec<Json> = items.iter().map(|node| json(item, node)).collect();
             if let MergeKey::Text = same {
-                items.sort_by(|one, other| one.as_str().cmp(&other.as_str()));
+                items.sort_by(|left, right| left.as_str().cmp(&right.as_str()));
             }
             Json::Array(items)
         }
@@ -169,6 +169,7 @@ fn scalar(text: &str) -> String {
     if is_plain {
         return text.to_owned();
     }
+
     let quoted = Json::String(text.to_owned()).to_string();
     let mut out = String::with_capacity(quoted.len());
     for letter in quoted.chars() {

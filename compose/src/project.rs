@@ -58,7 +58,8 @@ impl Project {
         let services = root.as_map_mut().and_then(|entries| entries.get_mut("services"));
         if let Some(services) = services.and_then(Node::as_map_mut) {
             let all = std::mem::take(services);
-            let (active, others) = all.into_iter().partition(|(_, it)| is_active(it, profiles));
+            let (active, others) =
+                all.into_iter().partition(|(_, service)| is_active(service, profiles));
             (*services, inactive) = (active, others);
         }
         validate::check(&root, &inactive, &mut log);
@@ -166,7 +167,7 @@ fn is_active(service: &Node, profiles: &[String]) -> bool {
     let own = service.get("profiles").map(Node::as_list).unwrap_or_default();
     let is_selected = |own: &Node| match own.as_text() {
         Some("") if profiles.is_empty() => true,
-        own => profiles.iter().any(|it| it == "*" || own == Some(it)),
+        own => profiles.iter().any(|profile| profile == "*" || own == Some(profile)),
     };
     own.is_empty() || own.iter().any(is_selected)
 }
@@ -230,7 +231,7 @@ impl ServiceFileReader<'_> {
     /// optional and missing.
     fn read_file(&mut self, kind: &str, file: &Node, path: Option<&str>) -> Option<String> {
         let path = path?;
-        let is_required = file.get("required").is_none_or(|it| it.value != Value::Bool(false));
+        let is_required = file.get("required").is_none_or(|flag| flag.value != Value::Bool(false));
         match (self.files)(path) {
             // Each service reads its own copy, so charge for every read.
             Ok(text) => self.log.charge(file.location, weight_of(text.len())).map(|()| text),

@@ -26,7 +26,9 @@ mod update;
 mod volume;
 mod volumes_from;
 
-use shoal_proto::v1::{Resources, RestartCondition, RestartPolicy, ServiceSpec, TaskSpec};
+use shoal_proto::v1::{
+    ContainerSpec, Resources, RestartCondition, RestartPolicy, ServiceSpec, TaskSpec,
+};
 
 use crate::diagnostic::Log;
 use crate::mapping_reader::Section;
@@ -71,46 +73,28 @@ pub(crate) fn read(
         reservations: Some(Resources::default()),
         ..TaskSpec::default()
     };
-    // Profiles were applied when the project was loaded.
-    section.ignore(&["profiles"]);
-    section.ignore(&IGNORED_KEYS);
-    for (key, rule) in UNSUPPORTED_KEYS {
-        section.reject(key, rule, log);
-    }
-    section.warn_no_effect("credential_spec", "it applies only to Windows containers", log);
-    network::check_mode(&section, node.text_of("network_mode").unwrap_or_default(), log);
-    image::read(&mut section, &mut task, log);
-    let mut container = container::read(names, &mut section, log);
-    task.volumes_from = volumes_from::read(names, &mut section, &mut container.mounts, log);
-    if container.image.is_empty() {
-        container.image = names.default_image_name(name);
-    }
-    container.network_mode = network::mode(names, name, &mut section, log);
-    task.networks = match container.network_mode.as_str() {
-        "" => network::read(names, (name, &container.name), &mut section, log),
-        _ => Vec::new(),
-    };
-    host_config::read(names, name, &mut section, &mut container, log);
-    dns::read(&mut section, &mut container, log);
+
+    report_ineffective_keys(&mut section, node, log);
+
+    let mut container = read_container(names, name, &mut section, &mut task, log);
+
     spec.ports = port::read(&mut section, log);
     if !container.network_mode.is_empty() {
         spec.ports.clear();
     }
     spec.depends_on = depends_on::read(names, &mut section, log);
     depends_on::add_shared(&container, &mut spec.depends_on);
+
     let swap = section.location_of("memswap_limit");
     container.limits = Some(limits::read(&mut section, log));
     task.container = Some(container);
     restart(&mut section, &mut task, log);
+
     let mut deploy = section.subsection("deploy");
     spec.mode = Some(mode::read(&mut section, deploy.as_mut(), log));
     spec.schedule = schedule::read(&mut section, log);
-    // The Compose Specification has no such attributes, so they are `x-` extensions.
-    spec.sticky = section.flag("x-shoal-sticky").unwrap_or(false);
-    spec.image_update = image_update::read(&mut section, &task.container().image, log);
-    spec.routes = ingress::read(names, &mut section, log);
-    ingress::forward_auth::warn_of_bypasses(&spec, &section, log);
-    task.fenced = section.flag("x-shoal-fencing").unwrap_or(false);
+    read_extensions(names, &mut section, &mut spec, &mut task, log);
+
     if let Some(deploy) = deploy {
         deploy::read(names, deploy, &mut spec, &mut task, log);
     }
@@ -122,6 +106,7 @@ pub(crate) fn read(
     if let Some(place) = swap {
         limits::check_swap(place, &section.key_path("memswap_limit"), &task, log);
     }
+
     // A `Vec` starts with capacity for four items, and a file may have tens of thousands of
     // services.
     task.networks.shrink_to_fit();
@@ -129,6 +114,58 @@ pub(crate) fn read(
     spec.task = Some(task);
     section.finish(log);
     spec
+}
+
+/// Converts the container's image, process, mounts and networking.
+fn read_container(
+    names: &ProjectIndex<'_>,
+    name: &str,
+    section: &mut Section<'_>,
+    task: &mut TaskSpec,
+    log: &mut Log,
+) -> ContainerSpec {
+    image::read(section, task, log);
+    let mut container = container::read(names, section, log);
+    task.volumes_from = volumes_from::read(names, section, &mut container.mounts, log);
+    if container.image.is_empty() {
+        container.image = names.default_image_name(name);
+    }
+
+    container.network_mode = network::mode(names, name, section, log);
+    task.networks = match container.network_mode.as_str() {
+        "" => network::read(names, (name, &container.name), section, log),
+        _ => Vec::new(),
+    };
+    host_config::read(names, name, section, &mut container, log);
+    dns::read(section, &mut container, log);
+    container
+}
+
+/// Converts settings that the Compose Specification lacks, and that are therefore `x-` extensions.
+fn read_extensions(
+    names: &ProjectIndex<'_>,
+    section: &mut Section<'_>,
+    spec: &mut ServiceSpec,
+    task: &mut TaskSpec,
+    log: &mut Log,
+) {
+    spec.sticky = section.flag("x-shoal-sticky").unwrap_or(false);
+    spec.image_update = image_update::read(section, &task.container().image, log);
+    spec.routes = ingress::read(names, section, log);
+    ingress::forward_auth::warn_of_bypasses(spec, section, log);
+    task.fenced = section.flag("x-shoal-fencing").unwrap_or(false);
+}
+
+/// Reports or skips the attributes that are unsupported or have no effect on a deploy.
+fn report_ineffective_keys(section: &mut Section<'_>, node: &Node, log: &mut Log) {
+    // Profiles were applied when the project was loaded.
+    section.ignore(&["profiles"]);
+    section.ignore(&IGNORED_KEYS);
+    for (key, rule) in UNSUPPORTED_KEYS {
+        section.reject(key, rule, log);
+    }
+    section.warn_no_effect("credential_spec", "it applies only to Windows containers", log);
+    network::check_mode(section, node.text_of("network_mode").unwrap_or_default(), log);
 }
 
 /// Converts `restart:`. `deploy.restart_policy` takes precedence over it.
@@ -155,6 +192,7 @@ fn restart(section: &mut Section<'_>, task: &mut TaskSpec, log: &mut Log) {
         };
         Ok((condition, attempts))
     };
+
     if let Some((condition, attempts)) = section.parsed("restart", log, parse) {
         let policy = task.restart.get_or_insert_default();
         policy.set_condition(condition);

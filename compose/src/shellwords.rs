@@ -34,6 +34,7 @@ pub(crate) fn split(text: &str) -> Result<SplitCommand<'_>, SplitError> {
     let mut quote = None;
     let mut chars = text.char_indices();
     let mut rest = "";
+
     while let Some((at, c)) = chars.next() {
         match (c, quote) {
             ('\\', None | Some('"')) => match chars.next() {
@@ -61,28 +62,35 @@ pub(crate) fn split(text: &str) -> Result<SplitCommand<'_>, SplitError> {
             (';' | '&' | '|' | '<' | '>', None) => {
                 // A preceding number is the redirected file descriptor, as in `2>&1`.
                 let is_number = |word: &String| word.chars().all(|c| c.is_ascii_digit());
-                word = word.filter(|word| c != '>' || word.is_empty() || !is_number(word));
+                let is_descriptor = |word: &String| c == '>' && !word.is_empty() && is_number(word);
+                word = word.filter(|word| !is_descriptor(word));
                 rest = &text[at..];
                 break;
             }
             _ => {
-                let own = word.get_or_insert_default();
-                quote = match (c, quote) {
-                    ('`', None) => Some('`'),
-                    ('(', None) => Some(')'),
-                    ('`' | ')', Some(end)) if c == end => None,
-                    _ => quote,
-                };
-                own.push(c);
+                quote = quote_after(c, quote);
+                word.get_or_insert_default().push(c);
             }
         }
     }
+
     if let Some(quote) = quote {
         let begin = if quote == ')' { "$(".to_owned() } else { quote.to_string() };
         return Err(SplitError::Unterminated { text: text.to_owned(), opening: begin });
     }
     words.extend(word);
     Ok(SplitCommand { words, rest })
+}
+
+/// Returns the closing character that is awaited after `c`, which may open or close a command
+/// substitution.
+fn quote_after(c: char, quote: Option<char>) -> Option<char> {
+    match (c, quote) {
+        ('`', None) => Some('`'),
+        ('(', None) => Some(')'),
+        ('`' | ')', Some(end)) if c == end => None,
+        _ => quote,
+    }
 }
 
 fn unquoted_error(text: &str, sign: char) -> SplitError {
@@ -131,7 +139,7 @@ mod tests {
             let line = split(text).unwrap();
             assert_eq!(
                 (line.words, line.rest),
-                (words.iter().map(|it| (*it).to_owned()).collect(), rest)
+                (words.iter().map(|word| (*word).to_owned()).collect(), rest)
             );
         }
     }

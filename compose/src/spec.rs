@@ -227,7 +227,7 @@ mod tests {
     fn check(kind: &Kind) {
         match kind {
             Kind::Record(attributes) | Kind::TaggedRecord(_, attributes) => {
-                let names: Vec<&str> = attributes.iter().map(|one| one.name).collect();
+                let names: Vec<&str> = attributes.iter().map(|attribute| attribute.name).collect();
                 assert!(names.is_sorted(), "{names:?}");
                 attributes.iter().for_each(|attribute| check(&attribute.kind));
             }

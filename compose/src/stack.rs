@@ -11,7 +11,10 @@ mod volume;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_proto::v1::{NetworkSpec, PayloadKind, PortSpec, StackService, StackSpec, VolumeOptions};
+use shoal_proto::v1::{
+    NetworkSpec, PayloadKind, PortSpec, StackNetwork, StackService, StackSpec, StackVolume,
+    VolumeOptions,
+};
 
 pub use build::ServiceBuild;
 pub use project_bind_mounts::ProjectPath;
@@ -21,7 +24,7 @@ pub use secrets_configs::PayloadFile;
 use crate::data_policy::DataPolicy;
 use crate::diagnostic::{Diagnostic, Log};
 use crate::project::SeccompFileError;
-use crate::syntax_tree::{Node, SourceLocation, Value};
+use crate::syntax_tree::{Key, Node, SourceLocation, Value};
 use crate::{Project, service};
 
 /// A compose project converted for deployment.
@@ -86,12 +89,15 @@ impl Stack {
     #[must_use]
     pub fn diagnostic(&self, place: &str, rule: &str) -> Option<Diagnostic> {
         let mut node = Some(&self.project.root);
-        let (mut path, mut found) = (String::new(), None);
+        let mut path = String::new();
+        let mut found = None;
         for name in place.split('/') {
             if let Some(item) = name.parse().ok().and_then(|at: usize| node?.as_list().get(at)) {
-                (node, found) = (Some(item), Some(item.location));
+                node = Some(item);
+                found = Some(item.location);
                 continue;
             }
+
             let Some((key, below)) = node.and_then(Node::as_map).and_then(|all| {
                 all.get_key_value(name).filter(|(key, _)| key.location != SourceLocation::default())
             }) else {
@@ -99,7 +105,8 @@ impl Stack {
             };
             path += if path.is_empty() { "" } else { "." };
             path += name;
-            (node, found) = (Some(below), Some(key.location));
+            node = Some(below);
+            found = Some(key.location);
         }
         found.map(|place| self.project.log.diagnostic(place, format!("{path}: {rule}")))
     }
@@ -145,7 +152,10 @@ impl ProjectIndex<'_> {
     /// Returns the service with the given `container_name`.
     pub(crate) fn service_by_container_name(&self, container: &str) -> Option<&str> {
         let is_match = |service: &Node| service.text_of("container_name") == Some(container);
-        self.project.services().find(|(_, one)| is_match(one)).map(|(key, _)| key.name.as_str())
+        self.project
+            .services()
+            .find(|(_, service)| is_match(service))
+            .map(|(key, _)| key.name.as_str())
     }
 
     /// Returns the contents of a seccomp profile, or the error from reading it.
@@ -208,9 +218,9 @@ pub(crate) struct ConvertedStack {
     pub(crate) builds: Vec<ServiceBuild>,
 }
 
+/// Converts `project`, and reports all problems to `log`.
 pub(crate) fn read(project: &Project, log: &mut Log) -> ConvertedStack {
-    let section = |kind: &str| project.root.get(kind).and_then(Node::as_map).into_iter().flatten();
-    for (key, _) in section("models") {
+    for (key, _) in top_level(project, "models") {
         log.warn(
             key.location,
             format!("models.{}: has no effect: models are not supported", key.name),
@@ -218,37 +228,90 @@ pub(crate) fn read(project: &Project, log: &mut Log) -> ConvertedStack {
     }
     check_names(project, log);
     check_container_names(project, log);
-    let mut networks = network::read(section("networks"), log);
-    let volumes = volume::read(section("volumes"), log);
-    let secrets = secrets_configs::read(project, PayloadKind::Secret, section("secrets"), log);
-    let configs = secrets_configs::read(project, PayloadKind::Config, section("configs"), log);
+
+    // Services refer to these resources, so they are converted first.
+    let mut networks = network::read(top_level(project, "networks"), log);
+    let volumes = volume::read(top_level(project, "volumes"), log);
+    let secrets =
+        secrets_configs::read(project, PayloadKind::Secret, top_level(project, "secrets"), log);
+    let configs =
+        secrets_configs::read(project, PayloadKind::Config, top_level(project, "configs"), log);
     let names = ProjectIndex {
         project,
         networks: network::owned_networks(&networks),
-        volumes: volumes
-            .iter()
-            .map(|(volume, policy)| {
-                let (name, options) = (volume.name.clone(), volume.options.clone());
-                (volume.key.clone(), Volume { name, policy: *policy, options })
-            })
-            .collect(),
+        volumes: volumes_by_key(&volumes),
         awaited: project.services().flat_map(|(_, service)| awaited_by(service)).collect(),
         secrets: secrets_configs::names(&secrets),
         configs: secrets_configs::names(&configs),
     };
+
+    let services = read_services(&names, log);
+    check_has_services(project, log);
+    check_ports(project, &services, log);
+
+    // The rest depends on how the services use the resources.
+    finish_networks(project, &mut networks, &services, log);
+    let mut volumes = with_backup_policies(&names, volumes, &services, log);
+    let (payloads, files) = secrets_configs::retain_used(
+        &project.environments.root,
+        secrets.into_iter().chain(configs),
+        &services,
+        &volumes,
+        log,
+    );
+    remove_unused_external(&mut volumes, &services);
+    let paths = project_bind_mounts::read(project, &services, log);
+    let builds = build::read(project, &services, log);
+
+    let spec = StackSpec {
+        name: project.name.clone(),
+        services,
+        networks,
+        volumes,
+        payloads,
+        // The caller knows where the files came from and fills this in.
+        source: String::new(),
+        inactive: project.inactive.keys().map(|key| names.qualified_name(&key.name)).collect(),
+        ..StackSpec::default()
+    };
+    ConvertedStack { spec, files, paths, builds }
+}
+
+/// Returns the entries of the top-level section `kind`, such as `networks`.
+fn top_level<'a>(
+    project: &'a Project,
+    kind: &'static str,
+) -> impl Iterator<Item = (&'a Key, &'a Node)> {
+    project.root.get(kind).and_then(Node::as_map).into_iter().flatten()
+}
+
+fn volumes_by_key(volumes: &[(StackVolume, DataPolicy)]) -> BTreeMap<String, Volume> {
+    let entries = volumes.iter().map(|(volume, policy)| {
+        let properties =
+            Volume { name: volume.name.clone(), policy: *policy, options: volume.options.clone() };
+        (volume.key.clone(), properties)
+    });
+    entries.collect()
+}
+
+fn read_services(names: &ProjectIndex<'_>, log: &mut Log) -> Vec<StackService> {
     // Service specs are large, so avoid spare capacity.
-    let mut services = Vec::with_capacity(project.services().count());
-    for (key, node) in project.services().filter(|(_, node)| node.as_map().is_some()) {
+    let mut services = Vec::with_capacity(names.project.services().count());
+    for (key, node) in names.project.services().filter(|(_, node)| node.as_map().is_some()) {
         if log.is_full() {
             break;
         }
-        let spec = service::read(&names, &key.name, node, log);
+        let spec = service::read(names, &key.name, node, log);
         services.push(StackService {
             name: key.name.clone(),
             spec: Some(spec),
             replicas_omitted: None,
         });
     }
+    services
+}
+
+fn check_has_services(project: &Project, log: &mut Log) {
     let all = project.root.get("services").unwrap_or(&project.root);
     if project.services().next().is_none() && all.value != Value::Invalid {
         let rule = match project.inactive.is_empty() {
@@ -257,55 +320,56 @@ pub(crate) fn read(project: &Project, log: &mut Log) -> ConvertedStack {
         };
         log.error(all.location, format!("services: {rule}"));
     }
-    check_ports(project, &services, log);
+}
+
+/// Keeps only the networks that services attach to, and records their static address pairs.
+fn finish_networks(
+    project: &Project,
+    networks: &mut Vec<StackNetwork>,
+    services: &[StackService],
+    log: &mut Log,
+) {
     let used: BTreeSet<String> = services
         .iter()
         .flat_map(|service| service.spec.iter().flat_map(|spec| &spec.task))
         .flat_map(|task| task.networks.iter().map(|attached| attached.network_id.clone()))
         .collect();
-    network::declare_default(&mut networks, &project.name);
+    network::declare_default(networks, &project.name);
     networks.retain(|network| used.contains(&network.key));
-    if let Some((network, error)) = network::record_address_pairs(&mut networks, &services) {
-        let own = section("networks").find(|(key, _)| key.name == network);
-        let own = own.map(|(key, _)| (key.location, format!("networks.{network}")));
-        if let Some((place, path)) = network::locate_error(project, &network, &error).or(own) {
+
+    if let Some((network, error)) = network::record_address_pairs(networks, services) {
+        let declaration = top_level(project, "networks")
+            .find(|(key, _)| key.name == network)
+            .map(|(key, _)| (key.location, format!("networks.{network}")));
+        if let Some((place, path)) =
+            network::locate_error(project, &network, &error).or(declaration)
+        {
             log.error(place, format!("{path}: {error}"));
         }
     }
+}
+
+/// Returns the volumes with their backup policies, followed by the host paths that have a policy.
+fn with_backup_policies(
+    names: &ProjectIndex<'_>,
+    volumes: Vec<(StackVolume, DataPolicy)>,
+    services: &[StackService],
+    log: &mut Log,
+) -> Vec<StackVolume> {
     let mut volumes: Vec<_> = volumes.into_iter().map(|(volume, _)| volume).collect();
     for volume in &mut volumes {
-        volume.backup = backup::read(&names, &services, (&volume.key, &volume.name), log);
+        volume.backup = backup::read(names, services, (&volume.key, &volume.name), log);
     }
-    volumes.extend(backup::read_paths(&names, &services, log));
-    let (payloads, files) = secrets_configs::retain_used(
-        &project.environments.root,
-        secrets.into_iter().chain(configs),
-        &services,
-        &volumes,
-        log,
-    );
+    volumes.extend(backup::read_paths(names, services, log));
+    volumes
+}
+
+/// Removes the external volumes that no service mounts. As in Compose, they need not exist.
+fn remove_unused_external(volumes: &mut Vec<StackVolume>, services: &[StackService]) {
     let tasks = services.iter().filter_map(|service| service.spec.as_ref()?.task.as_ref());
     let mounts = tasks.flat_map(|task| &task.container).flat_map(|container| &container.mounts);
     let mounted: BTreeSet<&str> = mounts.map(|mount| mount.source.as_str()).collect();
-    // As in Compose, an external volume must exist only if a service uses it.
-    volumes.retain(|one| !one.external || mounted.contains(one.name.as_str()));
-    let paths = project_bind_mounts::read(project, &services, log);
-    let builds = build::read(project, &services, log);
-    let name = project.name.clone();
-    // The caller knows where the files came from and fills this in.
-    let source = String::new();
-    let inactive = project.inactive.keys().map(|key| names.qualified_name(&key.name)).collect();
-    let spec = StackSpec {
-        name,
-        services,
-        networks,
-        volumes,
-        payloads,
-        source,
-        inactive,
-        ..StackSpec::default()
-    };
-    ConvertedStack { spec, files, paths, builds }
+    volumes.retain(|volume| !volume.external || mounted.contains(volume.name.as_str()));
 }
 
 /// Returns the dependencies of `service` that have the condition `service_completed_successfully`.
@@ -321,7 +385,7 @@ fn awaited_by(service: &Node) -> impl Iterator<Item = &str> {
 fn check_names(project: &Project, log: &mut Log) {
     for kind in ["networks", "secrets", "configs"] {
         let mut seen: BTreeMap<&str, (&str, bool)> = BTreeMap::new();
-        for (key, node) in project.root.get(kind).and_then(Node::as_map).into_iter().flatten() {
+        for (key, node) in top_level(project, kind) {
             let Some(name) = node.text_of("name") else { continue };
             let is_external = node.is_true("external");
             match seen.insert(name, (&key.name, is_external)) {
@@ -355,6 +419,7 @@ fn check_ports(project: &Project, services: &[StackService], log: &mut Log) {
     let place = |name: &str| -> Option<SourceLocation> {
         Some(project.root.get("services")?.get(name)?.get("ports")?.location)
     };
+
     let mut seen: BTreeMap<(u32, i32), Vec<(&str, &PortSpec)>> = BTreeMap::new();
     for service in services {
         let ports = service.spec.iter().flat_map(|spec| &spec.ports);
@@ -363,6 +428,7 @@ fn check_ports(project: &Project, services: &[StackService], log: &mut Log) {
                 true => other.host_ip == port.host_ip,
                 false => other.conflicts_with(port),
             };
+
             // Bound the work here. The managers perform the full check.
             let conflict = port.published_ports().find_map(|number| {
                 let earlier = seen.entry((number, port.protocol)).or_default();
@@ -371,6 +437,7 @@ fn check_ports(project: &Project, services: &[StackService], log: &mut Log) {
                 earlier.push((&service.name, port));
                 Some((number, other?))
             });
+
             if let Some((number, other)) = conflict {
                 let protocol = port.protocol();
                 let name = &service.name;

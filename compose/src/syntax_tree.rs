@@ -146,7 +146,7 @@ impl Node {
         match (&self.value, &other.value) {
             (Value::List(own), Value::List(others)) => {
                 own.len() == others.len()
-                    && own.iter().zip(others).all(|(one, other)| one.value_eq(other))
+                    && own.iter().zip(others).all(|(item, other)| item.value_eq(other))
             }
             (Value::Map(own), Value::Map(others)) => {
                 let has_equal = |(key, node): (&Key, &Self)| {

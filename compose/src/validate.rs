@@ -9,7 +9,7 @@ use shoal_proto::text::suggest::{join_with_or, nearest};
 
 use crate::diagnostic::Log;
 use crate::name::is_valid_key;
-use crate::spec::{Kind, TOP_LEVEL};
+use crate::spec::{Attribute, Kind, TOP_LEVEL};
 use crate::syntax_tree::{Map, Node, SourceLocation, Value};
 pub(crate) use cycle::{Edges, cycles};
 
@@ -63,6 +63,7 @@ impl<'a> Checker<'a> {
 
 pub(crate) fn check(project: &Node, inactive: &Map, log: &mut Log) {
     check_required(&TOP_LEVEL, "", project, log);
+
     let checker = Checker { project, inactive };
     for kind in ["services", "networks", "volumes", "secrets", "configs"] {
         for key in checker
@@ -77,10 +78,12 @@ pub(crate) fn check(project: &Node, inactive: &Map, log: &mut Log) {
             log.error(key.location, format!("{kind}: {:?}: {rule}", key.name));
         }
     }
+
     for (key, service) in checker.section("services").into_iter().flatten() {
         let at = format!("services.{}", key.name);
         RULES.iter().for_each(|rule| rule(&checker, &at, service, log));
     }
+
     top_level::check(&checker, log);
     cycle::check(&checker, log);
 }
@@ -95,38 +98,39 @@ fn check_required(kind: &'static Kind, at: &str, node: &Node, log: &mut Log) {
             items.iter().for_each(|item| check_required(kind, at, item, log));
         }
         (Kind::Map(kind), Value::Map(entries)) if may_contain_mappings(kind) => {
-            let below =
-                |name: &str| if at.is_empty() { name.to_owned() } else { format!("{at}.{name}") };
-            entries
-                .iter()
-                .for_each(|(key, node)| check_required(kind, &below(&key.name), node, log));
+            for (key, entry) in entries {
+                check_required(kind, &key_path(at, &key.name), entry, log);
+            }
         }
         (Kind::Record(attributes) | Kind::TaggedRecord(_, attributes), Value::Map(entries)) => {
             for attribute in *attributes {
                 let name = attribute.name;
-                let own = entries.get(name).filter(|node| node.value != Value::Null);
-                let below = || if at.is_empty() { name.to_owned() } else { format!("{at}.{name}") };
-                match own {
-                    Some(own) if may_contain_mappings(&attribute.kind) => {
-                        check_required(&attribute.kind, &below(), own, log);
+                match entries.get(name).filter(|value| value.value != Value::Null) {
+                    Some(value) if may_contain_mappings(&attribute.kind) => {
+                        check_required(&attribute.kind, &key_path(at, name), value, log);
                     }
                     Some(_) => {}
-                    None => {
-                        let Some(want) = attribute.required else { continue };
-                        let want = match attribute.kind {
-                            Kind::Choice(known) => {
-                                format!("; expected {}", join_with_or(known.iter().copied()))
-                            }
-                            _ if want.is_empty() => String::new(),
-                            _ => format!("; expected {want}"),
-                        };
-                        log.error(node.location, format!("{}: is missing{want}", below()));
-                    }
+                    None => report_if_required(attribute, at, node.location, log),
                 }
             }
         }
         _ => {}
     }
+}
+
+/// Reports that the mapping at the path `at` lacks `attribute`, unless the attribute is optional.
+fn report_if_required(attribute: &Attribute, at: &str, location: SourceLocation, log: &mut Log) {
+    let Some(want) = attribute.required else { return };
+    let hint = match attribute.kind {
+        Kind::Choice(known) => format!("; expected {}", join_with_or(known.iter().copied())),
+        _ if want.is_empty() => String::new(),
+        _ => format!("; expected {want}"),
+    };
+    log.error(location, format!("{}: is missing{hint}", key_path(at, attribute.name)));
+}
+
+fn key_path(at: &str, name: &str) -> String {
+    if at.is_empty() { name.to_owned() } else { format!("{at}.{name}") }
 }
 
 /// Returns whether a value of this kind can contain mappings.

@@ -26,6 +26,7 @@ pub(crate) fn parse(file: u32, text: &str, log: &mut Log) -> Option<Vec<Node>> {
     let options = options! { block_scalar_eof_without_line_feed: true, emit_comments: false };
     let events = Parser::new_from_str_with_options(&text, options);
     let mut builder = Builder { events, file, anchors: BTreeMap::new(), log };
+
     let mut documents = Vec::new();
     loop {
         match builder.next()? {
@@ -99,6 +100,7 @@ impl<'i> Builder<'i, '_> {
     fn build(&mut self, event: Event<'i>, span: Span, depth: usize) -> Option<Node> {
         let location = self.location(span.start.line(), span.start.col());
         self.check_limits(location, depth, 1)?;
+
         let (value, anchor, tag) = match event {
             Event::Scalar(text, style, anchor, tag) => {
                 let is_text = style != ScalarStyle::Plain || is_core(tag.as_ref(), "str");
@@ -120,22 +122,15 @@ impl<'i> Builder<'i, '_> {
                 self.check_limits(location, depth + anchored.height, anchored.weight)?;
                 return Some(Node { location, ..anchored.node.clone() });
             }
-            Event::SequenceStart(_, anchor, tag) => {
-                let mut items = Vec::new();
-                loop {
-                    match self.next()? {
-                        (Event::SequenceEnd, _) => break,
-                        (event, span) => items.push(self.build(event, span, depth + 1)?),
-                    }
-                }
-                (Value::List(items), anchor, tag)
-            }
+            Event::SequenceStart(_, anchor, tag) => (self.sequence(depth)?, anchor, tag),
             Event::MappingStart(_, anchor, tag) => (self.mapping(depth)?, anchor, tag),
             _ => (Value::Null, 0, None),
         };
+
         let node = Node { tag: self.tag(location, tag.as_deref()), ..Node::new(location, value) };
         if anchor != 0 {
-            let (height, weight) = (height(&node), node.weight());
+            let height = height(&node);
+            let weight = node.weight();
             // Charge for the stored copy too, because anchors can be nested.
             self.check_limits(location, depth, weight)?;
             self.anchors.insert(anchor, Rc::new(Anchor { node: node.clone(), height, weight }));
@@ -157,6 +152,16 @@ impl<'i> Builder<'i, '_> {
         }
     }
 
+    fn sequence(&mut self, depth: usize) -> Option<Value> {
+        let mut items = Vec::new();
+        loop {
+            match self.next()? {
+                (Event::SequenceEnd, _) => return Some(Value::List(items)),
+                (event, span) => items.push(self.build(event, span, depth + 1)?),
+            }
+        }
+    }
+
     fn mapping(&mut self, depth: usize) -> Option<Value> {
         let mut entries = Map::new();
         let mut merged = Vec::new();
@@ -168,6 +173,7 @@ impl<'i> Builder<'i, '_> {
             let key = self.build(event, span, depth + 1)?;
             let (event, span) = self.next()?;
             let value = self.build(event, span, depth + 1)?;
+
             let name = match key.value {
                 Value::Text(name) | Value::Number(name) => name,
                 Value::Bool(value) => value.to_string(),
@@ -177,6 +183,7 @@ impl<'i> Builder<'i, '_> {
                     continue;
                 }
             };
+
             let first = match name.as_str() {
                 "<<" => merged.first().map(|(location, _): &(SourceLocation, Node)| *location),
                 name => entries.get_key_value(name).map(|(first, _)| first.location),
@@ -190,6 +197,7 @@ impl<'i> Builder<'i, '_> {
                 entries.insert(Key { location: key.location, name }, value);
             }
         }
+
         for (_, value) in merged {
             self.merge(value, &mut entries);
         }

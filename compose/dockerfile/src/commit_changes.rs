@@ -35,7 +35,10 @@ pub fn apply_changes(config: &mut RunConfig, changes: &[String]) -> Result<(), C
     for change in changes {
         apply_change(&mut state, change).map_err(|errors| ChangeError {
             instruction: truncated(change),
-            reason: errors.as_slice().first().map_or_else(String::new, |one| one.message.clone()),
+            reason: errors
+                .as_slice()
+                .first()
+                .map_or_else(String::new, |error| error.message.clone()),
         })?;
     }
     config.clone_from(state.config());

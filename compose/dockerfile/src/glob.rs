@@ -141,6 +141,7 @@ impl<'a> Nfa<'a> {
                 Token::Dirs => (false, false),
                 Token::InDirs => (true, character == '/'),
             };
+
             if stays {
                 enter(self.tokens, &mut self.next, at, start);
             }
@@ -221,9 +222,11 @@ fn find(tokens: &[Token], text: &str) -> Option<Range<usize>> {
         if let Some(start) = states.match_start().filter(|start| *start <= first) {
             found = Some(start..at);
         }
+
         let latest = found.as_ref().map_or(usize::MAX, |found| found.start);
         let left = character.is_some_and(|character| states.step(character, latest));
-        if !left && (found.is_some() || character.is_none()) {
+        let is_finished = found.is_some() || character.is_none();
+        if !left && is_finished {
             break;
         }
     }
@@ -248,6 +251,7 @@ pub(crate) fn replace(
         if !(adjacent && found.end == 0) {
             replaced.push_str(with);
         }
+
         rest = &rest[found.end..];
         adjacent = !found.is_empty();
         if found.is_empty() {
@@ -289,7 +293,7 @@ mod tests {
 
     #[test]
     fn replaces_leftmost_longest_match() {
-        for (pattern, text, one, all) in [
+        for (pattern, text, first, all) in [
             ("a*b", "xaabab.ab.", "x-.", "x-."),
             ("?", "ab", "-b", "--"),
             ("", "ab", "-ab", "-a-b-"),
@@ -298,7 +302,7 @@ mod tests {
             ("b", "aa", "aa", "aa"),
         ] {
             let tokens = compile_shell(pattern).unwrap();
-            assert_eq!(replace(&tokens, text, "-", false, 99).unwrap(), one, "{pattern}");
+            assert_eq!(replace(&tokens, text, "-", false, 99).unwrap(), first, "{pattern}");
             assert_eq!(replace(&tokens, text, "-", true, 99).unwrap(), all, "{pattern}");
         }
         assert_eq!(replace(&compile_shell("a").unwrap(), "aaaa", "12345", true, 19), None);

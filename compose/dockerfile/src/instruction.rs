@@ -85,6 +85,7 @@ impl<'a> Statement<'a> {
             escape,
             heredocs: Vec::new(),
         };
+
         if matches!(&statement.name[..], "ADD" | "COPY" | "RUN") && !is_list(statement.rest) {
             for marker in Marker::find_all(text) {
                 let location = lines.location();
@@ -203,6 +204,7 @@ pub(crate) fn read(line: &Line, from: usize, lines: &mut Lines) -> Result<Kind, 
             return Err(line.location(from).error(message));
         }
     };
+
     statement.flags.finish(&name)?;
     Ok(kind)
 }
@@ -210,7 +212,8 @@ pub(crate) fn read(line: &Line, from: usize, lines: &mut Lines) -> Result<Kind, 
 /// Validates an ONBUILD trigger and returns its source text.
 fn parse_trigger(statement: &Statement<'_>, lines: &mut Lines) -> Result<String, Diagnostic> {
     statement.single_arg()?;
-    let (line, at) = (statement.line, statement.at);
+    let line = statement.line;
+    let at = statement.at;
     let inner = tokenize::first(statement.rest).0.to_ascii_uppercase();
     if matches!(&inner[..], "ONBUILD" | "FROM" | "MAINTAINER") {
         return Err(statement.error(format!("{inner} is not allowed as an ONBUILD trigger")));
@@ -232,6 +235,7 @@ fn pairs(statement: &Statement<'_>) -> Result<Vec<Pair>, Diagnostic> {
     let Some((_, first)) = words.first() else {
         return Err(statement.error(format!("{name} requires at least one NAME=VALUE pair")));
     };
+
     if !first.contains('=') {
         let (first, at) = tokenize::first(statement.rest);
         let value = &statement.rest[at..];
@@ -244,6 +248,7 @@ fn pairs(statement: &Statement<'_>) -> Result<Vec<Pair>, Diagnostic> {
         let name = statement.text(0, first);
         return Ok(vec![Pair { name, value: statement.text(at, value), legacy: true }]);
     }
+
     let pair = |(at, word): (usize, String)| match word.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok(Pair {
             name: statement.text(at, name),
@@ -286,6 +291,7 @@ fn files(statement: &mut Statement<'_>) -> Result<CopyArgs, Diagnostic> {
     let exclude = exclude.map_err(|error| {
         location.unwrap_or_else(|| statement.location(0)).error(format!("--exclude: {error}"))
     })?;
+
     let name = &statement.name;
     let mut sources = statement.args()?;
     let destination = sources.pop().filter(|_| !sources.is_empty()).ok_or_else(|| {
@@ -331,6 +337,7 @@ fn run(statement: &mut Statement<'_>) -> Result<Run, Diagnostic> {
     let mounts =
         mounts.into_iter().map(|(location, text)| MountOptions::parse(&text, location, escape));
     let mounts = mounts.collect::<Result<_, _>>()?;
+
     let network = match statement.flags.one("network")? {
         None => Network::Default,
         Some((location, mode)) => match &mode[..] {
@@ -351,6 +358,7 @@ fn run(statement: &mut Statement<'_>) -> Result<Run, Diagnostic> {
     if let Some((location, _)) = statement.flags.all("device")?.first() {
         return Err(location.error("--device is not supported in builds, only by `ctl run`"));
     }
+
     // As in BuildKit, a bare RUN runs the shell with an empty command.
     let command = match statement.rest.is_empty() {
         true => Command::Shell(String::new()),
@@ -380,11 +388,14 @@ fn health_check(statement: &mut Statement<'_>) -> Result<HealthCheck, Diagnostic
         start_interval: time("start-interval")?,
         retries: 0,
     };
+
     if let Some((location, text)) = statement.flags.one("retries")? {
         check.retries = text.parse().map_err(|_| location.error("--retries needs a number"))?;
     }
+
     let (kind, at) = tokenize::first(statement.rest);
-    let (kind, command) = (kind.to_ascii_uppercase(), &statement.rest[at..]);
+    let kind = kind.to_ascii_uppercase();
+    let command = &statement.rest[at..];
     let test = list(command).map_err(|reason| statement.location(at).error(reason.to_string()))?;
     match (&kind[..], test) {
         ("NONE", _) if command.is_empty() && check == HealthCheck::default() => {}

@@ -48,11 +48,13 @@ impl Dockerfile {
             self.stages[0].location.error(format!("--build-arg {CHECK_BUILD_ARG}: {reason}"))
         })?;
         let checks = overrides.as_ref().unwrap_or(&self.checks);
+
         let mut log = WarningLog { checks, warnings: Vec::new() };
         file_rules::check(self, plan, options, &mut log);
         stage_rules::check(self, plan, bases, ignore, &mut log);
         let mut warnings = log.warnings;
         warnings.sort_by_key(|warning| (warning.diagnostic.line, warning.diagnostic.column));
+
         if !checks.error {
             return Ok(warnings);
         }
@@ -105,7 +107,7 @@ mod tests {
             };
             let plan = file.plan(&options).unwrap();
             let checked = file.check(&plan, &options, &BTreeMap::new(), None);
-            checked.map(|all| all.into_iter().map(|one| one.rule).collect::<Vec<_>>())
+            checked.map(|all| all.into_iter().map(|warning| warning.rule).collect::<Vec<_>>())
         };
         let casing = "ConsistentInstructionCasing";
         assert_eq!(rules("skip=all", None).unwrap(), Vec::<&str>::new());

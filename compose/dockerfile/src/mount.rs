@@ -188,6 +188,7 @@ impl MountOptions {
                 location.error(format!("unknown --mount option {:?}{suggestion}", truncated(key)))
             );
         }
+
         let from = options.iter().rev().find(|(key, _)| key == "from");
         let from = from.and_then(|(_, value)| value.clone()).filter(|from| !from.is_empty());
         if from.as_ref().is_some_and(|from| from.contains('$')) {
@@ -195,6 +196,7 @@ impl MountOptions {
                  NAME and use its name";
             return Err(location.error(message));
         }
+
         let read = Self { from, options, location, escape };
         // A mount without variables can be validated before the build starts.
         if !text.contains('$') {
@@ -210,7 +212,8 @@ impl MountOptions {
         scope.reserve(dir.len()).map_err(|reason| self.location.error(reason.to_string()))?;
 
         let Values { source, target, writable, .. } = &values;
-        let (from, id) = (self.from.clone(), values.id.clone());
+        let from = self.from.clone();
+        let id = values.id.clone();
         let required = values.required.unwrap_or(false);
         let owner = |mode| Owner {
             uid: values.uid.unwrap_or(0),
@@ -221,7 +224,7 @@ impl MountOptions {
             root if root == "/" => Err(self.location.error("a mount needs a target= other than /")),
             target => Ok(target),
         };
-        let base_name = |name: &str| name.rsplit('/').next().unwrap_or_default().to_owned();
+
         Ok(match &values.kind[..] {
             "cache" => Mount::Cache {
                 id: if id.is_empty() { clean(target) } else { id },
@@ -233,19 +236,7 @@ impl MountOptions {
                 owner: owner(0o755),
             },
             "tmpfs" => Mount::Tmpfs { target: at()?, size: values.size },
-            "secret" => {
-                let id =
-                    [source.clone(), id, base_name(target)].into_iter().find(|id| !id.is_empty());
-                let id = id.unwrap_or_default();
-                let file = match (&target[..], &values.variable) {
-                    ("", None) => Some(format!("/run/secrets/{}", base_name(&id))),
-                    ("", Some(_)) => None,
-                    (target, _) => Some(join("/", target)),
-                };
-                let or_id = |name: String| if name.is_empty() { id.clone() } else { name };
-                let variable = values.variable.clone().map(or_id);
-                Mount::Secret { id, required, target: file, variable, owner: owner(0o400) }
-            }
+            "secret" => values.secret(required, owner(0o400)),
             "ssh" => Mount::Ssh {
                 id: if id.is_empty() { "default".to_owned() } else { id },
                 required,
@@ -298,6 +289,7 @@ impl Values {
             }
             return Ok(());
         };
+
         let invalid = |expected| MountOptionError::InvalidValue {
             key: key.to_owned(),
             value: truncated(&value),
@@ -309,6 +301,7 @@ impl Values {
             _ => Err(invalid("true or false")),
         };
         let number = || value.parse().map_err(|_| invalid("a number"));
+
         match key {
             "type" => {
                 self.kind = value.to_ascii_lowercase();
@@ -345,6 +338,24 @@ impl Values {
             _ => {}
         }
         Ok(())
+    }
+
+    /// Resolves a secret mount. Its ID, path and variable default to each other.
+    fn secret(&self, required: bool, owner: Owner) -> Mount {
+        let base_name = |name: &str| name.rsplit('/').next().unwrap_or_default().to_owned();
+        let id = [self.source.clone(), self.id.clone(), base_name(&self.target)]
+            .into_iter()
+            .find(|id| !id.is_empty())
+            .unwrap_or_default();
+
+        let target = match (&self.target[..], &self.variable) {
+            ("", None) => Some(format!("/run/secrets/{}", base_name(&id))),
+            ("", Some(_)) => None,
+            (target, _) => Some(join("/", target)),
+        };
+        let or_id = |name: String| if name.is_empty() { id.clone() } else { name };
+        let variable = self.variable.clone().map(or_id);
+        Mount::Secret { id, required, target, variable, owner }
     }
 
     /// Returns an error message if the options are invalid for the mount type.

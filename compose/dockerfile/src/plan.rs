@@ -87,11 +87,13 @@ impl Dockerfile {
                 names.entry(name.clone()).or_default().push(number);
             }
         }
+
         let target = self.target(options, &names)?;
         let globals = self.globals(options, target, self.memory.clone())?;
         let contexts = options.contexts.clone();
         let mut plan =
             Plan { target, order: Vec::new(), stages: Vec::new(), globals, contexts, names };
+
         let mut errors = Errors::default();
         for (number, stage) in self.stages.iter().enumerate() {
             match plan.plan_stage(number, stage) {
@@ -99,15 +101,20 @@ impl Dockerfile {
                 Err(error) => errors.push(error),
             }
         }
-        let mut plan = errors.into_result(plan)?;
+        self.order_stages(errors.into_result(plan)?)
+    }
+
+    /// Sets the dependencies of the stages, and the order of those that the target requires.
+    fn order_stages(&self, mut plan: Plan) -> Result<Plan, Errors> {
         let mut errors = Errors::default();
         // Stages depend only on earlier stages, so one reverse pass finds all dependencies.
-        let mut needed = BTreeSet::from([target]);
-        for number in (0..=target).rev() {
+        let mut needed = BTreeSet::from([plan.target]);
+        for number in (0..=plan.target).rev() {
             if let Origin::Stage(base) = plan.stages[number].base {
                 let spent = plan.globals.spend(self.stages[base].trigger_cost());
                 spent.map_err(|reason| self.stages[number].location.error(reason.to_string()))?;
             }
+
             let dependencies = plan.dependencies(self, number);
             if needed.contains(&number) {
                 let reserved = self.memory.reserve(STAGE_OVERHEAD);
@@ -121,6 +128,7 @@ impl Dockerfile {
             }
             plan.stages[number].dependencies = dependencies.unwrap_or_default();
         }
+
         plan.order.reverse();
         errors.into_result(plan)
     }
@@ -170,9 +178,11 @@ impl Dockerfile {
             }
             all.insert(format!("{prefix}OSVERSION"), String::new());
         }
+
         let name = self.stages[target].name.clone();
         let target_name = options.target.clone().or(name).unwrap_or_else(|| "default".to_owned());
         all.insert("TARGETSTAGE".to_owned(), target_name);
+
         let mut scope = Scope::initial(&options.arguments, all, memory);
         for instruction in &self.globals {
             if let Kind::Arg(arguments) = &instruction.kind {
@@ -261,6 +271,7 @@ impl Plan {
                 .location()
                 .error(format!("${} has no value{suggestion}: {hint}", truncated(&unset))))
         };
+
         let is_replaced = stage.name.as_ref().is_some_and(|name| self.contexts.contains(name));
         let base = match &stage.name {
             Some(name) if is_replaced => Origin::Context(name.clone()),
@@ -282,6 +293,7 @@ impl Plan {
         if planned.is_replaced {
             return Ok(dependencies);
         }
+
         let mut triggers = Vec::new();
         if let Origin::Stage(base) = planned.base {
             dependencies.insert(base);

@@ -11,7 +11,7 @@ use crate::memory_budget::{ENTRY_OVERHEAD, json_bytes, json_object_bytes, text_b
 use crate::mount::Mount;
 use crate::path::join;
 use crate::variable_scope::Scope;
-use crate::{Command, HealthCheck, Instruction, Kind, Pair, Run, Stage};
+use crate::{Command, Expandable, HealthCheck, Instruction, Kind, Pair, Run, Stage};
 
 /// The `config` object of a Docker image configuration, which holds the defaults for running
 /// containers.
@@ -170,7 +170,8 @@ impl StageState {
                 content
             }
             heredocs => {
-                let lines = heredocs.iter().map(|one| format!("\n{}{}", one.lines, one.name));
+                let lines =
+                    heredocs.iter().map(|heredoc| format!("\n{}{}", heredoc.lines, heredoc.name));
                 line.clone() + &lines.collect::<String>()
             }
         };
@@ -193,7 +194,8 @@ impl StageState {
     ///
     /// Returns an error if variable expansion fails or produces an invalid value.
     pub fn apply(&mut self, instruction: &Instruction) -> Result<(), Diagnostic> {
-        let (scope, config) = (&self.scope, &mut self.config);
+        let scope = &self.scope;
+        let config = &mut self.config;
         match &instruction.kind {
             Kind::Add(_) | Kind::Copy(_) | Kind::Run(_) => {}
             Kind::Arg(arguments) => {
@@ -222,17 +224,7 @@ impl StageState {
             }
             Kind::Expose(texts) => {
                 for text in texts {
-                    for ports in text.words(scope)? {
-                        let ports = exposed_ports(&ports).ok_or_else(|| {
-                            let expected = "PORT[/tcp|udp|sctp], such as 8080/tcp";
-                            text.location().error(format!(
-                                "invalid port {:?}: expected {expected}",
-                                truncated(&ports)
-                            ))
-                        })?;
-                        let exposed = expose(ports, config, scope);
-                        exposed.map_err(|reason| text.location().error(reason.to_string()))?;
-                    }
+                    expose_words(text, config, scope)?;
                 }
             }
             Kind::HealthCheck(check) => set(config, "Healthcheck", health_check(check)),
@@ -245,36 +237,25 @@ impl StageState {
                 list(config, "OnBuild").push(trigger.clone().into());
             }
             Kind::Shell(shell) => set(config, "Shell", shell.clone()),
-            Kind::StopSignal(text) => {
-                let name = text.expand(scope)?;
-                if shoal_proto::spec::signal::parse(&name).is_none() {
-                    let message = format!(
-                        "invalid signal {:?}: expected a signal such as SIGINT",
-                        truncated(&name)
-                    );
-                    return Err(text.location().error(message));
-                }
-                set(config, "StopSignal", name);
-            }
+            Kind::StopSignal(text) => set(config, "StopSignal", stop_signal(text, scope)?),
             Kind::User(text) => set(config, "User", text.expand(scope)?),
             Kind::Volume(paths) => {
                 for text in paths {
-                    let path = text.expand(scope)?;
-                    if path.trim().is_empty() {
-                        return Err(text.location().error("VOLUME path must not be empty"));
-                    }
-                    object(config, "Volumes").insert(path, json!({}));
+                    object(config, "Volumes").insert(volume_path(text, scope)?, json!({}));
                 }
             }
-            Kind::Workdir(text) => {
-                let path = join(self.working_dir(), &text.expand(&self.scope)?);
-                if path.len() > MAX_PATH_BYTES {
-                    let message = format!("path is longer than {MAX_PATH_BYTES} bytes");
-                    return Err(text.location().error(message));
-                }
-                set(&mut self.config, "WorkingDir", path);
-            }
+            Kind::Workdir(text) => self.set_working_dir(text)?,
         }
+        Ok(())
+    }
+
+    fn set_working_dir(&mut self, text: &Expandable) -> Result<(), Diagnostic> {
+        let path = join(self.working_dir(), &text.expand(&self.scope)?);
+        if path.len() > MAX_PATH_BYTES {
+            let message = format!("path is longer than {MAX_PATH_BYTES} bytes");
+            return Err(text.location().error(message));
+        }
+        set(&mut self.config, "WorkingDir", path);
         Ok(())
     }
 
@@ -332,6 +313,41 @@ impl StageState {
         args.push(line.to_owned());
         args
     }
+}
+
+fn stop_signal(text: &Expandable, scope: &Scope) -> Result<String, Diagnostic> {
+    let name = text.expand(scope)?;
+    if shoal_proto::spec::signal::parse(&name).is_none() {
+        let message =
+            format!("invalid signal {:?}: expected a signal such as SIGINT", truncated(&name));
+        return Err(text.location().error(message));
+    }
+    Ok(name)
+}
+
+fn volume_path(text: &Expandable, scope: &Scope) -> Result<String, Diagnostic> {
+    let path = text.expand(scope)?;
+    if path.trim().is_empty() {
+        return Err(text.location().error("VOLUME path must not be empty"));
+    }
+    Ok(path)
+}
+
+/// Exposes the ports that one argument of EXPOSE expands to.
+fn expose_words(
+    text: &Expandable,
+    config: &mut RunConfig,
+    scope: &Scope,
+) -> Result<(), Diagnostic> {
+    for word in text.words(scope)? {
+        let Some(ports) = exposed_ports(&word) else {
+            let expected = "PORT[/tcp|udp|sctp], such as 8080/tcp";
+            let message = format!("invalid port {:?}: expected {expected}", truncated(&word));
+            return Err(text.location().error(message));
+        };
+        expose(ports, config, scope).map_err(|reason| text.location().error(reason.to_string()))?;
+    }
+    Ok(())
 }
 
 /// Adds `ports` to the exposed ports of `config`.

@@ -15,7 +15,7 @@ impl Kind {
             Self::Copy(copy) => (Vec::new(), Some(&copy.files)),
             Self::Run(run) => return run.mounts.iter().map(MountOptions::variables).collect(),
             Self::Arg(arguments) => {
-                (arguments.iter().filter_map(|one| one.default.as_ref()).collect(), None)
+                (arguments.iter().filter_map(|argument| argument.default.as_ref()).collect(), None)
             }
             Self::Env(pairs) | Self::Label(pairs) => {
                 (pairs.iter().flat_map(|pair| [&pair.name, &pair.value]).collect(), None)
@@ -29,6 +29,7 @@ impl Kind {
             | Self::OnBuild(_)
             | Self::Shell(_) => (Vec::new(), None),
         };
+
         let texts = texts.into_iter().chain(files.into_iter().flat_map(CopyArgs::texts));
         let heredocs = files.into_iter().flat_map(|files| &files.heredocs);
         let heredocs = heredocs.map(|heredoc| (heredoc.location(), heredoc.variables()));

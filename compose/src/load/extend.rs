@@ -21,12 +21,12 @@ impl Loader<'_> {
             .map(|(key, _)| key.name.clone())
             .collect();
         for name in names {
-            self.extend_one(services, &name, "", scope, &mut ExtendsChain::new());
+            self.extend_service(services, &name, "", scope, &mut ExtendsChain::new());
         }
     }
 
     /// Merges the base service into service `name` and removes its `extends` attribute.
-    fn extend_one(
+    fn extend_service(
         &mut self,
         services: &mut Map,
         name: &str,
@@ -38,7 +38,7 @@ impl Loader<'_> {
         else {
             return;
         };
-        let Some(extends) = service.swap_remove("extends").filter(|it| it.value != Value::Null)
+        let Some(extends) = service.swap_remove("extends").filter(|node| node.value != Value::Null)
         else {
             return;
         };
@@ -47,6 +47,7 @@ impl Loader<'_> {
             self.log.error(extends.location, format!("{at}.service: is missing"));
             return;
         };
+
         chain.push((file.to_owned(), name.to_owned()));
         let other = extends.text_of("file").map(str::to_owned);
         let found = match &other {
@@ -66,6 +67,7 @@ impl Loader<'_> {
             }
             return;
         };
+
         strip_resets(&mut found);
         // One line of input copies an entire service, so charge the copy twice.
         if self.log.charge(extends.location, 2 * found.weight()).is_none() {
@@ -103,6 +105,7 @@ impl Loader<'_> {
             );
             return None;
         }
+
         if !services.contains_key(name) {
             let near = nearest(name, services.keys().map(|key| key.name.as_str()));
             let near = near.map(|near| format!("; did you mean {near:?}?")).unwrap_or_default();
@@ -110,7 +113,8 @@ impl Loader<'_> {
             self.log.error(location, format!("{at}: undefined service {name:?}{file}{near}"));
             return None;
         }
-        self.extend_one(services, name, file, scope, chain);
+
+        self.extend_service(services, name, file, scope, chain);
         services.get(name).cloned()
     }
 
@@ -139,6 +143,7 @@ impl Loader<'_> {
                 merged
             }
         };
+
         let found = match services(&mut document) {
             Some(services) => self.resolve_base(services, location, at, file, name, &scope, chain),
             None => {

@@ -45,14 +45,15 @@ impl Loader<'_> {
             self.log.error(entry.location, format!("include: {rule}"));
             return None;
         }
+
         let own = entry.text_of("project_directory");
         let dir = own.unwrap_or_else(|| path::parent(first)).to_owned();
         let owned = |texts: &[Node]| -> Vec<String> {
             texts.iter().filter_map(Node::as_text).map(str::to_owned).collect()
         };
-        let included =
+        let cache_key =
             (scope.env_index, dir.clone(), owned(texts("path")), owned(texts("env_file")));
-        if let Some(project) = self.included.get(&included) {
+        if let Some(project) = self.included.get(&cache_key) {
             self.log.charge(entry.location, project.weight())?;
             return Some(project.clone());
         }
@@ -63,6 +64,7 @@ impl Loader<'_> {
             );
             return None;
         }
+
         let own = self.load_env_files(entry, texts("env_file"), &dir, scope)?;
         let mut include_chain = scope.include_chain.clone();
         include_chain.push(first.to_owned());
@@ -71,18 +73,20 @@ impl Loader<'_> {
             let file = self.open(entry.location, "include", path)?;
             documents.extend(self.documents(file)?);
         }
+
         let (environment, env_index) = self.extend_environment(own, scope);
         if env_index != scope.env_index {
             self.log.charge(entry.location, environment.weight())?;
         }
         let scope = Scope { dir, environment, env_index, include_chain };
         let mut project = self.project(documents, &scope);
+
         if let Value::Map(entries) = &mut project.value {
             entries.retain(|key, _| IMPORTED_SECTIONS.contains(&key.name.as_str()));
         }
         // The cached copy also counts toward the size limit.
         self.log.charge(entry.location, project.weight())?;
-        self.included.insert(included, project.clone());
+        self.included.insert(cache_key, project.clone());
         Some(project)
     }
 
@@ -113,6 +117,7 @@ impl Loader<'_> {
         let default_file = Node::text(entry.location, format!("{dir}/.env"));
         let is_explicit = !files.is_empty();
         let files = if is_explicit { files } else { std::slice::from_ref(&default_file) };
+
         let mut own = Variables::new();
         for file in files {
             let path = file.as_text().unwrap_or_default();
@@ -125,6 +130,7 @@ impl Loader<'_> {
                     return None;
                 }
             };
+
             let outside = |name: &str| scope.environment.get(name).cloned();
             self.log.charge(file.location, weight_of(text.len()))?;
             let copied = Cell::new(0);

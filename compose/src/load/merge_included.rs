@@ -37,6 +37,7 @@ impl Loader<'_> {
                 all.insert(key, node);
                 continue;
             };
+
             if self.has_conflicting_variable(own, &node) {
                 let file = &self.log.source(first.location.file).path;
                 let rule = format!("already defined in {file} with a different value");
@@ -48,6 +49,7 @@ impl Loader<'_> {
             if own.value_eq(&node) {
                 continue;
             }
+
             // Each additional file traverses the merged resource again, so charge for it again.
             if self.log.charge(key.location, own.weight()).is_none() {
                 return;
@@ -61,14 +63,17 @@ impl Loader<'_> {
 
     /// Returns whether two secrets or configs read the same environment variable but get different
     /// values. Each included project can have its own environment.
-    fn has_conflicting_variable(&self, one: &Node, other: &Node) -> bool {
+    fn has_conflicting_variable(&self, left: &Node, right: &Node) -> bool {
         let value = |node: &Node| {
             let name = node.text_of("environment")?;
             Some((name.to_owned(), self.environments.for_node(node).peek(name).cloned()))
         };
-        value(one)
-            .zip(value(other))
-            .is_some_and(|(one, other)| one.0 == other.0 && one.1 != other.1)
+        match (value(left), value(right)) {
+            (Some((name, value)), Some((other_name, other_value))) => {
+                name == other_name && value != other_value
+            }
+            _ => false,
+        }
     }
 }
 

@@ -46,14 +46,17 @@ pub(super) fn read(
         pre_stop: hook::read(section, "pre_stop", log),
         ..ContainerSpec::default()
     };
+
     if let Some(words) = words(section, "entrypoint") {
         // As in Docker, `[""]` clears the image's entrypoint.
-        let words = if words == [""] { Vec::new() } else { words };
-        (spec.command, spec.set_command) = (words, true);
+        spec.command = if words == [""] { Vec::new() } else { words };
+        spec.set_command = true;
     }
     if let Some(words) = words(section, "command") {
-        (spec.args, spec.set_args) = (words, true);
+        spec.args = words;
+        spec.set_args = true;
     }
+
     let shm = section.parsed("shm_size", log, super::deploy::bytes);
     spec.shm_size_bytes = shm.unwrap_or(0);
     let exposed = exposed_ports(section, log);
@@ -68,7 +71,8 @@ pub(super) fn read(
 const EXPOSE_LABEL: &str = "shoal.expose";
 
 fn exposed_ports(section: &mut Section<'_>, log: &mut Log) -> Vec<String> {
-    let (path, mut ports) = (section.key_path("expose"), Vec::new());
+    let path = section.key_path("expose");
+    let mut ports = Vec::new();
     for item in section.items("expose") {
         let text = item.as_text().unwrap_or_default();
         match port::check_expose(text) {
@@ -134,12 +138,12 @@ pub(crate) fn ulimits(section: &mut Section<'_>, log: &mut Log) -> Vec<Ulimit> {
         let mut ulimit = Ulimit { name: name.to_owned(), ..Ulimit::default() };
         if let Value::Map(_) = node.value {
             let mut both = Section::new(&limits.key_path(name), node);
-            let soft = both.parsed("soft", log, parse_int::<i64>);
-            let hard = both.parsed("hard", log, parse_int::<i64>);
-            (ulimit.soft, ulimit.hard) = (soft.unwrap_or(0), hard.unwrap_or(0));
+            ulimit.soft = both.parsed("soft", log, parse_int::<i64>).unwrap_or(0);
+            ulimit.hard = both.parsed("hard", log, parse_int::<i64>).unwrap_or(0);
         } else {
             let limit = node.as_text().and_then(|text| text.parse().ok()).unwrap_or(0);
-            (ulimit.soft, ulimit.hard) = (limit, limit);
+            ulimit.soft = limit;
+            ulimit.hard = limit;
         }
         read.push(ulimit);
     }
@@ -164,6 +168,7 @@ pub(crate) fn extra_hosts(section: &mut Section<'_>, log: &mut Log) -> Vec<Strin
             Err(_) => log.error(item.location, format!("{path}: invalid IP address {address:?}")),
         }
     }
+
     // Sort as in the printed config, so that loading that output yields the same spec.
     hosts.sort();
     hosts

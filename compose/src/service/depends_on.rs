@@ -24,6 +24,7 @@ pub(super) fn read(
             let rule = format!("{name:?} has its health check disabled and is never healthy");
             log.error(section.location(), format!("{}: {rule}", section.path()));
         }
+
         let required = section.flag("required").unwrap_or(true);
         let restart = section.flag("restart").unwrap_or(false);
         section.finish(log);
@@ -41,7 +42,7 @@ pub(super) fn read(
 pub(super) fn add_shared(container: &ContainerSpec, dependencies: &mut Vec<Dependency>) {
     for mode in [&container.network_mode, &container.ipc_mode, &container.pid_mode] {
         let Some(service) = NamespaceMode::parse(mode).service() else { continue };
-        if dependencies.iter().all(|one| one.service != service) {
+        if dependencies.iter().all(|dependency| dependency.service != service) {
             let service = service.to_owned();
             dependencies.push(Dependency { service, required: true, ..Dependency::default() });
         }

@@ -24,43 +24,49 @@ pub(super) fn read(
         other => Err(format!("invalid endpoint mode {other:?}: expected vip or dnsrr")),
     });
     spec.set_endpoint_mode(mode.unwrap_or(EndpointMode::Vip));
-    if let Some(mut resources) = deploy.subsection("resources") {
-        if let Some(limits) = resources.subsection("limits") {
-            let container = task.container.get_or_insert_default();
-            let own = container.limits.get_or_insert_default();
-            let mut limited = Resources {
-                nano_cpus: own.nano_cpus,
-                memory_bytes: own.memory_bytes,
-                pids: own.pids,
-            };
-            read_resources(limits, &mut limited, log);
-            own.nano_cpus = limited.nano_cpus;
-            own.memory_bytes = limited.memory_bytes;
-            own.pids = limited.pids;
-        }
-        if let Some(mut reserved) = resources.subsection("reservations") {
-            task.generic_reservations = generic_resources::read(&mut reserved, log);
-            let container = task.container.get_or_insert_default();
-            device::read_requests(&mut reserved, "devices", container, log);
-            read_resources(reserved, task.reservations.get_or_insert_default(), log);
-        }
-        resources.finish(log);
+
+    if let Some(section) = deploy.subsection("resources") {
+        resources(section, task, log);
     }
     if let Some(section) = deploy.subsection("restart_policy") {
         let mode = spec.mode.as_ref().and_then(|mode| mode.mode.as_ref());
         let is_job = matches!(mode, Some(Mode::ReplicatedJob(_) | Mode::GlobalJob(_)));
         restart(section, task, is_job, log);
     }
+
     task.placement = placement::read(names, &mut deploy, log);
     task.priority = deploy.parsed("x-shoal-priority", log, priority).unwrap_or(0);
     spec.update = update::read(&mut deploy, update::UPDATE, log);
     spec.rollback = update::read(&mut deploy, update::ROLLBACK, log);
+
     ineffective::check(&deploy, spec, task, log);
     deploy.finish(log);
 }
 
 fn priority(text: &str) -> Result<i32, ValueError> {
     text.parse().map_err(|_| ValueError::Priority(text.to_owned()))
+}
+
+/// Converts `resources:`. Its limits override those of the service's own attributes.
+fn resources(mut section: Section<'_>, task: &mut TaskSpec, log: &mut Log) {
+    if let Some(limits) = section.subsection("limits") {
+        let container = task.container.get_or_insert_default();
+        let own = container.limits.get_or_insert_default();
+        let mut limited =
+            Resources { nano_cpus: own.nano_cpus, memory_bytes: own.memory_bytes, pids: own.pids };
+        read_resources(limits, &mut limited, log);
+        own.nano_cpus = limited.nano_cpus;
+        own.memory_bytes = limited.memory_bytes;
+        own.pids = limited.pids;
+    }
+
+    if let Some(mut reserved) = section.subsection("reservations") {
+        task.generic_reservations = generic_resources::read(&mut reserved, log);
+        let container = task.container.get_or_insert_default();
+        device::read_requests(&mut reserved, "devices", container, log);
+        read_resources(reserved, task.reservations.get_or_insert_default(), log);
+    }
+    section.finish(log);
 }
 
 /// Copies the CPU, memory and PID values into `amounts`. Zero means unset and is skipped.
@@ -93,6 +99,7 @@ fn restart(mut section: Section<'_>, task: &mut TaskSpec, is_job: bool, log: &mu
     if let Some(condition) = condition {
         policy.set_condition(condition);
     }
+
     policy.delay = section.duration("delay");
     policy.window = section.duration("window");
     if let Some(attempts) = section.parsed("max_attempts", log, parse_int::<u32>) {

@@ -26,7 +26,7 @@ pub(super) fn read(service: &mut Section<'_>, spec: &mut ContainerSpec, log: &mu
         let source = section.text("source").unwrap_or_default();
         let target = section.text("target").unwrap_or_default();
         let access = section.parsed("permissions", log, |text| {
-            match text.chars().all(|one| "rwm".contains(one)) {
+            match text.chars().all(|letter| "rwm".contains(letter)) {
                 true => Ok(text.to_owned()),
                 false => Err(format!(
                     "invalid permissions {text:?}: expected a combination of r, w and m"
@@ -35,6 +35,7 @@ pub(super) fn read(service: &mut Section<'_>, spec: &mut ContainerSpec, log: &mu
         });
         let place = section.location();
         section.finish(log);
+
         match source.starts_with('/') {
             true => spec.devices.push(Device {
                 host_path: source,
@@ -49,6 +50,7 @@ pub(super) fn read(service: &mut Section<'_>, spec: &mut ContainerSpec, log: &mu
             }
         }
     }
+
     spec.device_cgroup_rules = service.texts("device_cgroup_rules");
     read_requests(service, "gpus", spec, log);
 }
@@ -67,11 +69,7 @@ pub(super) fn read_requests(
         let ids = section.texts("device_ids");
         let count = section.parsed("count", log, parse_int::<i64>);
         section.warn_no_effect("options", "devices are configured by the vendor's CDI spec", log);
-        let class = match capabilities.iter().find(|one| !GPU_CAPABILITIES.contains(&one.as_str()))
-        {
-            Some(other) if !capabilities.iter().any(|one| one == "gpu") => other.as_str(),
-            _ => "gpu",
-        };
+        let class = device_class(&capabilities);
         let kind = section.parsed("driver", log, |text| match text {
             "nvidia" | "amd" | "intel" => Ok(format!("{text}.com/{class}")),
             "cdi" => Ok(String::new()),
@@ -79,6 +77,7 @@ pub(super) fn read_requests(
         });
         let place = section.location();
         section.finish(log);
+
         let kind = kind.unwrap_or_else(|| class.to_owned());
         match (kind.as_str(), ids.is_empty(), count) {
             ("", true, _) => {
@@ -96,5 +95,14 @@ pub(super) fn read_requests(
             }
             (_, true, _) => spec.cdi_devices.push(format!("{kind}=all")),
         }
+    }
+}
+
+/// Returns the CDI device class: `gpu`, unless the request is only for another kind of device.
+fn device_class(capabilities: &[String]) -> &str {
+    let wants_gpu = capabilities.iter().any(|capability| capability == "gpu");
+    match capabilities.iter().find(|capability| !GPU_CAPABILITIES.contains(&capability.as_str())) {
+        Some(other) if !wants_gpu => other.as_str(),
+        _ => "gpu",
     }
 }

@@ -23,6 +23,7 @@ pub(super) fn read(
     spec.privileged = service.flag("privileged").unwrap_or(false);
     device::read(service, spec, log);
     runtime(service, spec, log);
+
     spec.ipc_mode =
         namespace::read(names, name, service, "ipc", &["private", "shareable", "host"], log);
     spec.pid_mode = namespace::read(names, name, service, "pid", &["private", "host"], log);
@@ -37,6 +38,7 @@ pub(super) fn read(
     let rule = "keep-id applies only to rootless Podman";
     service.warn_no_effect_if("userns_mode", |text| text.starts_with("keep-id"), rule, log);
     spec.userns_mode = host("userns_mode", "or omit it to use the node's default", service, log);
+
     // Swarm's name for `cgroup`. The schema has already validated the value.
     let cgroup = service.text("cgroupns_mode");
     spec.cgroup_mode = service.text("cgroup").or(cgroup).unwrap_or_default();
@@ -48,6 +50,7 @@ pub(super) fn read(
     let rule = "it applies only to Windows containers";
     service.warn_no_effect_if("isolation", |text| text != "default", rule, log);
     service.ignore(&["isolation"]);
+
     security(names, service, spec, log);
     spec.log = logging(service, log);
     links(names, service, spec);
@@ -66,10 +69,12 @@ fn runtime(service: &mut Section<'_>, spec: &mut ContainerSpec, log: &mut Log) {
     if runtime.as_deref() != Some("nvidia") || !spec.cdi_devices.is_empty() {
         return;
     }
-    let mut chosen = spec.env.iter().filter_map(|one| one.strip_prefix("NVIDIA_VISIBLE_DEVICES="));
+
+    let mut chosen =
+        spec.env.iter().filter_map(|entry| entry.strip_prefix("NVIDIA_VISIBLE_DEVICES="));
     let chosen = chosen.next_back().unwrap_or("all").split(',');
-    let chosen = chosen.filter(|one| !["", "none", "void"].contains(one));
-    spec.cdi_devices = chosen.map(|one| format!("nvidia.com/gpu={one}")).collect();
+    let chosen = chosen.filter(|device| !["", "none", "void"].contains(device));
+    spec.cdi_devices = chosen.map(|device| format!("nvidia.com/gpu={device}")).collect();
 }
 
 fn security(
@@ -83,6 +88,7 @@ fn security(
         let text = item.as_text().unwrap_or_default();
         // Docker's legacy syntax uses a colon.
         let (name, value) = text.split_once(['=', ':']).unwrap_or((text, ""));
+
         let option = match (name, value) {
             ("no-new-privileges", "" | "1" | "true" | "True" | "TRUE") => {
                 spec.no_new_privileges = true;
@@ -108,6 +114,7 @@ fn security(
                  label= and systempaths=unconfined"
             )),
         };
+
         match option {
             // Each service holds its own copy of the profile.
             Ok(option) => {
@@ -129,6 +136,7 @@ fn logging(service: &mut Section<'_>, log: &mut Log) -> Option<LogDriver> {
             .unwrap_or_default(),
         ..LogDriver::default()
     };
+
     let path = section.key_path("options");
     for (key, value) in section.pairs("options") {
         let (name, value) = (&key.name, value.unwrap_or_default());

@@ -19,18 +19,18 @@ pub(super) fn check(
         log.warn(deploy.location(), format!("{}: {rule}", deploy.key_path(key)));
     };
     let mode = spec.mode.and_then(|mode| mode.mode);
+    let is_job = matches!(mode, Some(Mode::ReplicatedJob(_) | Mode::GlobalJob(_)));
     let is_fixed = |port: &PortSpec| port.mode() == PublishMode::Host && !port.is_node_assigned();
+    let has_fixed_port = spec.ports.iter().any(is_fixed);
+
     for (key, config) in
         [("update_config", &mut spec.update), ("rollback_config", &mut spec.rollback)]
     {
-        if matches!(mode, Some(Mode::ReplicatedJob(_) | Mode::GlobalJob(_)))
-            && config.take().is_some()
-        {
+        if is_job && config.take().is_some() {
             warn(key, "has no effect: jobs are rerun instead of updated");
         }
-        if config.is_some_and(|config| config.order() == UpdateOrder::StartFirst)
-            && spec.ports.iter().any(is_fixed)
-        {
+        let starts_first = config.is_some_and(|config| config.order() == UpdateOrder::StartFirst);
+        if starts_first && has_fixed_port {
             warn(
                 key,
                 "the old task stops first unless another node has the host port free; publish the \
@@ -38,6 +38,7 @@ pub(super) fn check(
             );
         }
     }
+
     if let (Some(Mode::Global(_) | Mode::GlobalJob(_)), Some(placement)) =
         (mode, &mut task.placement)
     {
@@ -49,6 +50,7 @@ pub(super) fn check(
             warn("placement.preferences", rule);
         }
     }
+
     if let Some(policy) = &mut task.restart
         && policy.condition() == RestartCondition::None
         && std::mem::take(&mut policy.max_attempts) > 0

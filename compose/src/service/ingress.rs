@@ -28,6 +28,7 @@ fn route(names: &ProjectIndex<'_>, path: &str, node: &Node, log: &mut Log) -> Op
     let mut section = Section::new(path, node);
     let secret = |key: &str| secret(names, key);
     let prefix = section.text("path").unwrap_or_default();
+
     let mut route = HttpRoute {
         host: section.text("host")?.to_ascii_lowercase(),
         path: match prefix.trim_end_matches('/') {
@@ -59,6 +60,7 @@ fn route(names: &ProjectIndex<'_>, path: &str, node: &Node, log: &mut Log) -> Op
         access_log: section.flag("access_log").unwrap_or(false),
         ..HttpRoute::default()
     };
+
     if node.get("tls").and_then(Node::as_map).is_some() {
         let mut tls = section.subsection("tls")?;
         route.set_tls(RouteTls::Secret);
@@ -70,6 +72,7 @@ fn route(names: &ProjectIndex<'_>, path: &str, node: &Node, log: &mut Log) -> Op
         route.set_tls(RouteTls::Internal);
     }
     section.finish(log);
+
     if let Err(error) = route.check() {
         let location = node.get(error.field).unwrap_or(node).location;
         if !log.has_error_at(location) {
@@ -145,8 +148,9 @@ mod tests {
             "{host: x.org, path: /, port: 3, tls: {secret: pem}, basic_auth: users, max_body: 1k}",
         ])
         .unwrap();
-        let summary =
-            |one: &HttpRoute| format!("{}{} {} {}", one.host, one.path, one.port, one.tls().name());
+        let summary = |route: &HttpRoute| {
+            format!("{}{} {} {}", route.host, route.path, route.port, route.tls().name())
+        };
         assert_eq!(
             routes.iter().map(summary).collect::<Vec<_>>(),
             ["shop.example.com/ 8000 acme", "shop.lan/api 1 internal", "x.org/ 3 secret"]

@@ -93,16 +93,14 @@ pub(super) fn read(
         let network_id = network.to_owned();
         NetworkAttachmentSpec { network_id, aliases, ..NetworkAttachmentSpec::default() }
     };
+
     let mut read: Vec<(i64, NetworkAttachmentSpec)> = Vec::new();
     match service.subsection("networks") {
         None => read.push((0, attach("default", Vec::new()))),
         Some(networks) => {
             for (name, node) in networks.entries() {
                 let mut section = Section::new(&networks.key_path(name), node);
-                let place = section.location_of("aliases").unwrap_or(section.location());
-                let aliases = section.texts("aliases");
-                let path = section.key_path("aliases");
-                aliases.iter().for_each(|alias| check_name(alias, (place, &path), log));
+                let aliases = read_aliases(&mut section, log);
                 let mut attached = attach(name, aliases);
                 addresses(names.networks.get(name), &mut section, &mut attached, log);
                 attached.interface = read_interface(&mut section, log);
@@ -112,9 +110,11 @@ pub(super) fn read(
             }
         }
     }
+
     // Highest priority first; ties keep file order.
     read.sort_by_key(|(priority, _)| Reverse(*priority));
     let mut read: Vec<_> = read.into_iter().map(|(_, attached)| attached).collect();
+
     if let (Some(mac), Some(first)) = (own_mac, read.first_mut()) {
         let own = &mut first.interface.get_or_insert_default().mac_address;
         if own.is_empty() {
@@ -122,6 +122,16 @@ pub(super) fn read(
         }
     }
     read
+}
+
+fn read_aliases(section: &mut Section<'_>, log: &mut Log) -> Vec<String> {
+    let place = section.location_of("aliases").unwrap_or(section.location());
+    let aliases = section.texts("aliases");
+    let path = section.key_path("aliases");
+    for alias in &aliases {
+        check_name(alias, (place, &path), log);
+    }
+    aliases
 }
 
 fn mac_address(text: &str) -> Result<String, mac::MacError> {
@@ -136,6 +146,7 @@ fn read_interface(section: &mut Section<'_>, log: &mut Log) -> Option<InterfaceS
         gateway_priority: section.parsed("gw_priority", log, parse_int::<i32>).unwrap_or(0),
         ..InterfaceSpec::default()
     };
+
     let path = section.key_path("link_local_ips");
     for item in section.items("link_local_ips") {
         let text = item.as_text().unwrap_or_default();
@@ -144,6 +155,7 @@ fn read_interface(section: &mut Section<'_>, log: &mut Log) -> Option<InterfaceS
             Err(_) => log.error(item.location, format!("{path}: invalid IP address {text:?}")),
         }
     }
+
     let path = section.key_path("driver_opts");
     for (key, value) in section.pairs("driver_opts") {
         let path = format!("{path}.{}", key.name);
@@ -171,6 +183,7 @@ fn addresses(
         // The network is external, so its subnets are unknown.
         None => Ok(()),
     };
+
     let first = section.parsed("ipv4_address", log, |text| {
         let address = text.parse::<Ipv4Addr>();
         let address = address.map_err(|_| format!("{text:?} is not an IPv4 address"))?;
@@ -181,6 +194,7 @@ fn addresses(
         let address = address.map_err(|_| format!("{text:?} is not an IPv6 address"))?;
         validate(address.into()).map(|()| address)
     });
+
     attached.address = first.map(|address| address.to_string()).unwrap_or_default();
     attached.address6 = second.map(|address| address.to_string()).unwrap_or_default();
 }
@@ -209,9 +223,11 @@ mod tests {
             let none = |_: &str| Err(ErrorKind::NotFound.into());
             let stack = load_stack(vec![SourceFile::new("compose.yml", text)], &options, &none);
             let warnings = stack.unwrap_or_else(|errors| panic!("{errors}")).warnings;
-            let keys = warnings.iter().flat_map(|one| {
-                assert!(one.message.contains(&format!("has no effect with network_mode {mode}")));
-                let words = one.message.split([' ', ':', ',', ')']);
+            let keys = warnings.iter().flat_map(|warning| {
+                assert!(
+                    warning.message.contains(&format!("has no effect with network_mode {mode}"))
+                );
+                let words = warning.message.split([' ', ':', ',', ')']);
                 words.filter_map(|word| word.strip_prefix("services.web.")).map(str::to_owned)
             });
             keys.collect::<Vec<String>>()

@@ -21,12 +21,8 @@ pub(super) fn read(
             else {
                 continue;
             };
-            let place = |one: &PayloadReference| match one.env.is_empty() {
-                true => one.target.clone(),
-                false => one.env.clone(),
-            };
-            let own = place(&reference);
-            if read.iter().any(|other| place(other) == own) {
+            let own = destination(&reference);
+            if read.iter().any(|other| destination(other) == own) {
                 log.error(item.location, format!("{path}: duplicate target {own:?}"));
                 continue;
             }
@@ -34,6 +30,11 @@ pub(super) fn read(
         }
     }
     read
+}
+
+/// Returns the variable or the path at which the container receives a secret or config.
+fn destination(reference: &PayloadReference) -> &str {
+    if reference.env.is_empty() { &reference.target } else { &reference.env }
 }
 
 fn read_reference(
@@ -45,14 +46,9 @@ fn read_reference(
     let source = section.text("source");
     let has_variable = section.has("x-shoal-env");
     if has_variable {
-        for key in ["target", "uid", "gid", "mode"] {
-            if let Some(place) = section.location_of(key) {
-                let rule = "cannot be combined with x-shoal-env; remove one of them";
-                log.error(place, format!("{}: {rule}", section.key_path(key)));
-            }
-        }
-        section.ignore(&["target"]);
+        reject_file_options(&mut section, log);
     }
+
     let variable = section.parsed("x-shoal-env", log, |text| match text {
         "" => Err("expected a variable name".to_owned()),
         text if text.contains('=') => Err(format!("invalid variable name {text:?}")),
@@ -67,6 +63,7 @@ fn read_reference(
         _ => Err(format!("invalid file mode {text:?}: expected octal digits such as 0440")),
     });
     section.finish(log);
+
     let source = source?;
     let (target, env) = match (variable, target) {
         (None, _) if has_variable => return None,
@@ -75,6 +72,7 @@ fn read_reference(
         (None, None) if has_target => return None,
         (None, None) => (format!("{}/{source}", dir(kind)), String::new()),
     };
+
     let mut reference = PayloadReference {
         name: names.payload(kind, &source)?.to_owned(),
         payload_id: source,
@@ -87,6 +85,17 @@ fn read_reference(
     };
     reference.set_kind(kind);
     Some(reference)
+}
+
+/// Reports the keys that describe a file, because `x-shoal-env` creates none.
+fn reject_file_options(section: &mut Section<'_>, log: &mut Log) {
+    for key in ["target", "uid", "gid", "mode"] {
+        if let Some(place) = section.location_of(key) {
+            let rule = "cannot be combined with x-shoal-env; remove one of them";
+            log.error(place, format!("{}: {rule}", section.key_path(key)));
+        }
+    }
+    section.ignore(&["target"]);
 }
 
 /// Returns the base directory for relative targets.

@@ -25,6 +25,7 @@ pub(super) fn read(
         mounts.extend(mount.inspect(|mount| check(&path, item.location, mount, log)));
     }
     restrict_docker_socket(service, &mut mounts, log);
+
     let path = service.key_path("tmpfs");
     for item in service.items("tmpfs") {
         let mount = tmpfs(&path, item.location, item.as_text().unwrap_or_default(), log);
@@ -78,7 +79,44 @@ fn parse_subpath(text: &str) -> Result<String, ValueError> {
 }
 
 fn read_mount(names: &ProjectIndex<'_>, mut section: Section<'_>, log: &mut Log) -> Option<Mount> {
-    let kind = section.parsed("type", log, |text| match text {
+    let kind = section.parsed("type", log, mount_type);
+    let is_bind = kind == Some(MountType::Bind);
+    let place = section.location_of("source").unwrap_or(section.location());
+    let source = section.text("source").unwrap_or_default();
+    if is_bind && path::is_windows(&source) {
+        let rule =
+            "is a Windows path; use a path on the node, or ./DIR relative to the compose file";
+        log.error(place, format!("{}: {source} {rule}", section.path()));
+    }
+    if kind == Some(MountType::Image) && source.is_empty() {
+        log.error(
+            section.location(),
+            format!("{}: an image mount requires a source image", section.path()),
+        );
+    }
+
+    let mut mount = Mount {
+        target: section.text("target").unwrap_or_default(),
+        read_only: section.flag("read_only").unwrap_or(false),
+        ..Mount::default()
+    };
+    set_source(names, kind, source, &mut mount);
+    read_extensions(&mut section, is_bind, &mut mount, log);
+
+    read_bind_options(&mut section, is_bind, &mut mount, log);
+    read_volume_options(&mut section, &mut mount, log);
+    read_image_options(&mut section, &mut mount, log);
+    read_tmpfs_options(&mut section, &mut mount, log);
+
+    // `consistency` only applies to VMs that share a directory with the host.
+    section.ignore(&["consistency"]);
+    section.finish(log);
+    mount.set_type(kind?);
+    Some(mount)
+}
+
+fn mount_type(text: &str) -> Result<MountType, String> {
+    match text {
         "volume" => Ok(MountType::Volume),
         "bind" => Ok(MountType::Bind),
         "tmpfs" => Ok(MountType::Tmpfs),
@@ -86,44 +124,40 @@ fn read_mount(names: &ProjectIndex<'_>, mut section: Section<'_>, log: &mut Log)
         other => {
             Err(format!("unsupported mount type {other:?}: expected volume, bind, tmpfs or image"))
         }
-    });
-    let place = section.location_of("source").unwrap_or(section.location());
-    let source = section.text("source").unwrap_or_default();
-    if kind == Some(MountType::Bind) && path::is_windows(&source) {
-        let rule =
-            "is a Windows path; use a path on the node, or ./DIR relative to the compose file";
-        log.error(place, format!("{}: {source} {rule}", section.path()));
     }
-    let mut mount = Mount {
-        target: section.text("target").unwrap_or_default(),
-        read_only: section.flag("read_only").unwrap_or(false),
-        ..Mount::default()
-    };
+}
+
+/// Sets the mount's source, and the properties that follow from it.
+fn set_source(
+    names: &ProjectIndex<'_>,
+    kind: Option<MountType>,
+    source: String,
+    mount: &mut Mount,
+) {
     match kind {
         Some(MountType::Bind) => mount.source = source,
         Some(MountType::Image) => {
-            if source.is_empty() {
-                log.error(
-                    section.location(),
-                    format!("{}: an image mount requires a source image", section.path()),
-                );
-            }
+            mount.source = source;
             // Image mounts are always read-only, as in Docker, because other containers use the
             // same files.
-            (mount.source, mount.read_only) = (source, true);
+            mount.read_only = true;
         }
         Some(MountType::Volume) => {
             if let Some(volume) = names.volumes.get(&source) {
                 mount.source.clone_from(&volume.name);
-                volume.policy.apply(&mut mount);
+                volume.policy.apply(mount);
                 mount.external = volume.options.is_none();
                 mount.volume.clone_from(&volume.options);
             }
         }
         Some(MountType::Tmpfs) | None => {}
     }
-    if kind == Some(MountType::Bind) {
-        DataPolicy::read(&mut section, log).apply(&mut mount);
+}
+
+/// Converts the `x-shoal-` keys of a bind mount, and rejects them on any other mount.
+fn read_extensions(section: &mut Section<'_>, is_bind: bool, mount: &mut Mount, log: &mut Log) {
+    if is_bind {
+        DataPolicy::read(section, log).apply(mount);
         // `project_bind_mounts` reads this key. Other host paths are never copied.
         section.ignore(&["x-shoal-live"]);
         // Converted after all services, on which it depends.
@@ -134,50 +168,51 @@ fn read_mount(names: &ProjectIndex<'_>, mut section: Section<'_>, log: &mut Log)
         }
         section.reject("x-shoal-live", "is only valid for a bind mount", log);
     }
-    if let Some(mut bind) = section.subsection("bind") {
-        mount.propagation = bind.text("propagation").unwrap_or_default();
-        let is_bind = kind == Some(MountType::Bind);
-        mount.create_host_path = bind.flag("create_host_path").unwrap_or(is_bind);
-        let recursive = bind.parsed("recursive", log, |text| match text {
-            "enabled" | "readonly" => Ok(""),
-            "disabled" | "writable" => Ok(if text == "disabled" { "disabled" } else { "writable" }),
-            _ => Err("expected enabled, disabled, writable or readonly"),
-        });
-        recursive.unwrap_or_default().clone_into(&mut mount.recursive);
-        mount.relabel = bind.text("selinux").unwrap_or_default();
-        bind.finish(log);
+}
+
+fn read_bind_options(section: &mut Section<'_>, is_bind: bool, mount: &mut Mount, log: &mut Log) {
+    let Some(mut bind) = section.subsection("bind") else { return };
+    mount.propagation = bind.text("propagation").unwrap_or_default();
+    mount.create_host_path = bind.flag("create_host_path").unwrap_or(is_bind);
+    let recursive = bind.parsed("recursive", log, |text| match text {
+        "enabled" | "readonly" => Ok(String::new()),
+        "disabled" | "writable" => Ok(text.to_owned()),
+        _ => Err("expected enabled, disabled, writable or readonly"),
+    });
+    mount.recursive = recursive.unwrap_or_default();
+    mount.relabel = bind.text("selinux").unwrap_or_default();
+    bind.finish(log);
+}
+
+fn read_volume_options(section: &mut Section<'_>, mount: &mut Mount, log: &mut Log) {
+    let Some(mut volume) = section.subsection("volume") else { return };
+    mount.no_copy = volume.flag("nocopy").unwrap_or(false);
+    mount.subpath = volume.parsed("subpath", log, parse_subpath).unwrap_or_default();
+    let labels: Vec<(String, String)> = volume.labels("labels");
+    if !labels.is_empty() && !mount.external {
+        mount.volume.get_or_insert_default().labels.extend(labels);
     }
-    if let Some(mut volume) = section.subsection("volume") {
-        mount.no_copy = volume.flag("nocopy").unwrap_or(false);
-        let subpath = volume.parsed("subpath", log, parse_subpath);
-        mount.subpath = subpath.unwrap_or_default();
-        let labels: Vec<(String, String)> = volume.labels("labels");
-        if !labels.is_empty() && !mount.external {
-            mount.volume.get_or_insert_default().labels.extend(labels);
+    volume.finish(log);
+}
+
+fn read_image_options(section: &mut Section<'_>, mount: &mut Mount, log: &mut Log) {
+    let Some(mut image) = section.subsection("image") else { return };
+    mount.subpath = image
+        .parsed("subpath", log, |text| parse_subpath(text.trim_start_matches('/')))
+        .unwrap_or_default();
+    image.finish(log);
+}
+
+fn read_tmpfs_options(section: &mut Section<'_>, mount: &mut Mount, log: &mut Log) {
+    let Some(mut tmpfs) = section.subsection("tmpfs") else { return };
+    mount.tmpfs_size_bytes = tmpfs.parsed("size", log, bytes).unwrap_or(0);
+    let path = tmpfs.key_path("mode");
+    if let Some(node) = tmpfs.take("mode") {
+        let is_number = matches!(node.value, Value::Number(_));
+        match number::file_mode(node.as_text().unwrap_or_default(), is_number) {
+            Ok(mode) => mount.tmpfs_mode = mode,
+            Err(rule) => log.error(node.location, format!("{path}: {rule}")),
         }
-        volume.finish(log);
     }
-    if let Some(mut image) = section.subsection("image") {
-        mount.subpath = image
-            .parsed("subpath", log, |text| parse_subpath(text.trim_start_matches('/')))
-            .unwrap_or_default();
-        image.finish(log);
-    }
-    if let Some(mut tmpfs) = section.subsection("tmpfs") {
-        mount.tmpfs_size_bytes = tmpfs.parsed("size", log, bytes).unwrap_or(0);
-        let path = tmpfs.key_path("mode");
-        if let Some(node) = tmpfs.take("mode") {
-            let is_number = matches!(node.value, Value::Number(_));
-            match number::file_mode(node.as_text().unwrap_or_default(), is_number) {
-                Ok(mode) => mount.tmpfs_mode = mode,
-                Err(rule) => log.error(node.location, format!("{path}: {rule}")),
-            }
-        }
-        tmpfs.finish(log);
-    }
-    // `consistency` only applies to VMs that share a directory with the host.
-    section.ignore(&["consistency"]);
-    section.finish(log);
-    mount.set_type(kind?);
-    Some(mount)
+    tmpfs.finish(log);
 }

@@ -34,15 +34,16 @@ fn inherit_mounts(
     let path = service.key_path("volumes_from");
     for item in service.items("volumes_from") {
         let text = item.as_text().unwrap_or_default();
-        let (name, access) = match text.rsplit_once(':') {
-            Some((name, access @ ("ro" | "rw"))) => (name, access),
-            _ => (text, ""),
+        let (name, read_only) = match text.rsplit_once(':') {
+            Some((name, access @ ("ro" | "rw"))) => (name, access == "ro"),
+            _ => (text, false),
         };
         if name.starts_with("container:") {
             let rule = "a standalone container may be on another node; use named volumes instead";
             log.error(item.location, format!("{path}: {text:?}: {rule}"));
             continue;
         }
+
         // The `depends_on` check has already reported missing required services.
         let Some(other) = names.service(name) else { continue };
         // The cycle has already been reported as a dependency cycle.
@@ -56,11 +57,13 @@ fn inherit_mounts(
             );
             return owners;
         }
+
         // Every path to the service is traversed, and the number of paths can grow exponentially.
         let volumes = other.get("volumes").map_or(0, Node::weight);
         if log.charge(item.location, 1 + volumes).is_none() {
             return owners;
         }
+
         // Errors in the other service are deduplicated and reported at its own location.
         let mut other = Section::new(&format!("services.{name}"), other);
         let mut inherited = volume::read(names, &mut other, log);
@@ -70,25 +73,40 @@ fn inherit_mounts(
         if let Some(rule) = scheduled_job_error(&inherited).filter(|_| is_scheduled) {
             log.error(item.location, format!("{path}: {text:?}: {rule}"));
         }
-        for mut mount in inherited {
-            if is_shared(&mount) && mounts.iter().all(|one| one.target != mount.target) {
-                mount.read_only |= access == "ro";
-                // Do not populate an inherited volume from the image, even if it is empty.
-                mount.no_copy = mount.r#type() == MountType::Volume;
-                mounts.push(mount);
-            }
-        }
+
+        add_mounts(mounts, inherited, read_only);
         let own = VolumesFrom { service: names.qualified_name(name), read_only: false };
         // Do not make the service wait for a scheduled job's next run.
         let own = (!is_scheduled).then_some(own);
-        for mut owner in own.into_iter().chain(transitive) {
-            owner.read_only |= access == "ro";
-            if owners.iter().all(|one| one.service != owner.service) {
-                owners.push(owner);
-            }
-        }
+        add_owners(&mut owners, own.into_iter().chain(transitive), read_only);
     }
     owners
+}
+
+/// Adds the `inherited` mounts that can be shared and whose targets are still free.
+fn add_mounts(mounts: &mut Vec<Mount>, inherited: Vec<Mount>, read_only: bool) {
+    for mut mount in inherited {
+        if is_shared(&mount) && mounts.iter().all(|other| other.target != mount.target) {
+            mount.read_only |= read_only;
+            // Do not populate an inherited volume from the image, even if it is empty.
+            mount.no_copy = mount.r#type() == MountType::Volume;
+            mounts.push(mount);
+        }
+    }
+}
+
+/// Adds the services of `new` that `owners` does not list yet.
+fn add_owners(
+    owners: &mut Vec<VolumesFrom>,
+    new: impl Iterator<Item = VolumesFrom>,
+    read_only: bool,
+) {
+    for mut owner in new {
+        owner.read_only |= read_only;
+        if owners.iter().all(|other| other.service != owner.service) {
+            owners.push(owner);
+        }
+    }
 }
 
 /// Returns whether a mount can be inherited by copying its spec. A tmpfs is private to its

@@ -15,29 +15,12 @@ pub(crate) fn hosts(reader: &mut Reader<'_>, node: &mut Node) {
         Value::Invalid => return,
         Value::Map(entries) => {
             for (key, value) in entries {
-                match value.value {
-                    Value::List(items) => items
-                        .iter()
-                        .for_each(|item| host(reader, &key.name, item, item.as_text(), &mut hosts)),
-                    Value::Null => host(reader, &key.name, &value, Some(""), &mut hosts),
-                    _ => host(reader, &key.name, &value, value.as_text(), &mut hosts),
-                }
+                mapping_entry(reader, &key.name, &value, &mut hosts);
             }
         }
         Value::List(items) => {
             for item in items {
-                let text = item.as_text().unwrap_or_default();
-                let Some((name, addresses)) = text.split_once('=').or_else(|| text.split_once(':'))
-                else {
-                    reader.error(
-                        item.location,
-                        format!("invalid entry {text:?}: expected NAME=ADDRESS"),
-                    );
-                    continue;
-                };
-                for address in addresses.split(',') {
-                    host(reader, name, &item, Some(address), &mut hosts);
-                }
+                list_item(reader, &item, &mut hosts);
             }
         }
         other => {
@@ -46,6 +29,31 @@ pub(crate) fn hosts(reader: &mut Reader<'_>, node: &mut Node) {
         }
     }
     node.value = Value::List(hosts);
+}
+
+/// Expands `NAME: ADDRESS` or `NAME: [ADDRESS, ADDRESS]`.
+fn mapping_entry(reader: &mut Reader<'_>, name: &str, value: &Node, hosts: &mut Vec<Node>) {
+    match &value.value {
+        Value::List(items) => {
+            for item in items {
+                host(reader, name, item, item.as_text(), hosts);
+            }
+        }
+        Value::Null => host(reader, name, value, Some(""), hosts),
+        _ => host(reader, name, value, value.as_text(), hosts),
+    }
+}
+
+/// Expands `NAME:ADDRESS` or `NAME=ADDRESS,ADDRESS`.
+fn list_item(reader: &mut Reader<'_>, item: &Node, hosts: &mut Vec<Node>) {
+    let text = item.as_text().unwrap_or_default();
+    let Some((name, addresses)) = text.split_once('=').or_else(|| text.split_once(':')) else {
+        return reader
+            .error(item.location, format!("invalid entry {text:?}: expected NAME=ADDRESS"));
+    };
+    for address in addresses.split(',') {
+        host(reader, name, item, Some(address), hosts);
+    }
 }
 
 fn host(

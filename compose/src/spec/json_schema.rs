@@ -57,10 +57,10 @@ fn list(items: &Value) -> Value {
 }
 
 /// Combines the schemas of different types. Each keyword constrains only its own type.
-fn union(mut one: Value, other: Value) -> Value {
-    let Value::Object(other) = other else { return one };
+fn union(mut schema: Value, other: Value) -> Value {
+    let Value::Object(other) = other else { return schema };
     for (keyword, value) in other {
-        match (&mut one[keyword.as_str()], value) {
+        match (&mut schema[keyword.as_str()], value) {
             (Value::Array(types), Value::Array(mut more)) => {
                 more.retain(|name| !types.contains(name));
                 types.append(&mut more);
@@ -68,7 +68,7 @@ fn union(mut one: Value, other: Value) -> Value {
             (own, value) => *own = value,
         }
     }
-    one
+    schema
 }
 
 /// Returns the schema for a value of the attribute `name`.

@@ -42,6 +42,7 @@ fn project_path<'a>(
     if !mounts_of(services, &names.volumes.get(key)?.name).is_empty() {
         return None;
     }
+
     let is_named = |path: &str| match rest.split_once('.') {
         None => path == rest,
         // The name of any other path consists of its words and a hash.
@@ -50,6 +51,7 @@ fn project_path<'a>(
             path != slug && words.filter(|word| !word.is_empty()).eq(slug.split('-'))
         }
     };
+
     let dir = format!("{}/", names.project.dir.trim_end_matches('/'));
     let tasks = services.iter().filter_map(|service| service.spec.as_ref()?.task.as_ref());
     let mounts = tasks.flat_map(|task| &task.container).flat_map(|container| &container.mounts);
@@ -67,6 +69,7 @@ pub(super) fn read_paths(
     log: &mut Log,
 ) -> Vec<StackVolume> {
     let mut policies = BTreeMap::new();
+
     for key in names.volumes.keys() {
         let node = names.project.root.get("volumes").and_then(|all| all.get(key)?.get(KEY));
         if let Some((source, node)) = project_path(names, services, key).zip(node) {
@@ -75,6 +78,7 @@ pub(super) fn read_paths(
             policies.extend(policy.map(|policy| (source, policy)));
         }
     }
+
     for (key, service) in names.project.services() {
         let mounts = service.get("volumes").map(Node::as_list).unwrap_or_default();
         for mount in mounts.iter().filter(|mount| mount.text_of("type") == Some("bind")) {
@@ -86,6 +90,7 @@ pub(super) fn read_paths(
             else {
                 continue;
             };
+
             if *policies.entry(source).or_insert_with(|| policy.clone()) != policy {
                 log.error(
                     node.location,
@@ -96,6 +101,7 @@ pub(super) fn read_paths(
             }
         }
     }
+
     let entries = policies.into_iter().map(|(source, policy)| StackVolume {
         key: source.to_owned(),
         name: source.to_owned(),
@@ -120,6 +126,7 @@ fn convert(
         Value::Bool(true) | Value::Map(_) => {}
         _ => return None,
     }
+
     if mounts.is_empty() {
         let hint = match path.starts_with("volumes.project-") {
             true => "; for a project directory, put the key on its bind mount",
@@ -137,6 +144,7 @@ fn convert(
             format!("{path}: cannot back up disposable data, a tmpfs or a system path"),
         );
     }
+
     let users: Vec<&str> = mounts.iter().map(|(service, _)| *service).collect();
     Some(match node.as_map() {
         Some(_) => settings(names, &users, Section::new(path, node), log),
@@ -173,6 +181,7 @@ fn settings(
         max_pause: section.duration("max_pause"),
         ..BackupPolicy::default()
     };
+
     if let Some(mut keep) = section.subsection("keep") {
         for rule in keep.entries().map(|(rule, _)| rule).collect::<Vec<_>>() {
             let count = keep.parsed(rule, log, parse_int::<u32>);
@@ -200,6 +209,7 @@ fn repository(
         credentials_secret: section.parsed("credentials_secret", log, secret).unwrap_or_default(),
         ..BackupRepository::default()
     };
+
     if repository == BackupRepository::default() {
         return None;
     }
@@ -215,7 +225,7 @@ fn repository(
 fn mounts_of<'a>(services: &'a [StackService], source: &str) -> Vec<(&'a str, &'a Mount)> {
     let mounts = services.iter().filter_map(|service| {
         let container = service.spec.as_ref()?.task.as_ref()?.container.as_ref()?;
-        let mut mounts = container.mounts.iter().filter(|one| one.r#type() != MountType::Image);
+        let mut mounts = container.mounts.iter().filter(|mount| mount.r#type() != MountType::Image);
         Some((service.name.as_str(), mounts.find(|mount| mount.source == source)?))
     });
     mounts.collect()

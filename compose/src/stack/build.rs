@@ -69,10 +69,12 @@ pub(super) fn read(
             builds.push(read_build(project, (index, service), node, build, log));
         }
     }
+
     let edges: Edges<'_> =
         builds.iter().map(|build| (build.name.as_str(), build.bases())).collect();
     for cycle in cycles(&edges) {
-        let (chain, first) = (cycle.join(" -> "), cycle.first().copied().unwrap_or_default());
+        let chain = cycle.join(" -> ");
+        let first = cycle.first().copied().unwrap_or_default();
         let location =
             nodes.get(first).and_then(|node| node.get("build")).map(|build| build.location);
         let rule = format!("build dependency cycle detected: {chain} -> {first}");
@@ -91,18 +93,8 @@ fn read_build(
     let at = format!("services.{}.build", service.name);
     let location = log.diagnostic(build.location, at.clone());
     let mut section = Section::new(&at, build);
-    for (key, rule) in [
-        ("provenance", "attestations are not generated; see the image history for the build steps"),
-        ("sbom", "attestations are not generated"),
-    ] {
-        match section.location_of(key).and(build.text_of(key)) {
-            Some("" | "false") => section.ignore(&[key]),
-            _ => section.warn_no_effect(key, rule, log),
-        }
-    }
-    let rule = "it applies only to Windows containers";
-    section.warn_no_effect_if("isolation", |text| text != "default", rule, log);
-    section.ignore(&["isolation"]);
+    warn_of_ineffective_keys(&mut section, build, log);
+
     let mut tags = vec![image(node, service, log)];
     tags.extend(section.texts("tags"));
     let (secrets, secret_files) = secrets(project, &mut section, log);
@@ -112,6 +104,7 @@ fn read_build(
     }
     let hosts = extra_hosts(&mut section, log).into_iter().map(|host| host.replacen('=', ":", 1));
     let shm_size = section.parsed("shm_size", log, bytes);
+
     let spec = BuildSpec {
         dockerfile: section.text("dockerfile_inline"),
         target: section.text("target").unwrap_or_default(),
@@ -132,6 +125,7 @@ fn read_build(
         entitlements,
         ..BuildSpec::default()
     };
+
     let contexts = section.pairs("additional_contexts");
     let additional_contexts = contexts
         .map(|(key, context)| (key.name.clone(), context.unwrap_or_default().to_owned()))
@@ -140,6 +134,7 @@ fn read_build(
     let dockerfile = section.text("dockerfile");
     let dockerfile =
         dockerfile.map(|name| if name.is_empty() { "Dockerfile".to_owned() } else { name });
+
     let read = ServiceBuild {
         service: index,
         name: service.name.clone(),
@@ -154,6 +149,22 @@ fn read_build(
     };
     section.finish(log);
     read
+}
+
+fn warn_of_ineffective_keys(section: &mut Section<'_>, build: &Node, log: &mut Log) {
+    for (key, rule) in [
+        ("provenance", "attestations are not generated; see the image history for the build steps"),
+        ("sbom", "attestations are not generated"),
+    ] {
+        match section.location_of(key).and(build.text_of(key)) {
+            Some("" | "false") => section.ignore(&[key]),
+            _ => section.warn_no_effect(key, rule, log),
+        }
+    }
+
+    let rule = "it applies only to Windows containers";
+    section.warn_no_effect_if("isolation", |text| text != "default", rule, log);
+    section.ignore(&["isolation"]);
 }
 
 /// Returns the service's image reference as `NAME:TAG`.
@@ -209,7 +220,9 @@ fn secrets(
     section: &mut Section<'_>,
     log: &mut Log,
 ) -> (Vec<BuildSecret>, Vec<(String, String)>) {
-    let (path, mut secrets, mut files) = (section.key_path("secrets"), Vec::new(), Vec::new());
+    let path = section.key_path("secrets");
+    let mut secrets = Vec::new();
+    let mut files = Vec::new();
     for item in section.items("secrets") {
         let mut own = Section::new(&path, item);
         for key in ["uid", "gid", "mode"] {
@@ -218,6 +231,7 @@ fn secrets(
         let source = own.text("source").unwrap_or_default();
         let id = own.text("target").unwrap_or_else(|| source.clone());
         own.finish(log);
+
         // An undefined secret has already been reported.
         let Some(secret) = project.root.get("secrets").and_then(|all| all.get(&source)) else {
             continue;

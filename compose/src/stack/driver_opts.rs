@@ -19,7 +19,9 @@ pub(super) fn read(
     let at = network.key_path("driver_opts");
     let mut requested = 0;
     for (key, value) in network.pairs("driver_opts") {
-        let (path, value) = (format!("{at}.{}", key.name), value.unwrap_or_default());
+        let path = format!("{at}.{}", key.name);
+        let value = value.unwrap_or_default();
+
         if lan.as_mut().is_some_and(|lan| lan.set_option(&key.name, value)) {
             continue;
         }
@@ -27,6 +29,7 @@ pub(super) fn read(
             spec.encrypted = encrypted;
             continue;
         }
+
         match bridge::set_option(spec, &key.name, value) {
             Ok(Outcome::Applied) => continue,
             Ok(Outcome::Ignored(rule)) => {
@@ -39,6 +42,7 @@ pub(super) fn read(
             }
             Ok(Outcome::Unknown) => {}
         }
+
         match mtu::from_option(&key.name, value, spec.enable_ipv6) {
             Ok(mtu) if requested != 0 && requested != mtu => {
                 log.error(

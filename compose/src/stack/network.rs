@@ -46,22 +46,25 @@ pub(super) fn record_address_pairs(
 ) -> Option<(String, DualStackError)> {
     let tasks = services.iter().filter_map(|service| service.spec.as_ref()?.task.as_ref());
     let mut requested: BTreeMap<&str, Vec<(Ipv4Addr, Ipv6Addr)>> = BTreeMap::new();
-    for one in tasks.flat_map(|task| &task.networks).filter(|one| !one.address6.is_empty()) {
-        if let (Ok(first), Ok(second)) = (one.address.parse(), one.address6.parse()) {
-            requested.entry(&one.network_id).or_default().push((first, second));
+    let attachments = tasks.flat_map(|task| &task.networks);
+    for attached in attachments.filter(|attached| !attached.address6.is_empty()) {
+        if let (Ok(ipv4), Ok(ipv6)) = (attached.address.parse(), attached.address6.parse()) {
+            requested.entry(&attached.network_id).or_default().push((ipv4, ipv6));
         }
     }
+
     for network in networks.iter_mut().filter(|network| !network.external) {
         let Some(requested) = requested.get(network.key.as_str()) else { continue };
         let Some(spec) = &mut network.spec else { continue };
         let Some((subnet, subnet6)) = ranges(spec) else { continue };
+
         // Invalid addresses have already been reported.
         let is_valid = |address: IpAddr| static_ip::check(spec, address).is_ok();
-        let pairs = requested
+        let pairs: Vec<AddressPair> = requested
             .iter()
-            .filter(|(one, two)| is_valid((*one).into()) && is_valid((*two).into()));
-        let pairs = pairs.filter_map(|(one, two)| dual_stack::pair(subnet, subnet6, *one, *two));
-        let pairs: Vec<AddressPair> = pairs.collect();
+            .filter(|(ipv4, ipv6)| is_valid((*ipv4).into()) && is_valid((*ipv6).into()))
+            .filter_map(|(ipv4, ipv6)| dual_stack::pair(subnet, subnet6, *ipv4, *ipv6))
+            .collect();
         spec.pairs.extend(pairs);
         if let Err(error) = AddressPairs::from_spec(spec) {
             return Some((network.key.clone(), error));
@@ -93,53 +96,60 @@ pub(super) fn read<'a>(
     networks: impl Iterator<Item = (&'a Key, &'a Node)>,
     log: &mut Log,
 ) -> Vec<StackNetwork> {
-    let read = networks.map(|(key, node)| {
-        let mut section = Section::new(&format!("networks.{}", key.name), node);
-        let lan = section.parsed("driver", log, |driver| match driver {
-            "bridge" | "overlay" | "default" | "" => Ok(None),
-            "macvlan" | "ipvlan" => Ok(LanSpec::for_driver(driver)),
-            "host" | "none" => Err(format!(
-                "the {driver} driver is not supported; set network_mode: {driver} on the \
-                 services instead"
-            )),
-            other => Err(format!(
-                "{other:?} is not supported; valid values: bridge, overlay, macvlan, ipvlan"
-            )),
-        });
-        let mut lan = lan.flatten();
-        let enable_ipv6 = section.flag("enable_ipv6").unwrap_or(false);
-        let mut spec = NetworkSpec {
-            name: section.text("name").unwrap_or_default(),
-            internal: section.flag("internal").unwrap_or(false),
-            attachable: section.flag("attachable").unwrap_or(false),
-            labels: section.labels("labels"),
-            enable_ipv6,
-            ..NetworkSpec::default()
-        };
-        driver_opts::read(&mut section, &mut lan, &mut spec, log);
-        ipam(&mut section, &mut spec, log);
-        let external = section.flag("external").unwrap_or(false);
-        if let Some(lan) = lan.filter(|_| !external) {
-            let path = section.key_path("driver_opts");
-            match lan.apply_to(&mut spec) {
-                Err(error) => log.error(key.location, format!("{path}: {error}")),
-                Ok(()) if spec.lan.is_none() => {
-                    log.warn(
-                        key.location,
-                        format!("{path}: no parent is set, so the network is internal"),
-                    );
-                }
-                Ok(()) => {}
+    networks.map(|(key, node)| read_network(key, node, log)).collect()
+}
+
+fn read_network(key: &Key, node: &Node, log: &mut Log) -> StackNetwork {
+    let mut section = Section::new(&format!("networks.{}", key.name), node);
+    let mut lan = section.parsed("driver", log, parse_driver).flatten();
+    let enable_ipv6 = section.flag("enable_ipv6").unwrap_or(false);
+    let mut spec = NetworkSpec {
+        name: section.text("name").unwrap_or_default(),
+        internal: section.flag("internal").unwrap_or(false),
+        attachable: section.flag("attachable").unwrap_or(false),
+        labels: section.labels("labels"),
+        enable_ipv6,
+        ..NetworkSpec::default()
+    };
+    driver_opts::read(&mut section, &mut lan, &mut spec, log);
+    ipam(&mut section, &mut spec, log);
+
+    let external = section.flag("external").unwrap_or(false);
+    if let Some(lan) = lan.filter(|_| !external) {
+        let path = section.key_path("driver_opts");
+        match lan.apply_to(&mut spec) {
+            Err(error) => log.error(key.location, format!("{path}: {error}")),
+            Ok(()) if spec.lan.is_none() => {
+                log.warn(
+                    key.location,
+                    format!("{path}: no parent is set, so the network is internal"),
+                );
             }
+            Ok(()) => {}
         }
-        if section.flag("enable_ipv4") == Some(false) {
-            let path = section.key_path("enable_ipv4");
-            log.error(key.location, format!("{path}: a network without IPv4 is not supported yet"));
-        }
-        section.finish(log);
-        StackNetwork { key: key.name.clone(), spec: Some(spec), external }
-    });
-    read.collect()
+    }
+
+    if section.flag("enable_ipv4") == Some(false) {
+        let path = section.key_path("enable_ipv4");
+        log.error(key.location, format!("{path}: a network without IPv4 is not supported yet"));
+    }
+    section.finish(log);
+    StackNetwork { key: key.name.clone(), spec: Some(spec), external }
+}
+
+/// Validates a network driver. Returns the initial LAN settings for macvlan and ipvlan.
+fn parse_driver(driver: &str) -> Result<Option<LanSpec>, String> {
+    match driver {
+        "bridge" | "overlay" | "default" | "" => Ok(None),
+        "macvlan" | "ipvlan" => Ok(LanSpec::for_driver(driver)),
+        "host" | "none" => Err(format!(
+            "the {driver} driver is not supported; set network_mode: {driver} on the services \
+             instead"
+        )),
+        other => Err(format!(
+            "{other:?} is not supported; valid values: bridge, overlay, macvlan, ipvlan"
+        )),
+    }
 }
 
 /// An `ipam.config` entry.
@@ -154,7 +164,8 @@ impl IpamEntry {
     fn read(path: &str, node: &Node, log: &mut Log) -> Self {
         let mut section = Section::new(path, node);
         let mut text = |key| section.location_of(key).zip(section.text(key));
-        let (subnet, gateway) = (text("subnet"), text("gateway"));
+        let subnet = text("subnet");
+        let gateway = text("gateway");
         let options = ip_range::RangeOptions::read(&mut section);
         section.finish(log);
         Self { place: node.location, subnet, gateway, options }
@@ -178,12 +189,14 @@ fn ipam(section: &mut Section<'_>, spec: &mut NetworkSpec, log: &mut Log) {
     let path = format!("{path}.config");
     let entries = ipam.items("config");
     ipam.finish(log);
-    let (mut first, mut second) = (None, None);
+
+    let mut ipv4_range = None;
+    let mut ipv6_range = None;
     for node in entries {
         let range = IpamEntry::read(&path, node, log);
         let (own, family) = match range.is_ipv6() {
-            true => (&mut second, "IPv6"),
-            false => (&mut first, "IPv4"),
+            true => (&mut ipv6_range, "IPv6"),
+            false => (&mut ipv4_range, "IPv4"),
         };
         if own.is_some() {
             log.error(range.place, format!("{path}: a network can have only one {family} range"));
@@ -191,12 +204,13 @@ fn ipam(section: &mut Section<'_>, spec: &mut NetworkSpec, log: &mut Log) {
         }
         *own = Some(range);
     }
-    if let Some(range) = first {
+
+    if let Some(range) = ipv4_range {
         spec.subnet = range.subnet.map(|(_, text)| text).unwrap_or_default();
         spec.gateway = range.gateway.map(|(_, text)| text).unwrap_or_default();
         range.options.apply(spec, log);
     }
-    if let Some(range) = second {
+    if let Some(range) = ipv6_range {
         ipv6(&path, range, spec, log);
     }
 }
@@ -207,6 +221,7 @@ fn ipv6(path: &str, range: IpamEntry, spec: &mut NetworkSpec, log: &mut Log) {
         log.warn(range.place, format!("{path}: has no effect without enable_ipv6: true"));
         return;
     }
+
     if let Some((place, text)) = range.subnet {
         spec.subnet6 = text;
         if let Err(error) = dual_stack::requested_subnet(spec) {

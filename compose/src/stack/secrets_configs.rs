@@ -96,11 +96,14 @@ pub(super) fn retain_used(
         .flat_map(|repository| [&repository.password_secret, &repository.credentials_secret])
         .map(|name| (PayloadKind::Secret, name))
         .collect();
-    let (mut payloads, mut files) = (Vec::new(), Vec::new());
+
+    let mut payloads = Vec::new();
+    let mut files = Vec::new();
     for DeclaredPayload { payload, file, unset, variable } in declared {
         let kind = payload.spec.as_ref().map(PayloadSpec::kind).unwrap_or_default();
         let is_used = used.contains(&(kind, payload.key.as_str()))
             || payload.spec.as_ref().is_some_and(|spec| for_backups.contains(&(kind, &spec.name)));
+
         match unset {
             Some((location, message)) if is_used => log.error(location, message),
             Some((location, message)) => log.warn(location, message),
@@ -158,6 +161,7 @@ fn declared(
         ..PayloadSpec::default()
     };
     spec.set_kind(kind);
+
     let driver = section.parsed("template_driver", log, |text| match text {
         "golang" => Ok(()),
         other => Err(format!("unknown template driver {other:?}: expected golang")),
@@ -166,12 +170,14 @@ fn declared(
     let reason = "drivers are not supported; use file or environment, or create the secret with ctl and \
          declare it external";
     ["driver", "driver_opts"].into_iter().for_each(|key| section.reject(key, reason, log));
+
     let variable = section.entries().find(|(key, _)| *key == "environment");
     let unset = variable.and_then(|(key, node)| {
         let name = node.as_text().filter(|name| environment.peek(name).is_none())?;
         Some((node.location, format!("{}: the variable {name} is not set", section.key_path(key))))
     });
     let variable = variable.and_then(|(_, node)| node.as_text()).map(str::to_owned);
+
     let data = data(environment, kind, &mut section, log);
     // Many entries can copy the same variable.
     let data = data.filter(|data| log.charge(section.location(), weight_of(data.len())).is_some());
@@ -183,6 +189,7 @@ fn declared(
     let file =
         file.map(|(location, path)| PayloadFile { payload: 0, path, limit: limit(kind), location });
     section.finish(log);
+
     let payload = StackPayload {
         key: key.to_owned(),
         spec: Some(spec),

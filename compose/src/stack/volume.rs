@@ -26,6 +26,7 @@ pub(super) fn read<'a>(
                  nfs, cifs and other filesystems"
             )),
         });
+
         let external = section.flag("external").unwrap_or(false);
         let labels = section.labels("labels");
         let options = options(&mut section, log);
@@ -37,6 +38,7 @@ pub(super) fn read<'a>(
             backup: None,
             mirror_bytes: section.parsed("x-shoal-mirror", log, mirror_bytes).unwrap_or(0),
         };
+
         // Converted after the services, on which it depends.
         section.ignore(&["x-shoal-backup"]);
         let policy = DataPolicy::read(&mut section, log);
@@ -61,13 +63,14 @@ fn options<M: FromIterator<(String, String)>>(section: &mut Section<'_>, log: &m
     let mut options = BTreeMap::new();
     for (key, value) in section.pairs("driver_opts") {
         let value = value.unwrap_or_default().to_owned();
-        let one = BTreeMap::from([(key.name.clone(), value.clone())]);
-        if let Err(error @ VolumeOptionError::Unknown { .. }) = volume::source(&one) {
+        let option = BTreeMap::from([(key.name.clone(), value.clone())]);
+        if let Err(error @ VolumeOptionError::Unknown { .. }) = volume::source(&option) {
             log.error(key.location, format!("{path}: {error}"));
         } else {
             options.insert(key.name.clone(), value);
         }
     }
+
     if let Err(error) = volume::source(&options) {
         log.error(place, format!("{path}: {error}"));
     }

@@ -30,12 +30,14 @@ pub(super) fn build(checker: &Checker<'_>, at: &str, service: &Node, log: &mut L
             format!("{at}.dockerfile_inline: cannot be combined with dockerfile"),
         );
     }
+
     for key in build.get("ssh").map(Node::as_list).unwrap_or_default() {
         if let Some(name) = key.as_text().filter(|name| !name.contains(": ") && *name != "default")
         {
             log.error(key.location, format!("{at}.ssh: {name:?} needs a path, as in {name}=./key"));
         }
     }
+
     let platforms = build.get("platforms").map(Node::as_list).unwrap_or_default();
     if let Some(platform) = service.text_of("platform")
         && !platforms.is_empty()
@@ -46,12 +48,13 @@ pub(super) fn build(checker: &Checker<'_>, at: &str, service: &Node, log: &mut L
             format!("{at}.platforms: must include the service's platform, {platform}"),
         );
     }
+
     let contexts = build.get("additional_contexts").and_then(Node::as_map).into_iter().flatten();
     for (_, context) in contexts {
         let other = context.as_text().and_then(|text| text.strip_prefix("service:"));
         let services = checker.section("services");
         if let Some(other) = other
-            && services.and_then(|all| all.get(other)).and_then(|it| it.get("build")).is_none()
+            && services.and_then(|all| all.get(other)).and_then(|base| base.get("build")).is_none()
         {
             let rule = format!("{other:?} is not a service with a build section");
             log.error(context.location, format!("{at}.additional_contexts: {rule}"));
@@ -114,10 +117,11 @@ pub(super) fn mounts(_: &Checker<'_>, at: &str, service: &Node, log: &mut Log) {
         for mount in service.get(name).map(Node::as_list).unwrap_or_default() {
             let size = mount.get("tmpfs").and_then(|tmpfs| tmpfs.get("size"));
             if let Some(size) =
-                size.filter(|size| size.as_text().is_some_and(|it| it.starts_with('-')))
+                size.filter(|size| size.as_text().is_some_and(|text| text.starts_with('-')))
             {
                 log.error(size.location, format!("{at}.volumes.tmpfs.size: must not be negative"));
             }
+
             let text = mount.as_text().map(|text| text.split(':').next().unwrap_or(text));
             let Some(target) = text.or_else(|| mount.text_of("target")) else { continue };
             if let Some(other) = seen.insert(target, name) {
@@ -130,11 +134,11 @@ pub(super) fn mounts(_: &Checker<'_>, at: &str, service: &Node, log: &mut Log) {
 
 pub(super) fn watch(_: &Checker<'_>, at: &str, service: &Node, log: &mut Log) {
     let watched = service.get("develop").and_then(|develop| develop.get("watch"));
-    for one in watched.map(Node::as_list).unwrap_or_default() {
-        let Some(action) = one.text_of("action") else { continue };
-        if one.get("target").is_none() && !matches!(action, "rebuild" | "restart") {
+    for entry in watched.map(Node::as_list).unwrap_or_default() {
+        let Some(action) = entry.text_of("action") else { continue };
+        if entry.get("target").is_none() && !matches!(action, "rebuild" | "restart") {
             let rule = format!("is missing; {action} needs a path in the container");
-            log.error(one.location, format!("{at}.develop.watch.target: {rule}"));
+            log.error(entry.location, format!("{at}.develop.watch.target: {rule}"));
         }
     }
 }

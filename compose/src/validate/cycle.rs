@@ -44,7 +44,7 @@ pub(crate) fn cycles<'a>(edges: &Edges<'a>) -> Vec<Vec<&'a str>> {
                         path.iter().map(|(name, _)| *name).skip_while(|name| *name != other);
                     let mut cycle: Vec<&str> = cycle.collect();
                     let first = cycle.iter().min().copied();
-                    let first = cycle.iter().position(|it| Some(*it) == first);
+                    let first = cycle.iter().position(|name| Some(*name) == first);
                     cycle.rotate_left(first.unwrap_or(0));
                     found.push(cycle);
                 }

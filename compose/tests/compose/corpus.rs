@@ -276,12 +276,10 @@ fn printed_project_round_trips() {
         let sources = vec![SourceFile::new("printed.yml", yaml.as_str())];
         let reloaded = load(sources, &options, &|path| read_file(&files, path));
         let reloaded = reloaded.unwrap_or_else(|errors| panic!("{}: {errors}\n{yaml}", case.name));
-        let (one, other) = (
-            serde_json::to_value(&loaded.project).unwrap(),
-            serde_json::to_value(&reloaded.project).unwrap(),
-        );
+        let original = serde_json::to_value(&loaded.project).unwrap();
+        let reread = serde_json::to_value(&reloaded.project).unwrap();
         let mut all = Vec::new();
-        compare("", &other, &one, &mut all);
+        compare("", &reread, &original, &mut all);
         assert!(all.is_empty(), "{}\n    {}", case.name, all.join("\n    "));
     }
 }

@@ -186,9 +186,9 @@ fn difference(wanted: &str, found: &str) -> String {
     let (wanted, found): (Vec<&str>, Vec<&str>) =
         (wanted.lines().collect(), found.lines().collect());
     let shorter = wanted.len().min(found.len());
-    let head = wanted.iter().zip(&found).take_while(|(one, other)| one == other).count();
+    let head = wanted.iter().zip(&found).take_while(|(left, right)| left == right).count();
     let tail = wanted.iter().rev().zip(found.iter().rev());
-    let tail = tail.take_while(|(one, other)| one == other).count().min(shorter - head);
+    let tail = tail.take_while(|(left, right)| left == right).count().min(shorter - head);
     let mut text = format!("line {}:\n", head + 1);
     for line in &wanted[head..wanted.len() - tail] {
         let _ = writeln!(text, "- {line}");

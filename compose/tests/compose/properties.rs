@@ -284,7 +284,9 @@ fn zero_limit_is_treated_as_unset() {
     assert_eq!(read(&format!("{none}\n    mem_reservation: 0\n{some}")), read(&some));
     let (some, none) = (own(2, "1g", 5), deploy(0, "0", 0));
     assert_eq!(read(&format!("{some}\n{none}")), read(&some));
-    assert!(read("    cpus: 0\n    cpu_quota: 50000").is_some_and(|it| it.cpu_quota == 50_000));
+    assert!(
+        read("    cpus: 0\n    cpu_quota: 50000").is_some_and(|limits| limits.cpu_quota == 50_000)
+    );
     let text = service("    scale: 0\n    deploy: {replicas: 2}");
     assert!(read_with(&text, &[]).unwrap_err().to_string().contains("services.web.scale: "));
 }
@@ -304,7 +306,8 @@ fn reference_to_disabled_service_names_its_profile() {
         let errors = read_with(&text, &[]).unwrap_err();
         let expected =
             format!("services.web.{key}: \"vpn\" is disabled; enable it with --profile far");
-        let shown: Vec<&str> = errors.as_slice().iter().map(|it| it.message.as_str()).collect();
+        let shown: Vec<&str> =
+            errors.as_slice().iter().map(|error| error.message.as_str()).collect();
         assert_eq!(shown, [expected]);
     }
 }
@@ -316,7 +319,11 @@ fn unknown_yaml_tags_are_ignored_with_warning() {
     assert_eq!((container(&read).labels["a"].as_str(), container(&read).tty), ("010", true));
     let begin = "!foo has no effect";
     assert_eq!(read.warnings.len(), 1);
-    assert!(read.warnings.iter().all(|it| it.message.starts_with(begin)), "{:?}", read.warnings);
+    assert!(
+        read.warnings.iter().all(|warning| warning.message.starts_with(begin)),
+        "{:?}",
+        read.warnings
+    );
 }
 
 #[test]

@@ -211,8 +211,8 @@ impl Schema {
                 }
             }
         }
-        children.sort_by(|one, other| one.0.cmp(&other.0));
-        children.dedup_by(|one, other| one.0 == other.0);
+        children.sort_by(|left, right| left.0.cmp(&right.0));
+        children.dedup_by(|left, right| left.0 == right.0);
         children
     }
 
@@ -238,7 +238,7 @@ impl Schema {
             let named = |value: &Value| value == kind;
             forms.iter().any(|form| {
                 named(&form["type"])
-                    || form["type"].as_array().is_some_and(|it| it.iter().any(named))
+                    || form["type"].as_array().is_some_and(|types| types.iter().any(named))
             })
         };
         match choice {
@@ -384,7 +384,7 @@ fn support_of(file: &Value, at: &str) -> Result<Support, String> {
         Err(errors) => {
             let message = &errors.as_slice()[0].message;
             Support::Rejected(
-                message.split_once(": ").map_or(message.as_str(), |it| it.1).to_owned(),
+                message.split_once(": ").map_or(message.as_str(), |parts| parts.1).to_owned(),
             )
         }
     })
@@ -397,8 +397,8 @@ fn parse_descriptions(page: &str) -> BTreeMap<(&str, &str), (&str, &str)> {
     for line in page.lines() {
         title = line.strip_prefix("## ").unwrap_or(title);
         let cells: Vec<&str> = line.split('|').map(str::trim).collect();
-        if let ["", name, one, several, _, _, ""] = cells[..] {
-            descriptions.insert((title, name.trim_matches('`')), (one, several));
+        if let ["", name, single, several, _, _, ""] = cells[..] {
+            descriptions.insert((title, name.trim_matches('`')), (single, several));
         }
     }
     descriptions
@@ -420,8 +420,8 @@ fn render_tables(schema: &Schema, descriptions: &BTreeMap<(&str, &str), (&str, &
             "\n## {title}\n\n| Attribute | Effect | On multiple nodes | Ignored | Rejected |\n| --- | --- | --- | --- | --- |\n"
         );
         let top = &schema.0["properties"][kind];
-        let (_, one) = schema.children(top).into_iter().find(|(name, _)| name == "*").unwrap();
-        for (name, node) in schema.children(one) {
+        let (_, entry) = schema.children(top).into_iter().find(|(name, _)| name == "*").unwrap();
+        for (name, node) in schema.children(entry) {
             let at = format!("{kind}.*.{name}");
             let (mut supported, mut ignored) = (Vec::new(), Vec::new());
             let mut refused: BTreeMap<String, Vec<String>> = BTreeMap::new();
@@ -480,12 +480,12 @@ fn render_tables(schema: &Schema, descriptions: &BTreeMap<(&str, &str), (&str, &
                 });
             let refused: Vec<String> = refused.chain(partly).collect();
             let (refused, ignored) = (refused.join("; "), all(words(ignored)));
-            let (one, several) =
+            let (single, several) =
                 descriptions.get(&(title, name.as_str())).copied().unwrap_or_default();
-            if !supported.is_empty() && (one.is_empty() || several.is_empty()) {
+            if !supported.is_empty() && (single.is_empty() || several.is_empty()) {
                 problems.push(format!("{at}: missing description in docs/reference/compose.md"));
             }
-            let _ = writeln!(text, "| `{name}` | {one} | {several} | {ignored} | {refused} |");
+            let _ = writeln!(text, "| `{name}` | {single} | {several} | {ignored} | {refused} |");
         }
     }
     assert!(

@@ -96,7 +96,8 @@ configs: {token: {environment: TOKEN}}
         ("one/two/web.env", "A=<$TOKEN$OUTSIDE>"),
     ]);
     let stack = files.stack().unwrap();
-    let data: Vec<&[u8]> = stack.spec.payloads.iter().map(|one| one.data.as_slice()).collect();
+    let data: Vec<&[u8]> =
+        stack.spec.payloads.iter().map(|payload| payload.data.as_slice()).collect();
     assert_eq!(data, [b"secret", b"secret"]);
     assert_eq!(stack.builds[0].spec.secrets[0].data, b"secret");
     assert_eq!(stack.builds[0].spec.args["TOKEN"], "secret");

@@ -178,9 +178,10 @@ fn vectors_match_reference() {
                         }
                     }
                 }
-                "stop_grace_period" => expected = expected.map(|it| it["string"].clone()),
+                "stop_grace_period" => expected = expected.map(|result| result["string"].clone()),
                 "mem_limit" => {
-                    expected = expected.map(|it| or_null(json!(it.to_string()), it == json!(0)));
+                    expected = expected
+                        .map(|result| or_null(json!(result.to_string()), result == json!(0)));
                 }
                 _ => {}
             }

@@ -6,7 +6,7 @@ use shoal_proto::text::suggest::did_you_mean;
 
 use super::WarningLog;
 use crate::diagnostic::{SourceLocation, truncated};
-use crate::{Dockerfile, Kind, Plan, PlanOptions, Scope, Stage, tokenize};
+use crate::{Dockerfile, Instruction, Kind, Plan, PlanOptions, Scope, Stage, tokenize};
 
 pub(super) fn check(
     file: &Dockerfile,
@@ -20,6 +20,7 @@ pub(super) fn check(
         });
     }
     check_casing(file, log);
+
     let mut names = BTreeSet::new();
     // Evaluate the global arguments with their default values only.
     let without_args = PlanOptions { arguments: BTreeMap::new(), ..options.clone() };
@@ -36,6 +37,7 @@ pub(super) fn check(
         check_from_args(stage, &plan.globals, defaults.as_ref(), log);
         check_platform(stage, &plan.globals, log);
     }
+
     check_descriptions(file, log);
 }
 
@@ -44,13 +46,11 @@ fn check_casing(file: &Dockerfile, log: &mut WarningLog<'_>) {
     let mut all: Vec<(&SourceLocation, &[String], &str)> = Vec::new();
     for stage in &file.stages {
         all.push((&stage.location, &stage.comments, tokenize::first(&stage.original).0));
-        all.extend(
-            stage
-                .instructions
-                .iter()
-                .map(|one| (&one.location, &one.comments[..], tokenize::first(&one.original).0)),
-        );
+        for Instruction { location, comments, original, .. } in &stage.instructions {
+            all.push((location, &comments[..], tokenize::first(original).0));
+        }
     }
+
     let lower = all.iter().filter(|(.., name)| is_lower(name)).count();
     let upper = all.iter().filter(|(.., name)| is_upper(name)).count();
     let (fits, want): (fn(&str) -> bool, _) =
@@ -71,15 +71,18 @@ fn is_upper(text: &str) -> bool {
 }
 
 fn check_stage_name(stage: &Stage, name: &str, log: &mut WarningLog<'_>) {
-    let (place, comments) = (&stage.location, &stage.comments[..]);
+    let place = &stage.location;
+    let comments = &stage.comments[..];
     let written: Vec<&str> = stage.original.split_whitespace().collect();
     let [from, .., word, declared] = written[..] else { return };
+
     if declared != name {
         log.warn("StageNameCasing", place, comments, || {
             format!("stage name {declared:?} should be in lower case")
         });
     }
-    if (is_lower(from) && !is_lower(word)) || (is_upper(from) && !is_upper(word)) {
+    let is_mixed = (is_lower(from) && !is_lower(word)) || (is_upper(from) && !is_upper(word));
+    if is_mixed {
         log.warn("FromAsCasing", place, comments, || {
             format!("{from} and {word} should use the same case")
         });
@@ -108,6 +111,7 @@ fn check_from_args(
             });
         }
     }
+
     let base = defaults.and_then(|defaults| stage.base.expand(defaults).ok());
     if base.is_some_and(|base| !is_image(&base)) && !stage.base.variables().is_empty() {
         log.warn("InvalidDefaultArgInFrom", stage.base.location(), &stage.comments, || {
@@ -132,7 +136,8 @@ fn is_image(name: &str) -> bool {
 
 fn check_platform(stage: &Stage, globals: &Scope, log: &mut WarningLog<'_>) {
     let Some(platform) = &stage.platform else { return };
-    let (place, comments) = (platform.location(), &stage.comments[..]);
+    let place = platform.location();
+    let comments = &stage.comments[..];
     let variables = platform.variables();
     let value = platform.expand(globals).unwrap_or_default();
     if variables.iter().eq(["TARGETPLATFORM"]) && globals.get("TARGETPLATFORM") == Some(&value[..])
@@ -141,6 +146,7 @@ fn check_platform(stage: &Stage, globals: &Scope, log: &mut WarningLog<'_>) {
             format!("--platform={} is redundant because it is the default", platform.raw())
         });
     }
+
     // A constant platform is intentional if the stage is named after it.
     let name = stage.name.as_deref().unwrap_or_default();
     let is_named = value.split('/').take(2).any(|part| !part.is_empty() && name.contains(part));
@@ -162,14 +168,16 @@ fn check_descriptions(file: &Dockerfile, log: &mut WarningLog<'_>) {
             });
         }
     };
+
     for stage in &file.stages {
         let names: Vec<&str> = stage.name.as_deref().into_iter().collect();
         check(&stage.location, &stage.comments, "FROM", &names);
     }
+
     let declared = file.stages.iter().flat_map(|stage| &stage.instructions);
     for instruction in file.globals.iter().chain(declared) {
         if let Kind::Arg(arguments) = &instruction.kind {
-            let names: Vec<&str> = arguments.iter().map(|one| &one.name[..]).collect();
+            let names: Vec<&str> = arguments.iter().map(|argument| &argument.name[..]).collect();
             check(&instruction.location, &instruction.comments, "ARG", &names);
         }
     }

@@ -8,8 +8,8 @@ use super::WarningLog;
 use crate::diagnostic::{SourceLocation, truncated};
 use crate::path::clean;
 use crate::{
-    Command, CopyArgs, Dockerfile, Ignore, Instruction, Kind, Origin, Pair, Plan, RunConfig,
-    StageState,
+    Command, CopyArgs, Dockerfile, Expandable, Ignore, Instruction, Kind, Origin, Pair, Plan,
+    RunConfig, StageState,
 };
 
 /// Words that mark a variable name as a secret, unless the name also contains one of
@@ -54,6 +54,7 @@ pub(super) fn check(
             Origin::Stage(base) => done.get(&base),
             _ => None,
         };
+
         let config = bases.get(&number);
         let (state, all_vars_known) = match parent {
             Some(parent) => (parent.state.inherit(stage), parent.all_vars_known),
@@ -63,6 +64,7 @@ pub(super) fn check(
                 (state.count(0, &stage.location).map(|()| state), is_known)
             }
         };
+
         // The builder reports this error.
         let Ok(state) = state else { return };
         let has_workdir = parent.is_some_and(|parent| parent.has_workdir);
@@ -89,8 +91,10 @@ impl<'a> StageLinter<'a> {
         ignore: Option<&Ignore>,
         log: &mut WarningLog<'_>,
     ) {
-        let (place, comments) = (&instruction.location, &instruction.comments[..]);
+        let place = &instruction.location;
+        let comments = &instruction.comments[..];
         self.check_variables(instruction, log);
+
         match &instruction.kind {
             Kind::Add(add) => {
                 check_ignored_sources(&self.state, &add.files, "ADD", ignore, comments, log)
@@ -121,27 +125,28 @@ impl<'a> StageLinter<'a> {
             }),
             Kind::Expose(ports) => {
                 for text in ports {
-                    let ports = text.words(self.state.scope()).unwrap_or_default();
-                    ports
-                        .iter()
-                        .for_each(|port| check_exposed_port(port, text.location(), comments, log));
+                    for port in text.words(self.state.scope()).unwrap_or_default() {
+                        check_exposed_port(&port, text.location(), comments, log);
+                    }
                 }
             }
-            Kind::Workdir(text) => {
-                let path = text.expand(self.state.scope()).unwrap_or_default();
-                if !self.has_workdir && !path.starts_with('/') {
-                    log.warn("WorkdirRelativePath", text.location(), comments, || {
-                        let path = truncated(&path);
-                        format!(
-                            "relative path {path:?} depends on the base image's working \
-                             directory; use /{path}"
-                        )
-                    });
-                }
-                self.has_workdir = true;
-            }
+            Kind::Workdir(text) => self.check_workdir(text, comments, log),
             _ => {}
         }
+    }
+
+    fn check_workdir(&mut self, text: &Expandable, comments: &[String], log: &mut WarningLog<'_>) {
+        let path = text.expand(self.state.scope()).unwrap_or_default();
+        if !self.has_workdir && !path.starts_with('/') {
+            log.warn("WorkdirRelativePath", text.location(), comments, || {
+                let path = truncated(&path);
+                format!(
+                    "relative path {path:?} depends on the base image's working directory; use \
+                     /{path}"
+                )
+            });
+        }
+        self.has_workdir = true;
     }
 
     fn check_variables(&self, instruction: &Instruction, log: &mut WarningLog<'_>) {
@@ -263,6 +268,7 @@ fn check_ignored_sources(
         if source.contains("://") || source.starts_with("git@") {
             continue;
         }
+
         let path = clean(&source);
         let path = path.trim_start_matches('/');
         let is_ignored = match path {

@@ -176,7 +176,10 @@ fn expensive_instructions_hit_expansion_limit() {
         let file = Dockerfile::parse("Dockerfile", &format!("FROM scratch\n{lines}\n")).unwrap();
         let plan = file.plan(&PlanOptions::default()).unwrap();
         let mut state = StageState::new(&plan.globals, RunConfig::new());
-        let refused = file.stages[0].instructions.iter().find_map(|one| state.apply(one).err());
+        let refused = file.stages[0]
+            .instructions
+            .iter()
+            .find_map(|instruction| state.apply(instruction).err());
         assert!(refused.unwrap().to_string().contains("expansion limit exceeded"));
     }
     let text =

@@ -77,7 +77,7 @@ fn evaluate(text: &str) -> String {
             return error.to_string();
         }
     }
-    let warnings = warnings.map(|all| all.iter().map(|one| one.rule).collect::<Vec<_>>());
+    let warnings = warnings.map(|all| all.iter().map(|warning| warning.rule).collect::<Vec<_>>());
     format!("{:?} {warnings:?} {runs}", plan.order)
 }
 

@@ -109,7 +109,7 @@ fn assert_parsed_or_rejected(text: &str) {
     assert_eq!(plan.order.last(), Some(&plan.target));
     match file.check(&plan, &options, &BTreeMap::new(), None) {
         Ok(warnings) => {
-            warnings.iter().for_each(|one| assert_location_in_bounds(text, &one.diagnostic))
+            warnings.iter().for_each(|warning| assert_location_in_bounds(text, &warning.diagnostic))
         }
         Err(errors) => {
             errors.as_slice().iter().for_each(|error| assert_location_in_bounds(text, error))
