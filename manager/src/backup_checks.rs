@@ -41,6 +41,7 @@ pub(crate) async fn run(
         };
         node_client::call(credentials, node, "/shoal.v1.Volumes/CheckRepository", send).await
     };
+
     match tokio::time::timeout(CHECK_TIMEOUT, call).await {
         Ok(Ok(response)) => Outcome::Checked(response.damage),
         Ok(Err(status)) => Outcome::Failed(status.message().to_owned()),
@@ -65,7 +66,8 @@ impl CheckLoop {
 
 impl Loop for CheckLoop {
     fn step(&mut self, store: &Store, now: &mut Now<'_>) -> Step {
-        let (mut changes, time) = (Changes::default(), now.context.now);
+        let mut changes = Changes::default();
+        let time = now.context.now;
         if let Some((name, outcome)) = self.jobs.finished.first() {
             check::record(store, name, outcome, &now.context, &mut changes);
             return Step::new(changes, Some(now.uptime));
@@ -73,20 +75,29 @@ impl Loop for CheckLoop {
         if self.next_at.is_some_and(|at| time < at) {
             return Step::sleep_until(now.uptime + POLL_INTERVAL);
         }
+
         let mut all = check::repositories(store);
         all.retain(check::Repository::is_scheduled);
         all.sort_by_cached_key(check::Repository::due_at);
         self.has_schedules = !all.is_empty();
         self.next_at = all.first().and_then(check::Repository::due_at);
-        for one in all {
+
+        for repository in all {
             // The schedule begins now if it is new or the clock was set back.
-            if one.status.scheduled_at.is_none_or(|at| system_time(&at) > time) {
-                check::record(store, &one.name, &Outcome::Scheduled, &now.context, &mut changes);
+            if repository.status.scheduled_at.is_none_or(|at| system_time(&at) > time) {
+                check::record(
+                    store,
+                    &repository.name,
+                    &Outcome::Scheduled,
+                    &now.context,
+                    &mut changes,
+                );
             } else if !self.jobs.is_running()
-                && one.due_at().is_some_and(|at| at <= time)
-                && check::is_reachable(store, &one.name)
+                && repository.due_at().is_some_and(|at| at <= time)
+                && check::is_reachable(store, &repository.name)
             {
-                let (env, name) = (Arc::clone(&self.env), one.name);
+                let env = Arc::clone(&self.env);
+                let name = repository.name;
                 self.jobs.start(async move {
                     let outcome = env.check_backups(&name).await;
                     (name, outcome)

@@ -49,38 +49,53 @@ impl Bootstrap {
     }
 
     fn write_missing(&self, store: &Store, context: &mut Context<'_>, changes: &mut Changes) {
-        if store.cluster().is_none()
-            && let Some(ca) = &self.ca
-        {
-            let state = ClusterState {
-                id: ca.cluster().to_owned(),
-                worker_secret: secret(context.bits()),
-                manager_secret: secret(context.bits()),
-                root: Some(ca.root().clone()),
-                encryption: self
-                    .node
-                    .has_kernel_wireguard
-                    .then(|| encryption::new_setting(EncryptionMode::On, 1)),
-                protocol: PROTOCOL_VERSION,
-                ..ClusterState::default()
-            };
-            changes.create(context, Cluster { meta: Meta::default(), state });
+        if store.cluster().is_none() {
+            self.create_cluster(context, changes);
         }
+
         if let Some(cluster) = store.cluster().filter(|_| self.force_new_cluster) {
             let mut new = (**cluster).clone();
             new.state.epoch = next_epoch(new.state.epoch, context.now);
             changes.update(context, new);
         }
-        let BootstrapNode { node, name, address, raft_id, .. } = &self.node;
-        if self.force_new_cluster && store.node(*node).is_some() {
+        if self.force_new_cluster && store.node(self.node.node).is_some() {
             // The lost managers may have committed transitions that this log lacks.
             shoal_core::volume::mark_mirrors_restored(store, context, changes);
         }
+
+        self.write_own_node(store, context, changes);
+        if self.force_new_cluster {
+            self.demote_other_managers(store, context, changes);
+        }
+    }
+
+    /// Creates the cluster object, if this manager has the CA for it.
+    fn create_cluster(&self, context: &mut Context<'_>, changes: &mut Changes) {
+        let Some(ca) = &self.ca else { return };
+        let state = ClusterState {
+            id: ca.cluster().to_owned(),
+            worker_secret: secret(context.bits()),
+            manager_secret: secret(context.bits()),
+            root: Some(ca.root().clone()),
+            encryption: self
+                .node
+                .has_kernel_wireguard
+                .then(|| encryption::new_setting(EncryptionMode::On, 1)),
+            protocol: PROTOCOL_VERSION,
+            ..ClusterState::default()
+        };
+        changes.create(context, Cluster { meta: Meta::default(), state });
+    }
+
+    /// Creates or updates this node's record, so that it is a manager with its current Raft ID.
+    fn write_own_node(&self, store: &Store, context: &mut Context<'_>, changes: &mut Changes) {
+        let BootstrapNode { node, name, address, raft_id, .. } = &self.node;
         match store.node(*node) {
             None => {
                 // Any other nodes in the store come from a backup.
                 shoal_core::volume::mark_restored(store, context, changes);
                 shoal_core::node::mark_unknown(store, changes);
+
                 let taken = store.nodes().any(|node| node.spec.name == *name);
                 let name = if taken { format!("{name}-{node}") } else { name.clone() };
                 let mut spec = NodeSpec { name, ..NodeSpec::default() };
@@ -95,7 +110,15 @@ impl Bootstrap {
             }
             Some(_) => {}
         }
-        let others = store.nodes().filter(|other| other.id != *node && self.force_new_cluster);
+    }
+
+    fn demote_other_managers(
+        &self,
+        store: &Store,
+        context: &mut Context<'_>,
+        changes: &mut Changes,
+    ) {
+        let others = store.nodes().filter(|other| other.id != self.node.node);
         for other in others.filter(|other| other.spec.role() == NodeRole::Manager) {
             let mut new = (**other).clone();
             new.spec.set_role(NodeRole::Worker);

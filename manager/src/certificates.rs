@@ -55,14 +55,18 @@ enum Outcome {
 
 impl CertificateLoop {
     pub(crate) fn new(env: &Arc<dyn Environment>) -> Self {
-        let (running, cleaning) = (Vec::new(), BTreeMap::new());
-        Self { env: Arc::clone(env), running, cleaning, jobs: Jobs::new() }
+        Self {
+            env: Arc::clone(env),
+            running: Vec::new(),
+            cleaning: BTreeMap::new(),
+            jobs: Jobs::new(),
+        }
     }
 
     /// Starts the cleanups that are due, and returns the time of the next one.
     fn start_cleanups(&mut self, store: &Store, now: SystemTime) -> Option<SystemTime> {
         let (due, later): (Vec<_>, Vec<_>) =
-            challenges::cleanups(store, now).into_iter().partition(|one| one.due_at <= now);
+            challenges::cleanups(store, now).into_iter().partition(|cleanup| cleanup.due_at <= now);
         for cleanup in due {
             let similar = self.cleaning.values().filter(|name| **name == cleanup.provider).count();
             let is_busy = self.cleaning.contains_key(&cleanup.host)
@@ -104,6 +108,7 @@ impl Loop for CertificateLoop {
             }
             return Step::new(changes, Some(now.uptime));
         }
+
         let next_cleanup = self.start_cleanups(store, now.context.now);
         let plan = certificates::reconcile(store, &mut now.context, &mut changes);
         for attempt in plan.due {
@@ -116,6 +121,7 @@ impl Loop for CertificateLoop {
                 self.jobs.start(perform(Arc::clone(&self.env), attempt));
             }
         }
+
         let wake_at = plan.wake_at.into_iter().chain(next_cleanup).min();
         Step::new(changes, wake_at.map(|at| now.uptime_at(at, MAX_SLEEP)))
     }
@@ -157,7 +163,8 @@ async fn perform(env: Arc<dyn Environment>, attempt: Attempt) -> Outcome {
 }
 
 async fn clean_up(env: Arc<dyn Environment>, cleanup: Cleanup) -> Outcome {
-    let all: Vec<_> = cleanup.challenges.iter().map(|one| env.delete_dns_record(one)).collect();
+    let all: Vec<_> =
+        cleanup.challenges.iter().map(|challenge| env.delete_dns_record(challenge)).collect();
     let results = join_all(all).await;
     if let Some(Err(failure)) = results.iter().find(|result| result.is_err()) {
         tracing::warn!(cleanup.host, error = failure.message, "cannot delete a challenge record");
@@ -168,7 +175,10 @@ async fn clean_up(env: Arc<dyn Environment>, cleanup: Cleanup) -> Outcome {
 /// Returns whether an event can change which certificates are needed or when they are due.
 fn is_relevant(event: &Event) -> bool {
     fn tls_settings(service: &Service) -> impl Iterator<Item = impl PartialEq> {
-        service.routes().iter().map(|one| (&one.host, one.tls, &one.certificate, &one.key))
+        service
+            .routes()
+            .iter()
+            .map(|route| (&route.host, route.tls, &route.certificate, &route.key))
     }
     if let Event::Put { old: Some(Object::Service(old)), new: Object::Service(new) } = event {
         return tls_settings(old).ne(tls_settings(new));
@@ -240,6 +250,7 @@ impl Issuer {
                     .map_err(IssueError::Secret);
             }
         };
+
         let issued = verify::verify(pem, &attempt.host, SystemTime::now());
         Ok(IssuedCertificate { dns_provider, ..issued.map_err(IssueError::Unusable)? })
     }

@@ -144,18 +144,12 @@ impl dispatcher_server::Dispatcher for Dispatcher {
     ) -> Result<Response<Self::SessionStream>, Status> {
         let identity = calling_node(&request)?;
         let mut inbound = request.into_inner();
-        let first = tokio::time::timeout(HELLO_TIMEOUT, inbound.next()).await;
-        let first =
-            first.map_err(|_| Status::deadline_exceeded("a session must begin with Hello"))?;
-        let first = first.transpose()?.and_then(|message| message.message);
-        let Some(agent_message::Message::Hello(mut hello)) = first else {
-            return Err(Status::invalid_argument("a session must begin with Hello"));
-        };
-        hello.description.get_or_insert_default().protocol = hello.protocol;
+        let mut hello = read_hello(&mut inbound).await?;
         if !self.shared.raft.is_leader() {
             return self.redirect_to_leader();
         }
         self.check_responsive()?;
+
         let known = hello.known.take();
         let store = self.shared.raft.store();
         if store.cluster().is_none() {
@@ -168,18 +162,13 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         let cost = hello_cost(&hello, &store, identity.node);
         drop(store);
         self.shared.sessions.admit(identity.node, cost).await?;
+
         let generation = self.shared.liveness.lock().begin(identity.node, self.now());
         self.shared.reports.update(|reports| reports.begin_session(identity.node));
         let address = hello.advertise_address.clone();
-        // The node waits for a slow commit instead of reconnecting, and must not time out meanwhile.
-        let mut registered = std::pin::pin!(self.register(identity.node, hello));
-        loop {
-            match tokio::time::timeout(HEARTBEAT_INTERVAL, &mut registered).await {
-                Ok(result) => break result?,
-                Err(_) => self.record_heartbeat(identity.node, generation),
-            };
-        }
+        self.register_with_heartbeats(identity.node, generation, hello).await?;
         self.shared.liveness.lock().mark_accepted(identity.node, generation);
+
         tracing::info!(node.id = %identity.node, "session");
         let stream =
             session::serve(self.clone(), identity.node, generation, &address, known, inbound);
@@ -203,6 +192,7 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         self.shared.calls.admit(node, QUERY_COST).await?;
         let mut inbound = request.into_inner();
         let mut subscription = None;
+
         while let Some(part) = inbound.next().await.transpose()? {
             let broker = &self.shared.broker;
             let reader = broker.reader(&part.subscription_id, node);
@@ -216,6 +206,7 @@ impl dispatcher_server::Dispatcher for Dispatcher {
                 return Err(Status::cancelled("the log reader disconnected"));
             }
         }
+
         if let Some(subscription) = subscription {
             subscription.complete();
         }
@@ -234,12 +225,14 @@ impl dispatcher_server::Dispatcher for Dispatcher {
             .calls
             .admit(node, WRITE_COST + log_write_cost(request.get_ref().encoded_len()))
             .await?;
+
         let SetContainerNetworksRequest { container_id, names, networks, running } =
             request.into_inner();
         let id = container_id
             .parse()
             .map_err(|error: shoal_proto::IdError| Status::invalid_argument(error.to_string()))?;
         let wanted = AttachmentRequest { node, id, names, networks, running };
+
         let store = self.shared.raft.store();
         let (placed, _) =
             transaction::commit(&self.shared.raft, store, |store, context, changes| {
@@ -272,7 +265,8 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         &self,
         request: Request<RemoveLocalNetworkRequest>,
     ) -> Result<Response<RemoveLocalNetworkResponse>, Status> {
-        let (node, id) = (calling_node(&request)?.node, &request.get_ref().id);
+        let node = calling_node(&request)?.node;
+        let id = &request.get_ref().id;
         self.shared.calls.admit(node, WRITE_COST).await?;
         crate::linearizable_read::barrier(&self.shared.raft).await?;
         self.change(|store, context, changes| {
@@ -324,7 +318,8 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         &self,
         request: Request<ReportVolumeStepRequest>,
     ) -> Result<Response<ReportVolumeStepResponse>, Status> {
-        let (node, report) = (calling_node(&request)?.node, request.get_ref());
+        let node = calling_node(&request)?.node;
+        let report = request.get_ref();
         self.shared.calls.admit(node, WRITE_COST + log_write_cost(report.encoded_len())).await?;
         // On an outdated store, the report would be ignored and never repeated.
         crate::linearizable_read::barrier(&self.shared.raft).await?;
@@ -335,6 +330,19 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         .await?;
         Ok(Response::new(ReportVolumeStepResponse {}))
     }
+}
+
+/// Reads the first message of a session.
+async fn read_hello(inbound: &mut Streaming<AgentMessage>) -> Result<Hello, Status> {
+    let first = tokio::time::timeout(HELLO_TIMEOUT, inbound.next()).await;
+    let first = first.map_err(|_| Status::deadline_exceeded("a session must begin with Hello"))?;
+    let first = first.transpose()?.and_then(|message| message.message);
+    let Some(agent_message::Message::Hello(mut hello)) = first else {
+        return Err(Status::invalid_argument("a session must begin with Hello"));
+    };
+
+    hello.description.get_or_insert_default().protocol = hello.protocol;
+    Ok(hello)
 }
 
 /// Returns the rate limit cost of a Hello. It is higher if the node's name or description changed,
@@ -394,6 +402,23 @@ impl Dispatcher {
         self.shared.liveness.lock().record_heartbeat(node, generation, now)
     }
 
+    /// Registers the node, and records heartbeats for it meanwhile. The node waits for a slow
+    /// commit instead of reconnecting, and must not time out.
+    async fn register_with_heartbeats(
+        &self,
+        node: NodeId,
+        generation: SessionGeneration,
+        hello: Hello,
+    ) -> Result<(), Status> {
+        let mut registered = std::pin::pin!(self.register(node, hello));
+        loop {
+            if let Ok(result) = tokio::time::timeout(HEARTBEAT_INTERVAL, &mut registered).await {
+                return result;
+            }
+            self.record_heartbeat(node, generation);
+        }
+    }
+
     /// Stores the node's reported description and marks it ready.
     async fn register(&self, id: NodeId, hello: Hello) -> Result<(), Status> {
         let mut description = hello.description.unwrap_or_default();
@@ -407,6 +432,7 @@ impl Dispatcher {
             tracing::warn!(node.id = %id, %error, "ignoring the node's volume list");
             description.volumes.clone_from(&known.description.volumes);
         }
+
         let registration = Registration {
             name: hello.node_name,
             address: hello.advertise_address,
@@ -417,6 +443,7 @@ impl Dispatcher {
             .and_then(|()| status_validation::check_name("the address", &registration.address))
             .and_then(|()| status_validation::check_description(&registration.description))
             .map_err(invalid_report)?;
+
         self.change(|store, context, changes| {
             let Some(old) = store.node(id) else { return Err(missing(store, id)) };
             let new = node::registered(store, old, &registration, context.now);

@@ -69,6 +69,7 @@ impl Gate {
             Ok(method) => method,
             Err(status) => return status.into_http(),
         };
+
         let mut subject = Subject::default();
         let response = tokio::select! {
             biased;
@@ -76,6 +77,7 @@ impl Gate {
             response = self.call(user, method, request, next, &mut subject) => response,
         };
         let response = response.unwrap_or_else(Status::into_http);
+
         if let Some(status) = Status::from_header_map(response.headers())
             && status.reason() == ErrorReason::PermissionRequired
         {
@@ -100,13 +102,17 @@ impl Gate {
             Audit::Tokens => user.token.is_some(),
             Audit::Always => true,
         };
+
         let is_read = method.role == UserRole::Viewer;
-        if user.token.is_some() && (!is_read || method.is_self_service) {
+        let needs_current_token = !is_read || method.is_self_service;
+        if user.token.is_some() && needs_current_token {
             // A manager that is cut off from the leader may have missed a revocation.
             self.check_current(&barrier(&self.raft).await?, user)?;
         }
+
         let mut visibility = if user.is_admin() { Visibility::Full } else { Visibility::Redacted };
-        if is_audited || (is_deployer && !head.uri.path().starts_with("/grpc.")) {
+        let needs_authorization = is_deployer && !head.uri.path().starts_with("/grpc.");
+        if is_audited || needs_authorization {
             let (mut message, rest) = framing::split_first_message(body, MAX_REQUEST).await?;
             *subject = Subject::of_call(method, &head.headers, &message);
             if is_deployer {
@@ -121,6 +127,7 @@ impl Gate {
         if is_audited {
             self.audit.record_call(user, method.name, subject)?;
         }
+
         let redaction = match visibility {
             Visibility::Full => None,
             Visibility::Redacted if method.is_self_service => None,
@@ -129,6 +136,7 @@ impl Gate {
         if user.token.is_some() {
             body = body::fail_on(body, self.token_end(user));
         }
+
         let response = next.send(Request::from_parts(head, body)).await;
         let has_messages = !response.headers().contains_key(Status::GRPC_STATUS);
         Ok(if has_messages {
@@ -146,7 +154,8 @@ impl Gate {
         let Some(rules) = Redaction::of_responses(path).filter(|_| has_messages) else {
             return response;
         };
-        let (store, access) = (Store::default(), Access::default());
+        let store = Store::default();
+        let access = Access::default();
         let redact = move |message: &[u8]| redacted(&Policy::new(&store, &access), rules, message);
         response.map(|body| body::map_messages(body, redact))
     }
@@ -162,7 +171,8 @@ impl Gate {
         if redaction.is_none() && (user.token.is_none() || method.may_end_caller) {
             return response;
         }
-        let (raft, access) = (self.raft.clone(), user.access.clone());
+        let raft = self.raft.clone();
+        let access = user.access.clone();
         let redact = move |message: &[u8]| match redaction {
             None => Ok(message.to_vec()),
             Some(rules) => redacted(&Policy::new(&raft.store(), &access), rules, message),

@@ -26,7 +26,8 @@ pub(crate) async fn check(
     request: CheckImageTagRequest,
 ) -> CheckOutcome {
     let call = async {
-        let (node, path) = (own_node(credentials, store)?, "/shoal.v1.Images/CheckImageTag");
+        let node = own_node(credentials, store)?;
+        let path = "/shoal.v1.Images/CheckImageTag";
         let channel = node_client::connect(credentials, node, path).await?;
         ImagesClient::new(channel).check_image_tag(request).await
     };
@@ -58,7 +59,8 @@ impl Loop for ImageUpdateLoop {
             return Step::new(changes, Some(now.uptime));
         }
         for check in self.poller.due_checks(store, now.uptime, now.context.now) {
-            let (env, request) = (Arc::clone(&self.env), check.request(store));
+            let env = Arc::clone(&self.env);
+            let request = check.request(store);
             self.jobs.start(async move { (check, env.check_image(request).await) });
         }
         let changes = self.poller.start_update(store, now.uptime, &now.context);
@@ -69,9 +71,10 @@ impl Loop for ImageUpdateLoop {
         commit.events.iter().flat_map(Event::objects).any(|object| match object {
             Object::Service(service) => service.spec.image_update.is_some(),
             // An update can be waiting for the stack's rollout.
-            Object::Stack(stack) => {
-                commit.store.stack_services(stack.id).any(|one| !one.image_update.digest.is_empty())
-            }
+            Object::Stack(stack) => commit
+                .store
+                .stack_services(stack.id)
+                .any(|service| !service.image_update.digest.is_empty()),
             _ => false,
         })
     }

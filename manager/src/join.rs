@@ -119,9 +119,11 @@ impl NodeCa {
                 )
             })
         };
+
         // Check the token locally first, so that unauthenticated clients cause no Raft work.
         role_in(&self.raft.store())?;
         let store = linearizable_read::barrier(&self.raft).await?;
+
         transaction::commit(&self.raft, store, |store, context, changes| {
             let role = role_in(store)?;
             check_protocol(store, request.protocol, role)?;
@@ -129,6 +131,7 @@ impl NodeCa {
             let name = unique_name(store, name, id)?;
             status_validation::check_name("the address", address)
                 .map_err(|error| Status::invalid_argument(error.to_string()))?;
+
             let mut spec = NodeSpec { name, ..NodeSpec::default() };
             spec.set_role(role);
             let number = match role {
@@ -140,6 +143,7 @@ impl NodeCa {
                     Some(raft_id(context.bits()))
                 }
             };
+
             let mut node = joined(id, spec, number, address);
             node.description.protocol = request.protocol;
             changes.create(context, node.clone());
@@ -269,6 +273,7 @@ impl node_ca_server::NodeCa for NodeCa {
         let forwarded = request.metadata().contains_key(FORWARDED_KEY);
         let request = request.into_inner();
         check_clock(&request)?;
+
         let (node, store) = match caller {
             Some(caller) => {
                 let store = linearizable_read::barrier(&self.raft).await?;
@@ -281,6 +286,7 @@ impl node_ca_server::NodeCa for NodeCa {
             None if forwarded => return Err(no_leader(&self.raft)),
             None => return self.forward_to_leader(request).await,
         };
+
         let state = &store.cluster().ok_or_else(not_bootstrapped)?.state;
         let ca =
             ClusterCa::from_state(state).map_err(|error| Status::internal(error.to_string()))?;
@@ -288,6 +294,7 @@ impl node_ca_server::NodeCa for NodeCa {
         let certificate = ca
             .sign(&request.csr_pem, node.id, node.effective_role(), validity, SystemTime::now())
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
+
         tracing::info!(node.id = %node.id, "certificate issued");
         Ok(Response::new(IssueCertificateResponse {
             certificate_pem: certificate,
@@ -318,7 +325,9 @@ pub(crate) fn missing(store: &Store, node: NodeId) -> Status {
 /// Returns whether the node is on the cluster's list of removed nodes.
 pub(crate) fn is_removed(store: &Store, node: NodeId) -> bool {
     let id = node.to_string();
-    store.cluster().is_some_and(|cluster| cluster.state.removed.iter().any(|one| one.id == id))
+    store
+        .cluster()
+        .is_some_and(|cluster| cluster.state.removed.iter().any(|removed| removed.id == id))
 }
 
 /// Returns the error that tells a node that it was removed from the cluster.

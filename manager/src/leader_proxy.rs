@@ -66,6 +66,7 @@ impl LeaderProxy {
             Status::invalid_argument(format!("cannot read the request: {error}"))
         })?;
         let body = body.to_bytes();
+
         let build_request = |uri: http::Uri| {
             let mut request = Request::new(Body::new(Full::new(body.clone())));
             *request.method_mut() = head.method.clone();
@@ -75,6 +76,7 @@ impl LeaderProxy {
             *request.version_mut() = head.version;
             request
         };
+
         let deadline = Instant::now() + LEADER_TIMEOUT;
         loop {
             let response = match self.raft.leadership() {
@@ -86,6 +88,7 @@ impl LeaderProxy {
                     self.forward(leader, &head.uri, &build_request).await?
                 }
             };
+
             if let Some(response) =
                 response.filter(|response| !response.headers().contains_key(NOT_LEADER))
             {
@@ -108,6 +111,7 @@ impl LeaderProxy {
         let Some(address) = self.peers.address(leader) else { return Ok(None) };
         let path = uri.path_and_query().map_or("/", |path| path.as_str());
         let uri = path.parse().map_err(|_| Status::invalid_argument("the request has no path"))?;
+
         // Abort on a leader change, which may happen long before the connection to a dead leader
         // times out.
         let leader_changed = self.raft.leadership_until(|now| match now {
@@ -115,6 +119,7 @@ impl LeaderProxy {
             Leadership::Leader { .. } => true,
         });
         tokio::pin!(leader_changed);
+
         let ready = async {
             let mut channel = self.peers.pooled(&address).await.ok()?;
             let ready = channel.ready().await.is_ok();
@@ -128,6 +133,7 @@ impl LeaderProxy {
             self.peers.evict(&address);
             return Ok(None);
         };
+
         let response = tokio::select! {
             response = channel.call(build_request(uri)) => Some(response),
             _ = &mut leader_changed => None,
@@ -141,6 +147,7 @@ impl LeaderProxy {
             Some(Err(error)) => format!(" ({error})"),
             None => String::new(),
         };
+
         self.peers.evict(&address);
         Err(Status::unavailable(format!(
             "lost contact with the leader at {address} during the request{cause}; check whether \

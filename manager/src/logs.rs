@@ -41,6 +41,7 @@ fn verify_origin(
     // An entry has one cursor per stream. More would take memory that the backlog does not count.
     entry.after.truncate(2);
     entry.after.shrink_to_fit();
+
     match store.task(entry.task_id.parse().ok()?) {
         Some(task) if task.node == Some(node) => {
             entry.service_name = task.service_name.to_string();
@@ -216,8 +217,9 @@ impl LogBroker {
         let Some(logged) = store.node(node).map(|node| &node.status.logged_services) else {
             return;
         };
-        service_ids
-            .retain(|id| !logged.iter().any(|one| one.id == *id && has_log_owner(store, one)));
+        service_ids.retain(|id| {
+            !logged.iter().any(|service| service.id == *id && has_log_owner(store, service))
+        });
         if !service_ids.is_empty()
             && let Some(session) = self.state().sessions.get(&node)
         {
@@ -292,9 +294,11 @@ impl Subscription<'_> {
         let options = request.options.unwrap_or_default();
         let only_removed = !request.service_ids.is_empty();
         let message = Message::LogSubscription(LogSubscription { id: id.clone(), ..request });
+
         let session = state.sessions.get(&node)?.clone();
         let (lines, lost) = self.senders.clone()?;
         session.try_send(ManagerMessage { message: Some(message) }).ok()?;
+
         let budget = Arc::new(Semaphore::new(BACKLOG_BYTES as usize));
         let lines = LogSink { lines, budget, only_removed, services: Arc::default() };
         let reader = Reader { node, session, follows: options.follow, lines, lost };
@@ -318,6 +322,7 @@ impl Subscription<'_> {
                 self.blocked_since = None;
                 return Some(LogEvent::Line(request_id, entry));
             }
+
             let deadline = (!self.merge.is_empty())
                 .then(|| *self.blocked_since.get_or_insert_with(Instant::now) + MERGE_TIMEOUT);
             let timeout = async {

@@ -91,6 +91,7 @@ impl Manager {
         let peers = Peers::new(config.credentials.clone());
         let raft_id = config.raft_id.get();
         let sender = Sender { raft_id, address: config.address.clone() };
+
         let mut raft_config = RaftConfig {
             raft_id,
             bootstrap_mode: config.bootstrap_mode,
@@ -104,6 +105,7 @@ impl Manager {
         let raft =
             raft::start(raft_config, transport::outbox(sender.clone(), peers.clone())).await?;
         peers.set_raft(raft.clone());
+
         for seed in config.seeds {
             shoal_spawn::task(transport::announce(
                 seed,
@@ -112,6 +114,7 @@ impl Manager {
                 raft.clone(),
             ));
         }
+
         let broker = Arc::new(LogBroker::default());
         let dispatcher = Dispatcher::new(raft.clone(), peers.clone(), broker);
         let node_ca = NodeCa::new(raft.clone(), peers.clone());
@@ -124,6 +127,7 @@ impl Manager {
             node_ca.clone(),
             config.credentials.clone(),
         );
+
         let (sender, bootstrapped) = watch::channel(config.bootstrap.is_none());
         let bootstrap = config.bootstrap.map(|bootstrap| (bootstrap, sender));
         let watchdog = Watchdog::new(STALL_TIMEOUT);
@@ -166,6 +170,7 @@ impl Manager {
                 false => Err(not_leader("this manager is not the leader".to_owned())),
             }
         });
+
         let raft = RaftService::new(self.raft.clone(), self.peers.clone());
         let dispatcher = ConcurrencyLimit::new(DispatcherServer::new(self.dispatcher.clone()));
         let dispatcher = InterceptedService::new(dispatcher, |mut request: tonic::Request<()>| {
@@ -173,6 +178,7 @@ impl Manager {
             request.extensions_mut().insert(node);
             Ok(request)
         });
+
         let node_ca = NodeCaServer::new(self.node_ca.clone());
         let routes = Routes::new(dispatcher)
             .add_service(node_ca.max_decoding_message_size(join::MAX_REQUEST))

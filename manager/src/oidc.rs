@@ -148,7 +148,8 @@ async fn send(url: &Url, request: RequestBuilder) -> Result<(StatusCode, Vec<u8>
     };
 
     let request = request.header(ACCEPT, "application/json");
-    let (mut response, mut body) = (request.send().await.map_err(unreachable)?, Vec::new());
+    let mut response = request.send().await.map_err(unreachable)?;
+    let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(unreachable)? {
         body.extend_from_slice(&chunk);
         if body.len() > MAX_RESPONSE_BYTES {
@@ -219,8 +220,8 @@ impl<'a> Provider<'a> {
     /// Returns the URL at which the user logs in.
     pub(crate) fn authorization_url(&self, flow: &Flow<'_>) -> Result<Url, ProviderError> {
         let mut scopes = vec!["openid", "profile", "email"];
-        scopes.retain(|one| {
-            *one == "openid" || self.supports("scopes_supported", one) != Some(false)
+        scopes.retain(|scope| {
+            *scope == "openid" || self.supports("scopes_supported", scope) != Some(false)
         });
         // Several providers send the groups only on request, and others reject that scope.
         let mut conditions = self.settings.rules.iter().flat_map(|rule| &rule.claims);
@@ -234,6 +235,7 @@ impl<'a> Provider<'a> {
                 scopes.push(scope);
             }
         }
+
         let mut url = self.endpoint("authorization_endpoint")?;
         url.query_pairs_mut()
             .append_pair("response_type", "code")
@@ -318,7 +320,8 @@ impl<'a> Provider<'a> {
         code: &str,
         secret: &str,
     ) -> Result<Value, ProviderError> {
-        let (url, verifier) = (self.endpoint("token_endpoint")?, flow.code_verifier());
+        let url = self.endpoint("token_endpoint")?;
+        let verifier = flow.code_verifier();
         let id = self.settings.client_id.as_str();
         let mut form = vec![
             ("grant_type", "authorization_code"),

@@ -73,8 +73,8 @@ pub(crate) async fn inspect(
     let lookups = stream::iter(requests).map(|request| async move {
         let image = request.reference.clone();
         let call = async {
-            let (node, path) =
-                (own_node(credentials, store)?, "/shoal.v1.Images/InspectRemoteImage");
+            let node = own_node(credentials, store)?;
+            let path = "/shoal.v1.Images/InspectRemoteImage";
             let channel = node_client::connect(credentials, node, path).await?;
             let found =
                 ImagesClient::new(channel).inspect_remote_image(request).await?.into_inner();
@@ -83,6 +83,7 @@ pub(crate) async fn inspect(
                 false => Err(Status::out_of_range("the image lists too many platforms or volumes")),
             }
         };
+
         let found = timeout_at(deadline, call).await;
         let found = found.unwrap_or_else(|_| Err(Status::deadline_exceeded("timed out")));
         let found = found.inspect_err(|status| {
@@ -107,8 +108,13 @@ pub(crate) struct PlatformLoop {
 
 impl PlatformLoop {
     pub(crate) fn new(env: &Arc<dyn Environment>) -> Self {
-        let (env, jobs, retries) = (Arc::clone(env), Jobs::new(), BTreeMap::new());
-        Self { env, jobs, open_jobs: 0, is_needed: false, retries }
+        Self {
+            env: Arc::clone(env),
+            jobs: Jobs::new(),
+            open_jobs: 0,
+            is_needed: false,
+            retries: BTreeMap::new(),
+        }
     }
 
     fn record(&self, store: &Store, now: &Now<'_>) -> Changes {
@@ -133,31 +139,38 @@ impl Loop for PlatformLoop {
         if !self.jobs.finished.is_empty() {
             return Step::new(self.record(store, now), Some(now.uptime));
         }
+
         let earlier = std::mem::take(&mut self.retries);
         self.is_needed = image_platforms::are_needed(store);
         if !self.is_needed {
             return Step::default();
         }
+
         // Pending tasks come first, because they wait for the result.
         let pending = store.pending_tasks();
         let pending = pending.filter_map(|task| Some((store.service(task.service)?, &*task.spec)));
-        for (service, spec) in pending.chain(store.services().map(|one| (one, one.spec.task()))) {
+        let current = store.services().map(|service| (service, service.spec.task()));
+        for (service, spec) in pending.chain(current) {
             if !image_platforms::can_look_up(spec)
                 || image_platforms::recorded(service, spec).is_some_and(|all| !all.is_empty())
             {
                 continue;
             }
+
             let key = (service.id, spec.container().image.clone());
             let retry = earlier.get(&key).copied().unwrap_or((now.uptime, RETRY_INTERVAL));
             let (due, interval) = self.retries.entry(key).or_insert(retry);
             if *due <= now.uptime && self.open_jobs < MAX_CONCURRENT_LOOKUPS {
-                (*due, *interval) = (now.uptime + *interval, MAX_RETRY_INTERVAL.min(*interval * 2));
-                let (env, id) = (Arc::clone(&self.env), service.id);
+                *due = now.uptime + *interval;
+                *interval = MAX_RETRY_INTERVAL.min(*interval * 2);
+                let env = Arc::clone(&self.env);
+                let id = service.id;
                 let request = request(spec, stored_login(store, service));
                 self.jobs.start(async move { (id, env.look_up_platforms(request).await) });
                 self.open_jobs += 1;
             }
         }
+
         let retries = self.retries.values().map(|(due, _)| *due);
         Step::new(Changes::default(), retries.filter(|due| *due > now.uptime).min())
     }

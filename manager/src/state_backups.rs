@@ -60,7 +60,8 @@ pub(crate) async fn read(
     mut client: StateBackupsClient<Channel>,
     request: ClusterRepositoryRequest,
 ) -> Result<Store, Status> {
-    let (key, mut file) = (key_of(&request), Vec::new());
+    let key = key_of(&request);
+    let mut file = Vec::new();
     let mut chunks = client.read_state(request).await?.into_inner();
     while let Some(chunk) = chunks.message().await? {
         file.extend(chunk.data);
@@ -112,32 +113,16 @@ async fn try_save(
         lookups.push(pin_local(credentials, store, image, node));
     }
     let pinned: Vec<_> = stream::iter(lookups).buffered(MAX_CONCURRENT_RESOLVES).collect().await;
-    let (mut state, key) = (store.clone(), job.repository.as_ref().map(key_of));
-    let mut failures = Vec::new();
-    for (mut image, lookup) in pinned {
-        match lookup {
-            Lookup::NotLocal => continue,
-            // An image without a source makes the snapshot incomplete, unless one of that name
-            // precedes it.
-            Lookup::Failed { reason } => {
-                failures.push((image.name.clone(), reason));
-                job.images.insert(0, image);
-                continue;
-            }
-            Lookup::Local { worker: None } => {}
-            Lookup::Local { worker: Some(worker) } => {
-                let pinned = without_tag(&image.source.get_or_insert_default().reference);
-                contents::pin(&mut state, worker, &image.name, &pinned)
-                    .map_err(|error| Status::failed_precondition(error.to_string()))?;
-                image.name = pinned;
-            }
-        }
-        job.images.push(image);
-    }
+
+    let mut state = store.clone();
+    let key = job.repository.as_ref().map(key_of);
+    let failures = add_local_images(pinned, &mut job.images, &mut state)?;
+
     let encode = move || StateChunk::split(&state_file::encode_with(&state, key));
     let encoded = shoal_spawn::blocking(encode).await;
     let mut chunks = encoded.map_err(|error| Status::internal(error.to_string()))?;
     chunks.push(StateChunk { data: Vec::new(), job: Some(job) });
+
     match client(credentials, store)?.save_state(stream::iter(chunks)).await {
         Err(status) if status.code() == Code::FailedPrecondition => {
             Err(node_client::failed(own_node(credentials, store)?, &status))
@@ -148,6 +133,37 @@ async fn try_save(
             Ok(saved)
         }
     }
+}
+
+/// Adds the images that are or may be local to `images`, and pins those of workers in `state`.
+/// Returns the name of each image that cannot be saved, with the reason.
+fn add_local_images(
+    lookups: Vec<(ImageToSave, Lookup)>,
+    images: &mut Vec<ImageToSave>,
+    state: &mut Store,
+) -> Result<Vec<(String, String)>, Status> {
+    let mut failures = Vec::new();
+    for (mut image, lookup) in lookups {
+        match lookup {
+            Lookup::NotLocal => continue,
+            // An image without a source makes the snapshot incomplete, unless one of that name
+            // precedes it.
+            Lookup::Failed { reason } => {
+                failures.push((image.name.clone(), reason));
+                images.insert(0, image);
+                continue;
+            }
+            Lookup::Local { worker: None } => {}
+            Lookup::Local { worker: Some(worker) } => {
+                let pinned = without_tag(&image.source.get_or_insert_default().reference);
+                contents::pin(state, worker, &image.name, &pinned)
+                    .map_err(|error| Status::failed_precondition(error.to_string()))?;
+                image.name = pinned;
+            }
+        }
+        images.push(image);
+    }
+    Ok(failures)
 }
 
 /// The result of asking the nodes about an image of unknown origin.
@@ -190,10 +206,8 @@ async fn find_local<'a>(
     node: Option<NodeId>,
 ) -> Result<Option<(&'a Node, String)>, String> {
     let own = own_node(credentials, store).ok().map(|own| own.id);
-    let (mut nodes, absent): (Vec<_>, Vec<_>) = store.nodes().partition(|one| {
-        [node, own].contains(&Some(one.id)) || one.status.state() == NodeState::Ready
-    });
-    nodes.sort_by_key(|one| (Some(one.id) != node, Some(one.id) != own, one.raft_id.is_none()));
+    let (nodes, absent) = nodes_to_ask(store, node, own);
+
     let mut first = Vec::new();
     for &asked in &nodes {
         first.push(async move { (asked, find(credentials, asked, name).await) });
@@ -227,8 +241,10 @@ async fn find_local<'a>(
                         asked.spec.name
                     ));
                 }
+
                 // A worker must not choose the image of a service that it does not run.
-                if !is_in_registry && first.raft_id.is_none() && Some(first.id) != node {
+                let is_unrelated_worker = first.raft_id.is_none() && Some(first.id) != node;
+                if !is_in_registry && is_unrelated_worker {
                     return Err(format!(
                         "worker {holder} has it but does not run its service; scale the service up, or \
                          load the image on a manager"
@@ -238,13 +254,13 @@ async fn find_local<'a>(
             }
         }
     }
-    let mut tasks =
-        store.services().filter(|one| one.image() == name).flat_map(|one| &one.spec.task);
-    if copy.is_none() && tasks.any(|task| task.pull() == PullPolicy::Never) {
+
+    if copy.is_none() && is_never_pulled(store, name) {
         let reason =
             "no ready node has it, and its pull policy is \"never\"; build or load it again";
         return Err(reason.to_owned());
     }
+
     let (Some(silent), Some(own), false) =
         (silent, own.and_then(|own| store.node(own)), is_in_registry)
     else {
@@ -257,6 +273,31 @@ async fn find_local<'a>(
              login; start or remove that node"
         )),
     }
+}
+
+/// Returns the nodes to query for an image in order of preference, and the remaining nodes, which
+/// are not ready. `running` runs the image's service, and `own` is this manager.
+fn nodes_to_ask(
+    store: &Store,
+    running: Option<NodeId>,
+    own: Option<NodeId>,
+) -> (Vec<&Arc<Node>>, Vec<&Arc<Node>>) {
+    let (mut nodes, absent): (Vec<_>, Vec<_>) = store.nodes().partition(|node| {
+        [running, own].contains(&Some(node.id)) || node.status.state() == NodeState::Ready
+    });
+    nodes.sort_by_key(|node| {
+        (Some(node.id) != running, Some(node.id) != own, node.raft_id.is_none())
+    });
+    (nodes, absent)
+}
+
+/// Returns whether a service uses the image `name` with the pull policy `never`.
+fn is_never_pulled(store: &Store, name: &str) -> bool {
+    store
+        .services()
+        .filter(|service| service.image() == name)
+        .flat_map(|service| &service.spec.task)
+        .any(|task| task.pull() == PullPolicy::Never)
 }
 
 /// The image that one node has under a name.
@@ -286,7 +327,7 @@ async fn find(credentials: &Credentials, node: &Node, name: &str) -> Result<Foun
     };
     let call = node_client::call(credentials, node, "/shoal.v1.Images/InspectImage", inspect);
     let Some(image) = with_timeout(node, call).await? else { return Ok(Found::Nothing) };
-    let was_pulled = image.digests.iter().any(|one| repository(one) == repository(name));
+    let was_pulled = image.digests.iter().any(|digest| repository(digest) == repository(name));
 
     let found = match resolve(credentials, node, name).await {
         // The node has answered, but the registry requires a login or no longer has the tag.
@@ -295,6 +336,7 @@ async fn find(credentials: &Credentials, node: &Node, name: &str) -> Result<Foun
         }
         found => found?,
     };
+
     if found.origin() != ImageOrigin::Local {
         return Ok(Found::Pulled { digest: found.digest, is_confirmed: !found.cached });
     }

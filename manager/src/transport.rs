@@ -187,6 +187,7 @@ impl raft_server::Raft for RaftService {
         let mut reserved: Option<OwnedSemaphorePermit> = None;
         let stopped = self.raft.stopped();
         tokio::pin!(stopped);
+
         loop {
             let part = tokio::select! {
                 part = parts.next() => part.transpose()?,
@@ -195,6 +196,7 @@ impl raft_server::Raft for RaftService {
                 () = &mut stopped => return Err(Status::unavailable("this manager has stopped")),
             };
             let Some(part) = part else { break };
+
             check_role(&self.raft, identity.node)?;
             if !part.address.is_empty() {
                 self.peers.record_caller(identity.node, part.from, &part.address);
@@ -202,6 +204,7 @@ impl raft_server::Raft for RaftService {
             for message in part.messages {
                 self.raft.step(message);
             }
+
             if !part.fragment.is_empty() {
                 let size = u32::try_from(part.fragment.len()).unwrap_or(u32::MAX);
                 let permit =
@@ -214,6 +217,7 @@ impl raft_server::Raft for RaftService {
                     Some(reserved) => reserved.merge(permit),
                     None => reserved = Some(permit),
                 }
+
                 buffer.extend(part.fragment);
                 if part.is_last {
                     self.raft.step(std::mem::take(&mut buffer));

@@ -63,13 +63,16 @@ impl Loop for DeliveryLoop {
         if !self.messages.finished.is_empty() {
             return self.record(store, now);
         }
+
         let has_work = |notifier: &Notifier| {
             !notifier.outbox.pending.is_empty() || heartbeat_interval(notifier).is_some()
         };
         self.queues.retain(|id, queue| {
-            queue.send_at.is_none() || store.notifier(*id).is_some_and(|one| has_work(one))
+            queue.send_at.is_none()
+                || store.notifier(*id).is_some_and(|notifier| has_work(notifier))
         });
-        for notifier in store.notifiers().filter(|one| has_work(one)) {
+
+        for notifier in store.notifiers().filter(|notifier| has_work(notifier)) {
             let new = Queue {
                 delay: GROUP_INTERVAL,
                 heartbeat_interval: heartbeat_interval(notifier),
@@ -79,17 +82,20 @@ impl Loop for DeliveryLoop {
             if queue.send_at.take_if(|at| *at <= now.uptime).is_none() {
                 continue;
             }
+
             let heartbeat = queue.heartbeat_interval.map(|_| Batch::default());
             let Some(batch) = outbox::due(&notifier.outbox, now.context.now).or(heartbeat) else {
                 queue.send_at = Some(now.uptime + queue.delay);
                 continue;
             };
-            let (env, notifier) = (Arc::clone(&self.env), Arc::clone(notifier));
+            let env = Arc::clone(&self.env);
+            let notifier = Arc::clone(notifier);
             self.messages.start(async move {
                 let result = env.notify(&notifier, &batch).await;
                 (notifier.id, batch, result)
             });
         }
+
         let next = self.queues.values().filter_map(|queue| queue.send_at).min();
         next.map(Step::sleep_until).unwrap_or_default()
     }

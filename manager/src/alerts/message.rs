@@ -13,7 +13,10 @@ const GROUP_MENTIONS: [&str; 4] = ["all", "channel", "everyone", "here"];
 const ZERO_WIDTH_SPACE: char = '\u{200b}';
 
 fn firing(batch: &Batch) -> impl Iterator<Item = &Notification> {
-    batch.notifications.iter().filter(|one| one.alert.is_some() && one.resolved_at.is_none())
+    batch
+        .notifications
+        .iter()
+        .filter(|notification| notification.alert.is_some() && notification.resolved_at.is_none())
 }
 
 fn deploys(batch: &Batch) -> impl Iterator<Item = &DeployNotice> {
@@ -34,7 +37,14 @@ fn stack(notification: &Notification) -> Option<&String> {
 pub(super) fn title(sender: &Sender, batch: &Batch) -> String {
     let counts = [
         (firing(batch).count(), "firing"),
-        (batch.notifications.iter().filter(|one| one.resolved_at.is_some()).count(), "resolved"),
+        (
+            batch
+                .notifications
+                .iter()
+                .filter(|notification| notification.resolved_at.is_some())
+                .count(),
+            "resolved",
+        ),
         (deploys(batch).filter(|deploy| deploy.succeeded).count(), "deployed"),
         (deploys(batch).filter(|deploy| !deploy.succeeded).count(), "failed to deploy"),
         (images(batch).count(), "to update"),
@@ -64,7 +74,9 @@ pub(super) fn email_subject(sender: &Sender, batch: &Batch) -> String {
 pub(super) fn link(sender: &Sender, batch: &Batch) -> Option<String> {
     let path = match batch.notifications.as_slice() {
         [only] if only.alert.is_none() => format!("stacks/{}", stack(only)?),
-        all @ [_, ..] if all.iter().all(|one| one.alert.is_none()) => "stacks".to_owned(),
+        all @ [_, ..] if all.iter().all(|notification| notification.alert.is_none()) => {
+            "stacks".to_owned()
+        }
         _ => "alerts".to_owned(),
     };
     (!sender.dashboard_url.is_empty()).then(|| format!("{}/{path}", sender.dashboard_url))
@@ -107,11 +119,13 @@ fn escaped_text(
     max_len: usize,
     escape: fn(&str) -> String,
 ) -> String {
-    let (mut text, mut omitted) = (String::new(), batch.omitted);
+    let mut text = String::new();
+    let mut omitted = batch.omitted;
     let link = link(sender, batch).map(|link| format!("\n{}", escape(&link))).unwrap_or_default();
+
     // Deploys come last, so that they never displace an alert.
     let (alerts, deploys): (Vec<_>, Vec<_>) =
-        batch.notifications.iter().partition(|one| one.alert.is_some());
+        batch.notifications.iter().partition(|notification| notification.alert.is_some());
     for entry in alerts.into_iter().chain(deploys).map(entry) {
         let entry = escape(&entry);
         match text.len() + entry.len() + link.len() <= max_len {
@@ -119,6 +133,7 @@ fn escaped_text(
             false => omitted += 1,
         }
     }
+
     match omitted {
         0 if text.is_empty() => format!("This notifier works.{link}"),
         0 => format!("{}{link}", text.trim_end()),
@@ -167,53 +182,56 @@ pub(super) fn ntfy_style(batch: &Batch) -> (&'static str, &'static str) {
 
 /// Returns the body for a generic webhook. docs/guides/notifications.md documents it.
 pub(super) fn document(sender: &Sender, batch: &Batch) -> Value {
-    let entry = |notification: &Notification| {
-        let alert = notification.alert.as_ref()?;
-        let subject = alert.subject.as_ref()?;
-        let started_at = alert.meta.as_ref().and_then(|meta| meta.created_at);
-        Some(json!({
-            "status": if notification.resolved_at.is_some() { "resolved" } else { "firing" },
-            "condition": alert.condition().name(),
-            "severity": alert.severity().name(),
-            "subject": {
-                "kind": subject.kind,
-                "id": subject.id,
-                "name": subject.name,
-                "stack": subject.stack,
-            },
-            "summary": alert.summary,
-            "detail": alert.detail,
-            "next_step": alert.next_step,
-            "started_at": started_at.map(|time| time.to_string()),
-            "resolved_at": notification.resolved_at.map(|time| time.to_string()),
-        }))
-    };
-    let deploy = |deploy: &DeployNotice| {
-        json!({
-            "status": if deploy.succeeded { "succeeded" } else { "failed" },
-            "stack": deploy.stack,
-            "revision": deploy.revision,
-            "author": deploy.author,
-            "summary": deploy.summary,
-            "detail": deploy.detail,
-            "ended_at": deploy.ended_at.map(|time| time.to_string()),
-        })
-    };
-    let image = |image: &ImageNotice| {
-        let ImageNotice { stack, services, tag, digest } = image;
-        json!({ "stack": stack, "services": services, "tag": tag, "digest": digest })
-    };
     json!({
         "cluster": sender.id,
         "cluster_name": sender.name,
         "url": link(sender, batch),
         "title": title(sender, batch),
         "text": text(sender, batch, MAX_CHAT_LEN),
-        "alerts": batch.notifications.iter().filter_map(entry).collect::<Vec<_>>(),
-        "deploys": deploys(batch).map(deploy).collect::<Vec<_>>(),
-        "images": images(batch).map(image).collect::<Vec<_>>(),
+        "alerts": batch.notifications.iter().filter_map(alert_document).collect::<Vec<_>>(),
+        "deploys": deploys(batch).map(deploy_document).collect::<Vec<_>>(),
+        "images": images(batch).map(image_document).collect::<Vec<_>>(),
         "omitted": batch.omitted,
     })
+}
+
+fn alert_document(notification: &Notification) -> Option<Value> {
+    let alert = notification.alert.as_ref()?;
+    let subject = alert.subject.as_ref()?;
+    let started_at = alert.meta.as_ref().and_then(|meta| meta.created_at);
+    Some(json!({
+        "status": if notification.resolved_at.is_some() { "resolved" } else { "firing" },
+        "condition": alert.condition().name(),
+        "severity": alert.severity().name(),
+        "subject": {
+            "kind": subject.kind,
+            "id": subject.id,
+            "name": subject.name,
+            "stack": subject.stack,
+        },
+        "summary": alert.summary,
+        "detail": alert.detail,
+        "next_step": alert.next_step,
+        "started_at": started_at.map(|time| time.to_string()),
+        "resolved_at": notification.resolved_at.map(|time| time.to_string()),
+    }))
+}
+
+fn deploy_document(deploy: &DeployNotice) -> Value {
+    json!({
+        "status": if deploy.succeeded { "succeeded" } else { "failed" },
+        "stack": deploy.stack,
+        "revision": deploy.revision,
+        "author": deploy.author,
+        "summary": deploy.summary,
+        "detail": deploy.detail,
+        "ended_at": deploy.ended_at.map(|time| time.to_string()),
+    })
+}
+
+fn image_document(image: &ImageNotice) -> Value {
+    let ImageNotice { stack, services, tag, digest } = image;
+    json!({ "stack": stack, "services": services, "tag": tag, "digest": digest })
 }
 
 #[cfg(test)]

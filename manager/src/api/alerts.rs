@@ -49,6 +49,7 @@ impl Alerts for Api {
             status.alerts.insert(0, v1::Alert { meta: None, ..(&lost).into() });
             return Ok(Response::new(status));
         };
+
         // Followers do not connect to each other, so use what the leader has recorded.
         let unreachable =
             store.alerts().filter(|alert| alert.condition == AlertCondition::ManagerUnreachable);
@@ -71,10 +72,12 @@ impl Alerts for Api {
             Err(_) => return Err(invalid(format!("unknown kind {}", request.kind))),
         };
         request.set_kind(kind);
+
         match kind {
             NotifierKind::Email => email::check(&request.url, &options).map_err(invalid)?,
             _ => request.url = webhook::parse_url(&request.url).map_err(invalid)?.into(),
         }
+
         let (created, store) = self
             .change(|store, context, changes| {
                 notifier::create(store, &request, context, changes).map_err(to_status)
@@ -169,9 +172,9 @@ impl Alerts for Api {
         let request = request.into_inner();
         let mut filter = request.filter.unwrap_or_default();
         // A removed job is known only by its runs.
-        let has_runs = store
-            .job_runs()
-            .any(|one| [&one.run.service_name, &one.run.service_id].contains(&&filter.name));
+        let has_runs = store.job_runs().any(|record| {
+            [&record.run.service_name, &record.run.service_id].contains(&&filter.name)
+        });
         if !filter.name.is_empty() && !has_runs {
             filter.name = lookup::service(&store, &filter.name).map_err(not_found)?.id.to_string();
         }
@@ -201,12 +204,14 @@ pub(super) fn dashboard_url(text: &str) -> Result<String, Status> {
 fn status(store: &Store, unreachable: &BTreeSet<u64>) -> GetClusterStatusResponse {
     let mut alerts: Vec<&Alert> = store.alerts().map(Arc::as_ref).collect();
     alerts.sort_by_key(|alert| (Reverse(alert.severity), alert.meta.created_version));
+
     let is_ready = |node: &Arc<Node>| node.is_connected();
     let is_reachable =
         |node: &Arc<Node>| Some(!unreachable.contains(&node.raft_id?.get()) && is_ready(node));
     let started =
-        store.services().map(Arc::as_ref).filter(|one| !is_stopped_by_operator(store, one));
+        store.services().map(Arc::as_ref).filter(|service| !is_stopped_by_operator(store, service));
     let is_healthy = shoal_core::view::service_health(store);
+
     GetClusterStatusResponse {
         leader: String::new(),
         floating_addresses: shoal_core::rules::floating_address::statuses(store),
@@ -223,22 +228,26 @@ fn status(store: &Store, unreachable: &BTreeSet<u64>) -> GetClusterStatusRespons
             .services()
             .map(|service| u32::from(is_stopped_by_operator(store, service)))
             .sum(),
-        notes: [
-            shoal_core::operation::recovery::drill_notes(store),
-            shoal_core::rules::raft_membership::status_notes(store),
-            shoal_core::rules::floating_address::status_notes(store),
-            shoal_core::rules::edge::port_warnings(store, store.services()),
-            shoal_core::rules::ingress::maintenance::notes(store),
-            shoal_core::operation::git_source::status_notes(store),
-            shoal_core::operation::image_update::status_notes(store),
-            shoal_core::rules::node_shutdown::notes(store),
-            shoal_core::orchestrator::single_node_notes(store),
-            shoal_core::rules::host_features::status_notes(store),
-        ]
-        .concat(),
+        notes: status_notes(store),
         notifiers: Some(count(store.notifiers().map(|notifier| notifier.outbox.error.is_empty()))),
         alerts: alerts.into_iter().map(v1::Alert::from).collect(),
     }
+}
+
+fn status_notes(store: &Store) -> Vec<String> {
+    [
+        shoal_core::operation::recovery::drill_notes(store),
+        shoal_core::rules::raft_membership::status_notes(store),
+        shoal_core::rules::floating_address::status_notes(store),
+        shoal_core::rules::edge::port_warnings(store, store.services()),
+        shoal_core::rules::ingress::maintenance::notes(store),
+        shoal_core::operation::git_source::status_notes(store),
+        shoal_core::operation::image_update::status_notes(store),
+        shoal_core::rules::node_shutdown::notes(store),
+        shoal_core::orchestrator::single_node_notes(store),
+        shoal_core::rules::host_features::status_notes(store),
+    ]
+    .concat()
 }
 
 fn count(objects: impl Iterator<Item = bool>) -> HealthCount {

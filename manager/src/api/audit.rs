@@ -36,8 +36,8 @@ impl Audit for Api {
     ) -> Result<Response<RecordLoginResponse>, Status> {
         let RecordLoginRequest { token_id, session } = request.into_inner();
         let new = session.unwrap_or_default();
-        self.change_sessions(&token_id, |one, now| {
-            session::add(&mut one.sessions, new.clone(), now)
+        self.change_sessions(&token_id, |token, now| {
+            session::add(&mut token.sessions, new.clone(), now)
         })
         .await?;
         Ok(Response::new(RecordLoginResponse {}))
@@ -74,7 +74,8 @@ impl Audit for Api {
     ) -> Result<Response<v1::RecordSessionUseResponse>, Status> {
         let v1::RecordSessionUseRequest { token_id, session } = request.into_inner();
         let used = session.unwrap_or_default();
-        self.change_sessions(&token_id, |one, now| session::record_use(one, &used, now)).await?;
+        self.change_sessions(&token_id, |token, now| session::record_use(token, &used, now))
+            .await?;
         Ok(Response::new(v1::RecordSessionUseResponse {}))
     }
 
@@ -84,8 +85,10 @@ impl Audit for Api {
     ) -> Result<Response<RecordLogoutResponse>, Status> {
         let RecordLogoutRequest { token_id, session } = request.into_inner();
         let ended = session.unwrap_or_default();
-        self.change_sessions(&token_id, |one, now| session::remove(&mut one.sessions, &ended, now))
-            .await?;
+        self.change_sessions(&token_id, |token, now| {
+            session::remove(&mut token.sessions, &ended, now)
+        })
+        .await?;
         Ok(Response::new(RecordLogoutResponse {}))
     }
 }

@@ -12,7 +12,9 @@ impl Api {
         &self,
     ) -> Result<ListBackupChecksResponse, Status> {
         let all = check::repositories(&self.store().await?).into_iter();
-        Ok(ListBackupChecksResponse { checks: all.map(|one| (one.name, one.status)).collect() })
+        Ok(ListBackupChecksResponse {
+            checks: all.map(|repository| (repository.name, repository.status)).collect(),
+        })
     }
 
     /// A check only reads, so a paused cluster may run it too.
@@ -20,8 +22,10 @@ impl Api {
         &self,
         request: CheckBackupsRequest,
     ) -> Result<CheckRepositoryResponse, Status> {
-        let (store, source) = (self.store().await?, request.source.unwrap_or_default());
+        let store = self.store().await?;
+        let source = request.source.unwrap_or_default();
         self.repository_query(&store, &check::sources(&store, &source)[0])?;
+
         let outcome =
             backup_checks::run(&self.shared.credentials, &store, &source, request.read_all).await;
         let damage = match &outcome {
@@ -29,6 +33,7 @@ impl Api {
             Outcome::Checked(damage) => damage.clone(),
             Outcome::Scheduled => String::new(),
         };
+
         // With either option, the result may be that of another repository.
         if source.repository.is_none() && source.node.is_empty() {
             self.change(|store, context, changes| {

@@ -42,10 +42,12 @@ impl BackupPolicies for Api {
         let new_key = RecoveryKey::from_random(*DataKey::generate().bytes());
         let mut update = PolicyUpdate::new(&before, request.get_ref(), &new_key, SystemTime::now())
             .map_err(to_status)?;
+
         update.network_directory =
             update.location.starts_with('/') && test_directory(&update.location).await?;
         let is_empty = self.test_location(&update).await?;
         let keeps_all = !is_empty && update.drop_default_retention();
+
         let ((), store) = self
             .change(|store, context, changes| {
                 if policy::config(store) != policy::config(&before) {
@@ -53,16 +55,19 @@ impl BackupPolicies for Api {
                         "another request has changed the backup policy; try again",
                     ));
                 }
+
                 let former = policy::config(store).and_then(|config| config.repositories.last());
                 if former.is_some_and(|former| former.location != update.location) {
                     run::discard_all(store, changes);
                 }
+
                 let mut cluster = cluster(store)?.clone();
                 update.apply(&mut cluster.state, context);
                 changes.update(context, cluster);
                 Ok(())
             })
             .await?;
+
         // From here on, an error would withhold the key.
         let mut response = v1::SetBackupPolicyResponse {
             coverage: Some(policy::coverage(&store)),
@@ -75,13 +80,11 @@ impl BackupPolicies for Api {
             let text = "the repository already has backups, so all are kept until you set --keep";
             response.warnings.push(text.to_owned());
         }
+
         // In a location with backups, the user may want to restore first.
         if is_empty {
-            let started = self.change(|store, context, changes| {
-                run::start(store, "", context, changes).map_err(refused)
-            });
-            match started.await {
-                Ok(_) => response.started = true,
+            match self.start_first_backup().await {
+                Ok(()) => response.started = true,
                 Err(status) => response
                     .warnings
                     .push(format!("cannot start the first backup: {}", status.message())),
@@ -119,6 +122,13 @@ impl BackupPolicies for Api {
 }
 
 impl Api {
+    async fn start_first_backup(&self) -> Result<(), Status> {
+        let started = self.change(|store, context, changes| {
+            run::start(store, "", context, changes).map_err(refused)
+        });
+        started.await.map(drop)
+    }
+
     /// Checks that the location is reachable and has no other key. Returns whether it is empty.
     async fn test_location(&self, update: &PolicyUpdate) -> Result<bool, Status> {
         let location = &update.location;
@@ -128,10 +138,11 @@ impl Api {
         };
         let probe =
             self.probe_repository(&format!("{location}/{CLUSTER_REPOSITORY}"), secrets).await?;
+
         // In a directory, volumes are backed up before the cluster's repository is created.
-        if probe.wrong_password
-            || (probe.missing && update.replaces_key && location.starts_with('/'))
-        {
+        let has_old_volume_backups =
+            probe.missing && update.replaces_key && location.starts_with('/');
+        if probe.wrong_password || has_old_volume_backups {
             return Err(refused(format!(
                 "{location} has backups with another recovery key; pass that key with \
                  --recovery-key-file, or choose another location"
@@ -167,18 +178,21 @@ fn find_key(
     let known =
         &policy::config(store).ok_or_else(|| refused(PolicyError::NoClusterPolicy))?.repositories;
     let location = request.location.trim_end_matches('/');
-    let Some(found) = known.iter().rfind(|one| location.is_empty() || one.location == location)
+    let Some(found) =
+        known.iter().rfind(|repository| location.is_empty() || repository.location == location)
     else {
-        let all: Vec<_> = known.iter().map(|one| one.location.as_str()).collect();
+        let all: Vec<_> = known.iter().map(|repository| repository.location.as_str()).collect();
         return Err(Status::not_found(format!(
             "unknown repository; the policy has used {}",
             all.join(", ")
         )));
     };
-    let (location, key) = (found.location.clone(), found.recovery_key.clone());
+    let location = found.location.clone();
+    let key = found.recovery_key.clone();
     if request.volume.is_empty() {
         return Ok(v1::GetBackupKeyResponse { location, key });
     }
+
     let name = match lookup::volume(store, &request.volume) {
         Ok(volume)
             if policy::declared_for(store, volume)
@@ -193,6 +207,7 @@ fn find_key(
         Err(LookupError::Missing { .. }) => shoal_proto::volume::file_name(&request.volume),
         Err(error) => return Err(not_found(error)),
     };
+
     let key_name = format!("{VOLUME_REPOSITORIES}/{name}");
     let key = key.parse::<RecoveryKey>().map_err(refused)?.password(&key_name);
     Ok(v1::GetBackupKeyResponse { location: format!("{location}/{key_name}"), key })

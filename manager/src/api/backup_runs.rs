@@ -17,7 +17,8 @@ impl Api {
         location: &str,
         secrets: BackupSecrets,
     ) -> Result<v1::ProbeRepositoryResponse, Status> {
-        let (location, secrets) = (location.to_owned(), Some(secrets));
+        let location = location.to_owned();
+        let secrets = Some(secrets);
         let request = ClusterRepositoryRequest { location, secrets, ..Default::default() };
         let mut client = state_backups::client(&self.shared.credentials, &self.store().await?)?;
         Ok(client.probe_repository(request).await?.into_inner())
@@ -34,7 +35,7 @@ impl Api {
             }
             listed => listed?.into_inner().backups,
         };
-        backups.iter_mut().for_each(|one| one.foreign = one.instance != store.instance());
+        backups.iter_mut().for_each(|backup| backup.foreign = backup.instance != store.instance());
         Ok(backups)
     }
 }
@@ -67,20 +68,26 @@ impl BackupRuns for Api {
         &self,
         request: Request<v1::ListBackupsRequest>,
     ) -> Result<Response<v1::ListBackupsResponse>, Status> {
-        let (stack, store) = (request.into_inner().stack, self.store().await?);
+        let stack = request.into_inner().stack;
+        let store = self.store().await?;
         let mut backups = self.backups(&store).await?;
         if !stack.is_empty() {
-            backups.retain(|one| one.contains(&stack));
+            backups.retain(|backup| backup.contains(&stack));
             for backup in &mut backups {
                 backup.stacks.retain(|name| *name == stack);
                 backup.incomplete_stacks.retain(|name| *name == stack);
                 backup.incomplete = backup.lacks_part_of(&stack);
             }
         }
+
         let running = run::unfinished(&store)
-            .map(|one| BackupRun { volumes: Vec::new(), warnings: Vec::new(), ..one.run.clone() })
+            .map(|record| BackupRun {
+                volumes: Vec::new(),
+                warnings: Vec::new(),
+                ..record.run.clone()
+            })
             .filter(|run| stack.is_empty() || run.stack.is_empty() || run.stack == stack)
-            .filter(|run| backups.iter().all(|one| one.id != run.id))
+            .filter(|run| backups.iter().all(|backup| backup.id != run.id))
             .collect();
         Ok(Response::new(v1::ListBackupsResponse { backups, running }))
     }

@@ -100,29 +100,18 @@ impl Api {
         let new_key = UnlockKey::generate();
         let url = request.dashboard_url.as_deref().map(alerts::dashboard_url).transpose()?;
         let before = self.shared.raft.store();
+
         let (unlock_key, store) = self
             .change_cluster(|store, state| {
                 sender::configure(state, request.name.as_deref(), url.as_deref())
                     .map_err(alerts::to_status)?;
-                let mut settings = Settings::from_store(store);
-                let set = |to: &mut _, from: &Option<_>| {
-                    if let Some(from) = from {
-                        *to = std_duration(from);
-                    }
-                };
+
                 if request.certificate_validity.is_some() {
                     state.former_validity = Some(proto_duration(longest_validity(store)));
                 }
-                set(&mut settings.node_down_after, &request.node_down_after);
-                set(&mut settings.certificate_validity, &request.certificate_validity);
-                set(&mut settings.fencing_lease, &request.fencing_lease);
-                set(&mut settings.rebalance_interval, &request.rebalance_interval);
-                settings.autolock = request.autolock.unwrap_or(settings.autolock);
-                settings.rebalance = request.rebalance.unwrap_or(settings.rebalance);
-                settings.block_cloud_metadata =
-                    request.block_cloud_metadata.unwrap_or(settings.block_cloud_metadata);
-                settings.check().map_err(|error| Status::invalid_argument(error.to_string()))?;
+                let settings = updated_settings(store, &request)?;
                 state.spec = Some(settings.spec());
+
                 if let Some(selector) = &request.edge_nodes {
                     edge::check_constraints(store, &selector.constraints).map_err(edge_status)?;
                     state.edge_constraints.clone_from(&selector.constraints);
@@ -130,19 +119,10 @@ impl Api {
                 if let Some(on) = request.encryption {
                     state.encryption = Some(encryption::switch(store, on).map_err(refused)?);
                 }
-                match (settings.autolock, state.unlock_key.is_empty()) {
-                    (true, true) => {
-                        state.unlock_key = new_key.bytes().to_vec();
-                        Ok(new_key.to_string())
-                    }
-                    (false, _) => {
-                        state.unlock_key.clear();
-                        Ok(String::new())
-                    }
-                    (true, false) => Ok(String::new()),
-                }
+                Ok(set_autolock(state, settings.autolock, &new_key))
             })
             .await?;
+
         let mut warnings = edge::port_warnings(&store, store.services());
         match self.verify_edge_nodes(&before, &store).await {
             // A new unlock key must reach the operator.
@@ -189,20 +169,8 @@ impl Api {
         request: RotateCaRequest,
     ) -> Result<RotateCaResponse, Status> {
         let now = SystemTime::now();
-        let invalid = |error: crate::ca::CaError| Status::invalid_argument(error.to_string());
-        let custom = RootCa { cert_pem: request.cert_pem, key_pem: request.key_pem };
-        let custom = match (custom.cert_pem.is_empty(), custom.key_pem.is_empty()) {
-            (true, true) => None,
-            (false, false) => {
-                ClusterCa::check_root(&custom, now).map_err(invalid)?;
-                Some(custom)
-            }
-            _ => {
-                return Err(Status::invalid_argument(
-                    "a custom root CA requires both a certificate and a key",
-                ));
-            }
-        };
+        let custom = custom_root(request, now)?;
+
         let (root_pem, _) = self
             .change_cluster(|_, state| {
                 if let Some(next) = &state.next_root {
@@ -214,6 +182,7 @@ impl Api {
                         _ => Ok(next.cert_pem.clone()),
                     };
                 }
+
                 let next = match &custom {
                     Some(custom) => custom.clone(),
                     None => ClusterCa::generate_root(&state.id, now)
@@ -225,6 +194,7 @@ impl Api {
                         "this certificate is already the cluster's root CA",
                     ));
                 }
+
                 crate::ca_rotation::keep_api_certificate(state, now)
                     .map_err(|error| Status::internal(error.to_string()))?;
                 state.next_root = Some(next);
@@ -233,5 +203,58 @@ impl Api {
             })
             .await?;
         Ok(RotateCaResponse { root_pem })
+    }
+}
+
+/// Returns the current settings with the changes of `request`, if the result is valid.
+fn updated_settings(store: &Store, request: &UpdateClusterRequest) -> Result<Settings, Status> {
+    let mut settings = Settings::from_store(store);
+    let set = |to: &mut _, from: &Option<_>| {
+        if let Some(from) = from {
+            *to = std_duration(from);
+        }
+    };
+    set(&mut settings.node_down_after, &request.node_down_after);
+    set(&mut settings.certificate_validity, &request.certificate_validity);
+    set(&mut settings.fencing_lease, &request.fencing_lease);
+    set(&mut settings.rebalance_interval, &request.rebalance_interval);
+
+    settings.autolock = request.autolock.unwrap_or(settings.autolock);
+    settings.rebalance = request.rebalance.unwrap_or(settings.rebalance);
+    settings.block_cloud_metadata =
+        request.block_cloud_metadata.unwrap_or(settings.block_cloud_metadata);
+
+    settings.check().map_err(|error| Status::invalid_argument(error.to_string()))?;
+    Ok(settings)
+}
+
+/// Sets or clears the unlock key. Returns `new_key` as text if it was set, or else an empty string.
+fn set_autolock(state: &mut ClusterState, autolock: bool, new_key: &UnlockKey) -> String {
+    match (autolock, state.unlock_key.is_empty()) {
+        (true, true) => {
+            state.unlock_key = new_key.bytes().to_vec();
+            new_key.to_string()
+        }
+        (false, _) => {
+            state.unlock_key.clear();
+            String::new()
+        }
+        (true, false) => String::new(),
+    }
+}
+
+/// Validates and returns the root CA that `request` supplies, if any.
+fn custom_root(request: RotateCaRequest, now: SystemTime) -> Result<Option<RootCa>, Status> {
+    let root = RootCa { cert_pem: request.cert_pem, key_pem: request.key_pem };
+    match (root.cert_pem.is_empty(), root.key_pem.is_empty()) {
+        (true, true) => Ok(None),
+        (false, false) => {
+            ClusterCa::check_root(&root, now)
+                .map_err(|error| Status::invalid_argument(error.to_string()))?;
+            Ok(Some(root))
+        }
+        _ => {
+            Err(Status::invalid_argument("a custom root CA requires both a certificate and a key"))
+        }
     }
 }

@@ -26,41 +26,30 @@ impl Api {
         request.webhook.iter().try_for_each(check_webhook)?;
         let added = request.add.iter().map(|text| floating_address::parse(text));
         let added = added.collect::<Result<Vec<IpAddr>, _>>().map_err(to_status)?;
+
         // A node may still list an address that it has just given up.
         self.await_report(|store| {
             added.iter().all(|ip| floating_address::owner(store, *ip).is_none())
         })
         .await;
+        check_configured(&self.store().await?, &request.remove)?;
+
         // An address is removed only once its replacement works.
-        let store = self.store().await?;
-        for text in &request.remove {
-            let ip = floating_address::parse(text).map_err(to_status)?;
-            if !floating_address::contains(&store, &ip.to_string()) {
-                return Err(to_status(AddressError::Unknown(ip)));
-            }
-        }
-        let (mut first, mut last) = (request.clone(), FloatingAddressUpdate::default());
+        let mut first = request.clone();
+        let mut last = FloatingAddressUpdate::default();
         if !added.is_empty() {
             last.remove = std::mem::take(&mut first.remove);
         }
         self.commit_addresses(&first).await?;
 
-        let is_affected = |one: &FloatingAddress| {
-            (request.webhook.is_some() && !one.suspended)
-                || one.address.parse::<IpAddr>().is_ok_and(|ip| added.contains(&ip))
-        };
-        let inactive = |store: &Store| -> Vec<(bool, FloatingAddressStatus)> {
-            let all = floating_address::all(store).iter().filter(|one| is_affected(one));
-            let all = all.map(|one| (one.unverified, floating_address::status(store, one)));
-            all.filter(|(_, status)| !status.active).collect()
-        };
-        let settled = self
-            .shared
-            .raft
-            .store_until(|store| inactive(store).iter().all(|(_, one)| !one.error.is_empty()));
+        let inactive = |store: &Store| inactive_addresses(store, request, &added);
+        let settled = self.shared.raft.store_until(|store| {
+            inactive(store).iter().all(|(_, status)| !status.error.is_empty())
+        });
         let _ = tokio::time::timeout(ACTIVATION_TIMEOUT, settled).await;
 
-        let (mut undo, mut errors) = (FloatingAddressUpdate::default(), Vec::new());
+        let mut undo = FloatingAddressUpdate::default();
+        let mut errors = Vec::new();
         for (is_new, FloatingAddressStatus { address, error, .. }) in
             inactive(&self.shared.raft.store())
         {
@@ -72,6 +61,7 @@ impl Api {
                 errors.push(format!("{address} is configured, but not active: {error}"));
             }
         }
+
         if errors.is_empty() {
             return self.commit_addresses(&last).await;
         }
@@ -85,6 +75,36 @@ impl Api {
         });
         committed.await.map(drop)
     }
+}
+
+/// Fails unless each of `addresses` is a floating address of the cluster.
+fn check_configured(store: &Store, addresses: &[String]) -> Result<(), Status> {
+    for text in addresses {
+        let ip = floating_address::parse(text).map_err(to_status)?;
+        if !floating_address::contains(store, &ip.to_string()) {
+            return Err(to_status(AddressError::Unknown(ip)));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the inactive addresses that `request` affects, each with whether it is new.
+fn inactive_addresses(
+    store: &Store,
+    request: &FloatingAddressUpdate,
+    added: &[IpAddr],
+) -> Vec<(bool, FloatingAddressStatus)> {
+    let is_affected = |floating: &FloatingAddress| {
+        let has_new_webhook = request.webhook.is_some() && !floating.suspended;
+        let is_added = floating.address.parse::<IpAddr>().is_ok_and(|ip| added.contains(&ip));
+        has_new_webhook || is_added
+    };
+    floating_address::all(store)
+        .iter()
+        .filter(|floating| is_affected(floating))
+        .map(|floating| (floating.unverified, floating_address::status(store, floating)))
+        .filter(|(_, status)| !status.active)
+        .collect()
 }
 
 fn check_webhook(AddressWebhook { url, token }: &AddressWebhook) -> Result<(), Status> {

@@ -31,7 +31,10 @@ impl Api {
     pub(super) fn caller(&self) -> Caller<'_> {
         let name = self.author().map(|author| author.user.as_str()).filter(|name| !name.is_empty());
         let deployer = self.user.as_ref().filter(|user| !user.is_admin());
-        Caller { name: name.unwrap_or("an unknown user"), access: deployer.map(|one| &one.access) }
+        Caller {
+            name: name.unwrap_or("an unknown user"),
+            access: deployer.map(|user| &user.access),
+        }
     }
 
     pub(super) fn source_status(&self, error: SourceError) -> Status {
@@ -85,7 +88,9 @@ impl GitSources for Api {
         &self,
         request: Request<v1::SetGitSourceRequest>,
     ) -> Reply<v1::SetGitSourceResponse> {
-        let (request, caller, git) = (request.into_inner(), self.caller(), self.git()?);
+        let request = request.into_inner();
+        let caller = self.caller();
+        let git = self.git()?;
         let mut key = None;
         if git_source::needs_deploy_key(&self.store().await?, &request, caller) {
             let _permit = HELPERS.acquire().await;
@@ -121,7 +126,7 @@ impl GitSources for Api {
         let store = self.store_for(&request).await?;
         let mut sources: Vec<v1::GitSource> =
             store.git_sources().map(|source| (&**source).into()).collect();
-        sources.sort_by(|one, other| one.stack.cmp(&other.stack));
+        sources.sort_by(|left, right| left.stack.cmp(&right.stack));
         Ok(Response::new(v1::ListGitSourcesResponse { sources }))
     }
 

@@ -39,7 +39,8 @@ impl Api {
 
     /// Stores the outcomes as the leader's loop would. They are not the user's changes.
     async fn run_checks(&self, store: &Store, checks: Vec<Check>) -> Result<(), Status> {
-        let (raft, credentials) = (&self.shared.raft, &self.shared.credentials);
+        let raft = &self.shared.raft;
+        let credentials = &self.shared.credentials;
         let running = stream::iter(checks).map(|check| async move {
             (image_updates::check(credentials, store, check.request(store)).await, check)
         });
@@ -63,6 +64,7 @@ impl Api {
         let mut checks = image_update::checks(&store, service.stack);
         checks.retain(|check| check.has_tag_of(service));
         self.run_checks(&store, checks).await?;
+
         let applied = self.change(|store, context, changes| {
             let current = lookup::service(store, &service.id.to_string()).map_err(not_found)?;
             let started =
@@ -76,12 +78,13 @@ impl Api {
             })
         });
         let (summary, after) = applied.await?;
+
         let stack = service.stack.and_then(|id| after.stack(id));
         let Some((summary, stack)) = summary.zip(stack) else { return Ok(None) };
         let rollout = stack.rollout.clone().unwrap_or_default();
         let undo = Some(rollout.previous_revision);
         let mut deployed = stacks::response(&after, &stack.spec.name, summary, undo)?;
-        deployed.awaited.retain(|one| rollout.services.iter().any(|own| own.id == one.id));
+        deployed.awaited.retain(|awaited| rollout.services.iter().any(|own| own.id == awaited.id));
         Ok(Some(deployed))
     }
 }

@@ -34,7 +34,7 @@ impl Shared {
             task.state() == TaskState::Running && !task.status.is_stopped_manually()
         });
         GetInfoResponse {
-            cluster_id: store.cluster().map(|one| one.state.id.clone()).unwrap_or_default(),
+            cluster_id: store.cluster().map(|cluster| cluster.state.id.clone()).unwrap_or_default(),
             version: info.version.clone(),
             node_id: self.node.to_string(),
             node_name: info.name.clone(),

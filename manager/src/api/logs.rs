@@ -112,6 +112,7 @@ pub(super) fn stream(
         let mut subscription = broker.subscribe();
         let mut arrivals = broker.connections();
         let mut reader = LogReader::new(&store, &selection, options);
+
         for error in reader.request_logs(&store, selection.all(&store), &mut subscription) {
             yield error;
         }
@@ -120,6 +121,7 @@ pub(super) fn stream(
             subscription.close();
         }
         reader.options.tail = None;
+
         loop {
             // Tasks that may need a new log request.
             let mut found = None;
@@ -154,23 +156,21 @@ pub(super) fn stream(
                     None
                 }
             };
+
             match response {
                 // Errors from nodes are forwarded without advancing the log position.
                 Some(LogEvent::Line(_, entry)) if !entry.error.is_empty() => yield entry,
-                Some(LogEvent::Line(question, entry)) => {
-                    let position = reader.take(&question, &entry);
+                Some(LogEvent::Line(request_id, entry)) => {
+                    let position = reader.take(&request_id, &entry);
                     if position == LinePosition::AfterGap {
-                        let task = format!("{}.{}", entry.service_name, entry.slot);
-                        let error = format!("{task}: lines may be missing here: the log was full while its node \
-                             was unreachable");
-                        yield LogEntry { node_id: entry.node_id.clone(), error, ..LogEntry::default() };
+                        yield gap_entry(&entry);
                     }
                     if position != LinePosition::Duplicate {
                         yield entry;
                     }
                 }
-                Some(LogEvent::Lost(question, node)) if options.follow => {
-                    reader.mark_disconnected(&question, node);
+                Some(LogEvent::Lost(request_id, node)) if options.follow => {
+                    reader.mark_disconnected(&request_id, node);
                     // The node may already have reconnected.
                     found = Some(selection.newest(&raft));
                 }
@@ -179,6 +179,7 @@ pub(super) fn stream(
                 }
                 None => {}
             }
+
             let Some((store, tasks)) = found else { continue };
             for error in reader.request_logs(&store, tasks, &mut subscription) {
                 yield error;
@@ -212,7 +213,8 @@ impl LogReader {
     fn new(store: &Store, selection: &Selection, options: LogOptions) -> Self {
         let has_history = options.tail != Some(0);
         let removed = store.nodes().filter(|_| has_history).filter_map(|node| {
-            let own = node.status.logged_services.iter().filter(|one| selection.covers(one));
+            let own =
+                node.status.logged_services.iter().filter(|service| selection.covers(service));
             let removed = RemovedTasks {
                 service_ids: own.map(|service| service.id.clone()).collect(),
                 excluded: BTreeSet::new(),
@@ -220,8 +222,13 @@ impl LogReader {
             };
             (!removed.service_ids.is_empty()).then_some((node.id, removed))
         });
-        let (tasks, unreachable) = Default::default();
-        Self { options, tasks, unreachable, removed: removed.collect(), is_first_round: true }
+        Self {
+            options,
+            tasks: BTreeMap::new(),
+            unreachable: BTreeMap::new(),
+            removed: removed.collect(),
+            is_first_round: true,
+        }
     }
 
     fn take(&mut self, request_id: &str, entry: &LogEntry) -> LinePosition {
@@ -272,10 +279,13 @@ impl LogReader {
                 None => requests.push((missing, vec![task.id])),
             }
         }
-        for (node, _) in self.removed.iter().filter(|(_, one)| one.cursor.next_request().is_some())
+
+        for (node, _) in
+            self.removed.iter().filter(|(_, removed)| removed.cursor.next_request().is_some())
         {
             by_node.entry(*node).or_default();
         }
+
         for (node, requests) in by_node {
             let is_merged = self.is_first_round;
             let send = |request| subscription.request(node, request, is_merged);
@@ -306,6 +316,7 @@ impl LogReader {
                 }
             }
         }
+
         if let Some(removed) = self.removed.get_mut(&node)
             && let Some(options) = removed.cursor.next_request()
         {
@@ -335,6 +346,15 @@ impl LogReader {
         });
         late.collect()
     }
+}
+
+/// Builds an error entry about the lines that may be missing before `next`.
+fn gap_entry(next: &LogEntry) -> LogEntry {
+    let task = format!("{}.{}", next.service_name, next.slot);
+    let error = format!(
+        "{task}: lines may be missing here: the log was full while its node was unreachable"
+    );
+    LogEntry { node_id: next.node_id.clone(), error, ..LogEntry::default() }
 }
 
 /// Builds an error entry about `node`.

@@ -42,6 +42,7 @@ struct Allocation {
 
 pub(super) fn get(store: &Store, name: &str) -> Result<GetNetworkResponse, Status> {
     let network = lookup::network(store, name).map_err(not_found)?;
+
     let vips = store.services().flat_map(|service| {
         // A stable address is listed with the task that uses it.
         let own = service.vips.iter().filter(|vip| vip.network == network.id && !vip.stable);
@@ -52,14 +53,17 @@ pub(super) fn get(store: &Store, name: &str) -> Result<GetNetworkResponse, Statu
             name: service.spec.name.clone(),
         })
     });
+
     let tasks = store.tasks().filter(|task| task.holds_resources()).flat_map(|task| {
         let own = task.networks.iter().filter(|held| held.network == network.id);
         own.map(|held| {
             let name = format!("{}.{}", task.service_name, task.slot);
-            let (address, id) = (held.address.addr(), task.id.to_string());
+            let address = held.address.addr();
+            let id = task.id.to_string();
             Allocation { address, holder: format!("task {name}"), id, name }
         })
     });
+
     let containers = store.containers().flat_map(|container| {
         let own = container.networks.iter().filter(|held| held.network == network.id);
         own.map(|held| Allocation {
@@ -69,6 +73,7 @@ pub(super) fn get(store: &Store, name: &str) -> Result<GetNetworkResponse, Statu
             name: container.name(),
         })
     });
+
     let mut held: Vec<_> = vips.chain(tasks).chain(containers).collect();
     held.sort();
     let held = held.into_iter().map(|Allocation { address, holder, id, name }| AllocatedAddress {
@@ -110,6 +115,7 @@ impl Api {
             found.map(|network| network::users(store, network)).unwrap_or_default()
         })
         .await;
+
         let (name, _) = self
             .change(|store, context, changes| {
                 let network = lookup::network(store, &request.network).map_err(not_found)?;

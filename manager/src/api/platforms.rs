@@ -38,18 +38,22 @@ impl Api {
         &self,
         mut services: Vec<RequestedService<'_>>,
     ) -> FoundPlatforms {
-        let (store, mut found) = (self.shared.raft.store(), FoundPlatforms::default());
+        let store = self.shared.raft.store();
+        let mut found = FoundPlatforms::default();
         if !image_platforms::are_needed(&store) {
             return found;
         }
+
         services.truncate(MAX_SERVICES);
         if let Some(user) = self.user.as_ref().filter(|user| !user.is_admin()) {
             let policy = Policy::new(&store, &user.access);
             services.retain(|(spec, _)| policy.may_look_up_image(spec));
         }
+
         let mut requests = Vec::new();
         for (spec, login) in services {
-            let (task, old) = (spec.task(), store.service_by_name(&spec.name));
+            let task = spec.task();
+            let old = store.service_by_name(&spec.name);
             let image = task.container().image.clone();
             found.services.push(spec.name.clone());
             // A tag may have moved since it was looked up.
@@ -63,6 +67,7 @@ impl Api {
                 requests.push(platform_lookup::request(task, login));
             }
         }
+
         found.images.extend(platform_lookup::run(&self.shared.credentials, &store, requests).await);
         found
     }
@@ -70,7 +75,7 @@ impl Api {
     /// Looks up the images of a restore point. Call it after they have been restored.
     pub(super) async fn look_up_restored_platforms(&self, point: &mut RestorePoint) {
         let mut services = Vec::new();
-        for spec in point.revision.snapshot.services.iter().flat_map(|one| &one.spec) {
+        for spec in point.revision.snapshot.services.iter().flat_map(|service| &service.spec) {
             let old = point.store.service_by_name(&spec.name);
             services.push((spec, old.and_then(|old| stored_login(&point.store, old))));
         }

@@ -26,11 +26,13 @@ impl recovery_server::Recovery for Api {
         &self,
         request: Request<StartRecoveryRequest>,
     ) -> Result<Response<StartRecoveryResponse>, Status> {
-        let (request, store) = (request.into_inner(), self.store().await?);
+        let request = request.into_inner();
+        let store = self.store().await?;
         let running = match request.mode() {
             RecoveryMode::Resume if store.is_paused() => self.running_former_nodes(&store).await,
             _ => BTreeSet::new(),
         };
+
         let plan = recovery::plan(&store, &request, &running).map_err(|error| match error {
             RecoveryError::Mode | RecoveryError::UnknownNode(_) => {
                 Status::invalid_argument(error.to_string())
@@ -42,6 +44,7 @@ impl recovery_server::Recovery for Api {
                 recovery: store.recovery().cloned(),
             }));
         };
+
         self.choose_snapshots(&store, &mut plan, request.force).await?;
         self.change(|current, context, changes| {
             if current.recovery() != store.recovery() {
@@ -83,31 +86,25 @@ impl Api {
         let draft = &plan.clone();
         let ends_drill = draft.mode() == RecoveryMode::Resume
             && store.recovery().is_some_and(|old| old.mode() == RecoveryMode::Drill);
+
         let mut pending: Vec<_> = draft.volumes.iter().cloned().enumerate().collect();
         pending.retain(|(_, entry)| entry.state() == RecoveredVolumeState::Pending);
         let listings = stream::iter(pending).map(|(index, entry)| async move {
             (index, self.snapshots_to_recover(store, draft, &entry).await)
         });
         let mut listings = listings.buffer_unordered(MAX_CONCURRENT_LISTINGS);
+
         while let Some((index, listed)) = listings.next().await {
             let entry = &mut plan.volumes[index];
             match listed {
                 Ok(snapshots) => {
                     let conflict = recovery::choose_snapshot(store, draft, entry, &snapshots);
-                    let name = &entry.name;
-                    return Err(Status::failed_precondition(match conflict.filter(|_| !force) {
-                        Some(SnapshotConflict::NewerBackup) if ends_drill => format!(
-                            "{name} has a newer backup than this drill; {}, or use --force to \
-                             resume with the older data",
-                            recovery::ERASE_DRILL_HINT
-                        ),
-                        Some(SnapshotConflict::LaterDeploy) => format!(
-                            "the newest snapshot of {name} is from after a deploy that the backup \
-                             lacks; use --force to start the earlier revision on it, or repeat \
-                             \"ctl cluster restore\" with \"--at 0s\" to use older data"
-                        ),
-                        _ => continue,
-                    }));
+                    let refusal = conflict
+                        .filter(|_| !force)
+                        .and_then(|conflict| conflict_message(conflict, &entry.name, ends_drill));
+                    if let Some(message) = refusal {
+                        return Err(Status::failed_precondition(message));
+                    }
                 }
                 Err(status) if force => {
                     entry.set_state(RecoveredVolumeState::Failed);
@@ -140,5 +137,22 @@ impl Api {
             Err(_) if entry.snapshot_id.is_empty() => Ok(Vec::new()),
             listed => listed,
         }
+    }
+}
+
+/// Explains why `conflict` stops the recovery of the volume `name`, if it does.
+fn conflict_message(conflict: SnapshotConflict, name: &str, ends_drill: bool) -> Option<String> {
+    match conflict {
+        SnapshotConflict::NewerBackup if ends_drill => Some(format!(
+            "{name} has a newer backup than this drill; {}, or use --force to resume with the \
+             older data",
+            recovery::ERASE_DRILL_HINT
+        )),
+        SnapshotConflict::LaterDeploy => Some(format!(
+            "the newest snapshot of {name} is from after a deploy that the backup lacks; use \
+             --force to start the earlier revision on it, or repeat \"ctl cluster restore\" with \
+             \"--at 0s\" to use older data"
+        )),
+        _ => None,
     }
 }

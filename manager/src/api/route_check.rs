@@ -35,15 +35,17 @@ impl Api {
             )
         })?;
         let addresses: Result<Vec<IpAddr>, _> =
-            request.addresses.iter().map(|one| one.parse()).collect();
+            request.addresses.iter().map(|text| text.parse()).collect();
         let addresses =
             addresses.ok().filter(|all| all.len() <= MAX_ADDRESSES).ok_or_else(|| {
                 Status::invalid_argument(format!("expected at most {MAX_ADDRESSES} IP addresses"))
             })?;
+
         let is_admin = self.user.as_ref().is_none_or(|user| user.is_admin());
         let _permit = (!is_admin).then(|| CHECKS.try_acquire()).transpose().map_err(|_| {
             Status::resource_exhausted("too many route checks are in progress; try again later")
         })?;
+
         let check = Check::new(store, &target, is_admin);
         let mut seen = Observations { addresses, ..Observations::default() };
         if check.is_routed() {
@@ -65,6 +67,7 @@ async fn observe(check: &Check<'_>, prober: &Prober<'_>, seen: &mut Observations
     seen.addresses.sort();
     seen.addresses.dedup();
     seen.addresses.truncate(MAX_ADDRESSES);
+
     let mut fallback = check.fallback_addresses();
     fallback.retain(|address| !seen.addresses.contains(address));
     for addresses in [seen.addresses.clone(), fallback] {
@@ -74,7 +77,9 @@ async fn observe(check: &Check<'_>, prober: &Prober<'_>, seen: &mut Observations
             seen.probes.extend(join_all(probes).await);
         }
     }
-    let (mut verifications, mut requests) = (Vec::new(), Vec::new());
+
+    let mut verifications = Vec::new();
+    let mut requests = Vec::new();
     for endpoint in check.confirmed(seen) {
         verifications.extend(endpoint.https.then(|| prober.verify(endpoint)));
         requests.extend(check.request_path().map(|path| prober.request(endpoint, path)));
@@ -94,6 +99,7 @@ fn parse_target(text: &str) -> Option<Target> {
         "https" => Some(true),
         _ => return None,
     };
+
     let url = reqwest::Url::parse(&format!("http://{rest}")).ok()?;
     let host = url.domain()?.trim_end_matches('.');
     check_host(host).ok().filter(|()| !url.authority().contains('@'))?;

@@ -107,7 +107,8 @@ impl Api {
     ) -> Result<(String, Vec<String>), Status> {
         let updated = self.change(|store, context, changes| {
             let current = secrets_configs::find(store, kind, name).map_err(to_status)?;
-            let (added, removed) = (&update.add_labels, &update.remove_labels);
+            let added = &update.add_labels;
+            let removed = &update.remove_labels;
             labels::check_growth("PayloadSpec.labels", &current.spec.labels, added, removed)?;
             secrets_configs::update(store, kind, name, update, context, changes).map_err(to_status)
         });
@@ -123,7 +124,9 @@ impl Api {
     ) -> Result<String, Status> {
         self.await_removed_users(|store| {
             let found = secrets_configs::find(store, kind, name);
-            found.map(|one| secrets_configs::users(store, kind, &one.spec.name)).unwrap_or_default()
+            found
+                .map(|payload| secrets_configs::users(store, kind, &payload.spec.name))
+                .unwrap_or_default()
         })
         .await;
         let removed = self.change(|store, _, changes| {

@@ -51,7 +51,8 @@ impl Stacks for Api {
             "" => store.stacks().collect(),
             name => vec![lookup::stack(&store, name).map_err(not_found)?],
         };
-        let mut all: Vec<_> = stacks.iter().flat_map(|one| store.stack_revisions(one.id)).collect();
+        let mut all: Vec<_> =
+            stacks.iter().flat_map(|stack| store.stack_revisions(stack.id)).collect();
         all.sort_by_key(|revision| Reverse((revision.meta.created_version, revision.id)));
         all.truncate(if limit == 0 { DEFAULT_LIMIT } else { limit as usize });
         let revisions = all.into_iter().map(|revision| summary(&store, revision)).collect();
@@ -71,6 +72,7 @@ impl Stacks for Api {
             0 => store.stack_revisions(stack.id).rfind(|old| old.id.number < number).cloned(),
             other => Some(Arc::clone(find_revision(&store, stack, other)?)),
         };
+
         let compared = shoal_spawn::blocking(move || GetStackRevisionResponse {
             revision: Some(summary(&store, &new)),
             project: new.source.as_ref().and_then(StackSource::whole_project),
@@ -109,9 +111,10 @@ impl Stacks for Api {
         &self,
         request: Request<GetStackRestoreRequest>,
     ) -> Reply<GetStackRestoreResponse> {
-        let (store, name) = (self.store().await?, request.into_inner().stack);
-        let found = store.latest_restore(&name).map(|one| {
-            Response::new(GetStackRestoreResponse { restore: Some(one.status.clone()) })
+        let store = self.store().await?;
+        let name = request.into_inner().stack;
+        let found = store.latest_restore(&name).map(|record| {
+            Response::new(GetStackRestoreResponse { restore: Some(record.status.clone()) })
         });
         found.ok_or_else(|| Status::not_found(format!("stack {name} has no recent restore")))
     }
@@ -186,7 +189,7 @@ pub(super) fn find_revision<'a>(
     stack: &Stack,
     number: u64,
 ) -> Result<&'a Arc<StackRevision>, Status> {
-    store.stack_revisions(stack.id).find(|one| one.id.number == number).ok_or_else(|| {
+    store.stack_revisions(stack.id).find(|revision| revision.id.number == number).ok_or_else(|| {
         let name = &stack.spec.name;
         Status::not_found(format!(
             "stack {name} has no revision {number}; list its revisions with \"ctl stack history \
@@ -215,14 +218,16 @@ fn deploy_state(store: &Store, name: &str, local_node: NodeId) -> GetDeployState
     // Records outlive their stack, so they are matched by name.
     let prefix = format!("{name}_");
     let records = store.volumes().filter(|volume| {
-        volume.name.starts_with(&prefix)
-            || volume.users.iter().any(|user| user.service.starts_with(&prefix))
-            || volume.is_path() && volume.node == Some(local_node)
+        let is_stack_volume = volume.name.starts_with(&prefix)
+            || volume.users.iter().any(|user| user.service.starts_with(&prefix));
+        let is_local_path = volume.is_path() && volume.node == Some(local_node);
+        is_stack_volume || is_local_path
     });
     // The response is not redacted, and another stack's operation can include its dump command.
     let volumes = records
         .map(|volume| ClusterVolume { operation: None, ..volume.without_secret() })
         .collect();
+
     let cluster_protocol = shoal_core::rules::version::cluster_protocol(store);
     // Clients of release 0.2 send project files only if this is set.
     let delivers_files = true;
@@ -234,6 +239,7 @@ fn deploy_state(store: &Store, name: &str, local_node: NodeId) -> GetDeployState
             ..GetDeployStateResponse::default()
         };
     };
+
     let source = store.stack_revisions(stack.id).next_back().and_then(|last| last.source.clone());
     GetDeployStateResponse {
         revision: stack.revision,

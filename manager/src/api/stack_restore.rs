@@ -19,56 +19,77 @@ impl Api {
         &self,
         request: RestoreStackRequest,
     ) -> Result<StackRestore, Status> {
-        if request.stack.is_empty() || request.at.is_some() && !request.backup.is_empty() {
+        let has_two_points = request.at.is_some() && !request.backup.is_empty();
+        if request.stack.is_empty() || has_two_points {
             return Err(Status::invalid_argument(
                 "expected a stack, and at most one of at and backup",
             ));
         }
+
         let mut point = self.restore_point(&request.stack, request.at, &request.backup).await?;
-        if let Some(backup) = point.backup.as_ref().filter(|_| request.backup.is_empty())
-            && backup.incomplete_stacks.contains(&request.stack)
-        {
-            return Err(Status::failed_precondition(format!(
-                "{}; to restore what it has, use --backup {:.12}",
-                point.warnings.join("; "),
-                backup.id
-            )));
-        }
-        let deployer = self.user.as_ref().filter(|user| !user.is_admin());
-        let requester =
-            Requester { author: self.author(), access: deployer.map(|one| &one.access) };
-        let start = |point: &RestorePoint,
-                     store: &Store,
-                     context: &mut Context<'_>,
-                     changes: &mut Changes| {
-            stack_restore::start(store, (point, &request.node), requester, context, changes)
-                .map(|mut restore| {
-                    let (stack, action) = (&request.stack, "restored from a backup");
-                    let warning = self.suspend_source(store, stack, action, context, changes);
-                    restore.warnings.extend(warning);
-                    restore
-                })
-                .map_err(|error| match (error, deployer) {
-                    (RestoreError::Denied(denied), Some(user)) => denied_status(denied, user),
-                    (RestoreError::Lookup(error), _) => not_found(error),
-                    (RestoreError::Operation(error), _) => operation_status(error),
-                    (error, _) => Status::failed_precondition(error.to_string()),
-                })
-        };
+        check_complete(&point, &request)?;
+
         // Download no image for a restore that would be refused.
         let store = self.store().await?;
         let planned = {
-            let (mut random, mut changes) = (random::bits, Changes::default());
+            let mut random = random::bits;
+            let mut changes = Changes::default();
             let context = &mut Context { now: SystemTime::now(), random: &mut random };
-            let planned = start(&point, &store, context, &mut changes)?;
+            let planned = self.decide_restore(&store, &point, &request, context, &mut changes)?;
             self.authorize_changes(&store, &mut changes)?;
             planned
         };
         if request.dry_run {
             return Ok(StackRestore { state: StackRestoreState::Unspecified.into(), ..planned });
         }
+
         self.restore_images(&point).await?;
         self.look_up_restored_platforms(&mut point).await;
-        Ok(self.change(|store, context, changes| start(&point, store, context, changes)).await?.0)
+        let started = self.change(|store, context, changes| {
+            self.decide_restore(store, &point, &request, context, changes)
+        });
+        let (restore, _) = started.await?;
+        Ok(restore)
     }
+
+    /// Adds the start of the restore to `changes`, and suspends the stack's Git source.
+    fn decide_restore(
+        &self,
+        store: &Store,
+        point: &RestorePoint,
+        request: &RestoreStackRequest,
+        context: &mut Context<'_>,
+        changes: &mut Changes,
+    ) -> Result<StackRestore, Status> {
+        let deployer = self.user.as_ref().filter(|user| !user.is_admin());
+        let requester =
+            Requester { author: self.author(), access: deployer.map(|user| &user.access) };
+        let started =
+            stack_restore::start(store, (point, &request.node), requester, context, changes);
+        let mut restore = started.map_err(|error| match (error, deployer) {
+            (RestoreError::Denied(denied), Some(user)) => denied_status(denied, user),
+            (RestoreError::Lookup(error), _) => not_found(error),
+            (RestoreError::Operation(error), _) => operation_status(error),
+            (error, _) => Status::failed_precondition(error.to_string()),
+        })?;
+
+        let action = "restored from a backup";
+        let warning = self.suspend_source(store, &request.stack, action, context, changes);
+        restore.warnings.extend(warning);
+        Ok(restore)
+    }
+}
+
+/// Refuses a backup that lacks a part of the stack, unless the request names that backup.
+fn check_complete(point: &RestorePoint, request: &RestoreStackRequest) -> Result<(), Status> {
+    if let Some(backup) = point.backup.as_ref().filter(|_| request.backup.is_empty())
+        && backup.incomplete_stacks.contains(&request.stack)
+    {
+        return Err(Status::failed_precondition(format!(
+            "{}; to restore what it has, use --backup {:.12}",
+            point.warnings.join("; "),
+            backup.id
+        )));
+    }
+    Ok(())
 }

@@ -15,7 +15,7 @@ use shoal_proto::StatusExt;
 use shoal_proto::v1::{
     AwaitedService, DeployStackRequest, DeployStackResponse, PlanStackResponse, RemoveStackRequest,
     RemoveStackResponse, RenamedService, RollbackStackRequest, RollbackStackResponse,
-    RolloutOptions, SecretChoice, StackRollout, StackSource,
+    RolloutOptions, SecretChoice, StackRollout, StackSource, StackSpec,
 };
 use tokio::sync::Semaphore;
 use tonic::Status;
@@ -54,7 +54,8 @@ impl StackChange {
             Self::Deploy(request) => (request.spec.as_ref(), Some(&request.registry_auths)),
             Self::Rollback { target, .. } => (Some(&target.snapshot), None),
         };
-        let specs = stack.into_iter().flat_map(|stack| &stack.services).flat_map(|one| &one.spec);
+        let specs =
+            stack.into_iter().flat_map(|stack| &stack.services).flat_map(|service| &service.spec);
         specs.map(|spec| (spec, logins.and_then(|all| all.get(&spec.name)).cloned())).collect()
     }
 
@@ -81,6 +82,7 @@ impl StackChange {
         }
     }
 
+    /// Adds the deploy or rollback to `changes`, and commits nothing.
     fn decide(
         &self,
         store: &Store,
@@ -91,19 +93,7 @@ impl StackChange {
             Self::Deploy(request) => decide_deploy(store, request, context, changes),
             Self::Rollback { target, expected, request, .. } => {
                 check_revision(store, self.stack(), Some(*expected))?;
-                if !request.after_failure && !request.dry_run {
-                    let names = history::changed_secrets(store, target);
-                    deploy::check_secret_rollback(names, target.id.number, request.secrets())
-                        .map_err(|error| {
-                            deploy_status(error).with_detail("current", &expected.to_string())
-                        })?;
-                }
-                let options = RollbackOptions {
-                    after_failure: request.after_failure,
-                    skip_jobs: request.skip_jobs,
-                    keep_secrets: request.secrets() == SecretChoice::Keep,
-                };
-                history::roll_back(store, target, options, context, changes).map_err(deploy_status)
+                decide_rollback(store, target, *expected, request, context, changes)
             }
         }
     }
@@ -111,10 +101,28 @@ impl StackChange {
     /// Refuses to remove mirrors without confirmation. A plan only lists them.
     fn check_confirmed(&self, summary: &DeploySummary) -> Result<(), Status> {
         let names = summary.removed_mirrors.clone();
-        match names.is_empty() || matches!(self, Self::Deploy(request) if request.remove_mirrors) {
+        let is_confirmed = matches!(self, Self::Deploy(request) if request.remove_mirrors);
+        match names.is_empty() || is_confirmed {
             true => Ok(()),
             false => Err(deploy_status(DeployError::MirrorRemoval { names })),
         }
+    }
+
+    /// Records the new revision in the history, and warns of the manual edits that it undoes.
+    /// Returns the revision that a rollback would restore.
+    fn record_revision(
+        &self,
+        store: &Store,
+        cause: Cause<'_>,
+        summary: &mut DeploySummary,
+        context: &Context<'_>,
+        changes: &mut Changes,
+    ) -> Result<Option<u64>, Conflict> {
+        let undo = history::record(store, self.stack(), cause, context, changes);
+        let undone_edits =
+            drift::record_deploy(store, self.stack(), self.restored(), cause, context, changes)?;
+        summary.warnings.splice(..0, undone_edits);
+        undo
     }
 
     /// Returns the parts of the rollout that the request determines.
@@ -132,6 +140,7 @@ impl StackChange {
     }
 }
 
+/// Adds everything that `request` deploys to `changes`, or refuses the request.
 pub(super) fn decide_deploy(
     store: &Store,
     request: &DeployStackRequest,
@@ -139,45 +148,105 @@ pub(super) fn decide_deploy(
     changes: &mut Changes,
 ) -> Result<DeploySummary, Status> {
     let spec = request.spec.as_ref().ok_or_else(|| Status::invalid_argument("spec is required"))?;
-    let options = WriterOptions {
-        replicas: request.volume_replicas(),
-        relocate_paths: request.relocate_paths,
-        is_rollback: false,
-    };
     let to_status =
         |error: DeployError| with_source_path(error.source_path(spec), deploy_status(error));
-    let mut merged = spec.clone();
-    merged.clone_origin = None;
-    // Rotated secrets are found by name, and a clone has its own names.
-    let overrides = deploy::isolate_clone(store, &mut merged);
-    let kept_images = deploy::keep_followed_images(store, request, &mut merged);
-    let notes =
-        deploy::keep_rotated_secrets(store, &mut merged, request.secrets()).map_err(to_status)?;
-    let mut summary =
-        deploy::deploy_stack(store, merged, request.prune, context, changes).map_err(to_status)?;
+
+    let merged = merge_with_deployed(store, request, spec).map_err(to_status)?;
+    let mut summary = deploy::deploy_stack(store, merged.spec, request.prune, context, changes)
+        .map_err(to_status)?;
     stack_size::check_growth(store, changes)?;
+
     if request.git_sync != 0 {
         deploy::keep_stopped(store, &mut summary, changes);
     }
     cutover::apply(store, request.cutover.as_ref(), changes)
         .map_err(|error| Status::failed_precondition(error.to_string()))?;
+
+    let options = writer_options(request);
     let warnings = deploy::check_writers(store, options, context, changes).map_err(to_status)?;
     summary.warnings.splice(..0, warnings);
-    summary.warnings.extend(kept_images);
+    summary.warnings.extend(merged.warnings);
     deploy::apply_mirrors(store, &mut summary, context, changes).map_err(to_status)?;
-    summary.notes.extend(overrides.into_iter().chain(notes));
-    check_revision(store, &spec.name, request.expected_revision).or_else(|mismatch| {
-        // A client repeats its request if the leader failed before it responded.
-        let next = request.expected_revision.map(|expected| expected.saturating_add(1));
-        let is_repeated = check_revision(store, &spec.name, next).is_ok()
-            && history::is_repeated(store, &spec.name, request.source.as_ref(), changes);
-        if is_repeated { Ok(()) } else { Err(mismatch) }
-    })?;
+    summary.notes.extend(merged.notes);
+
+    check_revision_or_repeat(store, &spec.name, request, changes)?;
     for service in spec.services.iter().filter_map(|service| service.spec.as_ref()) {
         let login = request.registry_auths.get(&service.name);
         registry_auth::set_for_service(store, &service.name, login, context, changes);
     }
     Ok(summary)
+}
+
+/// The spec to deploy, with messages about its differences from the requested spec.
+struct MergedSpec {
+    spec: StackSpec,
+    warnings: Vec<String>,
+    notes: Vec<String>,
+}
+
+/// Carries over what a deploy must not undo: clone overrides, image updates and rotated secrets.
+fn merge_with_deployed(
+    store: &Store,
+    request: &DeployStackRequest,
+    requested: &StackSpec,
+) -> Result<MergedSpec, DeployError> {
+    let mut spec = requested.clone();
+    spec.clone_origin = None;
+
+    // Rotated secrets are found by name, and a clone has its own names.
+    let mut notes = deploy::isolate_clone(store, &mut spec);
+    let warnings = deploy::keep_followed_images(store, request, &mut spec);
+    notes.extend(deploy::keep_rotated_secrets(store, &mut spec, request.secrets())?);
+    Ok(MergedSpec { spec, warnings, notes })
+}
+
+fn writer_options(request: &DeployStackRequest) -> WriterOptions {
+    WriterOptions {
+        replicas: request.volume_replicas(),
+        relocate_paths: request.relocate_paths,
+        is_rollback: false,
+    }
+}
+
+/// Adds the return to `target` to `changes`. The stack is at revision `current`.
+fn decide_rollback(
+    store: &Store,
+    target: &StackRevision,
+    current: u64,
+    request: &RollbackStackRequest,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> Result<DeploySummary, Status> {
+    if !request.after_failure && !request.dry_run {
+        let names = history::changed_secrets(store, target);
+        deploy::check_secret_rollback(names, target.id.number, request.secrets())
+            .map_err(|error| deploy_status(error).with_detail("current", &current.to_string()))?;
+    }
+
+    let options = RollbackOptions {
+        after_failure: request.after_failure,
+        skip_jobs: request.skip_jobs,
+        keep_secrets: request.secrets() == SecretChoice::Keep,
+    };
+    history::roll_back(store, target, options, context, changes).map_err(deploy_status)
+}
+
+/// Checks the expected revision, but accepts a request that has already been committed. A client
+/// repeats its request if the leader failed before it responded.
+fn check_revision_or_repeat(
+    store: &Store,
+    name: &str,
+    request: &DeployStackRequest,
+    changes: &Changes,
+) -> Result<(), Status> {
+    let Err(mismatch) = check_revision(store, name, request.expected_revision) else {
+        return Ok(());
+    };
+
+    let next = request.expected_revision.map(|expected| expected.saturating_add(1));
+    let is_repeated = check_revision(store, name, next).is_ok()
+        && history::is_repeated(store, name, request.source.as_ref(), changes);
+    if is_repeated { Ok(()) } else { Err(mismatch) }
 }
 
 fn check_revision(store: &Store, name: &str, expected: Option<u64>) -> Result<(), Status> {
@@ -215,6 +284,7 @@ pub(super) fn response(
     });
     let awaited = awaited.collect();
     let renamed = summary.renamed.into_iter().map(|(from, to)| RenamedService { from, to });
+
     Ok(DeployStackResponse {
         stack: Some((&**stack).into()),
         services: store.stack_services(stack.id).map(|service| (&**service).into()).collect(),
@@ -241,6 +311,7 @@ impl Api {
             self.await_report(|store| deploy::missing_volume(store, spec).is_none()).await;
         }
         self.admit_sync(&mut request).await?;
+
         let warning = history::limit_source(&mut request.source);
         let mut deployed = self.commit_stack(StackChange::Deploy(Box::new(request))).await?;
         deployed.warnings.extend(warning);
@@ -261,11 +332,14 @@ impl Api {
             number => number,
         };
         let target = Arc::clone(find_revision(&store, stack, number)?);
+
         let changed_secrets = history::changed_secrets(&store, &target);
         let expected = request.expected_revision.unwrap_or(stack.revision);
-        let (is_dry_run, reveal) = (request.dry_run, request.reveal);
+        let is_dry_run = request.dry_run;
+        let reveal = request.reveal;
         let source = history::restored_source(&store, &target).map(Box::new);
         let change = StackChange::Rollback { target, source, expected, request };
+
         let (plan, deployed) = match is_dry_run {
             true => (self.plan_stack_change(change, reveal).await?.plan, None),
             false => (None, Some(self.commit_stack(change).await?)),
@@ -273,6 +347,7 @@ impl Api {
         Ok(RollbackStackResponse { restored_revision: number, deployed, plan, changed_secrets })
     }
 
+    /// Commits `change` in one transaction, with the stack's history and the start of its rollout.
     async fn commit_stack(&self, change: StackChange) -> Result<DeployStackResponse, Status> {
         let platforms = self.look_up_platforms(change.services()).await;
         let origin = change.origin();
@@ -284,44 +359,58 @@ impl Api {
             source: change.source(),
             after_failure,
         };
+
         let committed = self.change(|store, context, changes| {
             let mut summary = change.decide(store, context, changes)?;
             change.check_confirmed(&summary)?;
             summary.warnings.extend(platforms.record(store, changes));
-            let undo = history::record(store, change.stack(), cause, context, changes);
-            let undone = drift::record_deploy(
-                store,
-                change.stack(),
-                change.restored(),
-                cause,
-                context,
-                changes,
-            );
-            summary.warnings.splice(..0, undone.map_err(conflict_status)?);
-            let undo = undo.map_err(conflict_status)?;
-            let deployer = self.user.as_ref().filter(|user| !user.is_admin());
-            let rollout = StackRollout {
-                previous_revision: undo.unwrap_or(0),
-                author: self.author().cloned(),
-                access: deployer.map(|user| user.access.clone()),
-                ..change.rollout()
-            };
+
+            let undo = change
+                .record_revision(store, cause, &mut summary, context, changes)
+                .map_err(conflict_status)?;
+            let rollout = self.rollout_of(&change, undo);
             stack_rollout::begin(store, &summary, rollout, context, changes)
                 .map_err(conflict_status)?;
-            if let StackChange::Deploy(request) = &change {
-                git_source::submit::record(store, request, &summary, context, changes)
-                    .map_err(|error| self.source_status(error))?;
-            } else {
-                let warning =
-                    self.suspend_source(store, change.stack(), "rolled back", context, changes);
-                summary.warnings.extend(warning);
-            }
+            self.update_git_source(store, &change, &mut summary, context, changes)?;
             Ok((summary, undo))
         });
+
         let ((summary, undo), store) = committed.await?;
         response(&store, change.stack(), summary, undo)
     }
 
+    /// Returns the rollout of `change` for the caller. `undo` is the revision to roll back to.
+    fn rollout_of(&self, change: &StackChange, undo: Option<u64>) -> StackRollout {
+        let deployer = self.user.as_ref().filter(|user| !user.is_admin());
+        StackRollout {
+            previous_revision: undo.unwrap_or(0),
+            author: self.author().cloned(),
+            access: deployer.map(|user| user.access.clone()),
+            ..change.rollout()
+        }
+    }
+
+    /// Records a deploy with the stack's Git source, if it has one. A rollback suspends the source.
+    fn update_git_source(
+        &self,
+        store: &Store,
+        change: &StackChange,
+        summary: &mut DeploySummary,
+        context: &mut Context<'_>,
+        changes: &mut Changes,
+    ) -> Result<(), Status> {
+        if let StackChange::Deploy(request) = change {
+            git_source::submit::record(store, request, summary, context, changes)
+                .map_err(|error| self.source_status(error))?;
+        } else {
+            let warning =
+                self.suspend_source(store, change.stack(), "rolled back", context, changes);
+            summary.warnings.extend(warning);
+        }
+        Ok(())
+    }
+
+    /// Reports what committing `change` would do.
     pub(super) async fn plan_stack_change(
         &self,
         change: StackChange,
@@ -329,14 +418,18 @@ impl Api {
     ) -> Result<PlanStackResponse, Status> {
         let platforms = self.look_up_platforms(change.services()).await;
         let permit = PLANS.acquire().await;
-        let (api, store) = (self.clone(), self.store().await?);
+        let api = self.clone();
+        let store = self.store().await?;
+
         let planned = shoal_spawn::blocking(move || {
             let _permit = permit;
-            let (mut random, mut changes) = (random::bits, Changes::default());
+            let mut random = random::bits;
+            let mut changes = Changes::default();
             let context = &mut Context { now: SystemTime::now(), random: &mut random };
             let mut summary = change.decide(&store, context, &mut changes)?;
             summary.warnings.extend(platforms.record(&store, &mut changes));
             api.authorize_changes(&store, &mut changes)?;
+
             let is_rollback = change.restored().is_some();
             let options = PlanOptions { source: change.source(), is_rollback, reveal };
             history::plan(&store, change.stack(), options, summary, context, &changes)
@@ -355,8 +448,10 @@ impl Api {
             if git_source && store.stack_by_name(&name).is_none() {
                 return Ok(RemoveStackResponse { git_source, ..RemoveStackResponse::default() });
             }
+
             let stack = lookup::stack(store, &name).map_err(not_found)?;
             deploy::remove_stack(stack, context, changes);
+
             let services = store.stack_services(stack.id);
             let networks = store.stack_networks(stack.id);
             let (secrets, configs) = secrets_configs::stack_payload_names(store, stack.id);

@@ -17,7 +17,7 @@ use crate::ca::{ClusterCa, ca_digests};
 
 /// Returns the digest of the root CA that a new token pins.
 pub(crate) fn ca_digest(store: &Store) -> Result<String, Status> {
-    let ca = store.cluster().and_then(|one| ClusterCa::from_state(&one.state).ok());
+    let ca = store.cluster().and_then(|cluster| ClusterCa::from_state(&cluster.state).ok());
     let digest = ca.and_then(|ca| ca_digests(ca.root_pem()).into_iter().next());
     digest.ok_or_else(|| Status::unavailable("the cluster has no CA yet"))
 }
@@ -41,6 +41,7 @@ impl Tokens for Api {
         if lifetime.is_some_and(|lifetime| lifetime.is_zero()) {
             return Err(Status::invalid_argument("a token's lifetime must be longer than 0s"));
         }
+
         let created = self.change(|store, context, changes| {
             if store.token_by_name(&name).is_some() {
                 let message =
@@ -51,6 +52,7 @@ impl Tokens for Api {
                     &name,
                 ));
             }
+
             let digest = ca_digest(store)?;
             let id = TokenId::from_random(context.bits());
             let secret = BearerToken::new(digest, id, [context.bits(), context.bits()]);
@@ -68,6 +70,7 @@ impl Tokens for Api {
             changes.create(context, token);
             Ok(secret)
         });
+
         let (secret, store) = created.await?;
         let token = store.token(secret.id()).map(|token| (&**token).into());
         Ok(Response::new(v1::CreateTokenResponse { token, secret: secret.to_string() }))
@@ -79,7 +82,7 @@ impl Tokens for Api {
     ) -> Result<Response<v1::ListTokensResponse>, Status> {
         let store = self.store_for(&request).await?;
         let tokens = store.tokens().filter(|record| record.user.is_none());
-        let mut tokens: Vec<v1::ApiToken> = tokens.map(|one| (&**one).into()).collect();
+        let mut tokens: Vec<v1::ApiToken> = tokens.map(|record| (&**record).into()).collect();
         tokens.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(Response::new(v1::ListTokensResponse { tokens }))
     }

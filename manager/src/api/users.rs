@@ -63,7 +63,11 @@ impl Api {
     fn login_caller(&self) -> Caller<'_> {
         self.user.as_ref().map_or_else(Caller::default, |user| Caller {
             name: &user.author.user,
-            session_hash: user.session.as_ref().map(|one| &one.hash[..]).unwrap_or_default(),
+            session_hash: user
+                .session
+                .as_ref()
+                .map(|session| &session.hash[..])
+                .unwrap_or_default(),
             is_admin: user.is_admin(),
         })
     }
@@ -74,8 +78,10 @@ impl Api {
         &self,
         decide: impl Fn(&Store, &mut Context<'_>, &mut Changes) -> Result<T, Status>,
     ) -> Result<Response<T>, Status> {
-        let (caller, (started, limiter)) = (self.login_caller(), &self.shared.self_service);
-        let (name, now) = (caller.name.to_owned(), started.elapsed());
+        let caller = self.login_caller();
+        let (started, limiter) = &self.shared.self_service;
+        let name = caller.name.to_owned();
+        let now = started.elapsed();
         let admitted = limiter.lock().admit(name, SELF_SERVICE_INTERVAL, Duration::ZERO, now);
         if admitted.is_none() && !caller.is_admin {
             return Err(Status::resource_exhausted("too many requests; try again in a second"));
@@ -108,8 +114,8 @@ impl Users for Api {
         request: Request<v1::InviteUserRequest>,
     ) -> Result<Response<v1::InviteUserResponse>, Status> {
         let v1::InviteUserRequest { name, access, expires_in } = request.into_inner();
-        let (access, lifetime) =
-            (access.unwrap_or_default(), expires_in.as_ref().map(std_duration));
+        let access = access.unwrap_or_default();
+        let lifetime = expires_in.as_ref().map(std_duration);
         let invited = self.change_token(|store, context, changes| {
             let record = user::invite(store, context, self.login_caller(), &name, access.clone());
             let mut record = record.map_err(user_status)?;
@@ -124,9 +130,10 @@ impl Users for Api {
         &self,
         request: Request<v1::ListUsersRequest>,
     ) -> Result<Response<v1::ListUsersResponse>, Status> {
-        let (store, now) = (self.store_for(&request).await?, SystemTime::now());
+        let store = self.store_for(&request).await?;
+        let now = SystemTime::now();
         let records = store.tokens().filter(|record| record.user.is_some());
-        let mut users: Vec<_> = records.map(|one| user::describe(&store, one, now)).collect();
+        let mut users: Vec<_> = records.map(|record| user::describe(&store, record, now)).collect();
         users.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(Response::new(v1::ListUsersResponse { users, base_url: base_url(&store) }))
     }
@@ -164,13 +171,15 @@ impl Users for Api {
         &self,
         request: Request<v1::CreateLoginLinkRequest>,
     ) -> Result<Response<v1::CreateLoginLinkResponse>, Status> {
-        let (request, caller) = (request.into_inner(), self.login_caller());
+        let request = request.into_inner();
+        let caller = self.login_caller();
         let lifetime = request.expires_in.as_ref().map(std_duration);
         let name = match request.name.as_str() {
             "" if caller.name.starts_with(USER_PREFIX) => caller.name,
             "" => return Err(user_status(UserError::NoUser)),
             name => name,
         };
+
         self.change_own_record(|store, context, changes| {
             let mut record = match user::find(store, name) {
                 Ok(record) => Token::clone(record),
@@ -198,10 +207,12 @@ impl Users for Api {
                     "this link is incomplete; copy all of it from the terminal",
                 )
             })?;
-            let (device, address) = (format!("ctl on {device}"), address.clone());
+            let device = format!("ctl on {device}");
+            let address = address.clone();
             let new = v1::TokenSession { hash, device, address, ..Default::default() };
             let record = sessions::derive(store, self.login_caller(), new, context.now);
             let record = record.map_err(user_status)?;
+
             let code = BearerToken::cli_code(&ca_digest(store)?, record.id, half_key);
             changes.record_event(self.attributed(context, api_event("login", "ctl", [])));
             changes.update(context, record);
@@ -214,7 +225,8 @@ impl Users for Api {
         &self,
         request: Request<v1::ListLoginSessionsRequest>,
     ) -> Result<Response<v1::ListLoginSessionsResponse>, Status> {
-        let (store, name) = (self.store_for(&request).await?, &request.get_ref().user);
+        let store = self.store_for(&request).await?;
+        let name = &request.get_ref().user;
         let listed = sessions::list(&store, self.login_caller(), name, SystemTime::now());
         Ok(Response::new(v1::ListLoginSessionsResponse { sessions: listed.map_err(user_status)? }))
     }
@@ -243,7 +255,7 @@ impl Users for Api {
         Ok(Response::new(v1::GetOidcProviderResponse {
             provider: oidc::provider(&store).cloned(),
             has_client_secret: oidc::stored(&store)
-                .is_some_and(|one| !one.client_secret.is_empty()),
+                .is_some_and(|stored| !stored.client_secret.is_empty()),
             redirect_uri: dashboard_origin(&store).unwrap_or_default() + CALLBACK_PATH,
         }))
     }
@@ -252,8 +264,10 @@ impl Users for Api {
         &self,
         request: Request<v1::SetOidcProviderRequest>,
     ) -> Result<Response<v1::SetOidcProviderResponse>, Status> {
-        let (mut request, store) = (request.into_inner(), self.store().await?);
+        let mut request = request.into_inner();
+        let store = self.store().await?;
         oidc::validate(&mut request).map_err(oidc_status)?;
+
         // An admin must be able to change the rules while the provider is down.
         let old = oidc::provider(&store).map(|old| (&old.issuer, &old.ca_pem));
         if let Some(new) = &request.provider
@@ -262,6 +276,7 @@ impl Users for Api {
             dashboard_origin(&store)?;
             Provider::discover(crate::oidc::client(&new.ca_pem)?, new).await?;
         }
+
         let changed = self.change_token(|store, context, changes| {
             let mut discarded = Changes::default();
             let changes = if request.dry_run { &mut discarded } else { changes };

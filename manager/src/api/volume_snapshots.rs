@@ -59,12 +59,14 @@ impl Api {
     ) -> Result<Vec<VolumeSnapshot>, Status> {
         let (node, request) = self.repository_query(store, source)?;
         let shared = policy::keyed_repository(store, VOLUME_REPOSITORIES);
-        let is_shared = shared.is_some_and(|one| request.location.starts_with(&one.location));
+        let is_shared =
+            shared.is_some_and(|repository| request.location.starts_with(&repository.location));
         let mut snapshots = self.read_snapshots(node, request).await?;
+
         // A deleted volume of the same name may have belonged to another stack.
         if is_shared && self.is_deployer() && !snapshots.is_empty() {
             let volume = lookup::volume(store, &source.volume).ok();
-            snapshots.retain(|one| volume.is_some_and(|volume| volume.is_source_of(one)));
+            snapshots.retain(|snapshot| volume.is_some_and(|volume| volume.is_source_of(snapshot)));
             if snapshots.is_empty() {
                 return Err(Status::permission_denied(
                     "the snapshots of a deleted volume need the admin role; to get your stack's \
@@ -87,26 +89,33 @@ impl Api {
     ) -> Result<VolumeSnapshots, Status> {
         let store = self.store().await?;
         let sources = check::sources(&store, source);
-        let reads = Vec::from_iter(sources.iter().map(|one| self.snapshots_in(&store, one)));
+        let reads = Vec::from_iter(sources.iter().map(|from| self.snapshots_in(&store, from)));
         let results = join_all(reads).await;
-        let (mut snapshots, mut errors, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
+
+        let mut snapshots = Vec::new();
+        let mut errors = Vec::new();
+        let mut seen = BTreeSet::new();
         for (from, result) in sources.iter().zip(results) {
             let repository = from.repository.as_ref().filter(|_| source.repository.is_none());
             match result {
                 Ok(listed) => {
-                    let new = listed.into_iter().filter(|one| seen.insert(one.id.clone()));
-                    snapshots.extend(
-                        new.map(|one| VolumeSnapshot { repository: repository.cloned(), ..one }),
-                    );
+                    let new =
+                        listed.into_iter().filter(|snapshot| seen.insert(snapshot.id.clone()));
+                    snapshots.extend(new.map(|snapshot| VolumeSnapshot {
+                        repository: repository.cloned(),
+                        ..snapshot
+                    }));
                 }
                 Err(status) => errors.push(status),
             }
         }
+
         if errors.len() == sources.len() {
             return Err(errors.remove(0));
         }
-        snapshots
-            .sort_by_key(|one: &VolumeSnapshot| one.created_at.map(|at| (at.seconds, at.nanos)));
+        snapshots.sort_by_key(|snapshot: &VolumeSnapshot| {
+            snapshot.created_at.map(|at| (at.seconds, at.nanos))
+        });
         let volume = lookup::volume(&store, &source.volume);
         Ok(VolumeSnapshots {
             snapshots,
@@ -125,7 +134,8 @@ impl Api {
         &self,
         mut request: RestoreVolumeRequest,
     ) -> Result<RestoreVolumeRequest, Status> {
-        let (store, source) = (self.store().await?, request.source.get_or_insert_default());
+        let store = self.store().await?;
+        let source = request.source.get_or_insert_default();
         match &check::sources(&store, source)[..] {
             [only] if !self.is_deployer() || policy::config(&store).is_none() => {
                 source.clone_from(only)
@@ -139,8 +149,10 @@ impl Api {
                 };
                 let found = select(&all.snapshots, &request.snapshot, &all.instance);
                 let found = found.map_err(|error| fail(error.to_string()))?;
+
                 let volume = lookup::volume(&store, &source.volume);
-                let is_last = volume.is_ok_and(|one| found.id.starts_with(&one.backup.snapshot_id));
+                let is_last =
+                    volume.is_ok_and(|volume| found.id.starts_with(&volume.backup.snapshot_id));
                 if request.snapshot.is_empty() && !all.warnings.is_empty() && !is_last {
                     return Err(fail("the latest snapshot cannot be found; give an ID".to_owned()));
                 }
@@ -155,7 +167,8 @@ impl Api {
         &self,
         request: ForgetSnapshotsRequest,
     ) -> Result<DeleteSnapshotsResponse, Status> {
-        let (store, source) = (self.store().await?, request.source.unwrap_or_default());
+        let store = self.store().await?;
+        let source = request.source.unwrap_or_default();
         store.check_not_paused().map_err(|error| Status::failed_precondition(error.to_string()))?;
         let (node, repository) = self.repository_query(&store, &source)?;
         let path = "/shoal.v1.Volumes/DeleteSnapshots";

@@ -36,11 +36,13 @@ impl Api {
         request: Request<WatchRequest>,
     ) -> Result<Responses, Status> {
         self.store_for(&request).await?;
-        let (allows_stale, request) = (allows_stale(&request)?, request.into_inner());
+        let allows_stale = allows_stale(&request)?;
+        let request = request.into_inner();
         let raft = self.shared.raft.clone();
         let store = raft.store();
         let filter = Filter::parse(&store, &request).map_err(not_found)?;
         let index = resume_index(&store, &request.resume_token)?;
+
         let feed = self.shared.watch_feed.get_or_start(&raft);
         let mut frames = feed.frames.clone();
         let is_current = |frame: &Arc<Frame>| frame.store.version() >= store.version();
@@ -55,17 +57,20 @@ impl Api {
             must_reset: false,
             pending: Vec::new().into_iter(),
         };
+
         Ok(Box::pin(async_stream::try_stream! {
             let mut quorum = feed.quorum.clone();
             // The feed stops with its last reference.
             let _feed = feed;
             quorum.mark_unchanged();
             let mut is_response_due = true;
+
             loop {
                 watcher.advance();
                 while std::mem::take(&mut is_response_due) || watcher.has_pending() {
                     yield watcher.next_batch();
                 }
+
                 let is_heartbeat = tokio::select! {
                     changed = watcher.frames.changed() => changed.map(|()| false),
                     checked = quorum.changed() => checked.map(|()| true),
@@ -102,12 +107,14 @@ impl Watcher {
         let changed = if is_recreated { None } else { self.changes_until(&frame) };
         self.must_reset = changed.is_none();
         self.pending = changed.unwrap_or_else(|| self.filter.snapshot(&frame.store)).into_iter();
-        (self.index, self.frame) = (Some(frame.store.version()), Some(frame.number));
+        self.index = Some(frame.store.version());
+        self.frame = Some(frame.number);
     }
 
     /// Returns `None` if the client needs a snapshot.
     fn changes_until(&self, frame: &Frame) -> Option<Vec<Subject>> {
-        let (filter, store) = (&self.filter, &frame.store);
+        let filter = &self.filter;
+        let store = &frame.store;
         Some(match self.frame.map(|number| frame.number - number) {
             Some(0) => Vec::new(),
             Some(1) => {
@@ -130,7 +137,9 @@ impl Watcher {
     fn next_batch(&mut self) -> WatchResponse {
         let frame = Arc::clone(&self.frames.borrow());
         let reset = std::mem::take(&mut self.must_reset);
-        let (mut response, mut bytes) = (WatchResponse { reset, ..WatchResponse::default() }, 0);
+        let mut response = WatchResponse { reset, ..WatchResponse::default() };
+        let mut bytes = 0;
+
         while bytes < MAX_BATCH_BYTES
             && let Some(subject) = self.pending.next()
         {
@@ -141,8 +150,10 @@ impl Watcher {
             bytes += event.encoded_len();
             response.events.push(event);
         }
+
         if let Some(index) = self.index.filter(|_| !self.has_pending()) {
-            (response.synced, response.index) = (true, index);
+            response.synced = true;
+            response.index = index;
             response.resume_token = format!("{}.{index}", log_identity(&frame.store));
         }
         response

@@ -39,10 +39,12 @@ pub(crate) fn check_settings(settings: &AcmeSettings) -> Result<(), SettingsErro
     if !directory.is_empty() && !is_https {
         return Err(SettingsError::Directory(directory.clone()));
     }
+
     let is_address = email.contains('@') && email.bytes().all(|byte| byte.is_ascii_graphic());
     if !email.is_empty() && !is_address {
         return Err(SettingsError::Email(email.clone()));
     }
+
     let is_bundle = ca_pem.len() <= MAX_CA_BYTES
         && !ca_pem.contains("PRIVATE KEY")
         && reqwest::Certificate::from_pem_bundle(ca_pem.as_bytes())
@@ -64,6 +66,7 @@ impl Issuer {
             (dns, false) if attempt.prefers_http(&self.raft.store()) => vec![None, dns],
             (dns, false) => vec![dns, None],
         };
+
         let mut failure: Option<IssueError> = None;
         for provider in providers {
             if let Some(error) = &failure {
@@ -76,6 +79,7 @@ impl Issuer {
                 }
                 Err(error) => error,
             };
+
             let is_final = !error.depends_on_challenge();
             failure = Some(match failure {
                 Some(first) => IssueError::Both(Box::new(first), Box::new(error)),
@@ -102,6 +106,7 @@ impl Issuer {
             self.save_account(&settings, "").await;
         }
         let mut order = order?;
+
         self.start_validation(attempt, provider, &mut order).await?;
         let polling = RetryPolicy::new().timeout(POLL_TIMEOUT);
         match order.poll_ready(&polling).await {
@@ -112,6 +117,7 @@ impl Issuer {
                 return Err(IssueError::Incomplete(format!("its status is {:?}", failed?)));
             }
         }
+
         let key = order.finalize().await?;
         Ok(KeyPairPem { chain: order.poll_certificate(&polling).await?, key })
     }
@@ -128,13 +134,15 @@ impl Issuer {
             if authorization.status != AuthorizationStatus::Pending {
                 continue;
             }
+
             let (wanted, name) = match provider {
                 Some(_) => (ChallengeType::Dns01, "DNS-01"),
                 None => (ChallengeType::Http01, "HTTP-01"),
             };
             let missing = || IssueError::Incomplete(format!("it offers no {name} challenge"));
             let mut challenge = authorization.challenge(wanted).ok_or_else(missing)?;
-            let (token, response) = (challenge.token.clone(), challenge.key_authorization());
+            let token = challenge.token.clone();
+            let response = challenge.key_authorization();
             match provider {
                 Some(name) => self.publish_record(attempt, name, response.dns_value()).await?,
                 None => self.publish_response(attempt, &token, response.as_str()).await,
@@ -168,6 +176,7 @@ impl Issuer {
             drop(registration);
             return builder.from_credentials(credentials).await;
         }
+
         let mailto = format!("mailto:{}", settings.email);
         let contact = (!settings.email.is_empty()).then_some(mailto.as_str());
         let new = NewAccount {
@@ -198,7 +207,8 @@ async fn check_challenges(order: &mut Order) -> Result<(), IssueError> {
     let mut authorizations = order.authorizations();
     while let Some(Ok(mut authorization)) = authorizations.next().await {
         let Ok(state) = authorization.refresh().await else { break };
-        if let Some(problem) = state.challenges.iter().find_map(|one| one.error.clone()) {
+        if let Some(problem) = state.challenges.iter().find_map(|challenge| challenge.error.clone())
+        {
             return Err(IssueError::Problem(Box::new(problem)));
         }
     }

@@ -72,7 +72,9 @@ impl Feed {
     ) {
         let mut state = self.lock();
         state.acked.record_commit(store.version(), assignments);
-        (state.store, state.catalog) = (store, catalog.clone());
+        state.store = store;
+        state.catalog = catalog.clone();
+
         let wake = |node: &NodeId, listener: &mut Listener| {
             listener.membership |= membership.contains(*node);
             if listener.membership || assignments.contains(*node) {
@@ -83,9 +85,12 @@ impl Feed {
             state.listeners.iter_mut().for_each(|(node, listener)| wake(node, listener));
         } else {
             for node in assignments.nodes.union(&membership.nodes) {
-                state.listeners.get_mut(node).into_iter().for_each(|one| wake(node, one));
+                if let Some(listener) = state.listeners.get_mut(node) {
+                    wake(node, listener);
+                }
             }
         }
+
         drop(state);
         self.moved.send_replace(());
     }
@@ -95,7 +100,8 @@ impl Feed {
         let mut moved = self.moved.subscribe();
         while self.version() < version && moved.changed().await.is_ok() {}
         let mut state = self.lock();
-        let (session, wake) = (state.acked.begin(node), Arc::new(Notify::new()));
+        let session = state.acked.begin(node);
+        let wake = Arc::new(Notify::new());
         let listener = Listener { session, wake: Arc::clone(&wake), membership: false };
         state.listeners.insert(node, listener);
         FeedSubscription { feed: self, node, session, wake }
@@ -144,7 +150,8 @@ pub(super) struct FeedSubscription<'a> {
 impl Drop for FeedSubscription<'_> {
     fn drop(&mut self) {
         let mut state = self.feed.lock();
-        if state.listeners.get(&self.node).is_some_and(|one| one.session == self.session) {
+        if state.listeners.get(&self.node).is_some_and(|listener| listener.session == self.session)
+        {
             state.listeners.remove(&self.node);
         }
         drop(state);
@@ -174,7 +181,7 @@ impl FeedSubscription<'_> {
         state.acked.start_message(self.node, self.session);
         let listener = state.listeners.get_mut(&self.node);
         let listener = listener.filter(|listener| listener.session == self.session);
-        let membership = listener.is_some_and(|one| std::mem::take(&mut one.membership));
+        let membership = listener.is_some_and(|listener| std::mem::take(&mut listener.membership));
         FeedSnapshot { store: state.store.clone(), catalog: state.catalog.clone(), membership }
     }
 
@@ -196,6 +203,7 @@ async fn follow(raft: PublishedState, feed: Arc<Feed>) {
         let (store, mut commits) = raft.subscribe();
         catalog.resync(&store);
         feed.publish(store, &catalog, &all_nodes, &all_nodes);
+
         loop {
             match commits.recv().await {
                 Ok(commit) if commit.from_snapshot => break,

@@ -8,13 +8,15 @@ use shoal_core::dispatch::liveness::SessionGeneration;
 use shoal_core::dispatch::rate_limit::Allowance;
 use shoal_core::dispatch::session::Session;
 use shoal_core::image::locations::SessionToken;
-use shoal_proto::NodeId;
+use shoal_core::store::Store;
 use shoal_proto::api::time::proto_duration;
 use shoal_proto::panic_scope::catch_future;
 use shoal_proto::v1::manager_message::Message;
 use shoal_proto::v1::{
-    AgentMessage, Heartbeat, HeartbeatAck, KnownAssignments, ManagerMessage, Welcome, agent_message,
+    AgentMessage, Heartbeat, HeartbeatAck, KnownAssignments, ManagerMessage, NodeMembership,
+    Welcome, agent_message,
 };
+use shoal_proto::{NodeId, ServiceId};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
@@ -55,6 +57,7 @@ pub(super) fn serve(
         let (last_heartbeat, heartbeats) = watch::channel(None);
         let (confirmed, acks) = watch::channel(None);
         dispatcher.shared.broker.add_session(node, direct.clone());
+
         let raft = dispatcher.shared.raft.clone();
         let exchange = catch_future(async {
             tokio::select! {
@@ -102,60 +105,82 @@ async fn receive(
     let mut check = tokio::time::interval(SESSION_CHECK_INTERVAL);
     let mut reading = Allowance::default();
     let mut log_services = Vec::new();
+
     loop {
         let is_throttled = reading.available_at() > dispatcher.now();
         let message = tokio::select! {
             message = inbound.next(), if !is_throttled => message,
             () = tokio::time::sleep(THROTTLE_INTERVAL), if is_throttled => continue,
             _ = check.tick() => {
-                if !dispatcher.is_current(node, generation) || dispatcher.shared.raft.is_superseded() {
-                    return;
-                }
-                // A removed node that does not read would never receive the removal error.
-                if dispatcher.shared.raft.store().node(node).is_none() {
+                if !is_valid(dispatcher, node, generation) {
                     return;
                 }
                 continue;
             }
         };
+
         let Some(Ok(message)) = message else { return };
         reading.spend(MESSAGE_COST, dispatcher.now());
         if !dispatcher.record_heartbeat(node, generation) {
             return;
         }
-        match message.message {
-            Some(agent_message::Message::Status(update)) => {
-                let (store, clock) = (dispatcher.shared.raft.store(), SystemTime::now());
-                dispatcher.shared.reports.update(|reports| {
-                    reports.queue_tasks(&store, node, update.updates, clock);
-                });
-            }
-            Some(agent_message::Message::Heartbeat(Heartbeat { number })) => {
-                heartbeat.send_replace(Some(number));
-                if !log_services.is_empty() {
-                    let store = dispatcher.shared.raft.store();
-                    dispatcher.shared.broker.discard_removed(&store, node, &log_services);
-                }
-            }
-            Some(agent_message::Message::Inventory(inventory)) => {
-                let ids = inventory.log_service_ids.iter().take(MAX_LOG_SERVICES);
-                log_services = ids.filter_map(|id| id.parse().ok()).collect();
-                dispatcher
-                    .shared
-                    .reports
-                    .update(|reports| reports.queue_inventory(node, inventory));
-            }
-            Some(agent_message::Message::Ack(ack)) => {
-                dispatcher.shared.feed.acknowledged(node, ack.sequence);
-            }
-            Some(agent_message::Message::Images(report)) => {
-                dispatcher.record_images(node, images, &report);
-            }
-            Some(agent_message::Message::Hello(_)) | None => {}
+        if let Some(message) = message.message {
+            handle_message(dispatcher, node, images, message, heartbeat, &mut log_services);
         }
     }
 }
 
+/// Returns whether the session may continue.
+fn is_valid(dispatcher: &Dispatcher, node: NodeId, generation: SessionGeneration) -> bool {
+    let raft = &dispatcher.shared.raft;
+    // A removed node that does not read would never receive the removal error.
+    dispatcher.is_current(node, generation)
+        && !raft.is_superseded()
+        && raft.store().node(node).is_some()
+}
+
+/// Passes one message of the agent on. `log_services` are the services whose logs the node has.
+fn handle_message(
+    dispatcher: &Dispatcher,
+    node: NodeId,
+    images: SessionToken,
+    message: agent_message::Message,
+    heartbeat: &watch::Sender<Option<u64>>,
+    log_services: &mut Vec<ServiceId>,
+) {
+    let shared = &dispatcher.shared;
+    match message {
+        agent_message::Message::Status(update) => {
+            let store = shared.raft.store();
+            let now = SystemTime::now();
+            shared.reports.update(|reports| {
+                reports.queue_tasks(&store, node, update.updates, now);
+            });
+        }
+        agent_message::Message::Heartbeat(Heartbeat { number }) => {
+            heartbeat.send_replace(Some(number));
+            if !log_services.is_empty() {
+                let store = shared.raft.store();
+                shared.broker.discard_removed(&store, node, log_services);
+            }
+        }
+        agent_message::Message::Inventory(inventory) => {
+            let ids = inventory.log_service_ids.iter().take(MAX_LOG_SERVICES);
+            *log_services = ids.filter_map(|id| id.parse().ok()).collect();
+            shared.reports.update(|reports| reports.queue_inventory(node, inventory));
+        }
+        agent_message::Message::Ack(ack) => {
+            shared.feed.acknowledged(node, ack.sequence);
+        }
+        agent_message::Message::Images(report) => {
+            dispatcher.record_images(node, images, &report);
+        }
+        agent_message::Message::Hello(_) => {}
+    }
+}
+
+/// Sends the welcome and the node's assignments. Then sends their changes, heartbeat
+/// acknowledgments and the `direct` messages until the session ends.
 async fn send(
     dispatcher: &Dispatcher,
     node: NodeId,
@@ -170,6 +195,7 @@ async fn send(
     let Some(mut sent_membership) = node_membership::for_node(&snapshot.store, node) else {
         return;
     };
+
     let welcome = Message::Welcome(Welcome {
         node_id: node.to_string(),
         heartbeat_period: Some(proto_duration(HEARTBEAT_INTERVAL)),
@@ -179,11 +205,13 @@ async fn send(
         Session::resume(&snapshot.store, &snapshot.catalog, node, known.as_ref());
     feed.sent(Some(first.sequence));
     drop((snapshot, known));
+
     for message in [welcome, Message::Assignments(first)] {
         if outbound.send(Ok(ManagerMessage { message: Some(message) })).await.is_err() {
             return;
         }
     }
+
     loop {
         let held_for = session.held_until().map(|until| until.saturating_sub(dispatcher.now()));
         tokio::select! {
@@ -210,22 +238,17 @@ async fn send(
             () = tokio::time::sleep(held_for.unwrap_or_default()), if held_for.is_some() => {}
             () = outbound.closed() => return,
         }
+
         // Wait for send capacity first, so that the message includes all commits up to then.
         let Ok(mut permit) = outbound.reserve().await else { return };
         let snapshot = feed.snapshot();
         if snapshot.membership {
-            let Some(now) = node_membership::for_node(&snapshot.store, node) else {
-                permit.send(Err(removed(node)));
-                return;
-            };
-            if now != sent_membership {
-                sent_membership = now;
-                let message = Some(Message::Membership(sent_membership.clone()));
-                permit.send(Ok(ManagerMessage { message }));
-                let Ok(next) = outbound.reserve().await else { return };
-                permit = next;
-            }
+            let sent =
+                send_membership(&snapshot.store, node, &mut sent_membership, outbound, permit);
+            let Some(next) = sent.await else { return };
+            permit = next;
         }
+
         let others_acked = |version| feed.others_acked(version);
         let next = session.next(&snapshot.store, &snapshot.catalog, dispatcher.now(), others_acked);
         feed.sent(next.as_ref().map(|message| message.sequence));
@@ -233,4 +256,26 @@ async fn send(
             permit.send(Ok(ManagerMessage { message: Some(Message::Assignments(message)) }));
         }
     }
+}
+
+/// Sends the node's membership if it differs from `sent`. Returns a permit for the next message, or
+/// `None` if the node was removed or has disconnected.
+async fn send_membership<'a>(
+    store: &Store,
+    node: NodeId,
+    sent: &mut NodeMembership,
+    outbound: &'a mpsc::Sender<Outbound>,
+    permit: mpsc::Permit<'a, Outbound>,
+) -> Option<mpsc::Permit<'a, Outbound>> {
+    let Some(current) = node_membership::for_node(store, node) else {
+        permit.send(Err(removed(node)));
+        return None;
+    };
+    if current == *sent {
+        return Some(permit);
+    }
+
+    *sent = current;
+    permit.send(Ok(ManagerMessage { message: Some(Message::Membership(sent.clone())) }));
+    outbound.reserve().await.ok()
 }

@@ -49,6 +49,7 @@ impl Batch {
             true => event,
             false => api_event(if is_denial { DENIED_ACTION } else { "call" }, "(others)", []),
         };
+
         let is_same = |other: &HistoryEntry| {
             (&other.action, &other.name, &other.attributes)
                 == (&event.action, &event.name, &event.attributes)
@@ -63,7 +64,8 @@ impl Batch {
                 }
             }
             None => {
-                let (time, author) = (Some(timestamp(SystemTime::now())), Some(author.clone()));
+                let time = Some(timestamp(SystemTime::now()));
+                let author = Some(author.clone());
                 events.push((HistoryEntry { time, author, ..event }, 1));
             }
         }
@@ -74,7 +76,8 @@ impl Batch {
         let mut events = Vec::new();
         for (mut event, count) in self.0.into_values().flatten() {
             if count > 1 {
-                let (name, value) = ("count".to_owned(), count.to_string());
+                let name = "count".to_owned();
+                let value = count.to_string();
                 event.attributes.push(HistoryAttribute { name, value });
             }
             events.push(event);
@@ -158,7 +161,7 @@ fn event(action: &str, method: &str, subject: &Subject, error: &str) -> HistoryE
 fn log(event: &HistoryEntry) {
     let Author { user, address, .. } = event.author.clone().unwrap_or_default();
     let details: BTreeMap<_, _> =
-        event.attributes.iter().map(|one| (&one.name, &one.value)).collect();
+        event.attributes.iter().map(|attribute| (&attribute.name, &attribute.value)).collect();
     tracing::info!(user, address, action = event.action, name = event.name, ?details, "audit");
 }
 

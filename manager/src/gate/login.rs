@@ -64,7 +64,8 @@ impl ProviderCalls {
         address: IpAddr,
     ) -> Result<(Provider<'a>, Permit), Status> {
         let refusal = || Status::resource_exhausted("too many logins; try again in a few seconds");
-        let (host, now) = (host_key(address), self.created.elapsed());
+        let host = host_key(address);
+        let now = self.created.elapsed();
         let permit = self.in_progress.try_acquire(host).ok_or_else(refusal)?;
         let wait = self.rates.lock().admit(host, PROVIDER_INTERVAL, THROTTLE_TIMEOUT, now);
         sleep(wait.ok_or_else(refusal)?).await;
@@ -113,6 +114,7 @@ fn no_matching_rule(name: &str, claims: &[String], documents: &[Value]) -> Statu
         received += ". It left out the groups, because the user has too many; configure it to send \
                      only the groups that are assigned to this application";
     }
+
     Status::unauthenticated(format!(
         "no rule gives {:?} access to this cluster; an admin can add one\nThe provider sent \
          {received}.",
@@ -214,9 +216,12 @@ impl Gate {
             return Err(Status::unauthenticated(format!("{} {reason}", refusal.message())));
         }
 
-        let subject = documents.iter().find_map(|one| one["sub"].as_str()).unwrap_or_default();
-        let (issuer, subject) = (settings.issuer.clone(), subject.to_owned());
-        let (digest, key) = (ca_digest(&store)?, [random::bits(), random::bits()]);
+        let subject =
+            documents.iter().find_map(|document| document["sub"].as_str()).unwrap_or_default();
+        let issuer = settings.issuer.clone();
+        let subject = subject.to_owned();
+        let digest = ca_digest(&store)?;
+        let key = [random::bits(), random::bits()];
         // The digest of a key does not depend on the ID, which the leader chooses.
         let bearer = |id| BearerToken::session(digest.clone(), id, key);
         let request = RecordOidcLoginRequest {
@@ -233,7 +238,8 @@ impl Gate {
 
     /// Waits until this manager has a session that the leader has committed, and records the event.
     async fn record_user_login(&self, bearer: &BearerToken, client: TokenClient<'_>) {
-        let (id, hash) = (bearer.id(), bearer.hash());
+        let id = bearer.id();
+        let hash = bearer.hash();
         let has_session = |store: &Store| super::session::is_stored(store, id, &hash);
         let _ = timeout(super::session::COMMIT_TIMEOUT, self.raft.store_until(has_session)).await;
         let name = self.raft.store().token(id).map(|user| user.author_name());

@@ -100,7 +100,9 @@ impl Sessions {
 }
 
 pub(super) fn is_stored(store: &Store, token: TokenId, hash: &[u8]) -> bool {
-    store.token(token).is_some_and(|token| token.sessions.iter().any(|one| one.hash == hash))
+    store
+        .token(token)
+        .is_some_and(|token| token.sessions.iter().any(|session| session.hash == hash))
 }
 
 impl Gate {
@@ -116,9 +118,10 @@ impl Gate {
         let parent = parent.ok_or_else(|| Status::unauthenticated(InvalidToken.to_string()))?;
         let User { author, .. } = self.identify(&parent, client).await?;
         self.sessions.throttle_login(parent.id()).await?;
+
         let create = || {
-            let (store, bearer) =
-                (self.raft.store(), parent.new_session([random::bits(), random::bits()]));
+            let store = self.raft.store();
+            let bearer = parent.new_session([random::bits(), random::bits()]);
             let token = super::token::valid(store.token(parent.id()))?;
             let TokenSession { hash, device, address, .. } = client.session(&bearer, device);
             let new = session::new(token, hash, SystemTime::now());
@@ -133,6 +136,7 @@ impl Gate {
                 session::add(all, new.clone(), SystemTime::now());
             });
         }
+
         self.audit.record_session(&author, "login");
         Ok(LoginResponse::Session(bearer, Some(session::time_left(&new, SystemTime::now()))))
     }
@@ -145,10 +149,13 @@ impl Gate {
         {
             return;
         }
-        let (mut uses, now) = (self.sessions.uses.lock(), self.sessions.created.elapsed());
+
+        let mut uses = self.sessions.uses.lock();
+        let now = self.sessions.created.elapsed();
         if uses.admit(used.hash.clone(), USE_RETRY_INTERVAL, Duration::ZERO, now).is_none() {
             return;
         }
+
         let session = Some(TokenSession { address: user.author.address.clone(), ..used.clone() });
         let request = RecordSessionUseRequest { token_id: token.to_string(), session };
         let mut leader = self.sessions.leader();
@@ -185,12 +192,15 @@ impl Gate {
             Err(status) if status.code() != Code::Unauthenticated => return Err(status),
             _ => return Ok(()),
         };
-        let (token, store) = (bearer.id(), self.raft.store());
+
+        let token = bearer.id();
+        let store = self.raft.store();
         self.sessions.change_local(&store, |local| {
             session::remove(local.started.entry(token).or_default(), &ended, SystemTime::now());
             local.ended.push((token, ended.clone()));
         });
         self.audit.record_session(&author, "logout");
+
         if !is_stored(&store, token, &ended.hash) {
             return Ok(());
         }

@@ -29,7 +29,14 @@ impl Subject {
     }
 
     fn read(&mut self, method: &Method, message: &[u8]) -> Result<(), DecodeError> {
-        self.name = match (method.route, method.name) {
+        self.name = Self::read_name(method, message)?;
+        self.attributes.extend(Self::read_attribute(method, message)?);
+        Ok(())
+    }
+
+    /// Returns the name of the object that a request targets, or an empty string.
+    fn read_name(method: &Method, message: &[u8]) -> Result<String, DecodeError> {
+        Ok(match (method.route, method.name) {
             (Route::Container(TargetField::Header), _)
             | (_, "DeployStack" | "ImportImage" | "CreateContainer" | "CreateExec") => {
                 nested_target(message)?
@@ -46,8 +53,15 @@ impl Subject {
                 _ => String::new(),
             },
             _ => String::new(),
-        };
-        self.attributes.extend(match method.name {
+        })
+    }
+
+    /// Returns the command or the path in a request, with the name of that attribute.
+    fn read_attribute(
+        method: &Method,
+        message: &[u8],
+    ) -> Result<Option<(&'static str, String)>, DecodeError> {
+        Ok(match method.name {
             "ExecContainer" => match v1::ExecStreamRequest::decode(message)?.part {
                 Some(exec_stream_request::Part::Header(header)) => command(header),
                 _ => None,
@@ -67,8 +81,7 @@ impl Subject {
                 Some(("path", v1::CopyFromContainerRequest::decode(message)?.path))
             }
             _ => None,
-        });
-        Ok(())
+        })
     }
 }
 

@@ -77,7 +77,7 @@ impl SyncLoop {
     /// Cancels the jobs, and frees the logs, of the syncs that were replaced or removed.
     fn prune(&mut self, store: &Store) {
         let current =
-            |id, attempt| store.git_source_by_id(id).filter(|one| one.attempt() == attempt);
+            |id, attempt| store.git_source_by_id(id).filter(|source| source.attempt() == attempt);
         self.jobs.retain(|id, job| {
             current(*id, job.attempt)
                 .is_some_and(|source| !matches!(source.sync_state(), Pending | Canceled))
@@ -97,7 +97,8 @@ impl SyncLoop {
     /// Returns the change to the source that has waited longest for one. One source per step bounds
     /// the size of a Raft entry.
     fn advance(&mut self, store: &Store, now: &Now<'_>) -> Changes {
-        let (mut changes, mut sources) = (Changes::default(), Vec::from_iter(store.git_sources()));
+        let mut changes = Changes::default();
+        let mut sources = Vec::from_iter(store.git_sources());
         sources.sort_by_key(|source| source.meta.version);
         for old in sources {
             let job = match self.jobs.get(&old.id) {
@@ -110,6 +111,7 @@ impl SyncLoop {
             if is_idle && head.is_none() && !matches!(job, Job::Ended(_)) {
                 continue;
             }
+
             let mut new = GitSource::clone(old);
             if let Some((generation, head)) = head {
                 machine::record_poll(&mut new, *generation, head, &now.context);
@@ -137,6 +139,7 @@ impl SyncLoop {
             demand.is_changed |= source.needs_poll() && !self.heads.contains_key(&source.id);
             demand.is_notified |= notified.contains(&source.id);
         }
+
         let (due, next) = self.polls.start(&demands, now.uptime, || now.context.bits());
         for remote in due {
             let wanted: Vec<_> =
@@ -156,13 +159,15 @@ impl SyncLoop {
     }
 
     fn start_job(&mut self, source: &GitSource, store: &Store) {
-        let (id, attempt) = (source.id, source.attempt());
+        let id = source.id;
+        let attempt = source.attempt();
         let log = SyncLog::new(&source.secrets);
         self.git.shared.lock().logs.insert((id, attempt), log.clone());
         let own = self.env.raft().status().id;
         let leader = store.nodes().find(|node| node.raft_id.is_some_and(|id| id.get() == own));
         let job = SyncJob::new(source, leader.map_or("", |node| &node.spec.name), log.clone());
-        let (runner, env) = (Arc::clone(&self.git.runner), Arc::clone(&self.env));
+        let runner = Arc::clone(&self.git.runner);
+        let env = Arc::clone(&self.env);
         let task = self.tasks.spawn(async move {
             let error = runner.sync(job).await.err();
             // The refusal of a commit that waits for approval is not a failure.

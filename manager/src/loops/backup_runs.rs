@@ -47,7 +47,8 @@ impl BackupRunLoop {
             self.probes = Jobs::new();
         } else if !self.probes.is_running() {
             self.probes.finished = Vec::from_iter(self.probes.finished.pop());
-            let (env, store) = (Arc::clone(&self.env), store.clone());
+            let env = Arc::clone(&self.env);
+            let store = store.clone();
             self.probes.start(async move {
                 env.sleep_until(uptime + PROBE_INTERVAL).await;
                 env.probe_backups(&store).await
@@ -62,16 +63,18 @@ impl Loop for BackupRunLoop {
         if now.uptime < self.paused_until {
             return Step::sleep_until(self.paused_until);
         }
-        let volumes = run::unfinished(store).flat_map(|one| &one.run.volumes);
+        let volumes = run::unfinished(store).flat_map(|record| &record.run.volumes);
         self.paused_until = now.uptime + volumes.map(|_| PAUSE_PER_VOLUME).sum::<Duration>();
+
         let mut changes = Changes::default();
         self.saves
             .finished
-            .retain(|(id, _)| store.backup_run(id).is_some_and(|one| !one.has_ended()));
+            .retain(|(id, _)| store.backup_run(id).is_some_and(|record| !record.has_ended()));
         if let Some((id, saved)) = self.saves.finished.first() {
             run::finish(store, id, saved, &now.context, &mut changes);
             return Step::new(changes, None);
         }
+
         self.has_runs = run::running(store).is_some();
         if let Some(error) = self.probe(store, now.uptime) {
             run::abandon_location(store, error, &now.context, &mut changes);
@@ -79,14 +82,19 @@ impl Loop for BackupRunLoop {
                 return Step::new(changes, None);
             }
         }
+
         if !self.has_runs {
             self.saves = Jobs::new();
         }
-        let ready = run::unfinished(store).find(|one| one.run.phase() == BackupRunPhase::State);
+        let ready =
+            run::unfinished(store).find(|record| record.run.phase() == BackupRunPhase::State);
         if let Some(record) = ready.filter(|_| !self.saves.is_running()) {
-            let (env, store, run) = (Arc::clone(&self.env), store.clone(), record.run.clone());
+            let env = Arc::clone(&self.env);
+            let store = store.clone();
+            let run = record.run.clone();
             self.saves.start(async move { (run.id.clone(), env.save_state(&store, &run).await) });
         }
+
         let wake_at = run::reconcile(store, &mut now.context, &mut changes);
         Step::new(changes, wake_at.map(|at| now.uptime_at(at, MAX_SLEEP)))
     }

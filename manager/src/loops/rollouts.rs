@@ -43,7 +43,11 @@ impl Loop for RolloutLoop {
     }
 
     fn observe(&mut self, commit: &Commit) -> bool {
-        commit.events.iter().flat_map(Event::objects).for_each(|one| self.supervisor.observe(one));
+        commit
+            .events
+            .iter()
+            .flat_map(Event::objects)
+            .for_each(|object| self.supervisor.observe(object));
         self.supervisor.has_work()
     }
 

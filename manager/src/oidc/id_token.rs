@@ -116,7 +116,7 @@ pub(super) fn verify(
     require(claims["iss"] == provider.issuer || is_google_alias, "the issuer is wrong")?;
     let (audience, party) = (&claims["aud"], &claims["azp"]);
     let audiences = audience.as_array().map_or(std::slice::from_ref(audience), Vec::as_slice);
-    let is_for_client = audiences.iter().any(|one| *one == client)
+    let is_for_client = audiences.iter().any(|candidate| *candidate == client)
         && (*party == client || (party.is_null() && audiences.len() == 1));
     require(is_for_client, "the audience is another client")?;
     let ahead = |name: &str| claims[name].as_f64().map(|time| time - unix_seconds(now) as f64);
@@ -160,7 +160,7 @@ mod tests {
                 "iss": "https://id", "aud": "shoal", "sub": "7", "nonce": "n", "iat": 990, "exp": 1100
             },
         });
-        let message = |all: &Value| ["header", "claims"].map(|one| encode(all[one].to_string()));
+        let message = |all: &Value| ["header", "claims"].map(|key| encode(all[key].to_string()));
         all[part][name] = value.clone();
         let proof = pair.sign(&random, message(&all).join(".").as_bytes()).unwrap();
         if part == "forged" {

@@ -65,42 +65,60 @@ impl Driver {
         let mut next_tick = Instant::now() + self.tick;
         while self.stopping.is_empty() {
             let wait = next_tick.saturating_duration_since(Instant::now());
-            match self.inbox.recv_timeout(wait) {
-                Ok(order) => {
-                    self.handle(order);
-                    for _ in 0..MAX_BATCH {
-                        let Ok(order) = self.inbox.try_recv() else { break };
-                        self.handle(order);
-                    }
-                }
-                Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => return,
+            if !self.handle_orders(wait) {
+                return;
             }
+
             if Instant::now() >= next_tick {
                 self.member.tick();
                 next_tick = Instant::now() + self.tick;
             }
-            loop {
-                match self.member.process_ready() {
-                    Ok(()) => {
-                        self.activity.touch();
-                        break;
-                    }
-                    Err(MemberError::Disk(error)) => {
-                        tracing::error!(%error, "the raft log cannot be written; trying again");
-                        if !self.wait_for_retry(&self.member.storage_error(&error)) {
-                            return;
-                        }
-                    }
-                    Err(MemberError::Fatal(error)) => {
-                        // Stop this manager rather than acknowledge entries that may be lost.
-                        tracing::error!(%error, "stopping raft after an unrecoverable error");
-                        return;
-                    }
-                }
+
+            if !self.process_with_retries() {
+                return;
             }
         }
         self.member.fail_pending(&ProposeError::Stopped);
+    }
+
+    /// Waits at most `timeout` for an order, and handles it with those that are queued behind it.
+    /// Returns `false` if the inbox is closed.
+    fn handle_orders(&mut self, timeout: Duration) -> bool {
+        match self.inbox.recv_timeout(timeout) {
+            Ok(order) => self.handle(order),
+            Err(RecvTimeoutError::Timeout) => return true,
+            Err(RecvTimeoutError::Disconnected) => return false,
+        }
+
+        for _ in 0..MAX_BATCH {
+            let Ok(order) = self.inbox.try_recv() else { break };
+            self.handle(order);
+        }
+        true
+    }
+
+    /// Processes the member's pending work, and retries while the disk fails. Returns `false` if
+    /// Raft must stop.
+    fn process_with_retries(&mut self) -> bool {
+        loop {
+            match self.member.process_ready() {
+                Ok(()) => {
+                    self.activity.touch();
+                    return true;
+                }
+                Err(MemberError::Disk(error)) => {
+                    tracing::error!(%error, "the raft log cannot be written; trying again");
+                    if !self.wait_for_retry(&self.member.storage_error(&error)) {
+                        return false;
+                    }
+                }
+                Err(MemberError::Fatal(error)) => {
+                    // Stop this manager rather than acknowledge entries that may be lost.
+                    tracing::error!(%error, "stopping raft after an unrecoverable error");
+                    return false;
+                }
+            }
+        }
     }
 
     fn handle(&mut self, order: DriverMessage) {

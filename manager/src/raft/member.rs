@@ -110,6 +110,7 @@ impl Member {
             },
             _ => files.newest()?,
         };
+
         let from = found.as_ref().map(|(mark, _, members)| (*mark, members.clone()));
         let voter = match &config.bootstrap_mode {
             BootstrapMode::New if found.is_none() => Some(config.raft_id),
@@ -122,22 +123,10 @@ impl Member {
         if matches!(config.bootstrap_mode, BootstrapMode::ForceNewCluster) {
             (mark, store) = force_new_cluster(&config, &files, &mut storage, mark, store)?;
         }
-        let raft_config = Config {
-            id: config.raft_id,
-            election_tick: config.election_ticks,
-            // A wide range makes it unlikely that the `raft` crate picks the same timeout as this
-            // member, so a reset can be detected and overridden.
-            max_election_tick: config.election_ticks * 1000,
-            heartbeat_tick: config.heartbeat_ticks,
-            applied: mark.index,
-            max_size_per_msg: 1 << 20,
-            max_inflight_msgs: 256,
-            pre_vote: true,
-            check_quorum: true,
-            ..Config::default()
-        };
+
         let logger = slog::Logger::root(slog::Discard, slog::o!());
-        let node = RawNode::new(&raft_config, storage, &logger)?;
+        let node = RawNode::new(&Self::node_config(&config, mark.index), storage, &logger)?;
+
         let status = Status { id: config.raft_id, ..Status::default() };
         let (publisher, published) = shared_state::channel(store.clone(), status);
         let snapshots = Snapshots::new(files, config.snapshot_every, mark);
@@ -161,6 +150,24 @@ impl Member {
         };
         member.start()?;
         Ok((member, published))
+    }
+
+    /// Returns the `raft` crate's settings for a member that has applied the log up to `applied`.
+    fn node_config(config: &RaftConfig, applied: u64) -> Config {
+        Config {
+            id: config.raft_id,
+            election_tick: config.election_ticks,
+            // A wide range makes it unlikely that the `raft` crate picks the same timeout as this
+            // member, so a reset can be detected and overridden.
+            max_election_tick: config.election_ticks * 1000,
+            heartbeat_tick: config.heartbeat_ticks,
+            applied,
+            max_size_per_msg: 1 << 20,
+            max_inflight_msgs: 256,
+            pre_vote: true,
+            check_quorum: true,
+            ..Config::default()
+        }
     }
 
     /// Processes the initial state. A sole voter campaigns immediately instead of waiting for the
@@ -203,6 +210,7 @@ impl Member {
                 None if self.node.has_ready() => self.begin_ready(),
                 None => break,
             };
+
             if let Err(error) = self.persist(&ready) {
                 self.pending.fail_all(&self.storage_error(&error));
                 if matches!(error, RaftError::Newer(_)) {
@@ -219,14 +227,17 @@ impl Member {
             self.step_down_when_removed();
             self.begin_reads();
         }
+
         self.begin_reads();
         self.publish();
+
         let is_leader = self.node.raft.state == StateRole::Leader;
         // Fail requests after publishing, so that callers observe the new leadership state.
         if self.was_leader && !is_leader {
             self.pending.fail_all(&ProposeError::LeaderChanged);
         }
         self.was_leader = is_leader;
+
         self.compact();
         // Process any reads started above.
         if self.node.has_ready() { self.process_ready() } else { Ok(()) }
@@ -389,7 +400,8 @@ impl Member {
             // The follower lost entries. Probe it to find where its log ends.
             MessageType::MsgHeartbeatResponse => {
                 let progress = raft.mut_prs().get_mut(message.from);
-                if let Some(member) = progress.filter(|one| message.commit < one.committed_index) {
+                if let Some(member) = progress.filter(|peer| message.commit < peer.committed_index)
+                {
                     tracing::warn!(
                         raft.peer = message.from,
                         "manager has lost committed log entries; resending them"
@@ -417,6 +429,7 @@ impl Member {
         if self.node.raft.state != StateRole::Leader {
             return respond(reply, Err(self.not_leader()));
         }
+
         let proposal = self.pending.next_id();
         let set = ChangeSet {
             proposal,
@@ -430,6 +443,7 @@ impl Member {
             let error = ProposeError::TooLarge { size: data.len(), limit: MAX_ENTRY_SIZE };
             return respond(reply, Err(error));
         }
+
         match self.node.propose(Vec::new(), data) {
             Ok(()) => self.pending.add_proposal(proposal, reply),
             Err(_) => respond(reply, Err(self.not_leader())),
@@ -458,6 +472,7 @@ impl Member {
             self.pending.set_read_index(&read.request_ctx, read.index);
         }
         self.apply(ready.take_committed_entries())?;
+
         let mut light = self.node.advance(ready);
         if let Some(commit) = light.commit_index() {
             self.node.mut_store().advance_commit(commit);
@@ -481,13 +496,20 @@ impl Member {
                 what: format!("invalid snapshot: {what}"),
             },
         })?;
+
         self.node.mut_store().begin_snapshot_install(mark)?;
         self.snapshots.install(mark, &snapshot.data)?;
         self.node.mut_store().reset_to_snapshot(mark, &members)?;
         tracing::info!(raft.index = mark.index, "installed snapshot from the leader");
-        (self.store, self.applied) = (store, mark);
-        let (store, events) = (self.store.clone(), Vec::new().into());
-        self.publisher.commit(&Commit { index: mark.index, store, events, from_snapshot: true });
+
+        self.store = store;
+        self.applied = mark;
+        self.publisher.commit(&Commit {
+            index: mark.index,
+            store: self.store.clone(),
+            events: Vec::new().into(),
+            from_snapshot: true,
+        });
         Ok(())
     }
 
@@ -516,10 +538,12 @@ impl Member {
                 self.apply_member_change(&entry)?;
                 continue;
             }
+
             let (set, changes) = decode_changes(&self.config.dir, &entry)?;
             let applied = apply(&mut self.store, entry.index, &set, changes);
             let own = set.proposer == self.config.raft_id;
             let reply = own.then(|| self.pending.take_proposal(set.proposal)).flatten();
+
             let outcome = applied.map(|events| Commit {
                 index: entry.index,
                 store: self.store.clone(),

@@ -120,24 +120,13 @@ impl LogStorage {
         voter: Option<u64>,
         snapshot: Option<(LogPosition, Members)>,
     ) -> Result<Self, RaftError> {
-        log_integrity::log(dir)?;
-        let config = raft_engine::Config {
-            dir: dir.to_string_lossy().into_owned(),
-            // Safe after the check above.
-            recovery_mode: RecoveryMode::TolerateTailCorruption,
-            // Use small files so that a new cluster's log takes a few kilobytes instead of 128 MiB.
-            target_file_size: ReadableSize::mb(8),
-            purge_threshold: ReadableSize::mb(32),
-            enable_log_recycle: false,
-            ..raft_engine::Config::default()
-        };
-        let engine = Engine::open_with_file_system(config, Arc::new(LogFiles))
-            .map_err(|source| log_error(dir, source))?;
+        let engine = Self::open_engine(dir)?;
         let hard_state = read::<HardState>(&engine, dir, HARD_STATE)?;
         let conf_state = read::<ConfState>(&engine, dir, CONF_STATE)?;
         let mark = engine.get(GROUP, SNAPSHOT_MARK);
         let is_empty = conf_state.is_none() && engine.is_empty();
         let is_new = snapshot.is_none() && is_empty;
+
         let mut storage = Self {
             engine,
             dir: dir.to_owned(),
@@ -156,26 +145,23 @@ impl LogStorage {
             }
             return Ok(storage);
         }
+
         let corrupt = |what: String| RaftError::Corrupt { path: dir.to_owned(), what };
         if let Some(bytes) = mark {
             storage.last_compacted = LogPosition::decode(&bytes)
                 .ok_or_else(|| corrupt("cannot decode the snapshot position".to_owned()))?;
         }
+
         let (snapshot, members) = snapshot.unwrap_or_default();
         let installing =
             storage.engine.get(GROUP, INSTALLING).and_then(|mark| LogPosition::decode(&mark));
         if is_empty && voter.is_some() {
             storage.reset_to_snapshot(snapshot, &members)?;
         }
-        if installing
-            .is_some_and(|mark| mark == snapshot && mark.index > storage.last_compacted.index)
-        {
-            // The member stopped after writing the snapshot but before resetting the log.
-            storage.reset_to_snapshot(snapshot, &members)?;
-        } else if installing.is_some() {
-            // The snapshot was never fully written, so keep the existing log.
-            storage.abort_snapshot_install()?;
+        if let Some(installing) = installing {
+            storage.resolve_interrupted_install(installing, snapshot, &members)?;
         }
+
         if !members.voters.is_empty() {
             // Replay starts after the snapshot, so use the snapshot's membership.
             storage.conf_state = members.conf_state();
@@ -183,11 +169,47 @@ impl LogStorage {
         if let Some(what) = storage.find_inconsistency(snapshot) {
             return Err(corrupt(what));
         }
+
         // The commit index is only persisted with the next append, so it can lag behind the
         // snapshot.
         storage.advance_commit(snapshot.index);
         storage.terms = storage.find_terms()?;
         Ok(storage)
+    }
+
+    /// Checks the integrity of the log files in `dir`, and opens them.
+    fn open_engine(dir: &Path) -> Result<Engine<LogFiles>, RaftError> {
+        log_integrity::log(dir)?;
+        let config = raft_engine::Config {
+            dir: dir.to_string_lossy().into_owned(),
+            // Safe after the check above.
+            recovery_mode: RecoveryMode::TolerateTailCorruption,
+            // Use small files so that a new cluster's log takes a few kilobytes instead of 128 MiB.
+            target_file_size: ReadableSize::mb(8),
+            purge_threshold: ReadableSize::mb(32),
+            enable_log_recycle: false,
+            ..raft_engine::Config::default()
+        };
+        Engine::open_with_file_system(config, Arc::new(LogFiles))
+            .map_err(|source| log_error(dir, source))
+    }
+
+    /// Completes or abandons the installation of the snapshot at `installing`. The newest snapshot
+    /// on disk is at `snapshot`.
+    fn resolve_interrupted_install(
+        &mut self,
+        installing: LogPosition,
+        snapshot: LogPosition,
+        members: &Members,
+    ) -> Result<(), RaftError> {
+        if installing == snapshot && installing.index > self.last_compacted.index {
+            // The member stopped after writing the snapshot but before resetting the log.
+            self.reset_to_snapshot(snapshot, members)?;
+        } else {
+            // The snapshot was never fully written, so keep the existing log.
+            self.abort_snapshot_install()?;
+        }
+        Ok(())
     }
 
     fn find_terms(&self) -> Result<TermIndex, RaftError> {
@@ -262,6 +284,7 @@ impl LogStorage {
         hard_state.commit = hard_state.commit.max(mark.index);
         hard_state.term = hard_state.term.max(mark.term);
         let conf_state = members.conf_state();
+
         let mut batch = LogBatch::default();
         batch.add_command(GROUP, raft_engine::Command::Clean);
         batch
@@ -270,7 +293,10 @@ impl LogStorage {
             .and_then(|()| batch.put(GROUP, SNAPSHOT_MARK.to_vec(), mark.encode()))
             .and_then(|()| self.engine.write(&mut batch, true).map(drop))
             .map_err(|source| log_error(&self.dir, source))?;
-        (self.hard_state, self.conf_state, self.last_compacted) = (hard_state, conf_state, mark);
+
+        self.hard_state = hard_state;
+        self.conf_state = conf_state;
+        self.last_compacted = mark;
         self.terms = TermIndex::default();
         self.set_snapshot(mark, members.clone());
         Ok(())

@@ -6,6 +6,7 @@ use shoal_proto::v1::RaftFrame;
 use shoal_proto::v1::raft_client::RaftClient;
 use shoal_rpc::dial::Channel;
 use tokio::sync::mpsc;
+use tokio::sync::mpsc::error::SendError;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
@@ -53,6 +54,7 @@ pub(super) async fn run(
             raft.set_connected(to, is_connected);
         }
     };
+
     while let Some(first) = next_message(&mut inbox, || is_non_member(to, &peers)).await {
         match peers.connect(to).await {
             Ok((address, channel)) => {
@@ -60,17 +62,20 @@ pub(super) async fn run(
                     tracing::info!(raft.peer = to, "manager is reachable again");
                     last_problem = None;
                 }
+
                 set_connected(true);
                 let rpc_error = tokio::select! {
                     error = stream(to, &sender, &peers, channel, first, &mut inbox) => error,
                     () = moved_from(&address, to, &peers) => None,
                 };
                 set_connected(false);
+
                 if rpc_error.as_ref().is_some_and(is_dismissal) {
                     peers.record_dismissal(to);
                 } else {
                     retry = INITIAL_BACKOFF;
                 }
+
                 let problem =
                     rpc_error.map(|status| ConnectionProblem::Closed(status.message().to_owned()));
                 if let Some(ConnectionProblem::Closed(error)) =
@@ -88,17 +93,21 @@ pub(super) async fn run(
                 report_undelivered(&peers, &first);
             }
         }
+
         // Drop messages queued during the backoff, because they would be stale on arrival.
         tokio::time::sleep(retry).await;
         retry = (retry * 2).min(MAX_BACKOFF);
-        while let Ok(message) = inbox.try_recv() {
-            report_undelivered(&peers, &message);
-        }
+        discard_queued(&mut inbox, &peers);
     }
-    // Report any remaining messages as undelivered.
+
     inbox.close();
+    discard_queued(&mut inbox, &peers);
+}
+
+/// Reports all queued messages as undelivered.
+fn discard_queued(inbox: &mut mpsc::Receiver<Outgoing>, peers: &Peers) {
     while let Ok(message) = inbox.try_recv() {
-        report_undelivered(&peers, &message);
+        report_undelivered(peers, &message);
     }
 }
 
@@ -143,48 +152,56 @@ async fn stream(
     let mut client = RaftClient::new(channel.clone());
     let call = client.step(ReceiverStream::new(outbound));
     tokio::pin!(call);
-    let mut next = Some(first);
+
     let feed = async {
-        if parts.send(sender.hello()).await.is_err() {
-            return;
+        parts.send(sender.hello()).await?;
+        send_batch(first, inbox, &parts, peers, &channel).await?;
+        while let Some(message) = next_message(inbox, || is_non_member(to, peers)).await {
+            send_batch(message, inbox, &parts, peers, &channel).await?;
         }
-        while let Some(message) = match next.take() {
-            Some(first) => Some(first),
-            None => next_message(inbox, || is_non_member(to, peers)).await,
-        } {
-            // Batch the messages that are already queued.
-            let mut batch = Vec::new();
-            let mut size = 0;
-            let mut more = Some(message);
-            while let Some(message) = more {
-                if message.is_snapshot() {
-                    shoal_spawn::task(send_snapshot(peers.clone(), channel.clone(), message));
-                } else if message.bytes.len() > MAX_PART_SIZE {
-                    for piece in split_message(&message.bytes) {
-                        if parts.send(piece).await.is_err() {
-                            return;
-                        }
-                    }
-                } else {
-                    size += message.bytes.len();
-                    batch.push(message.bytes);
-                }
-                more = if size < MAX_PART_SIZE { inbox.try_recv().ok() } else { None };
-            }
-            let part = RaftFrame { messages: batch, ..RaftFrame::default() };
-            if !part.messages.is_empty() && parts.send(part).await.is_err() {
-                return;
-            }
-        }
+        Ok::<(), SendError<RaftFrame>>(())
     };
+
     let ended = tokio::select! {
         response = &mut call => response.err(),
-        () = feed => None,
+        _ = feed => None,
     };
     if let Some(raft) = peers.raft() {
         raft.unreachable(to);
     }
     ended
+}
+
+/// Sends `first` and the messages that are already queued, in as few frames as possible. Fails if
+/// the connection has ended.
+async fn send_batch(
+    first: Outgoing,
+    inbox: &mut mpsc::Receiver<Outgoing>,
+    parts: &mpsc::Sender<RaftFrame>,
+    peers: &Peers,
+    channel: &Channel,
+) -> Result<(), SendError<RaftFrame>> {
+    let mut batch = Vec::new();
+    let mut size = 0;
+    let mut next = Some(first);
+    while let Some(message) = next {
+        if message.is_snapshot() {
+            shoal_spawn::task(send_snapshot(peers.clone(), channel.clone(), message));
+        } else if message.bytes.len() > MAX_PART_SIZE {
+            for piece in split_message(&message.bytes) {
+                parts.send(piece).await?;
+            }
+        } else {
+            size += message.bytes.len();
+            batch.push(message.bytes);
+        }
+        next = if size < MAX_PART_SIZE { inbox.try_recv().ok() } else { None };
+    }
+
+    if !batch.is_empty() {
+        parts.send(RaftFrame { messages: batch, ..RaftFrame::default() }).await?;
+    }
+    Ok(())
 }
 
 fn split_message(bytes: &[u8]) -> impl Iterator<Item = RaftFrame> + '_ {

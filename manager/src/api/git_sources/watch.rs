@@ -41,6 +41,7 @@ impl Cursor {
         let store = api.shared.raft.store();
         let source =
             git_source::find(&store, &request.stack).map_err(|error| api.source_status(error))?;
+
         let is_new = std::mem::replace(&mut self.attempt, source.attempt()) != self.attempt;
         if is_new {
             self.log_offset = 0;
@@ -51,12 +52,14 @@ impl Cursor {
             None if is_new => source.log.clone(),
             None => String::new(),
         };
+
         let rollout = store.stack_by_name(&request.stack).and_then(|stack| stack.rollout.as_ref());
         let is_waiting =
-            source.sync_state() == Pending && rollout.is_some_and(|one| one.is_guarded());
+            source.sync_state() == Pending && rollout.is_some_and(|rollout| rollout.is_guarded());
         if !std::mem::replace(&mut self.is_waiting, is_waiting) && is_waiting {
             log.push_str("Waiting for the stack's current rollout to end\n");
         }
+
         let is_active = matches!(source.state(), Pending | Building | Deploying);
         self.is_over = !request.follow || !is_active || store.is_paused();
         let is_changed = self.version != source.meta.version || !log.is_empty();

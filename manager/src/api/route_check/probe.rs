@@ -39,7 +39,8 @@ impl Prober<'_> {
     /// Finds out whether one of the cluster's nodes answers at `endpoint`.
     pub(super) async fn identify(&self, endpoint: Endpoint) -> (Endpoint, Reply) {
         let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(endpoint.address)).await;
-        let error = connected.map_or(Some(ErrorKind::TimedOut), |one| Some(one.err()?.kind()));
+        let error =
+            connected.map_or(Some(ErrorKind::TimedOut), |result| Some(result.err()?.kind()));
         let reply = match error {
             None => self.exchange_probe(endpoint).await.unwrap_or_else(failure),
             Some(ErrorKind::ConnectionRefused) => Reply::Refused,
@@ -110,7 +111,8 @@ fn unverified(limit: Duration) -> ClientBuilder {
 }
 
 fn classify(response: Response) -> Reply {
-    let (url, headers) = (response.url(), response.headers());
+    let url = response.url();
+    let headers = response.headers();
     let location = headers.get(header::LOCATION).and_then(|to| url.join(to.to_str().ok()?).ok());
     let is_loop = response.status().is_redirection()
         && location.as_ref() == Some(url)

@@ -58,7 +58,9 @@ impl Resolver {
         let mut domain = name.clone();
         while !domain.is_root() {
             let answers = self.ask(&domain, RecordType::SOA).await.ok()?.answers;
-            if answers.iter().any(|one| one.record_type() == RecordType::SOA && one.name == domain)
+            if answers
+                .iter()
+                .any(|record| record.record_type() == RecordType::SOA && record.name == domain)
             {
                 return Some(domain);
             }
@@ -91,14 +93,16 @@ impl Resolver {
         value: &str,
         limit: Duration,
     ) -> Result<(), ProviderError> {
-        let (started, mut servers) = (Instant::now(), Vec::new());
+        let started = Instant::now();
+        let mut servers = Vec::new();
         let mut lagging = BTreeSet::new();
         loop {
             if servers.is_empty() {
                 servers = self.name_servers(name).await.unwrap_or_default();
             }
+
             let all: Vec<_> =
-                servers.iter().map(|one| query(*one, name, RecordType::TXT)).collect();
+                servers.iter().map(|server| query(*server, name, RecordType::TXT)).collect();
             let responses = join_all(all).await;
             let mut is_visible = false;
             for (server, response) in servers.iter().zip(responses) {
@@ -111,6 +115,7 @@ impl Resolver {
                     None => {}
                 }
             }
+
             if lagging.is_empty() && (is_visible || self.sees(name, value).await) {
                 return Ok(());
             }
