@@ -84,12 +84,14 @@ async fn prune(State(mut api): State<Api>, query: Query) -> Result<Json<Value>> 
     for name in ["keep-storage", "reserved-space", "max-used-space"] {
         keep_bytes = keep_bytes.max(query.parse(name)?.unwrap_or(0));
     }
+
     let mut filters = query.filters(&["until", "unused-for", "type"])?;
     let kind = cache_kind(&filter_values(&filters, "type"))?;
     filters.retain(|filter| filter.key != "type");
     // `unused-for` is the former name of `until`.
     filters.iter_mut().for_each(|filter| filter.key = "until");
     let until = until_filter(&filters)?;
+
     let request = PruneBuildCacheRequest { all: query.flag("all"), until, keep_bytes, kind };
     let pruned = api.client.builds.prune_build_cache(request).await?.into_inner();
     let removed = null_if_empty(pruned.removed);
@@ -101,7 +103,8 @@ pub(crate) fn cache_kind(types: &[String]) -> Result<String> {
     if types.is_empty() {
         return Ok(String::new());
     }
-    let found = CACHE_TYPES.iter().find(|(name, _)| types.iter().all(|one| one.as_str() == *name));
+    let found =
+        CACHE_TYPES.iter().find(|(name, _)| types.iter().all(|wanted| wanted.as_str() == *name));
     let message = "the type filter takes one of regular, exec.cachemount and source.local";
     found.map(|(_, kind)| (*kind).to_owned()).ok_or_else(|| ApiError::bad_request(message))
 }

@@ -63,11 +63,13 @@ async fn inspect(
     query: Query,
 ) -> Result<Json<Value>> {
     let in_scope = |network: &Option<Network>| {
-        let scope = network.as_ref().and_then(|one| one.spec.as_ref()).map(|spec| spec.scope());
+        let scope =
+            network.as_ref().and_then(|network| network.spec.as_ref()).map(|spec| spec.scope());
         // `docker service create --network host` looks the network up in the swarm scope.
         matches!(&*name, "host" | "none")
             || query.get("scope").is_none_or(|wanted| scope == Some(wanted))
     };
+
     let request = GetNetworkRequest { network: name.clone() };
     match api.client.containers.get_node_network(request.clone()).await {
         Ok(found) if in_scope(&found.get_ref().network) => {
@@ -76,6 +78,7 @@ async fn inspect(
         Err(status) if status.code() != Code::NotFound => return Err(status.into()),
         _ => {}
     }
+
     match api.client.control.get_network(request).await {
         Ok(found) if in_scope(&found.get_ref().network) => {
             Ok(Json(view_without_containers(found.into_inner().network)))
@@ -111,8 +114,11 @@ async fn prune(State(mut api): State<Api>, query: Query) -> Result<Json<Value>> 
         Err(status) if status.reason() == ErrorReason::NotManager => Vec::new(),
         pruned => pruned?.into_inner().names,
     };
+
     let mut networks = api.client.node_networks().await?;
-    networks.retain(|one| one.is_local() && !one.is_builtin() && is_selected(&request, one));
+    networks.retain(|network| {
+        network.is_local() && !network.is_builtin() && is_selected(&request, network)
+    });
     for network in networks {
         match api.client.remove_network(network.id).await {
             Err(status)

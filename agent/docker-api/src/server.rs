@@ -55,6 +55,7 @@ pub async fn serve(listener: UnixListener, transport: Transport, role: UserRole,
         if role == UserRole::Admin { DockerApi::with_buildkit } else { DockerApi::new };
     let caller = Arc::<str>::from(caller);
     let mut connections = JoinSet::new();
+
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept(), if connections.len() < max_connections => accepted,
@@ -63,7 +64,8 @@ pub async fn serve(listener: UnixListener, transport: Transport, role: UserRole,
         match accepted {
             Ok((stream, _)) => {
                 let api = api.get_or_insert_with(|| create_api(transport.clone())).clone();
-                let (limits, caller) = (limits.clone(), Arc::clone(&caller));
+                let limits = limits.clone();
+                let caller = Arc::clone(&caller);
                 connections.spawn(async move {
                     if let Err(error) = serve_connection(stream, api, limits, caller).await {
                         tracing::debug!(%error, "Docker API connection failed");
@@ -87,14 +89,19 @@ async fn serve_connection(
     let peer = Peer::new(&stream)?;
     let buildkit = api.buildkit.clone();
     let (hijacker, mut hijacks) = mpsc::channel(1);
+
     let service = service_fn(move |request: http::Request<Incoming>| {
-        let (api, limits, hijacker) = (api.clone(), limits.clone(), hijacker.clone());
+        let api = api.clone();
+        let limits = limits.clone();
+        let hijacker = hijacker.clone();
         let upgrade = request.headers().get(http::header::UPGRADE);
         let upgrade = upgrade.map(|protocol| if protocol == "h2c" { "h2c" } else { "tcp" });
         // The query is omitted, because it may contain secrets such as build arguments.
-        let (method, path) = (request.method(), request.uri().path());
+        let method = request.method();
+        let path = request.uri().path();
         let trace = RequestTrace::start(&format_args!("{method} {path}"), Some(&caller));
         let span = trace.span();
+
         async move {
             let request = request.map(Body::new);
             let mut response = match limits {
@@ -112,6 +119,7 @@ async fn serve_connection(
         .instrument(span)
         .boxed()
     });
+
     let mut connection = http1::Builder::new()
         .half_close(true)
         .title_case_headers(true)
@@ -131,6 +139,7 @@ async fn serve_connection(
         Some(hijack) = hijacks.recv() => hijack,
         () = peer.closed() => return Ok(()),
     };
+
     drop(peer);
     let parts = connection.into_parts();
     hijack.run(parts.io.into_inner(), parts.read_buf, upgrade).await

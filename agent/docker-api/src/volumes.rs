@@ -49,7 +49,7 @@ async fn list(State(mut api): State<Api>, query: Query) -> Result<Json<Value>> {
         api.client.volumes.list_volumes(ListVolumesRequest::default()).await?.into_inner().volumes;
     let matches = filter::matcher(&filters)?;
     let shown: Vec<Value> =
-        volumes.iter().filter(|one| matches(one)).map(api_json::volume).collect();
+        volumes.iter().filter(|volume| matches(volume)).map(api_json::volume).collect();
     Ok(Json(json!({ "Volumes": shown, "Warnings": null })))
 }
 
@@ -116,6 +116,7 @@ async fn prune(
         dry_run: true,
         ..PruneVolumesRequest::default()
     };
+
     let mut selected =
         api.client.volumes.prune_volumes(request.clone()).await?.into_inner().selected;
     selected.retain(|volume| filter::dependents(volume).is_empty());
@@ -123,6 +124,7 @@ async fn prune(
     if names.is_empty() {
         return Ok(Json(json!({ "VolumesDeleted": [], "SpaceReclaimed": 0 })));
     }
+
     let request = PruneVolumesRequest { names, dry_run: false, ..request };
     let pruned = api.client.volumes.prune_volumes(request).await?.into_inner();
     for error in &pruned.errors {

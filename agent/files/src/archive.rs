@@ -24,7 +24,7 @@ use rustix::fs::{Timespec, Timestamps};
 
 use crate::truncate_text::excerpt_bytes;
 use header::{number, unsigned};
-use pax::ExtendedHeaders;
+use pax::{ExtendedHeaders, PaxSparse};
 pub use sparse::Segment;
 
 const BLOCK: usize = 512;
@@ -142,6 +142,24 @@ pub struct Archive<R> {
     padding: u64,
 }
 
+/// Converts a header's type flag.
+fn entry_kind(flag: u8, path: &[u8]) -> Result<Kind, TarError> {
+    Ok(match flag {
+        // Pre-POSIX archives mark directories with a trailing slash.
+        b'0' | b'\0' if path.ends_with(b"/") => Kind::Directory,
+        b'0' | b'\0' | b'7' | b'S' => Kind::File,
+        b'1' => Kind::HardLink,
+        b'2' => Kind::Symlink,
+        b'3' => Kind::CharDevice,
+        b'4' => Kind::BlockDevice,
+        b'5' => Kind::Directory,
+        b'6' => Kind::Fifo,
+        other => {
+            return Err(TarError::Kind { path: excerpt_bytes(path), kind: char::from(other) });
+        }
+    })
+}
+
 impl<R: BufRead> Archive<R> {
     /// Creates a reader that starts at the current position of `source`.
     pub fn new(source: R) -> Self {
@@ -161,7 +179,9 @@ impl<R: BufRead> Archive<R> {
             Ok(()) | Err(TarError::Truncated) => {}
             Err(error) => return Err(error),
         }
-        (self.remaining, self.padding) = (0, 0);
+        self.remaining = 0;
+        self.padding = 0;
+
         let mut extended = ExtendedHeaders::default();
         let mut in_entry = false;
         let mut special = 0u64;
@@ -169,6 +189,7 @@ impl<R: BufRead> Archive<R> {
             let Some(header) = self.header()? else {
                 return if in_entry { Err(TarError::Truncated) } else { Ok(None) };
             };
+
             let fields = header.as_old();
             let stored = unsigned(&header, "size", &fields.size)?;
             if matches!(fields.linkflag[0], b'x' | b'g' | b'L' | b'K') {
@@ -177,6 +198,7 @@ impl<R: BufRead> Archive<R> {
                     return Err(TarError::ExtendedHeaderTooLong(special));
                 }
             }
+
             match fields.linkflag[0] {
                 b'x' => extended.read(&self.read_extension(stored)?)?,
                 // Validate but ignore global pax headers. Docker ignores them too.
@@ -302,20 +324,8 @@ impl<R: BufRead> Archive<R> {
         let link = extended
             .link
             .unwrap_or_else(|| header.link_name_bytes().unwrap_or_default().into_owned());
-        let kind = match fields.linkflag[0] {
-            // Pre-POSIX archives mark directories with a trailing slash.
-            b'0' | b'\0' if path.ends_with(b"/") => Kind::Directory,
-            b'0' | b'\0' | b'7' | b'S' => Kind::File,
-            b'1' => Kind::HardLink,
-            b'2' => Kind::Symlink,
-            b'3' => Kind::CharDevice,
-            b'4' => Kind::BlockDevice,
-            b'5' => Kind::Directory,
-            b'6' => Kind::Fifo,
-            other => {
-                return Err(TarError::Kind { path: excerpt_bytes(&path), kind: char::from(other) });
-            }
-        };
+        let kind = entry_kind(fields.linkflag[0], &path)?;
+
         let small = |field, pax: Option<u64>, raw: &[u8]| {
             let id = pax.map_or_else(|| unsigned(header, field, raw), Ok)?;
             u32::try_from(id).map_err(|_| TarError::Number { path: excerpt_bytes(&path), field })
@@ -341,6 +351,7 @@ impl<R: BufRead> Archive<R> {
             sparse: None,
             path,
         };
+
         // Like Go's reader, ignore the size of entry types that carry no data.
         if kind == Kind::File {
             self.remaining = extended.size.unwrap_or(stored);
@@ -349,22 +360,34 @@ impl<R: BufRead> Archive<R> {
                 return Err(TarError::Number { path: excerpt_bytes(&entry.path), field: "size" });
             }
             entry.size = self.remaining;
-            if let Some(name) = extended.sparse.name {
-                entry.path = name;
-            }
-            if fields.linkflag[0] == b'S' {
-                let size = header.as_gnu().ok_or(TarError::Sparse)?.realsize;
-                let segments = self.old_sparse(header)?;
-                self.make_sparse(&mut entry, unsigned(header, "realsize", &size)?, segments)?;
-            } else if let Some(size) = extended.sparse.size {
-                let segments = match extended.sparse.major {
-                    Some(1) => self.sparse_map()?,
-                    _ => sparse::from_numbers(&extended.sparse.numbers)?,
-                };
-                self.make_sparse(&mut entry, size, segments)?;
-            }
+            self.read_sparse_layout(header, extended.sparse, &mut entry)?;
         }
         Ok(entry)
+    }
+
+    /// Sets the name, size and segments of a file that is sparse, in the GNU or a pax format.
+    fn read_sparse_layout(
+        &mut self,
+        header: &tar::Header,
+        pax: PaxSparse,
+        entry: &mut Entry,
+    ) -> Result<(), TarError> {
+        if let Some(name) = pax.name {
+            entry.path = name;
+        }
+
+        if header.as_old().linkflag[0] == b'S' {
+            let size = header.as_gnu().ok_or(TarError::Sparse)?.realsize;
+            let segments = self.old_sparse(header)?;
+            self.make_sparse(entry, unsigned(header, "realsize", &size)?, segments)?;
+        } else if let Some(size) = pax.size {
+            let segments = match pax.major {
+                Some(1) => self.sparse_map()?,
+                _ => sparse::from_numbers(&pax.numbers)?,
+            };
+            self.make_sparse(entry, size, segments)?;
+        }
+        Ok(())
     }
 
     fn make_sparse(
@@ -394,6 +417,7 @@ impl<R: BufRead> Archive<R> {
                 Ok(())
             }
         };
+
         take(&gnu.sparse)?;
         let mut more = gnu.is_extended();
         while more {

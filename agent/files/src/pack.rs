@@ -161,6 +161,7 @@ impl<W: Write> Packer<W> {
         if matches!(source, Source::Vanished) {
             return Ok(());
         }
+
         let mut header = header(metadata, entry_type);
         if entry_type != EntryType::Directory && metadata.st_nlink > 1 {
             if let Some(first) = self.links.find(metadata) {
@@ -169,6 +170,7 @@ impl<W: Write> Packer<W> {
             }
             self.links.add(metadata, name)?;
         }
+
         let mut records = Vec::new();
         if metadata.st_mtime < 0 {
             records.push((b"mtime".to_vec(), metadata.st_mtime.to_string().into_bytes()));
@@ -227,6 +229,7 @@ impl<W: Write> Packer<W> {
             Kind::BlockDevice => EntryType::Block,
             Kind::Fifo => EntryType::Fifo,
         });
+
         header.set_mode(entry.mode);
         header.set_uid(entry.uid.into());
         header.set_gid(entry.gid.into());
@@ -293,12 +296,14 @@ impl<W: Write> Packer<W> {
         if header.entry_type() == EntryType::Directory {
             name.extend_from_slice(if name.is_empty() { b"./" } else { b"/" });
         }
+
         if !records.is_empty() {
             self.write_special(
                 EntryType::XHeader,
                 &records.iter().flat_map(record).collect::<Vec<_>>(),
             )?;
         }
+
         let fields = header.as_old_mut();
         for (text, field, kind) in [
             (link, &mut fields.linkname, EntryType::GNULongLink),
@@ -310,6 +315,7 @@ impl<W: Write> Packer<W> {
                 self.write_special(kind, &[text, b"\0"].concat())?;
             }
         }
+
         header.set_cksum();
         self.write_padded(&header, data)
     }
@@ -345,7 +351,8 @@ impl<W: Write> Packer<W> {
 ///
 /// Fails if the directory cannot be read.
 pub fn packs_losslessly(root: &SafeDir) -> io::Result<bool> {
-    let (mut walk, mut attributes) = (Walk::new(root), XattrReader::new());
+    let mut walk = Walk::new(root);
+    let mut attributes = XattrReader::new();
     while let Some(entry) = walk.next()? {
         let is_opened = match kind(&entry.stat) {
             FileType::Socket | FileType::Unknown => return Ok(false),

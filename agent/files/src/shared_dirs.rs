@@ -27,7 +27,7 @@ impl SharedDirs {
     /// Returns whether `dir` resolves to a directory in the set.
     #[must_use]
     pub fn contains(&self, dir: &Path) -> bool {
-        !self.0.is_empty() && identity(dir).is_some_and(|one| self.0.contains(&one))
+        !self.0.is_empty() && identity(dir).is_some_and(|found| self.0.contains(&found))
     }
 
     /// Returns the host system directories (see [`is_system_dir`]) as this process currently sees
@@ -65,7 +65,7 @@ pub fn is_within(path: &Path, dir: &Path) -> bool {
                 .ok()?
                 .ancestors()
                 .chain(part.ancestors())
-                .any(|it| dir.contains(it)),
+                .any(|ancestor| dir.contains(ancestor)),
         )
     };
     path.ancestors().find_map(is_inside).unwrap_or(false)

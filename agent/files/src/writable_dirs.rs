@@ -74,9 +74,11 @@ impl WritableDirs {
             match entry {
                 [DIR, rest @ ..] => record.dirs.insert(path(rest)),
                 [GUARDED, rest @ ..] => record.guarded.insert(path(rest)),
-                [SOURCE, rest @ ..] => pair(rest).is_some_and(|one| record.sources.insert(one)),
+                [SOURCE, rest @ ..] => {
+                    pair(rest).is_some_and(|source| record.sources.insert(source))
+                }
                 [PRIOR_LINK, rest @ ..] => {
-                    pair(rest).is_some_and(|one| record.prior_links.insert(one))
+                    pair(rest).is_some_and(|link| record.prior_links.insert(link))
                 }
                 _ => continue,
             };

@@ -51,7 +51,8 @@ fn replace(source: &str, findings: Vec<Finding>) {
 /// hour.
 pub fn record_event(source: &'static str, finding: Finding) {
     BY_SOURCE.modify_if(|all| {
-        let (is_new, now) = (!all.events.contains_key(source), Instant::now());
+        let is_new = !all.events.contains_key(source);
+        let now = Instant::now();
         all.events.entry(source).or_insert((finding, now)).1 = now;
         is_new
     });
@@ -85,7 +86,9 @@ pub fn current() -> Vec<Finding> {
 
 /// Puts the most severe findings first, and removes duplicates.
 pub fn sort(findings: &mut Vec<Finding>) {
-    findings.sort_by_cached_key(|one| (Reverse(one.severity), one.check, one.problem.clone()));
+    findings.sort_by_cached_key(|finding| {
+        (Reverse(finding.severity), finding.check, finding.problem.clone())
+    });
     findings.dedup();
 }
 

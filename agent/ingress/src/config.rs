@@ -43,8 +43,9 @@ pub struct RoutedService {
 impl IngressConfig {
     /// Adds, replaces or removes the service with this ID.
     pub fn set_service(&mut self, id: &str, service: Option<RoutedService>) {
-        let logged =
-            |one: &RoutedService| one.routes.routes.iter().filter(|route| route.access_log).count();
+        let logged = |routed: &RoutedService| {
+            routed.routes.routes.iter().filter(|route| route.access_log).count()
+        };
         self.logged_routes += service.as_ref().map_or(0, logged);
         let old = match service {
             Some(service) => self.services.insert(id.to_owned(), Arc::new(service)),
@@ -66,7 +67,8 @@ impl IngressConfig {
     /// Returns the update for a proxy whose configuration is unknown.
     pub(crate) fn full_update(&self) -> ProxyUpdate {
         let services = self.services.values().map(Arc::as_ref).collect();
-        let hosts = self.certificates.values().map(|one| one.host.as_str()).collect();
+        let hosts =
+            self.certificates.values().map(|certificate| certificate.host.as_str()).collect();
         ProxyUpdate { full: true, ..self.excerpt(services, &hosts) }
     }
 
@@ -74,7 +76,7 @@ impl IngressConfig {
     pub(crate) fn update_since(&self, old: &Self) -> ProxyUpdate {
         let [before, after] = changed_values(&old.services, &self.services);
         let certificates = changed_values(&old.certificates, &self.certificates).concat();
-        let hosts = certificates.iter().map(|one| one.host.as_str()).collect();
+        let hosts = certificates.iter().map(|certificate| certificate.host.as_str()).collect();
         difference(&old.excerpt(before, &hosts), &self.excerpt(after, &hosts))
     }
 
@@ -92,6 +94,7 @@ impl IngressConfig {
                 update.endpoints.insert(name.clone(), ProxyEndpoints { addresses });
             }
         }
+
         let routes = update.routes.values().flat_map(|service| &service.routes);
         let mut settings = routes.flat_map(|route| {
             let of_auth = route.forward_auth.as_ref().and_then(|auth| auth.backend_tls.as_ref());
@@ -100,9 +103,16 @@ impl IngressConfig {
         if settings.any(|tls| tls.uses_system_roots()) {
             update.system_roots = crate::backend_tls::load_system_roots().to_vec();
         }
+
         if !hosts.is_empty() {
-            for one in self.certificates.values().filter(|one| hosts.contains(one.host.as_str())) {
-                update.certificates.insert(one.host.clone(), ProxyCertificate::clone(one));
+            for certificate in self
+                .certificates
+                .values()
+                .filter(|certificate| hosts.contains(certificate.host.as_str()))
+            {
+                update
+                    .certificates
+                    .insert(certificate.host.clone(), ProxyCertificate::clone(certificate));
             }
         }
         update
@@ -114,7 +124,8 @@ pub(crate) fn changed_values<'a, T: PartialEq>(
     old: &'a OrdMap<String, Arc<T>>,
     new: &'a OrdMap<String, Arc<T>>,
 ) -> [Vec<&'a T>; 2] {
-    let (mut before, mut after) = (Vec::new(), Vec::new());
+    let mut before = Vec::new();
+    let mut after = Vec::new();
     for item in old.diff(new) {
         if let DiffItem::Remove(_, value) | DiffItem::Update { old: (_, value), .. } = item {
             before.push(&**value);

@@ -54,6 +54,7 @@ impl Targets {
         for route in before.iter().flat_map(|service| &service.routes.routes) {
             self.routes.remove(&(route.host.clone(), route.path.clone()));
         }
+
         for service in after.iter().filter(|service| !service.addresses.is_empty()) {
             for route in &service.routes.routes {
                 let Some(port) = route.target_port() else { continue };
@@ -98,7 +99,8 @@ pub(crate) async fn run<F: Future<Output = Vec<RouteStats>>>(
     report: &(dyn Fn(Vec<FailingRoute>) + Sync),
 ) {
     let mut routes: BTreeMap<(String, String), MonitoredRoute> = BTreeMap::new();
-    let (mut reported, mut next_poll) = (Vec::new(), Instant::now());
+    let mut reported = Vec::new();
+    let mut next_poll = Instant::now();
     loop {
         let has_targets = !targets.borrow().routes.is_empty();
         let polled = tokio::select! {
@@ -109,6 +111,7 @@ pub(crate) async fn run<F: Future<Output = Vec<RouteStats>>>(
             }
             else => return,
         };
+
         routes.retain(|key, old| {
             targets.borrow().routes.get(key).is_some_and(|new| old.target.overlaps(new))
         });
@@ -122,14 +125,24 @@ pub(crate) async fn run<F: Future<Output = Vec<RouteStats>>>(
             });
             route.update(target, totals).await;
         }
-        let failing = Vec::from_iter(routes.iter().filter_map(|((host, path), route)| {
-            let (failure, recent) = route.health.failure(Instant::now())?;
-            let (host, path) = (host.clone(), path.clone());
-            Some(FailingRoute { host, path, failure: failure.into(), recent })
-        }));
+
+        let failing = failing_routes(&routes);
         if failing != reported {
             reported.clone_from(&failing);
             report(failing);
         }
     }
+}
+
+fn failing_routes(routes: &BTreeMap<(String, String), MonitoredRoute>) -> Vec<FailingRoute> {
+    let failing = routes.iter().filter_map(|((host, path), route)| {
+        let (failure, recent) = route.health.failure(Instant::now())?;
+        Some(FailingRoute {
+            host: host.clone(),
+            path: path.clone(),
+            failure: failure.into(),
+            recent,
+        })
+    });
+    failing.collect()
 }

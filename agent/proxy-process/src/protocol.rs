@@ -109,16 +109,16 @@ mod tests {
 
     #[tokio::test]
     async fn round_trips_frames_and_sockets() {
-        let (mut one, mut other) = UnixStream::pair().unwrap();
+        let (mut sender, mut other) = UnixStream::pair().unwrap();
         let sockets = [(); 3].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
         let large = vec![7; 1 << 20];
         let sent = async {
-            send(&mut one, DRAIN, b"first").await.unwrap();
+            send(&mut sender, DRAIN, b"first").await.unwrap();
             for socket in &sockets {
-                send_socket(&one, socket).await.unwrap();
+                send_socket(&sender, socket).await.unwrap();
             }
-            send(&mut one, OK, &large).await.unwrap();
-            drop(one);
+            send(&mut sender, OK, &large).await.unwrap();
+            drop(sender);
         };
         let received = async {
             let first = receive(&mut other).await.unwrap();
@@ -139,8 +139,8 @@ mod tests {
     #[tokio::test]
     async fn rejects_malformed_frames() {
         for bytes in [&[DRAIN, 0xff, 0xff, 0xff, 0xff][..], &[DRAIN, 1]] {
-            let (mut one, mut other) = UnixStream::pair().unwrap();
-            one.write_all(bytes).await.unwrap();
+            let (mut sender, mut other) = UnixStream::pair().unwrap();
+            sender.write_all(bytes).await.unwrap();
             assert_eq!(receive(&mut other).await.unwrap_err().kind(), ErrorKind::InvalidData);
         }
     }

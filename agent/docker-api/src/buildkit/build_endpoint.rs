@@ -84,10 +84,13 @@ pub(super) async fn build(
     if query.get("version") != Some("2") {
         return crate::build::build(api, query, headers, body).await;
     }
-    let (buildkit, id) = (buildkit?, query.string("buildid"));
+
+    let buildkit = buildkit?;
+    let id = query.string("buildid");
     if let Some(id) = id.strip_prefix("upload-request:") {
         return offer_context(&buildkit.build_ids.get_or_create(id), body).await;
     }
+
     let build = buildkit.build_ids.get_or_create(&id);
     let end_on_drop = build.ended.clone().drop_guard();
     build.started.notify_one();
@@ -95,6 +98,7 @@ pub(super) async fn build(
     if let Some(session) = buildkit.session(&query.string("session")).await? {
         session.ping().await;
     }
+
     let body = match query.get("remote") {
         Some("upload-request") => {
             let _ = tokio::time::timeout(UPLOAD_TIMEOUT, build.has_context.notified()).await;
@@ -105,7 +109,9 @@ pub(super) async fn build(
     };
     let (chunks, truncated) = upload(body);
     let body = ClientContext::Body(Arc::new(Mutex::new(Some(chunks))));
-    let (request, options) = (solve_request(&query)?, inputs(&query, &headers, body)?);
+    let request = solve_request(&query)?;
+    let options = inputs(&query, &headers, body)?;
+
     let reporter = Reporter::new(&id);
     let job = Job::new(&buildkit, &request, options, &reporter).await?;
     let work = async move {

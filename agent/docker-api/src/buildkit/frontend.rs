@@ -67,6 +67,7 @@ impl Options {
             "gateway.v0" => check_syntax(get("source").unwrap_or_default())?,
             _ => return Err(unsupported(&format!("the frontend {frontend:?}"), USE_BUILDKIT)),
         }
+
         let mut options = Self { spec: limits(attrs)?, ..Self::default() };
         options.spec.check = match get("requestid") {
             None => false,
@@ -76,6 +77,7 @@ impl Options {
                 return Err(unsupported(&feature, "use --call=build or --call=check"));
             }
         };
+
         for (key, value) in attrs {
             match key.strip_prefix("context:") {
                 Some("") => return Err(invalid(key, value)),
@@ -83,6 +85,7 @@ impl Options {
                 None => options.set(key, value)?,
             }
         }
+
         let local = format!("local:{}", get("contextkey").unwrap_or("context"));
         let input = inputs.contains_key("context").then_some("input:context");
         options.add_context("", input.or(get("context")).unwrap_or(&local), attrs, inputs)?;
@@ -118,6 +121,7 @@ impl Options {
             }
             _ => Source::Url(value.to_owned()),
         };
+
         let context = BuildContext { source: Some(source) };
         match name {
             "" => self.spec.context = Some(context),
@@ -128,8 +132,10 @@ impl Options {
 
     fn set(&mut self, key: &str, value: &str) -> Result<(), Status> {
         let spec = &mut self.spec;
-        let (text, items) = (value.to_owned(), value.split(',').filter(|item| !item.is_empty()));
+        let text = value.to_owned();
+        let items = value.split(',').filter(|item| !item.is_empty());
         let (option, name) = key.split_once(':').unwrap_or((key, ""));
+
         match option {
             "build-arg" => drop(spec.args.insert(name.to_owned(), text)),
             "label" => drop(spec.labels.insert(name.to_owned(), text)),

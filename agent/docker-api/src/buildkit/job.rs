@@ -51,6 +51,7 @@ impl Job {
         if has_policy || !request.source_policy.is_empty() || request.proxy_network {
             return Err(unsupported("build policies", USE_BUILDKIT));
         }
+
         apply_builtin_args(&mut spec)?;
         spec.entitlements.extend_from_slice(&request.entitlements);
         let outputs = outputs::parse(request, &mut spec, &mut warnings)?;
@@ -59,40 +60,31 @@ impl Job {
             let feature = "several outputs for a context from standard input";
             return Err(unsupported(feature, "build from a directory"));
         }
+
         for (context, dir) in dirs {
             let session = dir_session(buildkit, request, &dir).await?;
             let dir = ClientContext::Directory { session, name: dir.name, key: dir.key };
             contexts.insert(context, dir);
         }
-        let name = match spec.dockerfile_name.as_str() {
-            "" => "Dockerfile".to_owned(),
-            name => name.to_owned(),
-        };
-        let title = format!("[internal] load build definition from {name}");
-        let definition = reporter.start(title).await;
-        if let Some(dir) = dockerfile {
-            let session = dir_session(buildkit, request, &dir).await?;
-            let file = definition.check(session.dockerfile(&dir.name, &name).await).await?;
-            (spec.dockerfile, spec.ignore) = (Some(file.text), file.ignore);
-            spec.dockerfile_name = name;
-        }
+
+        let definition =
+            load_definition(buildkit, request, dockerfile, &mut spec, reporter).await?;
         for warning in warnings {
             definition.warn(warning).await;
         }
         definition.finish().await;
+
         let session = buildkit.session(&request.session).await?;
-        let (buildkit, reporter) = (buildkit.clone(), reporter.clone());
-        let (image, is_built) = Default::default();
         Ok(Self {
-            buildkit,
+            buildkit: buildkit.clone(),
             spec,
             session,
             contexts,
             outputs,
-            reporter,
+            reporter: reporter.clone(),
             definition,
-            image,
-            is_built,
+            image: OnceCell::new(),
+            is_built: AtomicBool::new(false),
         })
     }
 
@@ -112,7 +104,9 @@ impl Job {
         if self.outputs.is_empty() && !self.is_built.load(Ordering::Relaxed) {
             self.build(Kind::None, Vec::new(), None).await?;
         }
-        let (mut metadata, mut pushed) = (Attrs::new(), None);
+
+        let mut metadata = Attrs::new();
+        let mut pushed = None;
         for output in &self.outputs {
             let (done, digest) = if output.kind == Kind::Image {
                 let done = self.image().await?;
@@ -124,6 +118,7 @@ impl Job {
                 self.reporter.start("exporting to client".to_owned()).await.finish().await;
                 (done.clone(), done.digest)
             };
+
             let names: Vec<_> =
                 output.names.iter().map(|name| image_name::fully_qualified(name)).collect();
             for (key, value) in [
@@ -147,7 +142,8 @@ impl Job {
         for name in &output.names {
             step.note(format!("naming to {}", image_name::fully_qualified(name))).await;
             if output.push {
-                let (client, session) = (self.buildkit.client(), self.session.as_ref());
+                let client = self.buildkit.client();
+                let session = self.session.as_ref();
                 let pushed = push(client, session, name, output.by_digest, &step).await;
                 digest = Some(step.check(pushed).await?);
             }
@@ -167,12 +163,15 @@ impl Job {
         let mut spec = BuildSpec { tags, output, ..self.spec.clone() };
         let is_repeated = self.is_built.load(Ordering::Relaxed);
         if is_repeated {
-            (spec.no_cache, spec.pull) = (false, false);
+            spec.no_cache = false;
+            spec.pull = false;
             spec.no_cache_filter.clear();
             spec.cache_to.retain(|cache| cache == INLINE_CACHE);
         }
+
         let mut updates = self.start(spec, export).await?;
-        let (mut steps, mut result) = (self.reporter.native_steps(), None);
+        let mut steps = self.reporter.native_steps();
+        let mut result = None;
         while let Some(update) = updates.next().await {
             match update?.progress {
                 Some(Progress::Step(step)) => steps.update(step).await,
@@ -188,6 +187,7 @@ impl Job {
                 _ => {}
             }
         }
+
         self.is_built.store(true, Ordering::Relaxed);
         result.ok_or_else(|| Status::aborted("the build ended without a result"))
     }
@@ -202,6 +202,7 @@ impl Job {
         if let Some(session) = &self.session {
             return Ok(session.build(client, spec, self.contexts.clone(), export));
         }
+
         let body = match (self.contexts.get(""), export) {
             (Some(ClientContext::Body(body)), None) => body.lock().take(),
             (None, None) if self.contexts.is_empty() => None,
@@ -210,6 +211,32 @@ impl Job {
         let body = body.unwrap_or_else(|| stream::empty().boxed());
         Ok(client.builds.build(crate::build::requests(spec, body)).await?.into_inner().boxed())
     }
+}
+
+/// Starts the step that loads the Dockerfile. If the client has the file in `dir`, reads it into
+/// `spec`.
+async fn load_definition(
+    buildkit: &BuildKit,
+    request: &SolveRequest,
+    dir: Option<ClientDir>,
+    spec: &mut BuildSpec,
+    reporter: &Reporter,
+) -> Result<Step, Status> {
+    let name = match spec.dockerfile_name.as_str() {
+        "" => "Dockerfile".to_owned(),
+        name => name.to_owned(),
+    };
+    let title = format!("[internal] load build definition from {name}");
+    let step = reporter.start(title).await;
+
+    if let Some(dir) = dir {
+        let session = dir_session(buildkit, request, &dir).await?;
+        let file = step.check(session.dockerfile(&dir.name, &name).await).await?;
+        spec.dockerfile = Some(file.text);
+        spec.ignore = file.ignore;
+        spec.dockerfile_name = name;
+    }
+    Ok(step)
 }
 
 async fn dir_session(

@@ -35,12 +35,14 @@ pub(super) fn parse(
     if let Some(cache) = &request.cache {
         add_caches(cache, spec, warnings)?;
     }
+
     let mut exporters = request.exporters.clone();
     if exporters.is_empty() && !request.legacy_exporter.is_empty() {
         let attrs = request.legacy_exporter_attrs.clone();
         exporters.push(Backend { kind: request.legacy_exporter.clone(), attrs });
     }
-    let exporters = exporters.iter().enumerate().filter(|(_, one)| one.kind != "cacheonly");
+    let exporters =
+        exporters.iter().enumerate().filter(|(_, exporter)| exporter.kind != "cacheonly");
     exporters.map(|(index, exporter)| output(index, exporter, spec, warnings)).collect()
 }
 
@@ -61,21 +63,40 @@ fn output(
             return Err(unsupported(&format!("--output type={kind}"), alternative));
         }
     };
+
     let mut output = Output { kind, export, names: Vec::new(), push: false, by_digest: false };
     for (key, value) in &exporter.attrs {
+        output.set(key, value, spec, warnings)?;
+    }
+    if output.push && output.names.is_empty() {
+        return Err(Status::invalid_argument("a push needs an image name; add --tag"));
+    }
+    Ok(output)
+}
+
+impl Output {
+    /// Applies the option `key=value` of an exporter.
+    fn set(
+        &mut self,
+        key: &str,
+        value: &str,
+        spec: &mut BuildSpec,
+        warnings: &mut Vec<String>,
+    ) -> Result<(), Status> {
         let flag = || match value.to_lowercase().as_str() {
             "" | "1" | "t" | "true" => Ok(true),
             "0" | "f" | "false" => Ok(false),
             _ => Err(invalid(key, value)),
         };
         let option = format!("--output {key}={value}");
-        match key.as_str() {
+
+        match key {
             "name" => {
                 let names = value.split(',').filter(|name| !name.is_empty());
-                output.names = names.map(str::to_owned).collect();
+                self.names = names.map(str::to_owned).collect();
             }
-            "push" if kind == Kind::Image || !flag()? => output.push = flag()?,
-            "push-by-digest" => output.by_digest = flag()?,
+            "push" if self.kind == Kind::Image || !flag()? => self.push = flag()?,
+            "push-by-digest" => self.by_digest = flag()?,
             "source-date-epoch" => {
                 spec.source_date_epoch = Some(value.parse().map_err(|_| invalid(key, value))?);
             }
@@ -104,11 +125,8 @@ fn output(
             }
             _ => return Err(unsupported(&option, "omit it")),
         }
+        Ok(())
     }
-    if output.push && output.names.is_empty() {
-        return Err(Status::invalid_argument("a push needs an image name; add --tag"));
-    }
-    Ok(output)
 }
 
 fn add_caches(
@@ -123,6 +141,7 @@ fn add_caches(
     // The attributes of other backends contain credentials, so they are not shown.
     let refusal =
         |flag: &str, kind: &str| unsupported(&format!("{flag} type={kind}"), "use type=registry");
+
     for entry in &cache.imports {
         match entry.kind.as_str() {
             "registry" => spec.cache_from.push(text(entry)),
@@ -130,6 +149,7 @@ fn add_caches(
             kind => warnings.push(refusal("--cache-from", kind).message().to_owned()),
         }
     }
+
     for entry in &cache.exports {
         match entry.kind.as_str() {
             "registry" => spec.cache_to.push(text(entry)),

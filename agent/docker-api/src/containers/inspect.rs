@@ -22,11 +22,13 @@ pub(super) async fn list(State(mut api): State<Api>, query: Query) -> Result<Jso
             query.get(key).map(|name| filter::parse(&format!("{key}={name}"))).transpose()?,
         );
     }
+
     let limit = query.parse::<i64>("limit")?.and_then(|limit| usize::try_from(limit).ok());
     let limit = limit.filter(|limit| *limit > 0);
     let all = query.flag("all") || limit.is_some() || filter::implies_all(&filters);
     // `before` and `since` may name a stopped container.
     let needs_all = all || filters.iter().any(|filter| matches!(filter.key, "before" | "since"));
+
     let request =
         ListContainersRequest { all: needs_all, sizes: query.flag("size"), node: String::new() };
     let mut containers =
@@ -35,9 +37,13 @@ pub(super) async fn list(State(mut api): State<Api>, query: Query) -> Result<Jso
         ancestor::find_descendants(&filters, &containers, |image| api.client.image_config(image))
             .await;
     filter::retain_matching(&filters, &built, &mut containers)?;
+
     let now = timestamp(SystemTime::now());
-    let shown = containers.iter().filter(|one| all || is_up(one)).take(limit.unwrap_or(usize::MAX));
-    Ok(Json(shown.map(|one| api_json::container_summary(one, &now)).collect()))
+    let shown = containers
+        .iter()
+        .filter(|container| all || is_up(container))
+        .take(limit.unwrap_or(usize::MAX));
+    Ok(Json(shown.map(|container| api_json::container_summary(container, &now)).collect()))
 }
 
 pub(super) async fn inspect(

@@ -24,19 +24,21 @@ pub(super) async fn list(mut api: Api, query: &Query) -> Result<Response> {
     // Clients before API 1.41 send the name in its own parameter.
     let key = filter::image::REFERENCE;
     filters.extend(query.get("filter").map(|name| Filter { key, value: name.to_owned() }));
+
     let request = ListImagesRequest { details: true, ..ListImagesRequest::default() };
     let mut images = api.client.images.list_images(request).await?.into_inner().images;
     filter::image::retain_matching(&filters, &mut images)?;
     if let Some(until) = until_filter(&filters)? {
         images.retain(|image| image.created.is_none_or(|at| at.seconds < until.seconds));
     }
+
     let mut usages = Vec::new();
     if query.flag("shared-size") {
         let request = DiskUsageRequest::default();
         usages = api.client.containers.disk_usage(request).await?.into_inner().images;
     }
     let entry = |image: &ImageSummary| {
-        let usage = usages.iter().find(|one| one.image.iter().any(|own| own.id == image.id));
+        let usage = usages.iter().find(|usage| usage.image.iter().any(|own| own.id == image.id));
         api_json::image_summary(image, usage)
     };
     Ok(Json(images.iter().map(entry).collect::<Vec<_>>()).into_response())
@@ -53,6 +55,7 @@ async fn find(mut api: Api, name: &str, query: &Query) -> Result<InspectImageRes
         }
         Err(status) => return Err(image_error(status, name)),
     };
+
     let own = found.image.as_ref().and_then(|image| image.platform.as_ref());
     if let Some((wanted, own)) = parse_platform(query)?.zip(own)
         && Platform::from(&wanted).rank(&own.into()).is_none()

@@ -31,20 +31,27 @@ pub(super) async fn attach(
             "container {name} is paused, unpause the container before attach"
         )));
     }
-    let (stdout, stderr) = (query.flag("stdout"), query.flag("stderr"));
-    let stdin = (query.flag("stream") && query.flag("stdin") && spec.open_stdin).then(|| Stdin {
+
+    let stdout = query.flag("stdout");
+    let stderr = query.flag("stderr");
+    let has_output = stdout || stderr;
+    let has_stdin = query.flag("stream") && query.flag("stdin") && spec.open_stdin;
+    let stdin = has_stdin.then(|| Stdin {
         detach_keys: spec.tty.then_some(detach_keys),
-        detaches_at_end: spec.tty || !spec.stdin_once || !(stdout || stderr),
+        detaches_at_end: spec.tty || !spec.stdin_once || !has_output,
         awaits_delivery: true,
     });
+
     let (input, inputs) = mpsc::channel(1);
-    let (mut live, mut past) = (None, None);
+    let mut live = None;
+    let mut past = None;
     if query.flag("stream") {
         live = Some(open(&mut api, container.id.clone(), stdin.is_some(), inputs).await?);
     }
     if query.flag("logs") {
         past = past_output(&mut api, container.id).await?;
     }
+
     let output = async_stream::stream! {
         if let Some(mut past) = past {
             while let Some(Ok(entry)) = past.next().await {

@@ -67,6 +67,7 @@ pub(super) async fn create(
         detach: false,
         size: config.console_size.map(console_size),
     };
+
     let request = v1::CreateExecRequest {
         exec: Some(exec),
         discard_stdout: !config.attach_stdout,
@@ -83,11 +84,12 @@ pub(super) async fn start(
     Json(start): Json<StartConfig>,
 ) -> Result<Response> {
     let config = find(&mut api, &id).await?.config.unwrap_or_default();
-    let (exec, detach_keys) =
-        (config.exec.unwrap_or_default(), super::detach_keys(&config.detach_keys)?);
+    let exec = config.exec.unwrap_or_default();
+    let detach_keys = super::detach_keys(&config.detach_keys)?;
     if let size @ Some(_) = start.console_size.map(console_size) {
         api.client.containers.resize_exec(v1::ResizeExecRequest { id: id.clone(), size }).await?;
     }
+
     let (input, inputs) = mpsc::channel(1);
     let inputs = ReceiverStream::new(inputs).map_while(|input| match input {
         Input::Data(input) => Some(v1::StartExecRequest { id: String::new(), input }),
@@ -101,6 +103,7 @@ pub(super) async fn start(
             _ => Ok(StatusCode::OK.into_response()),
         };
     }
+
     let output = Box::pin(responses.filter_map(|response| match response.ok()?.event?.part? {
         Event::Stdout(data) => Some((Channel::Stdout, data)),
         Event::Stderr(data) => Some((Channel::Stderr, data)),
@@ -110,6 +113,7 @@ pub(super) async fn start(
         }
         Event::Exited(_) | Event::Exec(_) => None,
     }));
+
     let stdin = exec.stdin.then(|| Stdin {
         detach_keys: exec.tty.then_some(detach_keys),
         detaches_at_end: false,
@@ -136,6 +140,7 @@ pub(super) async fn inspect(
         "" => String::new(),
         keys => BASE64_STANDARD.encode(super::detach_keys(keys)?),
     };
+
     let document = json!({
         "ID": id,
         "Running": instance.running,

@@ -36,7 +36,10 @@ pub(super) struct NodeSpec {
 
 pub(super) async fn list(State(mut api): State<Api>, query: Query) -> Result<Json<Value>> {
     let filters = query.filters(&FILTERS)?;
-    let labels = filters.iter().filter(|one| one.key == "node.label").map(|one| one.value.clone());
+    let labels = filters
+        .iter()
+        .filter(|filter| filter.key == "node.label")
+        .map(|filter| filter.value.clone());
     let request = ListNodesRequest { labels: labels.collect(), ..Default::default() };
     let mut nodes = api.client.list(request).await?;
     nodes.retain(|node| passes_filters(&filters, |filter| matches(node, filter)));
@@ -87,6 +90,7 @@ pub(super) async fn update(
     if !new.name.is_empty() && new.name != old.name {
         return Err(ApiError::unsupported("renaming a node", "add a label instead"));
     }
+
     let role = choice("Role", &new.role, &ROLES)?.into();
     let availability = choice("Availability", &new.availability, &AVAILABILITIES)?.into();
     let request = UpdateNodeRequest {
@@ -99,6 +103,7 @@ pub(super) async fn update(
         accept_impact: false,
         remove_stand_ins: Vec::new(),
     };
+
     let Err(status) = api.client.control.update_node(request).await else { return Ok(()) };
     Err(match status.error_info().unwrap_or_default().reason {
         ErrorReason::DataAtRisk => {

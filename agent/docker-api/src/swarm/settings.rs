@@ -103,10 +103,12 @@ async fn update(State(mut api): State<Api>, query: Query, body: Document) -> Res
     let swarm = describe(&mut api.client).await?;
     let version = swarm["Version"]["Index"].as_u64().unwrap_or_default();
     current_version(&query, Some(Meta { version, ..Meta::default() }))?;
+
     let mut request = UpdateClusterRequest::default();
     read_changes("Spec", &swarm["Spec"], &body.0, &mut request)?;
     let control = &mut api.client.control;
     control.update_cluster(request).await?;
+
     for (flag, role) in
         [("rotateWorkerToken", NodeRole::Worker), ("rotateManagerToken", NodeRole::Manager)]
     {
@@ -129,18 +131,22 @@ fn read_changes(
     request: &mut UpdateClusterRequest,
 ) -> Result<()> {
     if let Value::Object(fields) = new {
-        return fields.iter().try_for_each(|(key, new)| {
+        for (key, value) in fields {
             let mut known = old.as_object().into_iter().flatten();
             let found = known.find(|(own, _)| own.eq_ignore_ascii_case(key));
-            let old = found.map(|(_, old)| old.clone()).unwrap_or_default();
-            read_changes(&format!("{path}.{key}"), &old, new, request)
-        });
-    }
-    let is_zero = [json!(0), json!(""), json!([])].contains(new);
-    // Go clients send zero for the settings that they leave unset, except for the history limit.
-    if new == old || new.is_null() || is_zero && !path.ends_with("RetentionLimit") {
+            let old_value = found.map(|(_, old_value)| old_value.clone()).unwrap_or_default();
+            read_changes(&format!("{path}.{key}"), &old_value, value, request)?;
+        }
         return Ok(());
     }
+
+    let is_zero = [json!(0), json!(""), json!([])].contains(new);
+    // Go clients send zero for the settings that they leave unset, except for the history limit.
+    let is_unset = new.is_null() || (is_zero && !path.ends_with("RetentionLimit"));
+    if new == old || is_unset {
+        return Ok(());
+    }
+
     let invalid = || ApiError::bad_request(format!("invalid value for {path}"));
     let duration = || new.as_u64().map(Duration::from_nanos).ok_or_else(invalid);
     match path.to_ascii_lowercase().as_str() {

@@ -27,13 +27,15 @@ pub(super) async fn disk_usage(State(mut api): State<Api>, query: Query) -> Resu
     if let Some(unknown) = types.iter().find(|name| TYPES.iter().all(|(known, _)| known != name)) {
         return Err(ApiError::bad_request(format!("unknown object type: {unknown}")));
     }
+
     let usage = api.client.containers.disk_usage(v1::DiskUsageRequest {}).await?.into_inner();
     let now = timestamp(SystemTime::now());
     let images = usage
         .images
         .iter()
         .filter_map(|usage| Some(api_json::image_summary(usage.image.as_ref()?, Some(usage))));
-    let containers = usage.containers.iter().map(|one| api_json::container_summary(one, &now));
+    let containers =
+        usage.containers.iter().map(|container| api_json::container_summary(container, &now));
     let mut document = json!({
         "LayersSize": usage.image_total.unwrap_or_default().size_bytes,
         "Images": images.collect::<Value>(),
@@ -41,6 +43,7 @@ pub(super) async fn disk_usage(State(mut api): State<Api>, query: Query) -> Resu
         "Volumes": usage.volumes.iter().map(volume).collect::<Value>(),
         "BuildCache": usage.build_cache.iter().map(cache_entry).collect::<Value>(),
     });
+
     for (name, field) in TYPES {
         if !types.is_empty() && types.iter().all(|wanted| wanted != name) {
             document[field] = Value::Null;

@@ -18,10 +18,12 @@ use crate::response::json_lines;
 
 pub(super) async fn events(State(mut api): State<Api>, query: Query) -> Result<Response> {
     let filters = query.filters_with(event::parse_filter)?;
-    let (since, until) = (query.time("since")?, query.time("until")?);
+    let since = query.time("since")?;
+    let until = query.time("until")?;
     if since.zip(until).is_some_and(|(since, until)| system_time(&since) > system_time(&until)) {
         return Err(ApiError::bad_request("`since` cannot be after `until`"));
     }
+
     // As in Docker, `until` alone includes past events.
     let since = since.or(until.map(|_| Default::default()));
     let request = WatchHistoryRequest { since, until, after: 0 };
@@ -38,6 +40,7 @@ pub(super) async fn events(State(mut api): State<Api>, query: Query) -> Result<R
             false => stream::select(entries, cluster).boxed(),
         };
     }
+
     entries = entries
         .filter(move |entry| std::future::ready(event::matches_filters(&filters, entry)))
         .boxed();
@@ -50,13 +53,14 @@ fn with_docker_ids(mut entry: HistoryEntry) -> HistoryEntry {
         entry.id = image_name::with_default_tag(&entry.name);
         entry.name = image_name::repository(&entry.id);
     }
+
     let container = match entry.kind.as_str() {
         "container" => Some(&mut entry.id),
         _ => entry
             .attributes
             .iter_mut()
-            .find(|one| one.name == "container")
-            .map(|one| &mut one.value),
+            .find(|attribute| attribute.name == "container")
+            .map(|attribute| &mut attribute.value),
     };
     if let Some(id) = container.filter(|id| !id.is_empty()) {
         *id = shoal_proto::docker_id(id);
@@ -76,7 +80,9 @@ fn merge_by_time(
         loop {
             let next = local.next().await;
             let limit = next.as_ref().map(time);
-            while let Some(earlier) = pending.take_if(|one| limit.is_none_or(|at| time(one) < at)) {
+            while let Some(earlier) =
+                pending.take_if(|entry| limit.is_none_or(|at| time(entry) < at))
+            {
                 yield earlier;
                 pending = cluster.next().await;
             }

@@ -75,7 +75,8 @@ async fn counts(api: &mut Api) -> Result<Value> {
         let states = containers.iter().filter_map(|container| container.state.as_ref());
         states.filter(|state| state.status() == status).count()
     };
-    let (running, paused) = (count(ContainerStatus::Running), count(ContainerStatus::Paused));
+    let running = count(ContainerStatus::Running);
+    let paused = count(ContainerStatus::Paused);
     Ok(json!({
         "Containers": containers.len(),
         "ContainersRunning": running,
@@ -120,11 +121,12 @@ fn limits(findings: &[Finding]) -> Value {
         ("CPUSet", HostFeature::Cpusets),
         ("PidsLimit", HostFeature::PidsLimits),
     ];
-    let has = |feature: HostFeature| findings.iter().all(|one| one.feature() != feature);
+
+    let has = |feature: HostFeature| findings.iter().all(|finding| finding.feature() != feature);
     let warnings: Value = findings
         .iter()
-        .filter(|one| fields.iter().any(|(_, feature)| *feature == one.feature()))
-        .map(|one| format!("WARNING: {}", one.summary()))
+        .filter(|finding| fields.iter().any(|(_, feature)| *feature == finding.feature()))
+        .map(|finding| format!("WARNING: {}", finding.summary()))
         .collect();
     let enforced: Value = fields.into_iter().map(|(name, feature)| (name, has(feature))).collect();
     merge([enforced, json!({ "Warnings": warnings })])

@@ -33,10 +33,12 @@ pub fn extract(root: &SafeDir, input: &mut dyn BufRead) -> io::Result<()> {
             extract_entry(&mut tree, &mut archive, &entry, Encoder(&mut deferred))
                 .map_err(at(entry.name()))?;
         }
+
         // An archive ends with two zero blocks, of which the reader consumes one.
         if io::copy(archive.into_source(), &mut io::sink())? == 0 {
             return Err(invalid("the tar archive is empty or truncated"));
         }
+
         deferred.flush()?;
         deferred.rewind()?;
         let mut deferred = BufReader::new(deferred.get_ref());
@@ -63,15 +65,10 @@ fn extract_entry(
         mtime: entry.times().last_modification,
         xattrs: entry.xattrs.clone(),
     };
+
     tree.charge(FreeSpaceGuard::ENTRY_COST)?;
-    if tree.locate(&path).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
-        let mut parent = PathBuf::new();
-        for name in path.parent().into_iter().flatten() {
-            parent.push(name);
-            tree.charge(FreeSpaceGuard::ENTRY_COST)?;
-            tree.dir(&parent)?;
-        }
-    }
+    create_missing_parents(tree, &path)?;
+
     let device = makedev(entry.device.0, entry.device.1);
     match entry.kind {
         Kind::Directory => {
@@ -96,6 +93,19 @@ fn extract_entry(
         Kind::BlockDevice => tree.special(&path, &attributes(FileType::BlockDevice), device),
         Kind::Fifo => tree.special(&path, &attributes(FileType::Fifo), device),
     }
+}
+
+/// Creates the ancestors of `path` that the archive has not listed.
+fn create_missing_parents(tree: &mut TreeWriter<'_>, path: &Path) -> io::Result<()> {
+    if tree.locate(path).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+        let mut parent = PathBuf::new();
+        for name in path.parent().into_iter().flatten() {
+            parent.push(name);
+            tree.charge(FreeSpaceGuard::ENTRY_COST)?;
+            tree.dir(&parent)?;
+        }
+    }
+    Ok(())
 }
 
 /// Passes the entry's stored data to `sink` in pieces, each with its offset in the file.

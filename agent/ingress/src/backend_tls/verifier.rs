@@ -85,9 +85,10 @@ impl ServerCertVerifier for Verifier {
             Self::Unverified => return Ok(ServerCertVerified::assertion()),
             Self::System => (&*system, false),
             Self::File { roots, certificates } => {
-                (roots, certificates.iter().any(|one| **one == **leaf))
+                (roots, certificates.iter().any(|pinned| **pinned == **leaf))
             }
         };
+
         let leaf = ParsedCertificate::try_from(leaf)?;
         match verify_server_cert_signed_by_trust_anchor(&leaf, roots, chain, now, algorithms().all)
         {

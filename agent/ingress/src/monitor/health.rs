@@ -60,8 +60,8 @@ impl RouteHealth {
     /// Returns whether the responses look like those of a TLS server to plain HTTP.
     pub(super) fn needs_tls_probe(&self, new: &[Outcomes; 2]) -> bool {
         self.expects_tls.is_none()
-            && new.iter().all(|one| one.served == 0)
-            && new.iter().any(|one| one.bad_requests + one.invalid_responses > 0)
+            && new.iter().all(|outcomes| outcomes.served == 0)
+            && new.iter().any(|outcomes| outcomes.bad_requests + outcomes.invalid_responses > 0)
     }
 
     /// Adds the outcomes of the reads and of the writes since the previous call.
@@ -70,6 +70,7 @@ impl RouteHealth {
         if all.served > 0 {
             self.expects_tls = Some(false);
         }
+
         self.stall.take_if(|stall| now - stall.last_request >= IDLE_TIMEOUT);
         // A write may be waiting for its own client's upload.
         let waiting = new[0].started.max(all.connect_failures);
@@ -80,11 +81,13 @@ impl RouteHealth {
             let failure = RouteFailure::Timeout;
             let first = Stall { first_request: now, last_request: now, requests: 0, failure };
             let stall = self.stall.get_or_insert(first);
-            (stall.last_request, stall.requests) = (now, stall.requests + waiting);
+            stall.last_request = now;
+            stall.requests += waiting;
             if all.connect_failures > 0 {
                 stall.failure = RouteFailure::Unreachable;
             }
         }
+
         self.record_errors(0, &new[0], RouteFailure::ServerErrors, now);
         self.record_errors(1, &new[1], RouteFailure::WriteErrors, now);
         let checks = all.auth_decisions + all.auth_failures;
@@ -164,7 +167,7 @@ impl Errors {
 
     /// Returns the numbers of failed and of all requests in the samples from `index` on.
     fn sum_from(&self, index: usize) -> (u64, u64) {
-        self.samples.range(index..).fold((0, 0), |sum, one| (sum.0 + one.1, sum.1 + one.2))
+        self.samples.range(index..).fold((0, 0), |sum, sample| (sum.0 + sample.1, sum.1 + sample.2))
     }
 
     fn have_ended(&self, now: Instant) -> bool {

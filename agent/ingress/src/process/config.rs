@@ -35,11 +35,13 @@ impl Config {
         changes.extend(update.cluster_addresses.as_ref().map(managers));
         changes.extend(update.cluster_addresses.map(|all| Change::NodeId(all.node_id)));
         changes.extend(update.settings.as_ref().map(settings));
+
         for (service, endpoints) in update.endpoints {
             let addresses = endpoints.addresses.iter().flat_map(|text| text.parse()).collect();
             set(&mut self.applied.endpoints, &service, endpoints);
             changes.push(Change::Endpoints { service, addresses });
         }
+
         for (host, new) in update.certificates {
             let old = set(&mut self.applied.certificates, &host, new.clone());
             if old.challenges != new.challenges {
@@ -50,6 +52,7 @@ impl Config {
             let pem = new.pem.map(|pem| CertificatePem { chain: pem.chain, key: pem.key });
             changes.push(Change::Certificate { host, pem });
         }
+
         self.update_routes(update.routes, &mut changes);
         changes
     }
@@ -59,14 +62,19 @@ impl Config {
         services: BTreeMap<String, ProxyRoutes>,
         changes: &mut Vec<Change>,
     ) {
-        let (mut hosts, mut removals) = (BTreeSet::new(), Vec::new());
+        let mut hosts = BTreeSet::new();
+        let mut removals = Vec::new();
         for (service, new) in services {
             for HttpRoute { host, .. } in
                 set(&mut self.applied.routes, &service, new.clone()).routes
             {
-                self.hosts.entry(host.clone()).or_default().retain(|one| one.service != service);
+                self.hosts
+                    .entry(host.clone())
+                    .or_default()
+                    .retain(|route| route.service != service);
                 hosts.insert(host);
             }
+
             let mut pages = BTreeMap::new();
             let identity_headers = IdentityHeaders::of(&new.routes);
             // A route without a host only keeps the endpoints of an auth service.
@@ -82,6 +90,7 @@ impl Config {
             }
             removals.extend(new.routes.is_empty().then_some(Change::RemoveService(service)));
         }
+
         for host in hosts {
             let routes = self.hosts.get(&host).cloned().unwrap_or_default();
             if routes.is_empty() {
@@ -120,7 +129,7 @@ fn settings(settings: &IngressSettings) -> Change {
         trusted_proxies: settings
             .trusted_proxies
             .iter()
-            .filter_map(|one| parse_range(one))
+            .filter_map(|range| parse_range(range))
             .collect(),
         access_log: settings.access_log,
         dashboard: settings

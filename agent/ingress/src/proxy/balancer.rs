@@ -66,6 +66,7 @@ impl Balancer {
         if endpoints.len() <= 1 {
             return endpoints.first().cloned();
         }
+
         let last_failure = |endpoint: &&Arc<Endpoint>| Some(endpoint.outage(target)?.last_failure);
         let works = |endpoint: &&Arc<Endpoint>| !is_avoided(endpoint, target);
         let in_turn = || {
@@ -86,7 +87,10 @@ impl Balancer {
     /// Returns whether an endpoint other than `chosen` has not failed recently.
     pub(super) fn has_alternative(&self, target: Target, chosen: &Endpoint) -> bool {
         let state = self.state.borrow();
-        state.endpoints.iter().any(|one| one.address != chosen.address && !is_avoided(one, target))
+        state
+            .endpoints
+            .iter()
+            .any(|other| other.address != chosen.address && !is_avoided(other, target))
     }
 
     /// Returns whether some endpoint has not failed since `time`.

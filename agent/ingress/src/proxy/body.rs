@@ -91,6 +91,7 @@ impl Body for RequestBody {
         if backlog.is_evicted(context) {
             return Poll::Ready(Some(Err(Rejection::Overloaded)));
         }
+
         let polled = Pin::new(body).poll_frame(context);
         let mut upload = upload.lock();
         if let (Poll::Pending, Upload::WaitingForTask(_)) = (&polled, *upload) {
@@ -99,6 +100,7 @@ impl Body for RequestBody {
         if !matches!(polled, Poll::Ready(Some(_))) {
             backlog.drain();
         }
+
         let frame = ready!(polled).map(|frame| {
             let mut frame = frame.or(Err(Rejection::Malformed))?;
             if let Some(trailers) = frame.trailers_mut() {
@@ -111,6 +113,7 @@ impl Body for RequestBody {
                 remaining_bytes.checked_sub(length as u64).ok_or(Rejection::BodyTooLarge)?;
             Ok(frame)
         });
+
         *upload = match &frame {
             Some(Err(rejection)) => Upload::Failed(*rejection),
             _ => Upload::WaitingForTask(Instant::now()),

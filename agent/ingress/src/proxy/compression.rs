@@ -70,10 +70,11 @@ impl Encoding {
                 })
             })
         };
+
         // Clients that send `*` can rarely decode zstd.
-        let weights = Self::ALL.map(|one| {
-            let wildcard = || weight("*").filter(|_| one == Self::Gzip);
-            (one, weight(one.name()).or_else(wildcard).unwrap_or(0))
+        let weights = Self::ALL.map(|encoding| {
+            let wildcard = || weight("*").filter(|_| encoding == Self::Gzip);
+            (encoding, weight(encoding.name()).or_else(wildcard).unwrap_or(0))
         });
         let (best, best_weight) = weights.into_iter().max_by_key(|(_, weight)| *weight)?;
         (best_weight > 0 && best_weight >= weight("identity").unwrap_or(0)).then_some(best)
@@ -96,11 +97,11 @@ impl Negotiation {
         // HTTP/1.0 cannot mark the end of a body of unknown length.
         let is_allowed = head.version != Version::HTTP_10 && !forbids_transforms(headers);
         let encoding = Encoding::preferred(headers).filter(|_| is_allowed);
-        for one in Encoding::ALL {
-            restore_tags(headers, header::IF_MATCH, one);
+        for known in Encoding::ALL {
+            restore_tags(headers, header::IF_MATCH, known);
         }
         let has_compressed_copy =
-            encoding.is_some_and(|one| restore_tags(headers, header::IF_NONE_MATCH, one));
+            encoding.is_some_and(|chosen| restore_tags(headers, header::IF_NONE_MATCH, chosen));
         Self { encoding, is_head: head.method == Method::HEAD, has_compressed_copy }
     }
 
@@ -108,7 +109,8 @@ impl Negotiation {
     /// so that no client is evicted to make room for an encoder.
     pub(super) fn apply(self, response: &mut Response<Content>, charge: &Charge) {
         let body @ Content::Task { .. } = response.body() else { return };
-        let (status, length) = (response.status(), body.size_hint().exact());
+        let status = response.status();
+        let length = body.size_hint().exact();
         let Some(encoding) = self.select(status, response.headers_mut()) else { return };
         if !self.is_head {
             if length == Some(0) || !charge.account.budget().is_half_free() {
@@ -120,6 +122,7 @@ impl Negotiation {
             let body = std::mem::replace(response.body_mut(), Content::Text(None));
             *response.body_mut() = Content::Compressed(Box::new(Compressed::new(body, encoder)));
         }
+
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static(encoding.name()));
         headers.remove(header::CONTENT_LENGTH);
@@ -138,6 +141,7 @@ impl Negotiation {
             mark_tag(headers, self.encoding.filter(|_| self.has_compressed_copy)?);
             return None;
         }
+
         let text = |name| headers.get::<HeaderName>(name).and_then(|value| value.to_str().ok());
         let length = text(header::CONTENT_LENGTH).and_then(|text| text.parse::<u64>().ok());
         if matches!(status.as_u16(), ..200 | 204..=206)

@@ -63,24 +63,30 @@ impl Destination<'_> {
             is_http2: request.version() == Version::HTTP_2,
             tls: self.route.backend_tls.as_ref().map(|tls| tls.id),
         };
+
         let mut max_idle = if is_repeatable { POOL_TIMEOUT } else { SHORT_POOL_TIMEOUT };
-        let (mut failures, mut losses) = (0, 0_u32);
+        let mut failures = 0;
+        let mut losses = 0_u32;
         while failures < MAX_ATTEMPTS {
             let chosen = self.balancer.choose(target, self.cookie);
-            let mut lease = match chosen.as_ref().and_then(|one| one.reuse(target, max_idle)) {
-                Some(lease) => lease,
-                // Boxed to keep the future of every request small.
-                None => Box::pin(self.connect(target, chosen)).await?,
-            };
+            let mut lease =
+                match chosen.as_ref().and_then(|endpoint| endpoint.reuse(target, max_idle)) {
+                    Some(lease) => lease,
+                    // Boxed to keep the future of every request small.
+                    None => Box::pin(self.connect(target, chosen)).await?,
+                };
+
             // A live task with a full receive buffer or accept queue takes no data either, so the
             // response timeout must come first.
-            let silence_timeout = match is_small && (is_repeatable || !lease.is_new) {
+            let is_served_promptly = is_repeatable || !lease.is_new;
+            let silence_timeout = match is_small && is_served_promptly {
                 true => SILENCE_TIMEOUT,
                 false => SILENCE_TIMEOUT + self.response_timeout(),
             };
             lease.socket.set_silence_timeout(silence_timeout);
             let watched = is_repeatable.then(|| lease.socket.clone());
             let _pending = lease.endpoint.pending.clone();
+
             let (head, body) = request.into_parts();
             let copy =
                 is_repeatable.then(|| Request::from_parts(head.clone(), RequestBody::default()));
@@ -96,6 +102,7 @@ impl Destination<'_> {
                 }
                 Err(unsent) => unsent.or(copy),
             };
+
             if lease.socket.is_lost() {
                 lease.endpoint.record_failure(target);
                 losses += 1;
@@ -110,6 +117,7 @@ impl Destination<'_> {
             // The other pooled connections are probably broken too.
             max_idle = Duration::ZERO;
         }
+
         match upload.map(|upload| *upload.lock()) {
             Some(Upload::Failed(rejection)) => Err(rejection),
             _ => Err(Rejection::BadResponse),
@@ -127,9 +135,12 @@ impl Destination<'_> {
         target: Target,
         mut chosen: Option<Arc<Endpoint>>,
     ) -> Result<Lease, Rejection> {
-        let (tls, started) = (self.route.backend_tls.as_deref(), Instant::now());
+        let tls = self.route.backend_tls.as_deref();
+        let started = Instant::now();
         let hold = self.route.hold_timeout.unwrap_or(DEFAULT_HOLD_TIMEOUT);
-        let (mut failures, mut may_be_busy) = (0, false);
+        let mut failures = 0;
+        let mut may_be_busy = false;
+
         loop {
             let next = chosen.take().or_else(|| self.balancer.choose(target, self.cookie));
             let Some(endpoint) = next else {
@@ -138,6 +149,7 @@ impl Destination<'_> {
                 held.await.unwrap_or(Err(Rejection::NoTasks))?;
                 continue;
             };
+
             let _pending = endpoint.pending.clone();
             // One lost packet must not move a sticky session.
             let is_short = failures < MAX_SHORT_CONNECTS
@@ -150,20 +162,21 @@ impl Destination<'_> {
                 Err(ConnectError::Busy) => return Err(Rejection::ResponseTimeout),
                 Err(error) => error,
             };
+
             let outage = endpoint.record_failure(target);
             failures += 1;
             may_be_busy |= matches!(error, ConnectError::Silent);
-            if self.balancer.has_untried(target, started)
-                && (failures < MAX_ATTEMPTS || started.elapsed() < hold)
-            {
+            let may_retry = failures < MAX_ATTEMPTS || started.elapsed() < hold;
+            if self.balancer.has_untried(target, started) && may_retry {
                 continue;
             }
+
             if let ConnectError::Tls(failure) = error {
                 return Err(Rejection::BackendTls(failure));
             }
-            let is_held = outage.first_failure.min(started).elapsed() < hold
-                || (may_be_busy && started.elapsed() < self.response_timeout());
-            if !is_held {
+            let is_new_outage = outage.first_failure.min(started).elapsed() < hold;
+            let waits_for_busy_task = may_be_busy && started.elapsed() < self.response_timeout();
+            if !is_new_outage && !waits_for_busy_task {
                 return Err(Rejection::ConnectFailed);
             }
             sleep(CONNECT_RETRY_INTERVAL).await;
@@ -184,6 +197,7 @@ impl Destination<'_> {
             sleep_until(started + FAILOVER_DELAY.min(response_timeout)).await;
             socket.set_silence_timeout(FAILOVER_TIMEOUT);
         }
+
         loop {
             let progress = upload.map_or(Upload::WaitingForTask(started), |upload| *upload.lock());
             let (since, timeout, rejection) = match progress {

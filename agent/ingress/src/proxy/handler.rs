@@ -88,13 +88,15 @@ async fn answer(
     position: usize,
 ) -> Result<Response<ResponseBody>, Infallible> {
     let activity = RequestActivity::start(connection.activity.clone());
-    let (version, is_head) = (request.version(), request.method() == Method::HEAD);
+    let version = request.version();
+    let is_head = request.method() == Method::HEAD;
     connection.pacing.wait(position).await;
     let outcome = match charge.account.is_evicted() {
         false => route(&connection, request, &charge).await,
         true => Err(Rejection::Overloaded),
     };
     connection.backlog.settle();
+
     let mut response = outcome.unwrap_or_else(Rejection::into_response);
     let task_version = std::mem::replace(response.version_mut(), version);
     if let (true, Content::Text(text)) = (is_head, response.body_mut()) {
@@ -120,6 +122,7 @@ async fn route(
         return Ok(connection.shared.health_check.respond());
     }
     let authority = headers::validate(&mut head)?;
+
     let exchange = {
         let state = connection.shared.state.read();
         let token = head.uri.path().strip_prefix(CHALLENGE_PREFIX);
@@ -137,12 +140,14 @@ async fn route(
                 false => https_redirect::respond(connection, origin, &authority, &head),
             };
         }
+
         let RouteMatch { route, other_limits } =
             state.routes.find(authority.host(), head.uri.path())?;
         if endpoint::idle_connections() > connection.shared.max_idle_connections {
             state.services.values().for_each(|balancer| balancer.shrink_pools());
         }
-        let (origin, allow) = (Origin::of(connection, &head.headers, &state), &route.config.allow);
+        let origin = Origin::of(connection, &head.headers, &state);
+        let allow = &route.config.allow;
         Exchange {
             connection,
             charge,
@@ -155,6 +160,7 @@ async fn route(
             other_limits,
         }
     };
+
     let entry = exchange.is_logged.then(|| exchange.log_entry(&head));
     let compression = exchange.route.config.compress.then(|| Negotiation::start(&mut head));
     let outcome = exchange.respond(head, body).await;
@@ -179,6 +185,7 @@ impl Exchange<'_> {
         {
             return Ok(response);
         }
+
         for limit in self.other_limits.iter().chain(&config.rate_limit) {
             if let Some(response) =
                 self.connection.shared.rate_limits.refusal(limit, self.origin.address)
@@ -192,6 +199,7 @@ impl Exchange<'_> {
             Box::pin(self.connection.shared.password_checks.verify(self.origin.address, login))
                 .await?;
         }
+
         if let Some(auth) = &config.forward_auth {
             return Box::pin(self.respond_if_admitted(auth, head, body)).await;
         }
@@ -225,11 +233,13 @@ impl Exchange<'_> {
         let cookie_name = route.sticky_cookie.as_deref();
         let cookie =
             cookie_name.and_then(|name| headers::cookie(&head.headers, name)).map(str::to_owned);
+
         let destination = Destination { balancer, route, cookie: cookie.as_deref() };
         if route.backend_tls.is_some() {
             let buffers = crate::backend_tls::TLS_BUFFER_BYTES;
             self.charge.set_extra_bytes(self.charge.extra_bytes() + buffers);
         }
+
         let outcomes = self.route.counters.start(&head.method);
         let sent = destination.send(Request::from_parts(head, body)).await;
         outcomes.finish(sent.as_ref().map(|(response, _)| response.status()));
@@ -245,11 +255,12 @@ impl Exchange<'_> {
             && cookie.as_ref() != Some(&lease.endpoint.cookie)
         {
             let secure = if self.origin.is_https { "; Secure" } else { "" };
-            let (value, path) =
-                (&lease.endpoint.cookie, self.route.prefix().trim_start_matches('/'));
+            let value = &lease.endpoint.cookie;
+            let path = self.route.prefix().trim_start_matches('/');
             let cookie = format!("{name}={value}; Path=/{path}; HttpOnly; SameSite=Lax{secure}");
             headers.append(header::SET_COOKIE, headers::value(&cookie)?);
         }
+
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             let (client, protocol) = upgrade.zip(protocol).ok_or(Rejection::BadResponse)?;
             headers::set_upgrade(response.headers_mut(), protocol);
@@ -283,6 +294,7 @@ impl Exchange<'_> {
                 Some(PathAndQuery::try_from(stripped).or(Err(Rejection::Malformed))?);
             head.headers.insert(headers::FORWARDED_PREFIX, headers::value(self.route.prefix())?);
         }
+
         // The length that the task is told always comes from the body that it will receive.
         let had_length = head.headers.remove(header::CONTENT_LENGTH).is_some();
         match body.size_hint().exact() {
@@ -293,6 +305,7 @@ impl Exchange<'_> {
                 head.headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"))
             }
         };
+
         head.version = if is_http2 { Version::HTTP_2 } else { Version::HTTP_11 };
         if is_http2 {
             head.headers.remove(header::HOST);
@@ -308,7 +321,8 @@ impl Exchange<'_> {
     }
 
     fn spawn_tunnel(&self, client: OnUpgrade, task: OnUpgrade, lease: Lease) {
-        let (charge, backlog) = (self.charge.clone(), self.connection.backlog.clone());
+        let charge = self.charge.clone();
+        let backlog = self.connection.backlog.clone();
         let tunnel = async move {
             let _in_use = (lease, charge);
             if let Ok((client, task)) = tokio::try_join!(client, task) {
@@ -350,12 +364,14 @@ impl Exchange<'_> {
     ) -> Response<Content> {
         let rejection = outcome.as_ref().err().copied();
         let mut response = outcome.unwrap_or_else(Rejection::into_response);
+
         for (name, value) in &self.route.response_headers {
             // A cache must not keep the proxy's error pages as long as the route's content.
-            if response.status().as_u16() >= 400
-                && matches!(response.body(), Content::Text(_))
-                && (name.as_str().ends_with("cache-control") || name == header::CONTENT_TYPE)
-            {
+            let is_error_page =
+                response.status().as_u16() >= 400 && matches!(response.body(), Content::Text(_));
+            let describes_content =
+                name.as_str().ends_with("cache-control") || name == header::CONTENT_TYPE;
+            if is_error_page && describes_content {
                 continue;
             }
             if value.is_empty() {
@@ -364,9 +380,11 @@ impl Exchange<'_> {
                 response.headers_mut().insert(name, value.clone());
             }
         }
+
         if self.route.config.forward_auth.is_some() {
             authentication::finish(&mut response);
         }
+
         self.route.counters.record(response.status(), latency);
         if let Some(mut entry) = entry {
             entry["status"] = response.status().as_u16().into();

@@ -56,7 +56,7 @@ impl IdentityHeaders {
         let is_identity = |name: &&HeaderName| {
             let name = canonical(name.as_str());
             self.0.contains(&name)
-                || (CLAIM_PREFIXES.iter().any(|one| name.starts_with(one))
+                || (CLAIM_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
                     && !CONNECTION_HEADERS.contains(&name.as_str()))
         };
         let names: Vec<HeaderName> = headers.keys().filter(is_identity).cloned().collect();

@@ -79,6 +79,7 @@ impl PasswordChecks {
         if login.is_cached() {
             return Ok(None);
         }
+
         self.failures.charge(client, login.account);
         let (outcome, receiver) = watch::channel(None);
         queue.checks.add(client, Arc::new(Check { client, login, outcome }));
@@ -177,8 +178,9 @@ mod tests {
     #[tokio::test]
     async fn an_outdated_password_or_a_guesser_locks_out_no_other_user() {
         let fixture = Fixture::new();
-        let first =
-            fixture.send(["secret", "old"].map(|one| (1, one.to_owned())).into_iter()).await;
+        let first = fixture
+            .send(["secret", "old"].map(|password| (1, password.to_owned())).into_iter())
+            .await;
         fixture.work();
         first.join_all().await;
         for _ in 0..200 {
@@ -199,7 +201,13 @@ mod tests {
         let typos = fixture.send((1..MAX_FAILURES).map(|typo| (1, typo.to_string()))).await;
         let page = fixture.send((0..200).map(|_| (1, "secret".to_owned()))).await;
         fixture.work();
-        assert!(typos.join_all().await.iter().all(|one| *one == Err(Rejection::Unauthenticated)));
+        assert!(
+            typos
+                .join_all()
+                .await
+                .iter()
+                .all(|outcome| *outcome == Err(Rejection::Unauthenticated))
+        );
         assert!(page.join_all().await.iter().all(Result::is_ok));
         assert_eq!(fixture.verify(1, "secret").await, Ok(()));
     }

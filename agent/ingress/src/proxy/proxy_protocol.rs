@@ -64,7 +64,7 @@ impl ProxyHeader {
             v2::Addresses::IPv6(tcp) => Self::new(tcp.source_address, tcp.destination_port),
             v2::Addresses::Unspecified | v2::Addresses::Unix(_) => Self::default(),
         };
-        if let Some(ssl) = header.tlvs().flatten().find(|one| one.kind == v2::Type::SSL as u8) {
+        if let Some(ssl) = header.tlvs().flatten().find(|tlv| tlv.kind == v2::Type::SSL as u8) {
             parsed.is_https = ssl.value.first().is_some_and(|flags| flags & CLIENT_SSL != 0);
         }
         parsed

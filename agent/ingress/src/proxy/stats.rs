@@ -134,7 +134,10 @@ impl Counters {
             responses: self.responses.each_ref().map(|count| count.load(Relaxed)),
             latency_buckets: self.latency_buckets.each_ref().map(|count| count.load(Relaxed)),
             latency_sum: Duration::from_micros(self.latency_micros.load(Relaxed)),
-            outcomes: self.outcomes.each_ref().map(|all| all.zip(all, |one, _| one.load(Relaxed))),
+            outcomes: self
+                .outcomes
+                .each_ref()
+                .map(|all| all.zip(all, |count, _| count.load(Relaxed))),
         }
     }
 }

@@ -116,11 +116,14 @@ impl Build {
             }
         }
         spec.on_demand = true;
+
         let (sender, requests) = mpsc::channel(BACKLOG);
-        let (inputs, ignore) = (BuildInputs(sender), spec.ignore.clone());
+        let inputs = BuildInputs(sender);
+        let ignore = spec.ignore.clone();
         let no_cache = spec.no_cache;
         inputs.send(Part::Spec(spec)).await;
         let updates = client.builds.build(ReceiverStream::new(requests)).await?.into_inner();
+
         let mut tasks = JoinSet::new();
         for (name, context) in &contexts {
             let chunks = match context {
@@ -130,6 +133,7 @@ impl Build {
             };
             tasks.spawn(upload(chunks, name.clone(), inputs.clone()));
         }
+
         Ok(Self {
             ssh: SshAgents::new(session.clone()),
             session,
@@ -163,6 +167,7 @@ impl Build {
             let Some(update) = update.map_err(|status| self.explain(status))? else {
                 return Ok(None);
             };
+
             match update.progress {
                 Some(Progress::Input(request)) => self.provide(request.id, request.input)?,
                 Some(Progress::CachedFiles(files)) => {
@@ -172,7 +177,8 @@ impl Build {
                     }
                 }
                 Some(Progress::Ssh(request)) => {
-                    let (ssh, inputs) = (self.ssh.clone(), self.inputs.clone());
+                    let ssh = self.ssh.clone();
+                    let inputs = self.inputs.clone();
                     self.tasks.spawn(async move {
                         if let Some(response) = ssh.respond(request).await {
                             inputs.send(Part::Ssh(response)).await;
@@ -204,8 +210,11 @@ impl Build {
         if let Some(Input::Context(selection)) = input {
             return self.sync(id, selection);
         }
-        let (session, ssh, inputs) = (self.session.clone(), self.ssh.clone(), self.inputs.clone());
+        let session = self.session.clone();
+        let ssh = self.ssh.clone();
+        let inputs = self.inputs.clone();
         let credentials_error = Arc::clone(&self.credentials_error);
+
         self.tasks.spawn(async move {
             let mut response = BuildInput { id, ..BuildInput::default() };
             match input {
@@ -228,10 +237,12 @@ impl Build {
         let Some(ClientContext::Directory { session, name, .. }) = context else {
             return Err(Status::internal(format!("unknown context {:?}", selection.name)));
         };
+
         let ignore = self.ignore.clone().filter(|_| selection.name.is_empty());
         let (sender, cached) = oneshot::channel();
         self.transfers.insert(id.clone(), sender);
         let inputs = self.inputs.clone();
+
         self.tasks.spawn(async move {
             let ignore = match ignore {
                 Some(text) => text,
@@ -253,6 +264,7 @@ impl Build {
             let task = shoal_spawn::task(export.send(self.session.clone(), chunks));
             (sender, AbortOnDropHandle::new(task))
         });
+
         let is_last = chunk.is_empty();
         if sender.send(chunk).await.is_ok() && !is_last {
             self.exporting = Some((sender, task));

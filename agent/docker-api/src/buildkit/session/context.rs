@@ -66,6 +66,7 @@ pub(super) async fn sync(
     let started = SystemTime::now();
     let files = call.list().await?;
     let versions = Versions::new(&files, started);
+
     for start in (0..files.len()).step_by(LIST_BATCH) {
         let batch = (start..files.len().min(start + LIST_BATCH)).map(|index| ListedFile {
             path: files[index].path.clone(),
@@ -79,7 +80,8 @@ pub(super) async fn sync(
     let cached = cached.await.map_err(|_| Status::cancelled("the build has ended"))?;
 
     let mut transfer = Transfer { call, name, inputs, packer: Packer::new(Vec::new()) };
-    let (mut small, mut links) = (Vec::new(), Vec::new());
+    let mut small = Vec::new();
+    let mut links = Vec::new();
     for (index, file) in files.iter().enumerate() {
         let is_cached = cached.get(index / 8).is_some_and(|bits| bits & (1 << (index % 8)) != 0);
         match file.kind() {
@@ -92,10 +94,12 @@ pub(super) async fn sync(
             _ => transfer.add(file, &[]).await?,
         }
     }
+
     transfer.fetch(&small, &files).await?;
     for link in links {
         transfer.add(link, &[]).await?;
     }
+
     let Transfer { call, name, inputs, packer } = transfer;
     inputs.write(&name, packer.finish()?.into()).await;
     call.finish().await?;
@@ -113,7 +117,8 @@ struct Transfer {
 impl Transfer {
     /// Adds the small files `ids`, with the contents that they have when the client reads them.
     async fn fetch(&mut self, mut ids: &[u32], files: &[Stat]) -> Result<(), Status> {
-        let (mut pending, mut buffered) = (BTreeMap::<u32, Vec<u8>>::new(), 0);
+        let mut pending = BTreeMap::<u32, Vec<u8>>::new();
+        let mut buffered = 0;
         while !(ids.is_empty() && pending.is_empty()) {
             // Requests are sent in batches, so that they share HTTP/2 frames.
             if pending.len() <= MAX_PENDING_FILES / 2 {
@@ -124,6 +129,7 @@ impl Transfer {
                     self.call.send(Packet::new(Packet::REQUEST, id)).await;
                 }
             }
+
             let Packet { id, data, .. } = self.call.packet(Packet::DATA).await?;
             let contents = pending.get_mut(&id).ok_or_else(unexpected_packet)?;
             let file = &files[id as usize];
@@ -132,6 +138,7 @@ impl Transfer {
                 return Err(invalid_file(file, CHANGED));
             }
             contents.extend_from_slice(&data);
+
             if data.is_empty() {
                 buffered -= contents.len();
                 check_readable(file, contents.len() as u64)?;
@@ -146,6 +153,7 @@ impl Transfer {
     async fn stream(&mut self, id: u32, file: &Stat) -> Result<(), Status> {
         self.call.send(Packet::new(Packet::REQUEST, id)).await;
         self.packer.add_header(&file.to_entry(file.size))?;
+
         let mut missing = file.size;
         loop {
             let packet = self.call.packet(Packet::DATA).await?;
@@ -159,6 +167,7 @@ impl Transfer {
             self.write(&packet.data[..length as usize]).await;
             missing -= length;
         }
+
         check_readable(file, file.size - missing)?;
         if missing > 0 {
             return Err(invalid_file(file, CHANGED));

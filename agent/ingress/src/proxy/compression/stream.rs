@@ -57,7 +57,9 @@ impl Encoder {
             }
             Encoding::Zstd => {
                 let mut encoder = zstd::stream::write::Encoder::new(Vec::new(), ZSTD_LEVEL)?;
-                ZSTD_PARAMETERS.into_iter().try_for_each(|one| encoder.set_parameter(one))?;
+                ZSTD_PARAMETERS
+                    .into_iter()
+                    .try_for_each(|parameter| encoder.set_parameter(parameter))?;
                 encoder.set_pledged_src_size(length)?;
                 Codec::Zstd(encoder)
             }
@@ -123,6 +125,7 @@ impl<B: Body<Data = Bytes, Error = io::Error> + Unpin> Compressed<B> {
                 ready!(Pin::new(pause).poll(context)).map_err(io::Error::other)?;
                 self.pause = None;
             }
+
             if encoder.output().len() >= SLICE_BYTES {
                 return Poll::Ready(Ok(Some(std::mem::take(encoder.output()))));
             }
@@ -130,6 +133,7 @@ impl<B: Body<Data = Bytes, Error = io::Error> + Unpin> Compressed<B> {
                 self.end_turn();
                 continue;
             }
+
             if !self.input.is_empty() {
                 let slice = self.input.split_to(self.input.len().min(SLICE_BYTES));
                 encoder.writer().write_all(&slice)?;
@@ -137,6 +141,7 @@ impl<B: Body<Data = Bytes, Error = io::Error> + Unpin> Compressed<B> {
                 self.turns_until_flush.get_or_insert(MAX_TURNS_PER_FLUSH);
                 continue;
             }
+
             match Pin::new(&mut self.source).poll_frame(context)? {
                 Poll::Ready(Some(frame)) if frame.is_data() => {
                     self.input = frame.into_data().unwrap_or_default();

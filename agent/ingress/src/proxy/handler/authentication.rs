@@ -35,11 +35,13 @@ impl Exchange<'_> {
             let state = self.connection.shared.state.read();
             [state.settings.http_port, state.settings.https_port]
         };
+
         let original =
             OriginalRequest { head: &head, authority: &self.authority, origin: self.origin, ports };
         let answer = self.ask(auth, &original).await;
-        let is_decided = answer.as_ref().is_ok_and(|one| !one.status().is_server_error());
+        let is_decided = answer.as_ref().is_ok_and(|response| !response.status().is_server_error());
         self.route.counters.record_auth(is_decided);
+
         let answer = answer?;
         let sizes = answer.headers().values().map(|value| HEADER_ENTRY_BYTES + 3 * value.len());
         self.charge.set_extra_bytes(request_bytes + CHECK_BYTES + sizes.sum::<usize>());
@@ -90,6 +92,7 @@ fn deny(
         answer = redirect(StatusCode::SEE_OTHER, &location)?;
         answer.headers_mut().extend(cookies);
     }
+
     let fields = answer.headers_mut();
     if fields.contains_key(header::TRANSFER_ENCODING) {
         fields.remove(header::CONTENT_LENGTH);
@@ -120,6 +123,7 @@ pub(super) fn finish(response: &mut Response<Content>) {
             fields.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         }
     }
+
     // CDNs prefer these to Cache-Control (RFC 9213).
     let overrides = fields.keys().filter(|name| {
         name.as_str().ends_with("-cache-control")

@@ -26,11 +26,13 @@ pub(super) fn is_ambiguous<'a>(
     if config.redirect.is_some() {
         return false;
     }
+
     let ascends = LazyCell::new(|| path::may_ascend(path));
     // The auth service may have rules for paths, and may read this one differently from the task.
     if config.forward_auth.is_some() && *ascends {
         return true;
     }
+
     let may_leave = !taken.prefix().is_empty() && !config.strip_prefix && *ascends;
     let mut stricter =
         within_reach(path, taken, routes.clone(), |other| is_stricter(other, config));
@@ -70,7 +72,7 @@ fn within_reach<'a>(
     let vocabulary = LazyCell::new(move || path::vocabulary(path));
     routes.take_while(move |other| !std::ptr::eq(*other, taken)).filter(move |other| {
         let is_used =
-            |name: &str| vocabulary.binary_search_by(|one| one.as_str().cmp(name)).is_ok();
+            |name: &str| vocabulary.binary_search_by(|word| word.as_str().cmp(name)).is_ok();
         is_selected(&other.config)
             && (*ascends || !path::diverges(path, &other.folded_prefix))
             && path::segments(&other.folded_prefix).all(is_used)
@@ -92,7 +94,8 @@ fn permits<'a>(
     reading: &str,
     routes: impl Iterator<Item = &'a ActiveRoute>,
 ) -> bool {
-    let (folded, config) = (path::fold(reading), &taken.config);
+    let folded = path::fold(reading);
+    let config = &taken.config;
     for route in routes {
         let other = &route.config;
         if is_stricter(other, config) && path::has_prefix(&folded, &route.folded_prefix) {

@@ -56,7 +56,8 @@ fn first_segments(path: &str) -> [String; 3] {
         }
         stack.into_iter().next().unwrap_or_default()
     };
-    let bare = Vec::from_iter(path.split('/').filter_map(|one| one.split(';').next())).join("/");
+    let bare =
+        Vec::from_iter(path.split('/').filter_map(|segment| segment.split(';').next())).join("/");
     let url = path.replace('\\', "/").replace("%2e", ".");
     [resolve(&decode(path), true), resolve(&decode(&bare), true), decode(&resolve(&url, false))]
 }
@@ -79,7 +80,8 @@ fn added_route_changes_nothing_for_other_requests() {
 #[test]
 fn no_server_reads_an_admitted_path_as_a_protected_one() {
     let table = table(&[open("/x")], &[open("/"), protected("/admin")]);
-    for path in paths().iter().filter(|path| first_segments(path).iter().any(|one| one == "admin"))
+    for path in
+        paths().iter().filter(|path| first_segments(path).iter().any(|segment| segment == "admin"))
     {
         let found = find(&table, path);
         assert!(matches!(found, Ok("/admin") | Err(Rejection::AmbiguousPath)), "{path}");
