@@ -241,6 +241,7 @@ impl Cli {
         if let Some(dir) = docker_config::config_dir(&words) {
             crate::host::credentials::set_config_dir(dir);
         }
+
         let command = bool_flag::allow_values(lazy_args::build_for(&words, Self::command));
         docker_config::add_prune_filters(&command, &mut words);
         let command = docker_config::apply_defaults(command, &words);
@@ -249,6 +250,7 @@ impl Cli {
             Ok(cli) => return Ok(cli),
             Err(error) => error,
         };
+
         let render_help =
             |words| help::with_groups(Self::command()).try_get_matches_from(words).err();
         Err(match error.kind() {
@@ -295,6 +297,7 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         }
         _ => {}
     }
+
     let load = match &cli.command {
         Command::Stack(command) => command.0.load()?,
         _ => None,
@@ -306,6 +309,7 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
             return Ok(ExitCode::from(cli.command.startup_exit_code()));
         }
     };
+
     let mut is_rejected = false;
     let result = match dispatch(&mut client, &cli.connection, cli.command, load).await {
         // Print the error before the suggestion.
@@ -317,13 +321,19 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         }
         result => result,
     };
+    print_hints(&mut client, is_rejected).await;
+    result
+}
+
+/// Prints the likely causes of the errors that were printed: an older agent, or a misspelled name.
+async fn print_hints(client: &mut Client, is_rejected: bool) {
     let errors = output::take_errors();
-    older_agent::hint(&client, &errors, is_rejected).await.into_iter().for_each(output::note);
+    older_agent::hint(client, &errors, is_rejected).await.into_iter().for_each(output::note);
+
     let missing = errors.iter().filter(|status| status.code() == tonic::Code::NotFound);
     for status in missing.take(suggest::MAX_SUGGESTIONS) {
-        suggest::hint(&mut client, status).await.into_iter().for_each(output::note);
+        suggest::hint(client, status).await.into_iter().for_each(output::note);
     }
-    result
 }
 
 async fn dispatch(

@@ -27,8 +27,8 @@ use clap::Subcommand;
 use shoal_docker::object;
 use shoal_proto::v1::{
     ListServicesRequest, ListStackRevisionsRequest, ListStacksRequest, ListTasksRequest,
-    LogsRequest, ReleaseReservationsRequest, RemoveStackRequest, RunState, StackRolloutState,
-    StackSummary, WatchRequest,
+    LogsRequest, ReleaseReservationsRequest, RemoveStackRequest, RemoveStackResponse, RunState,
+    StackRolloutState, StackSummary, WatchRequest,
 };
 use tonic::{Code, Status};
 
@@ -220,17 +220,7 @@ pub(super) async fn run(
             let request = ListTasksRequest { stack, ..ListTasksRequest::default() };
             tasks::list(client, vec![request], &listing).await
         }
-        Command::Services { stack, args } => {
-            let stack = stack.resolve()?;
-            let request = ListServicesRequest { stack: stack.clone(), ..Default::default() };
-            match service::ls(client, request, &args).await {
-                Err(error) if is_missing(&error) => {
-                    note_missing_stack(client, &stack, &error).await;
-                    Ok(ExitCode::SUCCESS)
-                }
-                listed => listed,
-            }
-        }
+        Command::Services { stack, args } => list_services(client, stack.resolve()?, &args).await,
         Command::Stats { stack, args } => {
             args.show_services(client, stack.unwrap_or_default()).await
         }
@@ -249,17 +239,36 @@ fn read(loaded: Option<LoadedStack>) -> anyhow::Result<LoadedStack> {
     loaded.ok_or_else(|| anyhow::anyhow!("no compose file was loaded"))
 }
 
+async fn list_services(
+    client: &mut Client,
+    stack: String,
+    args: &service::Ls,
+) -> anyhow::Result<ExitCode> {
+    let request = ListServicesRequest { stack: stack.clone(), ..Default::default() };
+    match service::ls(client, request, args).await {
+        Err(error) if is_missing(&error) => {
+            note_missing_stack(client, &stack, &error).await;
+            Ok(ExitCode::SUCCESS)
+        }
+        listed => listed,
+    }
+}
+
 async fn ls(client: &mut Client, ids: &ListArgs) -> anyhow::Result<ExitCode> {
     let (mut stacks, sources) =
         tokio::try_join!(client.list(ListStacksRequest::default()), git::list(client))?;
     stacks.sort_by_cached_key(|summary| natural_key(name_of(summary)));
+
     let mut synced: BTreeMap<&str, String> =
         sources.iter().map(|source| (source.stack.as_str(), git::summary(source))).collect();
-    let rows: Vec<Row> = stacks.iter().map(|one| row(one, synced.remove(name_of(one)))).collect();
+    let rows: Vec<Row> =
+        stacks.iter().map(|summary| row(summary, synced.remove(name_of(summary)))).collect();
+
     let mut shown = TABLE.shown.to_vec();
     let is_used = |name: &&str| rows.iter().any(|row| !row.cell(name).is_empty());
     shown.extend(["Git", "CloneOf", "Drift", "Reserved"].into_iter().filter(is_used));
     ids.print_fitted(Table { shown: &shown, ..TABLE }, &[], &rows, &stacks)?;
+
     for (name, state) in synced.iter().filter(|_| !ids.quiet) {
         output::note(format!(
             "Stack {name} is not deployed from Git yet ({state}); see \"ctl stack source inspect {name}\""
@@ -292,7 +301,8 @@ fn row(summary: &StackSummary, sync_state: Option<String>) -> Row {
     let spec = stack.spec.unwrap_or_default();
     let name = spec.name;
     let tasks = summary.tasks.unwrap_or_default();
-    let drift: Vec<&str> = summary.drift.iter().map(|one| one.description.as_str()).collect();
+    let drift: Vec<&str> = summary.drift.iter().map(|change| change.description.as_str()).collect();
+
     let fields = object! {
         "Name": &name,
         "Services": summary.services.to_string(),
@@ -357,6 +367,7 @@ async fn confirm_source_loss(client: &mut Client, stack: &str) -> anyhow::Result
     if git::warn_of_lost_values(client, stack).await? {
         return accept(&format!("remove stack {stack}"), false);
     }
+
     let request = ListStackRevisionsRequest { stack: stack.to_owned(), limit: 1 };
     let revisions = match client.stacks.list_stack_revisions(request).await {
         Err(status) if status.code() == Code::NotFound => return Ok(()),
@@ -365,6 +376,7 @@ async fn confirm_source_loss(client: &mut Client, stack: &str) -> anyhow::Result
     if !revisions.iter().any(|latest| latest.uploaded) {
         return Ok(());
     }
+
     output::note(format!(
         "Stack {stack} was last edited in the dashboard. Removing it deletes its compose files and \
          variables, including any passwords for its volumes."
@@ -387,6 +399,7 @@ async fn rm(
         if !force && outcome.value(confirm_source_loss(client, &stack).await).is_none() {
             continue;
         }
+
         let volumes = match volumes {
             true => Some(StackVolumes::load(client, &stack).await?),
             false => None,
@@ -396,6 +409,7 @@ async fn rm(
         {
             continue;
         }
+
         let request = RemoveStackRequest { stack: stack.clone() };
         let removed = match client.control.remove_stack(request).await {
             Err(status) if status.code() == Code::NotFound => {
@@ -407,17 +421,8 @@ async fn rm(
         let Some(removed) = outcome.value(removed) else { continue };
         let removed = removed.into_inner();
         super::ingress::report_lost_auth(client, &removed.services).await;
-        for (kind, names) in [
-            ("Git source", Vec::from_iter(removed.git_source.then(|| stack.clone()))),
-            ("service", removed.services),
-            ("secret", removed.secrets),
-            ("config", removed.configs),
-            ("network", removed.networks),
-        ] {
-            for name in names {
-                output::line(format!("Removing {kind} {name}"))?;
-            }
-        }
+        print_removed(&stack, removed)?;
+
         if !detach {
             let code =
                 wait_for_removal(client, WatchRequest { stack, ..WatchRequest::default() }).await?;
@@ -432,4 +437,21 @@ async fn rm(
         }
     }
     Ok(outcome.code)
+}
+
+fn print_removed(stack: &str, removed: RemoveStackResponse) -> anyhow::Result<()> {
+    if removed.git_source {
+        output::line(format!("Removing Git source {stack}"))?;
+    }
+    for (kind, names) in [
+        ("service", removed.services),
+        ("secret", removed.secrets),
+        ("config", removed.configs),
+        ("network", removed.networks),
+    ] {
+        for name in names {
+            output::line(format!("Removing {kind} {name}"))?;
+        }
+    }
+    Ok(())
 }

@@ -70,7 +70,7 @@ pub(crate) async fn wait_for_rollout(
 ) -> anyhow::Result<ExitCode> {
     let code = watch_rollout(client, services.clone(), None, options).await?;
     if code == ExitCode::SUCCESS && !options.quiet {
-        port_conflicts::report(client, services.iter().map(|one| one.name.as_str())).await;
+        port_conflicts::report(client, services.iter().map(|service| service.name.as_str())).await;
     }
     Ok(code)
 }
@@ -83,67 +83,51 @@ pub(crate) async fn watch_rollout(
     stack: Option<&Stack>,
     options: WaitOptions,
 ) -> anyhow::Result<ExitCode> {
-    let monitor = Some(proto_duration(options.monitor));
-    let recorded = stack.and_then(|stack| Some((stack.id.clone(), stack.rollout.as_ref()?.number)));
-    let (stack_id, rollout_number) = recorded.unwrap_or_default();
-    let request = WatchRolloutRequest { services, monitor, stack_id, rollout_number };
-    let mut reports = Reports { request, open: None };
+    let mut reports = Reports::new(services, stack, options.monitor);
     let stack = stack.and_then(|stack| stack.spec.as_ref()).map_or("", |spec| &spec.name);
+    let mut display = Display::new(options.quiet);
+    let mut notices = Notices::default();
+    let mut last = RolloutStatus::default();
     let mut is_failure_shown = false;
-    let mut display = if options.quiet { Display::None } else { Display::new() };
+
     let deadline =
         tokio::time::sleep(options.timeout.unwrap_or(Duration::from_secs(u32::MAX.into())));
     tokio::pin!(deadline);
     let interrupt = tokio::signal::ctrl_c();
     tokio::pin!(interrupt);
-    let mut last = RolloutStatus::default();
     let mut blocked_timer =
         tokio::time::interval_at(Instant::now() + BLOCKED_REPORT_INTERVAL, BLOCKED_REPORT_INTERVAL);
-    let (mut printed, mut before) = (BTreeSet::new(), Vec::new());
+
     loop {
         tokio::select! {
             _ = blocked_timer.tick() => {
-                let persistent = last.reasons.iter().filter(|reason| before.contains(*reason));
-                let changed = persistent.filter(|reason| printed.insert((*reason).clone()));
-                changed.for_each(|reason| display.print(format!("waiting: {}", brief(reason))));
-                before.clone_from(&last.reasons);
+                notices.print_persistent_reasons(&display, &last.reasons);
                 continue;
             }
             report = reports.next(client) => last = report?,
             () = &mut deadline, if options.timeout.is_some() => {
                 display.finish();
-                failure_logs::print(client, &reports.request.services, &last.services).await;
+                failure_logs::print(client, reports.awaited(), &last.services).await;
                 let timeout = options.timeout.unwrap_or_default();
-                let mut reasons = last.reasons.clone();
-                reasons.extend(skip_jobs_hint(&last));
-                return Err(failure(&timeout_message(timeout, &reports.request.services, &last), &reasons));
+                return Err(timeout_error(timeout, reports.awaited(), &last));
             }
             _ = &mut interrupt => {
                 display.finish();
                 return Ok(interrupted());
             }
         }
-        for ServiceProgress { name, warnings, .. } in &last.services {
-            let lines = warnings.iter().map(|warning| format!("warning: {name}: {warning}"));
-            lines.filter(|line| printed.insert(line.clone())).for_each(|line| display.print(line));
-        }
-        let undone = last.rollout.as_ref().filter(|rollout| {
-            rollout.options.is_some_and(|options| options.rollback_on_failure)
-                && !rollout.reasons.is_empty()
-        });
-        if let Some(rollout) = undone.filter(|_| !is_failure_shown) {
+        notices.print_warnings(&display, &last.services);
+
+        // Explain the failure once, and then show the rollback's progress on a new display.
+        let undone = last.rollout.as_ref().filter(|rollout| has_failed_with_rollback(rollout));
+        if !is_failure_shown && let Some(rollout) = undone {
             is_failure_shown = true;
             display.finish();
-            failure_logs::print(client, &reports.request.services, &last.services).await;
-            output::print_error(&failure(NOT_CONVERGED, &rollout.reasons));
-            if rollout.state() != StackRolloutState::Failed {
-                output::line(format!(
-                    "Rolling back {stack} to revision {}",
-                    rollout.previous_revision
-                ))?;
-            }
-            display = if options.quiet { Display::None } else { Display::new() };
+            failure_logs::print(client, reports.awaited(), &last.services).await;
+            announce_rollback(stack, rollout)?;
+            display = Display::new(options.quiet);
         }
+
         display.show(&last.services);
         match last.state() {
             RolloutState::InProgress => {}
@@ -156,11 +140,67 @@ pub(crate) async fn watch_rollout(
                 if let Some(rollout) = undone {
                     return Err(failure(&undo_message(stack, rollout), &rollout.rollback_reasons));
                 }
-                failure_logs::print(client, &reports.request.services, &last.services).await;
+                failure_logs::print(client, reports.awaited(), &last.services).await;
                 return Err(failure(NOT_CONVERGED, &last.reasons));
             }
         }
     }
+}
+
+/// Prints each warning and each blocking reason of a rollout once.
+#[derive(Default)]
+struct Notices {
+    printed: BTreeSet<String>,
+    /// The blocking reasons at the previous check.
+    earlier_reasons: Vec<String>,
+}
+
+impl Notices {
+    /// Prints the reasons that were also present at the previous call.
+    fn print_persistent_reasons(&mut self, display: &Display, reasons: &[String]) {
+        for reason in reasons {
+            if self.earlier_reasons.contains(reason) && self.printed.insert(reason.clone()) {
+                display.print(format!("waiting: {}", brief(reason)));
+            }
+        }
+        self.earlier_reasons = reasons.to_vec();
+    }
+
+    fn print_warnings(&mut self, display: &Display, services: &[ServiceProgress]) {
+        for service in services {
+            for warning in &service.warnings {
+                let line = format!("warning: {}: {warning}", service.name);
+                if self.printed.insert(line.clone()) {
+                    display.print(line);
+                }
+            }
+        }
+    }
+}
+
+/// Returns whether a deploy with `--rollback-on-failure` has failed.
+fn has_failed_with_rollback(rollout: &StackRollout) -> bool {
+    rollout.options.is_some_and(|options| options.rollback_on_failure)
+        && !rollout.reasons.is_empty()
+}
+
+/// Prints why the deploy failed, and the revision to which the leader returns, if there is one.
+fn announce_rollback(stack: &str, rollout: &StackRollout) -> anyhow::Result<()> {
+    output::print_error(&failure(NOT_CONVERGED, &rollout.reasons));
+    if rollout.state() != StackRolloutState::Failed {
+        output::line(format!("Rolling back {stack} to revision {}", rollout.previous_revision))?;
+    }
+    Ok(())
+}
+
+fn timeout_error(
+    timeout: Duration,
+    awaited: &[AwaitedService],
+    last: &RolloutStatus,
+) -> anyhow::Error {
+    let mut reasons = last.reasons.clone();
+    reasons.extend(skip_jobs_hint(last));
+    failure(&timeout_message(timeout, awaited, last), &reasons)
 }
 
 /// Describes a timeout. Names the services that lack tasks, or all awaited services if none does.
@@ -181,7 +221,8 @@ fn timeout_message(timeout: Duration, awaited: &[AwaitedService], last: &Rollout
 fn skip_jobs_hint(status: &RolloutStatus) -> Option<String> {
     status.rollout.as_ref().filter(|rollout| rollout.restored_revision != 0)?;
     let mut services = status.services.iter();
-    let job = services.find(|one| one.state() == TaskState::Complete && one.up < one.desired)?;
+    let job = services
+        .find(|service| service.state() == TaskState::Complete && service.up < service.desired)?;
     Some(format!("to roll back without {}, repeat the command with --skip-jobs", job.name))
 }
 
@@ -229,6 +270,25 @@ struct Reports {
 }
 
 impl Reports {
+    fn new(services: Vec<AwaitedService>, stack: Option<&Stack>, monitor: Duration) -> Self {
+        let mut request = WatchRolloutRequest {
+            services,
+            monitor: Some(proto_duration(monitor)),
+            ..WatchRolloutRequest::default()
+        };
+        if let Some(stack) = stack
+            && let Some(rollout) = &stack.rollout
+        {
+            request.stack_id.clone_from(&stack.id);
+            request.rollout_number = rollout.number;
+        }
+        Self { request, open: None }
+    }
+
+    fn awaited(&self) -> &[AwaitedService] {
+        &self.request.services
+    }
+
     async fn next(&mut self, client: &mut Client) -> Result<RolloutStatus, Status> {
         loop {
             let reports = match &mut self.open {
@@ -262,6 +322,7 @@ pub(crate) async fn wait_for_removal(
 async fn watch_removal(client: &mut Client, request: &WatchRequest) -> anyhow::Result<()> {
     let kind = if request.service.is_empty() { WatchKind::Stack } else { WatchKind::Service };
     let request = WatchRequest { kinds: vec![kind.into()], ..request.clone() };
+
     loop {
         let mut events =
             match with_retry(async || client.control.watch(request.clone()).await).await {
@@ -269,6 +330,7 @@ async fn watch_removal(client: &mut Client, request: &WatchRequest) -> anyhow::R
                 Err(status) if status.code() == Code::NotFound => return Ok(()),
                 Err(status) => return Err(status.into()),
             };
+
         // The ID of the object for as long as it is being removed. A redeploy cancels the removal.
         let mut removing = None;
         while let Some(response) = events.next().await {
@@ -277,6 +339,7 @@ async fn watch_removal(client: &mut Client, request: &WatchRequest) -> anyhow::R
                 Err(status) if should_reconnect(&status) => break,
                 Err(status) => return Err(status.into()),
             };
+
             removing = removing.filter(|_| !response.reset);
             for event in response.events {
                 let is_removing = match event.object {
@@ -287,10 +350,12 @@ async fn watch_removal(client: &mut Client, request: &WatchRequest) -> anyhow::R
                 };
                 removing = is_removing.then_some(event.id);
             }
+
             if response.synced && removing.is_none() {
                 return Ok(());
             }
         }
+
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
@@ -302,7 +367,10 @@ enum Display {
 }
 
 impl Display {
-    fn new() -> Self {
+    fn new(is_quiet: bool) -> Self {
+        if is_quiet {
+            return Self::None;
+        }
         if output::on_terminal() {
             return Self::Live { all: MultiProgress::new(), bars: BTreeMap::new() };
         }
@@ -311,26 +379,19 @@ impl Display {
 
     fn show(&mut self, services: &[ServiceProgress]) {
         for service in services {
-            let (name, up, wanted) = (&service.name, service.up, service.desired);
+            let ServiceProgress { name, up, desired, .. } = service;
             match self {
                 Self::Live { all, bars } => {
-                    let bar = bars.entry(name.clone()).or_insert_with(|| {
-                        let bar = all.add(ProgressBar::new(wanted));
-                        let style =
-                            ProgressStyle::with_template("{prefix:<24} {pos}/{len} {bar:20} {msg}");
-                        bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
-                        bar.set_prefix(output::sanitize(name));
-                        bar
-                    });
-                    bar.set_length(wanted);
-                    bar.set_position(up);
+                    let bar = bars.entry(name.clone()).or_insert_with(|| add_bar(all, service));
+                    bar.set_length(*desired);
+                    bar.set_position(*up);
                     bar.set_message(output::sanitize(&service.activity));
                 }
                 Self::Lines { last } => {
-                    let line = format!("{name}: {up}/{wanted} {}", service.state());
+                    let line = format!("{name}: {up}/{desired} {}", service.state());
                     // Print only changes.
                     let changed = last.insert(name.clone(), line.clone()).as_ref() != Some(&line);
-                    if changed && up == wanted {
+                    if changed && up == desired {
                         output::note(line);
                     }
                 }
@@ -355,6 +416,14 @@ impl Display {
             bars.values().for_each(ProgressBar::abandon);
         }
     }
+}
+
+fn add_bar(all: &MultiProgress, service: &ServiceProgress) -> ProgressBar {
+    let bar = all.add(ProgressBar::new(service.desired));
+    let style = ProgressStyle::with_template("{prefix:<24} {pos}/{len} {bar:20} {msg}");
+    bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
+    bar.set_prefix(output::sanitize(&service.name));
+    bar
 }
 
 #[cfg(test)]

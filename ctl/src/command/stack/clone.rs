@@ -60,6 +60,7 @@ impl CloneArgs {
         };
         let cloned = client.stacks.clone_stack(request).await?.into_inner();
         let deployed = cloned.deployed.unwrap_or_default();
+
         let data = cloned.backup_time.map_or_else(
             || "its live data".to_owned(),
             |taken| format!("the backup taken {}", time::ago(Some(&taken)).to_lowercase()),
@@ -71,6 +72,7 @@ impl CloneArgs {
             "Environment variables and configs are also those of {stack}, and may reach outside services."
         ))?;
         output::warnings(&deployed.warnings);
+
         if wait.detach {
             return Ok(ExitCode::SUCCESS);
         }
@@ -82,6 +84,7 @@ impl CloneArgs {
                 anyhow!("{error:#}; remove the incomplete clone with \"ctl stack rm -v {new}\"")
             })?;
         }
+
         if start {
             return wait.wait(client, &deployed).await;
         }

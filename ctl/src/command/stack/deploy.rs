@@ -13,13 +13,13 @@ use shoal_compose::Stack;
 use shoal_deploy::build::BuildPolicy;
 use shoal_deploy::{DeployError, DeployOptions, DeployState, deploy, pin_images, read_files};
 use shoal_proto::StatusExt;
-use shoal_proto::v1::{ErrorReason, RemoveServiceRequest};
+use shoal_proto::v1::{DeployStackResponse, ErrorReason, RemoveServiceRequest};
 
 use super::build::{Tagging, before_deploy};
 use super::choices::ConflictChoices;
 use super::files::{Files, LoadedStack};
 use super::project_source::report;
-use super::rollout::{WaitArgs, print_changes};
+use super::rollout::{WaitArgs, is_unchanged, print_changes};
 use super::variables::is_on;
 use crate::cli::volume_replicas::VolumeReplicasFlag;
 use crate::client::Client;
@@ -132,11 +132,13 @@ impl From<ResolvePolicy> for pin_images::ResolvePolicy {
 impl Deploy {
     /// Loads the compose files and the files they reference. Warnings go to stderr.
     pub(crate) fn load(&self) -> anyhow::Result<LoadedStack> {
-        if let Some(name) = self.name.as_ref().filter(|_| self.files.is_default())
+        if let Some(name) = &self.name
+            && self.files.is_default()
             && [".yml", ".yaml"].iter().any(|end| name.ends_with(end))
         {
             bail!("invalid stack name {name}; did you mean -f {name}?");
         }
+
         let mut loaded = self.files.stack(self.name.as_deref())?;
         // An export is completed from the cluster first.
         if loaded.source.exported.is_none() {
@@ -152,7 +154,31 @@ impl Deploy {
         LoadedStack { source, stack }: &mut LoadedStack,
         tagging: Tagging,
     ) -> anyhow::Result<ControlFlow<ExitCode, (DeployState, DeployOptions)>> {
-        let mut options = DeployOptions {
+        let options = self.options(stack)?;
+        stack.spec.source = source.source(client.is_remote)?;
+        super::exported::complete(client, source, stack).await?;
+
+        // Read the cluster's state during the build.
+        let name = stack.spec.name.clone();
+        let started = Instant::now();
+        let fetch = DeployState::fetch(client.clone(), name.clone());
+        let build = async {
+            let built = before_deploy(client, source, stack, self.when_to_build(), tagging).await;
+            (built, started.elapsed())
+        };
+        let (mut state, (built, build_time)) = tokio::join!(fetch, build);
+
+        if let Some(code) = built? {
+            return Ok(ControlFlow::Break(code));
+        }
+        if build_time > MAX_STATE_AGE {
+            state = DeployState::fetch(client.clone(), name).await;
+        }
+        Ok(ControlFlow::Continue((state?, options)))
+    }
+
+    fn options(&self, stack: &Stack) -> anyhow::Result<DeployOptions> {
+        Ok(DeployOptions {
             cutover: None,
             rollout: Some(self.wait.rollout_options(self.rollback_on_failure)),
             secrets: self.choices.secrets(),
@@ -166,23 +192,7 @@ impl Deploy {
             is_upload: false,
             reveal: false,
             expected_revision: self.expected_revision,
-        };
-        stack.spec.source = source.source(client.is_remote)?;
-        super::exported::complete(client, source, stack).await?;
-        let (name, started) = (stack.spec.name.clone(), Instant::now());
-        let fetch = DeployState::fetch(client.clone(), name.clone());
-        let build = async {
-            let built = before_deploy(client, source, stack, self.when_to_build(), tagging).await;
-            (built, started.elapsed())
-        };
-        let (mut state, (built, build_time)) = tokio::join!(fetch, build);
-        if let Some(code) = built? {
-            return Ok(ControlFlow::Break(code));
-        }
-        if build_time > MAX_STATE_AGE {
-            state = DeployState::fetch(client.clone(), name).await;
-        }
-        Ok(ControlFlow::Continue((state?, options)))
+        })
     }
 
     fn orphan_policy(&self, stack: &Stack) -> anyhow::Result<OrphanPolicy> {
@@ -191,6 +201,7 @@ impl Deploy {
             Some(prune) => prune,
             None => is_on("COMPOSE_REMOVE_ORPHANS")?,
         };
+
         match (are_removed, is_on("COMPOSE_IGNORE_ORPHANS")?) {
             (true, true) => bail!(
                 "COMPOSE_IGNORE_ORPHANS cannot be combined with --prune or \
@@ -221,6 +232,7 @@ enum OrphanPolicy {
     Prompt,
 }
 
+/// Builds the images, submits the stack to the managers, and waits for its rollout.
 pub(super) async fn run(
     client: &mut Client,
     args: &Deploy,
@@ -230,38 +242,61 @@ pub(super) async fn run(
         ControlFlow::Continue(prepared) => prepared,
         ControlFlow::Break(code) => return Ok(code),
     };
-    let LoadedStack { source, stack } = loaded;
-    let submit = async |client: &mut Client, state: &DeployState, options: DeployOptions| {
-        deploy(client, &source, &mut stack.clone(), state, options, &output::note).await
-    };
-    let deployed = match submit(client, &state, options.clone()).await {
-        Err(DeployError::Rpc(refusal)) if refusal.reason() == ErrorReason::MirrorRemoval => {
-            confirm_mirror_removal(refusal)?;
-            let state = DeployState::fetch(client.clone(), stack.spec.name.clone()).await?;
-            submit(client, &state, DeployOptions { remove_mirrors: true, ..options }).await
-        }
-        deployed => deployed,
-    };
-    let deployed = deployed.map_err(report)?;
+
+    let deployed = submit(client, &loaded, &state, options).await?;
     print_changes(&deployed)?;
-    if args.orphan_policy(&stack)? == OrphanPolicy::Prompt {
+    if args.orphan_policy(&loaded.stack)? == OrphanPolicy::Prompt {
         prompt_remove_orphans(client, &deployed.orphaned_services).await?;
     }
-    match args.wait.wait(client, &deployed).await {
-        Ok(code) if code == ExitCode::SUCCESS => {
-            if !args.wait.detach {
-                report_mirrors(client, &stack, &deployed.warnings).await;
-            }
-            deployed.urls.iter().try_for_each(output::line)?;
-            // An unchanged deploy saves the round trip.
-            let is_unchanged = deployed.created.is_empty() && deployed.updated.is_empty();
-            if !is_unchanged && !deployed.urls.is_empty() {
-                report_routes(client, stack.spec.name).await;
-            }
-            Ok(code)
-        }
-        waited => waited,
+
+    let code = args.wait.wait(client, &deployed).await?;
+    if code != ExitCode::SUCCESS {
+        return Ok(code);
     }
+
+    if !args.wait.detach {
+        report_mirrors(client, &loaded.stack, &deployed.warnings).await;
+    }
+    report_urls(client, &loaded.stack, &deployed).await?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Sends the stack to the managers. If they refuse because it would remove a mirror, asks the user
+/// and sends it again.
+async fn submit(
+    client: &mut Client,
+    LoadedStack { source, stack }: &LoadedStack,
+    state: &DeployState,
+    options: DeployOptions,
+) -> anyhow::Result<DeployStackResponse> {
+    let send = async |client: &mut Client, state: &DeployState, options: DeployOptions| {
+        deploy(client, source, &mut stack.clone(), state, options, &output::note).await
+    };
+
+    let refusal = match send(client, state, options.clone()).await {
+        Err(DeployError::Rpc(refusal)) if refusal.reason() == ErrorReason::MirrorRemoval => refusal,
+        deployed => return deployed.map_err(report),
+    };
+    confirm_mirror_removal(refusal)?;
+
+    let state = DeployState::fetch(client.clone(), stack.spec.name.clone()).await?;
+    let options = DeployOptions { remove_mirrors: true, ..options };
+    send(client, &state, options).await.map_err(report)
+}
+
+/// Prints the stack's URLs, and the problems of their routes.
+async fn report_urls(
+    client: &mut Client,
+    stack: &Stack,
+    deployed: &DeployStackResponse,
+) -> anyhow::Result<()> {
+    deployed.urls.iter().try_for_each(output::line)?;
+
+    // An unchanged deploy saves the round trip.
+    if !is_unchanged(deployed) && !deployed.urls.is_empty() {
+        report_routes(client, stack.spec.name.clone()).await;
+    }
+    Ok(())
 }
 
 /// Prints the protection of the stack's mirrored volumes, which is known only once they have a node.
@@ -271,6 +306,7 @@ async fn report_mirrors(client: &Client, stack: &Stack, printed: &[String]) {
     if declared().next().is_none() {
         return;
     }
+
     for record in records::mirrored(client.clone()).await {
         let line =
             format!("volume {} is {}", record.name, record.mirror_status.unwrap_or_default());
@@ -285,6 +321,7 @@ fn confirm_mirror_removal(refusal: tonic::Status) -> anyhow::Result<()> {
     if !std::io::stdin().is_terminal() {
         return Err(refusal.into());
     }
+
     let names = refusal.error_info().unwrap_or_default().name;
     output::note(format!(
         "Volume {names} no longer has x-shoal-mirror. Its services will restart, and will then \
@@ -299,6 +336,7 @@ async fn prompt_remove_orphans(client: &mut Client, orphans: &[String]) -> anyho
     if orphans.is_empty() {
         return Ok(());
     }
+
     let names = orphans.join(", ");
     if !std::io::stdin().is_terminal() {
         output::note(format!(
@@ -307,14 +345,17 @@ async fn prompt_remove_orphans(client: &mut Client, orphans: &[String]) -> anyho
         ));
         return Ok(());
     }
+
     output::note(format!("Services in this stack but not in the compose file: {names}."));
-    if confirm("them")? {
-        crate::command::ingress::confirm_auth_loss(client, &[], orphans, false).await?;
-        for service in orphans {
-            let request = RemoveServiceRequest { service: service.clone() };
-            client.control.remove_service(request).await?;
-            output::line(format!("Removing service {service}"))?;
-        }
+    if !confirm("them")? {
+        return Ok(());
+    }
+
+    crate::command::ingress::confirm_auth_loss(client, &[], orphans, false).await?;
+    for service in orphans {
+        let request = RemoveServiceRequest { service: service.clone() };
+        client.control.remove_service(request).await?;
+        output::line(format!("Removing service {service}"))?;
     }
     Ok(())
 }

@@ -14,7 +14,8 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use shoal_proto::v1::{
-    ComposeProject, GetDeployStateRequest, GetStackRevisionRequest, ListStacksRequest, StackSource,
+    ComposeProject, GetDeployStateRequest, GetStackRevisionRequest, ListStacksRequest, ServiceSpec,
+    StackSource,
 };
 
 use super::exported::{MANIFEST, Manifest};
@@ -38,12 +39,9 @@ pub(crate) struct Export {
 
 impl Export {
     pub(super) async fn run(self, client: &mut Client) -> anyhow::Result<ExitCode> {
-        let (Self { stack, dir }, shown) = (&self, self.dir.display());
-        let state = client
-            .stacks
-            .get_deploy_state(GetDeployStateRequest { stack: stack.clone() })
-            .await?
-            .into_inner();
+        let Self { stack, dir } = &self;
+        let request = GetDeployStateRequest { stack: stack.clone() };
+        let state = client.stacks.get_deploy_state(request).await?.into_inner();
         let request = GetStackRevisionRequest {
             stack: stack.clone(),
             revision: state.revision,
@@ -56,53 +54,20 @@ impl Export {
                 "stack {stack} has no stored project; deploy it with \"ctl stack deploy\" first"
             )
         })?;
+
         let omitted = omitted(&project, &source);
         let manifest = manifest(stack, &project, &source, omitted.keys().copied());
-
-        let places = Vec::from_iter(project.files.iter().map(|file| manifest.place(&file.path)));
-        if let Some(path) = repository_layout::find(&places) {
-            bail!(
-                "cannot export stack {stack}: {path:?} would make Git or another version control \
-                 system run commands from the project; deploy the stack without that path first"
-            );
-        }
-        let is_manifest = |path: &&String| {
-            let name = path.rsplit('/').next().unwrap_or_default();
-            repository_layout::fold(name) == repository_layout::fold(MANIFEST)
-        };
-        if let Some(path) = places.iter().find(is_manifest) {
-            bail!(
-                "cannot export stack {stack}: {path:?} has the name of an export's manifest; \
-                 deploy the stack without that file first"
-            );
-        }
+        check_paths(stack, &project, &manifest)?;
         let deployers = authors::other_than_admins(client, stack).await?;
 
-        DirBuilder::new()
-            .recursive(true)
-            .create(dir)
-            .with_context(|| format!("cannot create {shown}"))?;
-        ensure!(
-            fs::read_dir(dir)?.next().is_none(),
-            "{shown} is not empty; export to a new directory"
-        );
-        // Env files hold passwords. The files keep ordinary modes, with which tasks can read them.
-        fs::set_permissions(dir, fs::Permissions::from_mode(0o700))
-            .with_context(|| format!("cannot restrict access to {shown}"))?;
-        let json = serde_json::to_string_pretty(&manifest)? + "\n";
-        let files = project
-            .files
-            .iter()
-            .map(|file| (manifest.place(&file.path), &file.content[..], file.executable));
-        for (name, content, executable) in
-            [(MANIFEST.to_owned(), json.as_bytes(), false)].into_iter().chain(files)
-        {
-            let path = dir.join(name);
-            write(&path, content, executable)
-                .with_context(|| format!("cannot write {}", path.display()))?;
-        }
+        create_private_dir(dir)?;
+        write_project(dir, &project, &manifest)?;
 
-        output::line(format!("Exported revision {} of {stack} to {shown}", state.revision))?;
+        output::line(format!(
+            "Exported revision {} of {stack} to {}",
+            state.revision,
+            dir.display()
+        ))?;
         if !deployers.is_empty() {
             output::note(format!(
                 "warning: these files may have been written by {}; review them before you run \
@@ -110,34 +75,97 @@ impl Export {
                 deployers.join(", ")
             ));
         }
-        for service in &state.services {
-            let image = service.task.as_ref().map_or("", |task| &task.container().image);
-            if image
-                .split_once('@')
-                .is_some_and(|(_, digest)| manifest.images.values().any(|built| built == digest))
-            {
-                output::line(format!(
-                    "Omitted the build context of {}: pinned to {image}",
-                    service.name
-                ))?;
-            }
-        }
+        print_omitted_builds(&state.services, &manifest)?;
         for (path, reason) in omitted {
             output::line(format!("Omitted {}: {reason}", manifest.place(path)))?;
         }
-        for summary in client.list(ListStacksRequest::default()).await? {
-            if summary.stack.and_then(|one| one.spec).is_some_and(|spec| spec.name == *stack) {
-                // The stored project includes the changes from the editor.
-                for drift in summary.drift.into_iter().filter(|drift| !drift.uploaded) {
-                    output::note(format!(
-                        "warning: not in the export, so its deploy would undo: {}",
-                        drift.description
-                    ));
-                }
-            }
-        }
+        warn_of_drift(client, stack).await?;
         Ok(ExitCode::SUCCESS)
     }
+}
+
+/// Refuses a project with a path that a version control system or a later deploy would interpret.
+fn check_paths(stack: &str, project: &ComposeProject, manifest: &Manifest) -> anyhow::Result<()> {
+    let places = Vec::from_iter(project.files.iter().map(|file| manifest.place(&file.path)));
+    if let Some(path) = repository_layout::find(&places) {
+        bail!(
+            "cannot export stack {stack}: {path:?} would make Git or another version control \
+             system run commands from the project; deploy the stack without that path first"
+        );
+    }
+
+    let is_manifest = |path: &&String| {
+        let name = path.rsplit('/').next().unwrap_or_default();
+        repository_layout::fold(name) == repository_layout::fold(MANIFEST)
+    };
+    if let Some(path) = places.iter().find(is_manifest) {
+        bail!(
+            "cannot export stack {stack}: {path:?} has the name of an export's manifest; \
+             deploy the stack without that file first"
+        );
+    }
+    Ok(())
+}
+
+/// Creates `dir`, or accepts it if it is empty, and restricts it to its owner.
+fn create_private_dir(dir: &Path) -> anyhow::Result<()> {
+    let shown = dir.display();
+    DirBuilder::new()
+        .recursive(true)
+        .create(dir)
+        .with_context(|| format!("cannot create {shown}"))?;
+    ensure!(fs::read_dir(dir)?.next().is_none(), "{shown} is not empty; export to a new directory");
+
+    // Env files hold passwords. The files keep ordinary modes, with which tasks can read them.
+    fs::set_permissions(dir, fs::Permissions::from_mode(0o700))
+        .with_context(|| format!("cannot restrict access to {shown}"))
+}
+
+fn write_project(dir: &Path, project: &ComposeProject, manifest: &Manifest) -> anyhow::Result<()> {
+    let write_file = |name: &str, content: &[u8], executable: bool| {
+        let path = dir.join(name);
+        write(&path, content, executable)
+            .with_context(|| format!("cannot write {}", path.display()))
+    };
+
+    let json = serde_json::to_string_pretty(manifest)? + "\n";
+    write_file(MANIFEST, json.as_bytes(), false)?;
+    for file in &project.files {
+        write_file(&manifest.place(&file.path), &file.content[..], file.executable)?;
+    }
+    Ok(())
+}
+
+/// Lists the services whose built image stands in for their build context.
+fn print_omitted_builds(services: &[ServiceSpec], manifest: &Manifest) -> anyhow::Result<()> {
+    for service in services {
+        let image = service.task.as_ref().map_or("", |task| &task.container().image);
+        let Some((_, digest)) = image.split_once('@') else { continue };
+        if manifest.images.values().any(|built| built == digest) {
+            output::line(format!(
+                "Omitted the build context of {}: pinned to {image}",
+                service.name
+            ))?;
+        }
+    }
+    Ok(())
+}
+
+/// Warns about the changes to the stack that its stored project lacks.
+async fn warn_of_drift(client: &Client, stack: &str) -> anyhow::Result<()> {
+    for summary in client.list(ListStacksRequest::default()).await? {
+        if super::name_of(&summary) != stack {
+            continue;
+        }
+        // The stored project includes the changes from the editor.
+        for drift in summary.drift.into_iter().filter(|drift| !drift.uploaded) {
+            output::note(format!(
+                "warning: not in the export, so its deploy would undo: {}",
+                drift.description
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the paths that the project uses and lacks, each with the reason.
@@ -173,7 +201,7 @@ fn manifest<'a>(
         images: source
             .builds
             .iter()
-            .map(|one| (one.fingerprint.clone(), one.digest.clone()))
+            .map(|build| (build.fingerprint.clone(), build.digest.clone()))
             .collect(),
         files: project.files.iter().map(|file| file.path.clone()).collect(),
         omitted: omitted.map(str::to_owned).collect(),

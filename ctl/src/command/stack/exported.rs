@@ -236,6 +236,7 @@ pub(super) async fn complete(
     let Some(exported) = &mut source.exported else { return Ok(()) };
     let state = DeployState::fetch(client.clone(), stack.spec.name.clone()).await?;
     let dir = exported.original_dir().to_owned();
+
     if let Some((deployed, id)) = state.source() {
         exported.deployed = Some(StackSource { directory: dir.clone(), ..deployed.clone() });
         // The export is a new version of the deployed files, so it removes what it deletes.
@@ -243,6 +244,7 @@ pub(super) async fn complete(
             id.clone_into(&mut stack.spec.source);
         }
     }
+
     for path in exported.manifest.omitted.iter().filter(|path| exported.manifest.has_files_in(path))
     {
         crate::ui::output::note(format!(
@@ -250,6 +252,7 @@ pub(super) async fn complete(
              delete the path from \"omitted\" in {MANIFEST}"
         ));
     }
+
     read_files(source, stack).map_err(|error| anyhow!(shorten_paths(&dir, &error.to_string())))
 }
 

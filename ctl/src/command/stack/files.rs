@@ -79,10 +79,12 @@ pub(crate) struct StackName {
 impl StackName {
     /// Returns the given name, or reads it from the project.
     pub(super) fn resolve(&self) -> anyhow::Result<String> {
-        let variable = || std::env::var("COMPOSE_PROJECT_NAME").ok().filter(|one| !one.is_empty());
+        let variable =
+            || std::env::var("COMPOSE_PROJECT_NAME").ok().filter(|name| !name.is_empty());
         if let Some(name) = self.stack.clone().or_else(variable) {
             return Ok(name);
         }
+
         let project = match Files::default().open() {
             Err(error) if error.is::<NoComposeFile>() => {
                 bail!(
@@ -91,8 +93,8 @@ impl StackName {
             }
             opened => opened?,
         };
-        let (files, options) = (project.sources.clone(), project.options(None));
-        Ok(shoal_compose::project_name(files, &options, &project.reader())?)
+        let options = project.options(None);
+        Ok(shoal_compose::project_name(project.sources.clone(), &options, &project.reader())?)
     }
 }
 
@@ -189,14 +191,9 @@ impl Files {
     pub(crate) fn open(&self) -> anyhow::Result<ProjectInput> {
         let cwd = WorkingDir::find()?;
         let process_env = variables::process_env(&cwd.dir);
+
         let found = match self.is_default() && self.project_directory.is_none() {
-            true => cwd
-                .dir
-                .ancestors()
-                .find(|dir| {
-                    COMPOSE_FILES.iter().chain([&MANIFEST]).any(|name| dir.join(name).exists())
-                })
-                .map(Path::to_path_buf),
+            true => cwd.dir.ancestors().find(|dir| has_project(dir)).map(Path::to_path_buf),
             false => self.dir_of(&cwd, &self.file).ok(),
         };
         let Some(exported) = found.as_deref().map(Exported::find).transpose()?.flatten() else {
@@ -225,95 +222,85 @@ impl Files {
         Ok(ProjectInput { exported: Some(exported), ..opened })
     }
 
+    /// Reads the variables and the compose files, and determines the project directory.
     fn open_with(&self, process_env: Variables) -> anyhow::Result<ProjectInput> {
-        let is_fetched =
-            |file: &&PathBuf| is_remote_file(&file.to_string_lossy()) && !file.exists();
-        if let Some(file) = self.file.iter().find(is_fetched) {
-            let rule = "is a remote file, which is not supported";
-            bail!("{} {rule}; download it and pass its path with -f", file.display());
-        }
+        self.refuse_remote_files()?;
+
         let cwd = WorkingDir::find()?;
-        let mut read_env_files = Vec::new();
-        let mut record = |path: &Path, file: io::Result<File>| -> io::Result<String> {
-            let (file, path) = (file?, cwd.absolute(path).display().to_string());
-            // A pipe has no path to store, and often comes from a password manager.
-            let is_regular = file.metadata()?.is_file();
-            let text = text(file)?;
-            read_env_files.extend(is_regular.then(|| SourceFile::new(path, text.as_str())));
-            Ok(text)
-        };
+        let compose_files = cwd.resolve_logical(&self.file);
         let env_files = match self.env_file.as_slice() {
             [] => cwd.resolve_logical(&variables::named_files(&process_env)),
             files => cwd.resolve_logical(files),
         };
         let initial_dir = self.dir_of(&cwd, &self.file)?;
-        let mut reported = Vec::new();
-        let (sources, mut environment) = match cwd.resolve_logical(&self.file).as_slice() {
-            [] => {
-                let untrusted = project(&initial_dir.join(".env"));
-                // A relative path in COMPOSE_ENV_FILES matches in any directory, so it counts as
-                // discovered.
-                let is_explicit = |path: &Path| {
-                    !self.env_file.is_empty() || (!env_files.is_empty() && path.is_absolute())
-                };
-                let mut read = |path: &Path| match is_explicit(path) {
-                    true => record(path, untrusted.open_file(path)),
-                    false => record(path, untrusted.open_implicit_file(path)),
-                };
-                let environment = variables::with_env_files(
-                    process_env,
-                    &env_files,
-                    &initial_dir,
-                    &mut read,
-                    &mut reported,
-                )?;
-                let files = cwd.resolve_logical(&discover_files(&cwd.dir, &environment)?);
-                (sources(&files, |path| open_discovered(&cwd.dir.join(path)))?, environment)
-            }
-            files @ [first, ..] => {
-                let untrusted = project(first);
-                let mut read = |path: &Path| match env_files.is_empty() {
-                    true => record(path, untrusted.open_implicit_file(path)),
-                    false => record(path, untrusted.open_file(path)),
-                };
-                let environment = variables::with_env_files(
-                    process_env,
-                    &env_files,
-                    &initial_dir,
-                    &mut read,
-                    &mut reported,
-                )?;
-                (sources(files, |path| untrusted.open_file(path))?, environment)
-            }
+        let untrusted = match compose_files.first() {
+            Some(first) => project(first),
+            None => project(&initial_dir.join(".env")),
+        };
+
+        // The variables come first, because COMPOSE_FILE may name the compose files.
+        let mut reader = EnvFileReader::new(&cwd);
+        let open = |path: &Path| match !env_files.is_empty() && self.is_explicit_env_file(path) {
+            true => untrusted.open_file(path),
+            false => untrusted.open_implicit_file(path),
+        };
+        let mut environment = reader.add_variables(process_env, &env_files, &initial_dir, open)?;
+
+        let sources = if compose_files.is_empty() {
+            let discovered = cwd.resolve_logical(&discover_files(&cwd.dir, &environment)?);
+            sources(&discovered, |path| open_discovered(&cwd.dir.join(path)))?
+        } else {
+            sources(&compose_files, |path| untrusted.open_file(path))?
         };
         let files: Vec<PathBuf> = sources.iter().map(|file| PathBuf::from(&file.path)).collect();
         let dir = self.dir_of(&cwd, &files)?;
+
         // If the compose file is in another directory, that directory's `.env` supplies the
         // remaining variables.
         if dir != initial_dir && env_files.is_empty() {
-            let mut read = |path: &Path| record(path, open_discovered(path));
-            environment =
-                variables::with_env_files(environment, &[], &dir, &mut read, &mut reported)?;
-            read_env_files.reverse();
+            environment = reader.add_variables(environment, &[], &dir, open_discovered)?;
+            reader.files.reverse();
         }
-        reported.iter().for_each(warn);
-        let named = environment.get("COMPOSE_PROFILES").into_iter().flat_map(|it| it.split(','));
-        let named = named.map(str::trim).filter(|name| !name.is_empty());
-        let profiles = match self.profile.as_slice() {
-            [] => named.map(str::to_owned).collect(),
-            profiles => profiles.to_vec(),
-        };
+        reader.warnings.iter().for_each(warn);
+
         let name = dir.file_name().map(|name| name.to_string_lossy().into_owned());
+        let profiles = self.profiles(&environment);
         Ok(ProjectInput {
             sources,
             dir: dir.to_string_lossy().into_owned(),
             default_name: name.unwrap_or_default(),
             environment,
             profiles,
-            reported,
-            env_files: read_env_files,
+            reported: reader.warnings,
+            env_files: reader.files,
             exported: None,
         })
+    }
+
+    fn refuse_remote_files(&self) -> anyhow::Result<()> {
+        for file in &self.file {
+            if is_remote_file(&file.to_string_lossy()) && !file.exists() {
+                let rule = "is a remote file, which is not supported";
+                bail!("{} {rule}; download it and pass its path with -f", file.display());
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the user chose `path`, which is from `--env-file` or `COMPOSE_ENV_FILES`.
+    /// Without `-f`, a relative path in the variable matches in any directory, so it counts as
+    /// discovered.
+    fn is_explicit_env_file(&self, path: &Path) -> bool {
+        !self.env_file.is_empty() || !self.file.is_empty() || path.is_absolute()
+    }
+
+    /// Returns the profiles from `--profile`, or else from `COMPOSE_PROFILES`.
+    fn profiles(&self, environment: &Variables) -> Vec<String> {
+        if !self.profile.is_empty() {
+            return self.profile.clone();
+        }
+        let list = environment.get("COMPOSE_PROFILES").map_or("", String::as_str);
+        list.split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned).collect()
     }
 
     /// Returns the absolute project directory.
@@ -328,6 +315,48 @@ impl Files {
             .with_context(|| format!("cannot find directory {}", dir.display()))?;
         Ok(found)
     }
+}
+
+/// Reads env files, and collects their contents and warnings.
+struct EnvFileReader<'a> {
+    cwd: &'a WorkingDir,
+    files: Vec<SourceFile>,
+    warnings: Vec<Diagnostic>,
+}
+
+impl<'a> EnvFileReader<'a> {
+    fn new(cwd: &'a WorkingDir) -> Self {
+        Self { cwd, files: Vec::new(), warnings: Vec::new() }
+    }
+
+    /// Adds the variables from `paths`, or from the `.env` in `dir` if there are none, without
+    /// overriding `known`.
+    fn add_variables(
+        &mut self,
+        known: Variables,
+        paths: &[PathBuf],
+        dir: &Path,
+        open: impl Fn(&Path) -> io::Result<File>,
+    ) -> anyhow::Result<Variables> {
+        let mut read = |path: &Path| -> io::Result<String> {
+            let file = open(path)?;
+            let is_regular = file.metadata()?.is_file();
+            let text = text(file)?;
+
+            // A pipe has no path to store, and often comes from a password manager.
+            if is_regular {
+                let path = self.cwd.absolute(path).display().to_string();
+                self.files.push(SourceFile::new(path, text.as_str()));
+            }
+            Ok(text)
+        };
+        variables::with_env_files(known, paths, dir, &mut read, &mut self.warnings)
+    }
+}
+
+/// Returns whether `dir` has a compose file with a default name, or the manifest of an export.
+fn has_project(dir: &Path) -> bool {
+    COMPOSE_FILES.iter().chain([&MANIFEST]).any(|name| dir.join(name).exists())
 }
 
 /// Opens a project file that no option named, refusing another user's file in a shared directory
@@ -355,8 +384,11 @@ fn first_existing(dir: &Path, names: &[&str]) -> Option<PathBuf> {
     let mut existing = names.iter().map(|name| dir.join(name)).filter(|path| path.exists());
     let first = existing.next()?;
     for other in existing {
-        let (first, other) = (first.display(), other.display());
-        output::note(format!("warning: using {first} and ignoring {other}"));
+        output::note(format!(
+            "warning: using {} and ignoring {}",
+            first.display(),
+            other.display()
+        ));
     }
     Some(first)
 }
@@ -417,6 +449,7 @@ fn decoded(bytes: Vec<u8>) -> io::Result<String> {
         return text
             .map_err(|_| io::Error::new(ErrorKind::InvalidData, "the file is not valid UTF-16"));
     }
+
     String::from_utf8(bytes).map_err(|error| {
         let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
         let line = valid.iter().filter(|byte| **byte == b'\n').count() + 1;
@@ -499,10 +532,10 @@ mod tests {
             fs::write(&path, "").unwrap();
             path.display().to_string()
         };
-        let (one, two) = (path("one"), path("two"));
-        assert_eq!(source(&one, &["a", "b"]), source(&format!("/../{one}"), &["b", "a"]));
-        assert_ne!(source(&one, &[]), source(&one, &["a"]));
-        assert_ne!(source(&one, &[]), source(&two, &[]));
+        let (first, second) = (path("one"), path("two"));
+        assert_eq!(source(&first, &["a", "b"]), source(&format!("/../{first}"), &["b", "a"]));
+        assert_ne!(source(&first, &[]), source(&first, &["a"]));
+        assert_ne!(source(&first, &[]), source(&second, &[]));
         assert_eq!(source("-", &["a"]), "");
     }
 }

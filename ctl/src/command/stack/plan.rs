@@ -79,6 +79,7 @@ pub(super) fn print_plan(plan: &StackPlan, hidden_hint: &str) -> anyhow::Result<
     output::warnings(&plan.warnings);
     plan.notes.iter().for_each(output::note);
     print_diff(&plan.changes, hidden_hint)?;
+
     if !plan.tasks.is_empty() {
         output::line("Tasks:")?;
         plan.tasks.iter().try_for_each(print_tasks)?;
@@ -88,20 +89,20 @@ pub(super) fn print_plan(plan: &StackPlan, hidden_hint: &str) -> anyhow::Result<
         let names = plan.orphaned_services.join(", ");
         output::line(format!("Not in the compose file, but kept without --prune: {names}"))?;
     }
+
     let stack = match plan.revision {
         0 => format!("new stack {}", plan.stack),
         revision => format!("{} at revision {revision}", plan.stack),
     };
-    let actions = [DiffAction::Create, DiffAction::Update, DiffAction::Remove];
-    output::line(
-        match actions.map(|action| plan.changes.iter().filter(|one| one.action() == action).count())
-        {
-            [0, 0, 0] => format!("No changes to {stack}."),
-            [create, update, remove] => format!(
-                "Plan for {stack}: {create} to create, {update} to update, {remove} to remove."
-            ),
-        },
-    )
+    let count =
+        |action: DiffAction| plan.changes.iter().filter(|change| change.action() == action).count();
+    let summary = match [DiffAction::Create, DiffAction::Update, DiffAction::Remove].map(count) {
+        [0, 0, 0] => format!("No changes to {stack}."),
+        [create, update, remove] => {
+            format!("Plan for {stack}: {create} to create, {update} to update, {remove} to remove.")
+        }
+    };
+    output::line(summary)
 }
 
 /// Prints `changes`, followed by `hidden_hint` if they hide environment values.
@@ -114,6 +115,7 @@ pub(super) fn print_diff(changes: &[ObjectDiff], hidden_hint: &str) -> anyhow::R
         };
         let remark = remark(object);
         colored_line(color, format!("{sign} {} {}{remark}", object.kind, object.name))?;
+
         for FieldDiff { path, before, after, revealed_before, revealed_after } in &object.fields {
             let before = revealed_before.as_ref().or(before.as_ref());
             match (before, revealed_after.as_ref().or(after.as_ref())) {
@@ -126,6 +128,7 @@ pub(super) fn print_diff(changes: &[ObjectDiff], hidden_hint: &str) -> anyhow::R
             }
         }
     }
+
     let mut fields = changes.iter().flat_map(|object| &object.fields);
     let is_hidden = |field: &FieldDiff| {
         field.path.starts_with("environment.")

@@ -31,15 +31,17 @@ impl ProjectSource for ProjectInput {
     type Context = Source;
 
     fn compose_files(&self) -> Vec<SourceFile> {
-        self.exported
-            .as_ref()
-            .map_or_else(|| self.sources.clone(), |one| one.with_original_paths(&self.sources))
+        self.exported.as_ref().map_or_else(
+            || self.sources.clone(),
+            |exported| exported.with_original_paths(&self.sources),
+        )
     }
 
     fn env_files(&self) -> Vec<SourceFile> {
-        self.exported
-            .as_ref()
-            .map_or_else(|| self.env_files.clone(), |one| one.with_original_paths(&self.env_files))
+        self.exported.as_ref().map_or_else(
+            || self.env_files.clone(),
+            |exported| exported.with_original_paths(&self.env_files),
+        )
     }
 
     fn overrides(&self) -> Option<&BTreeMap<String, String>> {

@@ -62,6 +62,7 @@ pub(super) async fn push_all(
                 continue;
             }
             sent.push(tag);
+
             if is_official_image(tag) {
                 let hint = "use a name such as image: registry.lan:5000/team/app";
                 output::note(format!(
@@ -70,6 +71,7 @@ pub(super) async fn push_all(
                 ));
                 continue;
             }
+
             match push(client, tag, is_quiet).await {
                 Ok(digest) if !is_quiet => output::note(format!("Pushed {tag}: {digest}")),
                 Err(error) if ignore_failures => output::print_error(&error),

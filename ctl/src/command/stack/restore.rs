@@ -55,17 +55,12 @@ impl Restore {
             node: self.node.unwrap_or_default(),
             dry_run: self.dry_run || !self.force,
         };
-        let mut restore = client
-            .stacks
-            .restore_stack(request.clone())
-            .await?
-            .into_inner()
-            .restore
-            .unwrap_or_default();
+        let mut restore = request_restore(client, request.clone()).await?;
         print_plan(&restore)?;
         if self.dry_run {
             return Ok(ExitCode::SUCCESS);
         }
+
         if !self.force {
             output::note(
                 "The stack will restart on this data. The present data is kept as stale copies.",
@@ -73,15 +68,11 @@ impl Restore {
             confirm::accept(&format!("restore stack {}", self.stack), false)?;
             // A backup that ends during the prompt must not change what is restored.
             request.at = restore.backed_up_at.filter(|_| restore.backup.is_empty());
-            (request.backup, request.dry_run) = (restore.backup, false);
-            restore = client
-                .stacks
-                .restore_stack(request)
-                .await?
-                .into_inner()
-                .restore
-                .unwrap_or_default();
+            request.backup = restore.backup;
+            request.dry_run = false;
+            restore = request_restore(client, request).await?;
         }
+
         let committed = tokio::select! {
             committed = wait_for_commit(client, restore.clone()) => committed?,
             _ = tokio::signal::ctrl_c() => bail!("interrupted; the restore continues{}", cancel_hint(&restore)),
@@ -89,6 +80,14 @@ impl Restore {
         output::warnings(committed.warnings.get(restore.warnings.len()..).unwrap_or_default());
         wait_for_start(client, &committed).await
     }
+}
+
+async fn request_restore(
+    client: &mut Client,
+    request: RestoreStackRequest,
+) -> anyhow::Result<StackRestore> {
+    let response = client.stacks.restore_stack(request).await?.into_inner();
+    Ok(response.restore.unwrap_or_default())
 }
 
 fn print_plan(restore: &StackRestore) -> anyhow::Result<()> {
@@ -119,9 +118,11 @@ async fn wait_for_commit(
     client: &mut Client,
     mut restore: StackRestore,
 ) -> anyhow::Result<StackRestore> {
-    let (id, name) = (restore.id.clone(), restore.stack.clone());
+    let id = restore.id.clone();
+    let name = restore.stack.clone();
     let request = GetStackRestoreRequest { stack: name.clone() };
     let mut shown = None;
+
     loop {
         match restore.state() {
             StackRestoreState::Committed => return Ok(restore),
@@ -133,6 +134,7 @@ async fn wait_for_commit(
             _ => output::note("Downloading and loading the data"),
         }
         shown = Some(restore.state());
+
         tokio::time::sleep(POLL_INTERVAL).await;
         let get = async || client.stacks.get_stack_restore(request.clone()).await;
         restore = with_retry(get).await?.into_inner().restore.unwrap_or_default();
@@ -149,10 +151,12 @@ async fn wait_for_start(client: &mut Client, restore: &StackRestore) -> anyhow::
     let Some(rollout) = rollout.filter(|rollout| rollout.number == restore.rollout) else {
         bail!("the data was restored, but another request has changed {name} since");
     };
+
     let services = found.services.iter().filter(|service| !service.removing);
     let services = services.map(|service| awaited(service, rollout.started_at)).collect();
     let code =
         watch_rollout(client, services, found.stack.as_ref(), WaitOptions::default()).await?;
+
     match code == ExitCode::SUCCESS {
         true => output::line(format!("Restored stack {name}"))?,
         false => output::note(format_args!(

@@ -48,6 +48,7 @@ pub(super) fn with_env_files(
     if is_implicit && is_on(NO_ENV_FILE, known.get(NO_ENV_FILE).map(String::as_str))? {
         return Ok(known);
     }
+
     let files = if is_implicit { implicit.as_slice() } else { files };
     let mut read = Variables::new();
     for path in files {
@@ -66,11 +67,13 @@ pub(super) fn with_env_files(
             }
             Err(error) => return Err(error).with_context(|| format!("cannot read {shown}")),
         };
+
         let outside = |name: &str| known.get(name).cloned();
         let unset =
             dotenv::parse(&text, &mut read, &outside).map_err(|rule| anyhow!("{shown}: {rule}"))?;
-        warnings.extend(unset.iter().map(|one| one.diagnostic(&shown)));
+        warnings.extend(unset.iter().map(|variable| variable.diagnostic(&shown)));
     }
+
     read.extend(known);
     Ok(read)
 }

@@ -54,7 +54,7 @@ impl StackVolumes {
         let stacks = client.list(ListStacksRequest::default()).await?;
         let stacks = stacks.into_iter().filter_map(|summary| summary.stack);
         let (own, others): (Vec<_>, Vec<_>) =
-            stacks.filter_map(|one| one.spec).partition(|spec| spec.name == stack);
+            stacks.filter_map(|stack| stack.spec).partition(|spec| spec.name == stack);
         Ok(own.first().map(|spec| Self::created_by(spec, &others)).unwrap_or_default())
     }
 
@@ -65,11 +65,14 @@ impl StackVolumes {
             let matching = spec.volumes.iter().filter(|volume| volume.external == external);
             matching.map(|volume| pattern(&volume.name)).collect::<Vec<_>>()
         };
+
         // Use other stacks' names literally, because their patterns would match too much.
         let shared =
             others.iter().flat_map(|other| &other.volumes).map(|volume| volume.name.clone());
         let external = names(true).into_iter().chain(shared).collect();
-        let services = spec.services.iter().map(|one| format!("{}_{}", spec.name, one.name));
+
+        let services =
+            spec.services.iter().map(|service| format!("{}_{}", spec.name, service.name));
         Self {
             stack: spec.name.clone(),
             services: services.collect(),
@@ -88,9 +91,9 @@ impl StackVolumes {
     /// Returns whether `volume` belongs to the stack, by both name and label.
     fn owns(&self, volume: &Volume) -> bool {
         // A volume that was filled from a project path or by a clone has no label until a task mounts it.
-        let is_seeded = volume.name.starts_with(&format!("{}_project-", self.stack))
-            && self.names.contains(&volume.name)
-            || self.copied.contains(&volume.name);
+        let is_project_path = volume.name.starts_with(&format!("{}_project-", self.stack))
+            && self.names.contains(&volume.name);
+        let is_seeded = is_project_path || self.copied.contains(&volume.name);
         self.matches_name(&volume.name)
             && volume.labels.get(STACK_LABEL).map_or(is_seeded, |owner| *owner == self.stack)
     }
@@ -102,6 +105,7 @@ impl StackVolumes {
     ) -> anyhow::Result<(Vec<NodeVolumes>, Vec<ClusterVolume>)> {
         let own = client.control.get_info(GetInfoRequest {}).await?.into_inner().node_id;
         let nodes = client.list(ListNodesRequest::default()).await?;
+
         let mut used = records::list(client).await?;
         used.retain(|record| {
             self.matches_name(&record.name)
@@ -110,12 +114,14 @@ impl StackVolumes {
         });
         let mut lost = used.clone();
         lost.retain(|record| nodes.iter().all(|node| node.id != record.node_id));
+
         let mut found = Vec::new();
         for node in nodes {
             let copies = node.description.unwrap_or_default().volumes;
             let reported = copies.keys().filter(|name| self.matches_name(name)).cloned();
             let mut volumes: Vec<_> =
                 reported.map(|name| Volume { name, ..Volume::default() }).collect();
+
             let is_ready = node.status.is_some_and(|status| status.state() == NodeState::Ready);
             let is_local = node.id == own;
             let mut client = match is_local {
@@ -124,12 +130,10 @@ impl StackVolumes {
                 false if is_ready => Some(client.for_node(&node.id)),
                 false => None,
             };
+
             if let Some(reachable) = &mut client {
-                match reachable
-                    .volumes
-                    .list_volumes(ListVolumesRequest { sizes: false, ..Default::default() })
-                    .await
-                {
+                let request = ListVolumesRequest { sizes: false, ..Default::default() };
+                match reachable.volumes.list_volumes(request).await {
                     Ok(listed) => {
                         volumes = listed.into_inner().volumes;
                         volumes.retain(|volume| {
@@ -142,6 +146,7 @@ impl StackVolumes {
                     Err(_) => client = None,
                 }
             }
+
             let name = node.spec.unwrap_or_default().name;
             found.push(NodeVolumes { name, is_local, client, volumes });
         }
@@ -185,6 +190,7 @@ impl StackVolumes {
                 outcome.code = ExitCode::FAILURE;
                 continue;
             };
+
             let from = if is_local { String::new() } else { format!(" from {node}") };
             for volume in volumes {
                 let removed = remove(&mut client, &volume.name).await.map_err(|status| {
@@ -193,6 +199,7 @@ impl StackVolumes {
                 outcome.add(removed, |()| format!("Removing volume {}{from}", volume.name))?;
             }
         }
+
         for record in lost {
             let request = ClusterVolumeRequest { volume: record.id };
             match client.control.remove_cluster_volume(request).await {

@@ -89,6 +89,7 @@ fn expand_placeholders(path: &str) -> Vec<String> {
     let mut all = vec![path.to_owned()];
     let Some((before, rest)) = path.split_once("{{") else { return all };
     let (parent, start) = before.rsplit_once('/').unwrap_or((".", before));
+
     // The path component extends to the next slash outside a placeholder.
     let mut after = rest.split_once("}}").map_or("", |(_, after)| after);
     while let Some((_, inner)) = after.split_once("{{").filter(|(plain, _)| !plain.contains('/')) {
@@ -96,6 +97,7 @@ fn expand_placeholders(path: &str) -> Vec<String> {
     }
     let (end, below) = after.split_at(after.find('/').unwrap_or(after.len()));
     let is_slot = rest[..rest.len() - after.len()].trim_end_matches('}').trim() == ".Task.Slot";
+
     let names = std::fs::read_dir(format!("{parent}/")).into_iter().flatten().flatten();
     for name in names.filter_map(|entry| entry.file_name().into_string().ok()) {
         let filled = name.strip_prefix(start).and_then(|rest| rest.strip_suffix(end));

@@ -25,8 +25,10 @@ pub(super) fn fit(
         Column { field, width: widths.fold(table.header(field).len(), usize::max), cells }
     });
     let mut columns: Vec<Column> = columns.collect();
+
     let fits = |columns: &[Column], limit: usize| {
-        let widths = columns.iter().map(|one| (one.width.min(limit) + GAP).max(MIN_COLUMN_WIDTH));
+        let widths =
+            columns.iter().map(|column| (column.width.min(limit) + GAP).max(MIN_COLUMN_WIDTH));
         widths.sum::<usize>() <= width + GAP
     };
     if !fits(&columns, width) && !rows.is_empty() {
@@ -37,10 +39,12 @@ pub(super) fn fit(
             columns.retain(|column| column.field != *field);
         }
     }
+
     let limit = (MIN_WRAP_WIDTH..=width).rfind(|limit| fits(&columns, *limit));
-    let (limit, mut lines) = (limit.unwrap_or(MIN_WRAP_WIDTH), Vec::new());
+    let limit = limit.unwrap_or(MIN_WRAP_WIDTH);
+    let mut lines = Vec::new();
     for row in 0..rows.len() {
-        let mut rest: Vec<&str> = columns.iter().map(|one| one.cells[row].as_str()).collect();
+        let mut rest: Vec<&str> = columns.iter().map(|column| column.cells[row].as_str()).collect();
         while rest.iter().any(|cell| !cell.is_empty()) {
             lines.push(rest.iter_mut().map(|cell| take_line(cell, limit)).collect());
         }

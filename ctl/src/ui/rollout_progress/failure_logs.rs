@@ -25,8 +25,8 @@ pub(super) async fn print(
     progress: &[ServiceProgress],
 ) {
     for service in awaited {
-        let mut missing = progress.iter().filter(|one| one.up < one.desired);
-        let is_missing = missing.any(|one| one.name == service.name);
+        let mut missing = progress.iter().filter(|entry| entry.up < entry.desired);
+        let is_missing = missing.any(|entry| entry.name == service.name);
         let _ = tokio::time::timeout(FETCH_TIMEOUT, print_for_service(client, service, is_missing))
             .await;
     }
@@ -43,9 +43,11 @@ async fn print_for_service(
     if !is_missing && tasks.iter().any(|task| is_up_to_date(task, service)) {
         return None;
     }
+
     let failed = tasks.into_iter().find(|task| has_failed(task, service))?;
     let options = LogOptions { tail: Some(TAIL_LINES), ..LogOptions::default() };
     let request = LogsRequest { task: failed.id, options: Some(options), ..LogsRequest::default() };
+
     let mut entries = client.control.logs(request).await.ok()?.into_inner();
     while let Some(entry) = entries.next().await {
         let entry = entry.ok().filter(|entry| entry.error.is_empty())?;
@@ -66,7 +68,8 @@ fn is_up_to_date(task: &Task, service: &AwaitedService) -> bool {
 /// change.
 fn has_failed(task: &Task, service: &AwaitedService) -> bool {
     let status = task.status();
-    (status.state() == TaskState::Failed || status.health() == Health::Unhealthy)
-        && task.spec_version == service.spec_version
-        && status.since.as_ref().map(system_time) >= service.since.as_ref().map(system_time)
+    let is_broken = status.state() == TaskState::Failed || status.health() == Health::Unhealthy;
+    let is_recent =
+        status.since.as_ref().map(system_time) >= service.since.as_ref().map(system_time);
+    is_broken && is_recent && task.spec_version == service.spec_version
 }

@@ -33,6 +33,7 @@ impl Deploy {
             rollback_on_failure: _,
             wait: WaitArgs { detach, quiet, timeout, monitor },
         } = self;
+
         let builds = "a sync builds the images that changed; set pull_policy in the compose file";
         let approval = "a commit with this effect waits for \"ctl stack source approve\"";
         let unsupported = [
@@ -60,6 +61,7 @@ impl Deploy {
         if let Some((_, flag, advice)) = unsupported.iter().find(|(is_given, ..)| *is_given) {
             bail!("{flag} cannot be combined with --git: {advice}");
         }
+
         let files = files.in_repository()?;
         let stack = name.context("--git needs a stack name: ctl stack deploy --git URL NAME")?;
         let rollout = RolloutSettings { prune, timeout, monitor };

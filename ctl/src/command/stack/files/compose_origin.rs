@@ -37,6 +37,7 @@ impl ComposeOrigin<'_> {
             }
             paths.clone_from(recorded);
         }
+
         ensure!(
             !files.file.is_empty(),
             "the files of {} are unknown; name them with -f",
@@ -45,16 +46,19 @@ impl ComposeOrigin<'_> {
         if files.project_directory.is_none() && self.dir.is_dir() {
             files.project_directory = Some(self.dir.clone());
         }
+
         let mut environment = variables::process_env(&self.dir);
         environment.insert("PWD".to_owned(), self.dir.display().to_string());
         let mut source = files.open_with(environment)?;
         if given.profile.is_empty() {
             self.enable_profiles(&mut source);
         }
+
         let mut stack = shoal_deploy::load(&source, Some(self.name))?;
         source.warn(&stack.warnings);
         shoal_deploy::read_files(&source, &mut stack)?;
         stack.spec.source = source.source(false)?;
+
         let command = self.deploy_command(&files, &source)?;
         Ok((LoadedStack { source, stack }, command))
     }

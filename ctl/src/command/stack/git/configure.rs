@@ -125,6 +125,7 @@ impl Update {
             }
         };
         let prepared = prepare(client, &current, &self.settings, edit).await?;
+
         let request = SetGitSourceRequest {
             token: prepared.token.clone().or(self.git_token_rm.then(String::new)),
             remove_variables: self.var_rm,
@@ -134,6 +135,7 @@ impl Update {
             ..prepared
         };
         let source = submit(client, request, self.follow).await?;
+
         output::line(format!("Updated the Git source of {}", self.stack))?;
         if matches!(source.state(), GitSourceState::Suspended | GitSourceState::Held) {
             output::note(format!("The change is not deployed yet: {}", show::explain(&source)));
@@ -163,12 +165,14 @@ pub(crate) async fn deploy(
         }
         found => found?.source.unwrap_or_default(),
     };
+
     let edit = |spec: &mut GitSourceSpec| {
         files.apply(spec);
         rollout.apply(spec);
     };
     let request = prepare(client, &current, settings, edit).await?;
     submit(client, SetGitSourceRequest { sync: Some(choices), ..request }, follow).await?;
+
     if !current.suspension.is_empty() {
         output::note(format!("Resuming the source, which was suspended ({})", current.suspension));
     }

@@ -52,18 +52,22 @@ impl FollowArgs {
         let mut previous = None;
         // The number of a sync whose rollout has failed, and the error that says how that ended.
         let mut failed_rollout = None;
+
         loop {
             let (source, log) = reports.next(client).await?;
-            let (state, sync) = (source.state(), source.sync.clone().unwrap_or_default());
+            let state = source.state();
+            let sync = source.sync.clone().unwrap_or_default();
             let is_new = previous.replace((state, sync.number)) != Some((state, sync.number));
             let rollout_error =
                 failed_rollout.as_ref().filter(|(number, _)| *number == sync.number);
+
             // In other states, the log belongs to an earlier sync.
             if !self.quiet && state == sync.state() && rollout_error.is_none() {
                 // An attempt's log ends with its error, which is reported with the state.
                 let lines = log.lines().take_while(|line| !line.starts_with("error: "));
                 lines.map(output::plain).for_each(output::note);
             }
+
             match (state, rollout_error) {
                 (GitSourceState::Deploying, _) if is_new && !self.quiet => {
                     match show_rollout(client, &sync).await {
@@ -94,11 +98,15 @@ fn is_active(state: GitSourceState) -> bool {
 /// Displays the rollout of `sync` as a manual deploy does, with the logs of failed tasks.
 async fn show_rollout(client: &mut Client, sync: &GitSync) -> anyhow::Result<ExitCode> {
     let stacks = client.list(ListStacksRequest::default()).await?;
-    let stack = stacks.into_iter().filter_map(|one| one.stack).find(|one| one.id == sync.stack_id);
+    let stack = stacks
+        .into_iter()
+        .filter_map(|summary| summary.stack)
+        .find(|stack| stack.id == sync.stack_id);
     let rollout = stack.as_ref().and_then(|stack| stack.rollout.as_ref());
     let Some(rollout) = rollout.filter(|rollout| rollout.number == sync.rollout_number) else {
         return Ok(ExitCode::SUCCESS);
     };
+
     let services = rollout.services.iter().map(|service| AwaitedService {
         id: service.id.clone(),
         name: service.name.clone(),

@@ -22,10 +22,12 @@ pub(super) async fn pin(
     given: &[String],
 ) -> anyhow::Result<()> {
     let GitUrl { scheme, host, .. } = spec.url.parse()?;
-    if given.is_empty() && (scheme != GitScheme::Ssh || !spec.host_keys.is_empty()) {
+    let needs_keys = scheme == GitScheme::Ssh && spec.host_keys.is_empty();
+    if given.is_empty() && !needs_keys {
         return Ok(());
     }
     ensure!(scheme == GitScheme::Ssh, "--git-host-key needs an SSH URL");
+
     let (fingerprints, lines): (Vec<_>, Vec<_>) =
         given.iter().partition(|text| text.starts_with(FINGERPRINT_PREFIX));
     spec.host_keys.clear();
@@ -35,13 +37,16 @@ pub(super) async fn pin(
     if !given.is_empty() && fingerprints.is_empty() {
         return Ok(());
     }
+
     let request = ScanGitHostKeysRequest { stack: stack.to_owned(), url: spec.url.clone() };
     let offered = super::sources(client).scan_git_host_keys(request).await?.into_inner().host_keys;
-    let is_given = |key: &&String| fingerprint(key).is_some_and(|one| fingerprints.contains(&&one));
+    let is_given =
+        |key: &&String| fingerprint(key).is_some_and(|hash| fingerprints.contains(&&hash));
     spec.host_keys.extend(offered.iter().filter(is_given).cloned());
     if !spec.host_keys.is_empty() {
         return Ok(());
     }
+
     confirm::list(&format!("Host keys of {host}"), offered.iter().map(|key| describe(key)));
     if !given.is_empty() {
         bail!("no host key of {host} matches --git-host-key; the connection may be intercepted");

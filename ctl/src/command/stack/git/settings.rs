@@ -116,7 +116,8 @@ impl SourceSettings {
     }
 
     fn variables(&self) -> anyhow::Result<BTreeMap<String, String>> {
-        let (mut variables, lookup) = (BTreeMap::new(), |name: &str| std::env::var(name).ok());
+        let lookup = |name: &str| std::env::var(name).ok();
+        let mut variables = BTreeMap::new();
         for file in &self.var_file {
             let unset = dotenv::parse(&read_string(file)?, &mut variables, &lookup);
             if let Some(unset) = unset.map_err(|rule| anyhow!("{file}: {rule}"))? {
@@ -127,6 +128,7 @@ impl SourceSettings {
                 );
             }
         }
+
         for text in &self.var {
             let unset = || format!("--var {text} has no value, and is not set in your environment");
             match text.split_once('=') {

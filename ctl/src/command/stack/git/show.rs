@@ -51,10 +51,12 @@ impl Webhook {
             };
             sources(client).set_git_source(request).await?;
         }
+
         let secret = get(client, &stack).await?.webhook_secret;
         if quiet {
             return output::line(secret);
         }
+
         let public =
             client.ingress.get_ingress(GetIngressRequest {}).await?.into_inner().public_url;
         let origin = if public.is_empty() { "https://MANAGER:PORT" } else { &public };
@@ -93,8 +95,11 @@ pub(crate) fn summary(source: &GitSource) -> String {
 
 /// Describes the state of a source, with the next step if the user must act.
 pub(super) fn explain(source: &GitSource) -> String {
-    let (stack, sync) = (&source.stack, source.sync.clone().unwrap_or_default());
-    let (commit, error) = (commit(sync.commit.as_ref()), &sync.error);
+    let stack = &source.stack;
+    let sync = source.sync.clone().unwrap_or_default();
+    let commit = commit(sync.commit.as_ref());
+    let error = &sync.error;
+
     match source.state() {
         GitSourceState::Unspecified | GitSourceState::Pending => {
             "a sync is about to start".to_owned()
@@ -149,16 +154,17 @@ pub(crate) async fn print_status(client: &Client) -> anyhow::Result<()> {
     if total > 0 {
         output::line(format!("Git:       {}/{total} synced", total - sources.len()))?;
     }
-    sources
-        .iter()
-        .try_for_each(|one| output::line(format!("           {}: {}", one.stack, summary(one))))
+    sources.iter().try_for_each(|source| {
+        output::line(format!("           {}: {}", source.stack, summary(source)))
+    })
 }
 
 pub(super) fn inspect(found: GetGitSourceResponse) -> anyhow::Result<()> {
     let source = found.source.unwrap_or_default();
     let spec = source.spec.clone().unwrap_or_default();
     let duration =
-        |value: Option<ProtoDuration>| value.map(|one| one.to_string()).unwrap_or_default();
+        |value: Option<ProtoDuration>| value.map(|value| value.to_string()).unwrap_or_default();
+
     let mut page = DetailView::default();
     page.field("Stack", &source.stack);
     page.field("Repository", location(&spec));
@@ -169,15 +175,18 @@ pub(super) fn inspect(found: GetGitSourceResponse) -> anyhow::Result<()> {
     page.field("Last poll", found.polled_at.as_ref().map(time::relative).unwrap_or_default());
     page.field("Poll interval", duration(spec.poll_interval));
     page.field("Approval", if spec.require_approval { "every change" } else { "risky changes" });
+
     page.field("Prune", spec.prune.map(|prune| prune.to_string()).unwrap_or_default());
     page.field("Timeout", duration(spec.timeout));
     page.field("Monitor", duration(spec.monitor));
+
     page.field("Configured by", &source.configured_by);
     page.field("User", &spec.username);
     page.field("Token", if source.has_token { "stored" } else { "" });
     page.field("CA", if spec.ca_pem.is_empty() { "" } else { "private" });
     page.field("Deploy key", &source.deploy_key);
     page.list("Host keys", spec.host_keys.iter().map(|key| host_keys::describe(key)));
+
     page.list("Compose files", spec.compose_files);
     page.list("Env files", spec.env_files);
     page.list("Profiles", spec.profiles);
@@ -185,6 +194,7 @@ pub(super) fn inspect(found: GetGitSourceResponse) -> anyhow::Result<()> {
     page.list("Secret files", source.secret_files);
     page.list("Grants", source.grants);
     output::lines(&page.into_text())?;
+
     if let Some(sync) = source.sync.filter(|sync| sync.state() == GitSourceState::AwaitingApproval)
     {
         output::line("")?;

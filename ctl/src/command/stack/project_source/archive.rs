@@ -36,10 +36,11 @@ pub(super) fn open(
 pub(super) fn visit_files(found: &ResolvedPath, visit: FileVisitor<'_>) -> io::Result<()> {
     let mut visit = |name: &str, file: Option<File>| {
         let Some(mut file) = file else { return Ok(()) };
-        let (mode, size) =
-            (shoal_files::platform::mode_bits(&fstat(&file)?), file.metadata()?.len());
+        let mode = shoal_files::platform::mode_bits(&fstat(&file)?);
+        let size = file.metadata()?.len();
         visit(name, mode, size, &mut file)
     };
+
     let itself = found.fd_path()?;
     let root = match SafeDir::from_path(&itself) {
         Err(error) if error.kind() == ErrorKind::NotADirectory => {
@@ -47,6 +48,7 @@ pub(super) fn visit_files(found: &ResolvedPath, visit: FileVisitor<'_>) -> io::R
         }
         opened => opened?,
     };
+
     let mut walk = Walk::new(&root);
     while let Some(entry) = walk.next()? {
         if kind(&entry.stat) == FileType::RegularFile

@@ -36,6 +36,7 @@ pub(super) fn job(build: &ServiceBuild, untrusted: &UntrustedDirs) -> anyhow::Re
             );
         }
     }
+
     let mut secrets = build.spec.secrets.clone();
     for (id, path) in &build.secret_files {
         secrets.push(BuildSecret {
@@ -43,6 +44,7 @@ pub(super) fn job(build: &ServiceBuild, untrusted: &UntrustedDirs) -> anyhow::Re
             data: secret::read_file(id, path, untrusted.open_file(path))?,
         });
     }
+
     let ssh = build.ssh.iter().map(|(id, socket)| secret::ssh(id, socket, untrusted));
     let spec = BuildSpec {
         dockerfile: script.text,
@@ -63,6 +65,7 @@ fn open(build: &ServiceBuild, untrusted: &UntrustedDirs) -> anyhow::Result<(Dock
         text: Some(text),
         ignore: None,
     });
+
     // The default name also allows the fallbacks, such as `Containerfile`.
     let file = build.dockerfile.as_deref().filter(|name| *name != "Dockerfile");
     if is_url(&build.context) {
@@ -70,6 +73,7 @@ fn open(build: &ServiceBuild, untrusted: &UntrustedDirs) -> anyhow::Result<(Dock
             || Dockerfile { name: file.unwrap_or_default().to_owned(), ..Dockerfile::default() };
         return Ok((inline.unwrap_or_else(from_context), Source::Url(build.context.clone())));
     }
+
     let dir = Path::new(&build.context);
     let context_dir = ContextDir::open(dir, untrusted)?;
     let script = match inline {

@@ -122,13 +122,15 @@ impl Reader {
             .remaining
             .checked_sub(size + name_size + TREE_ENTRY_OVERHEAD)
             .ok_or(TreeError::TooLarge)?;
-        let (seconds, nanos) = (found.st_mtime as i64, found.st_mtime_nsec as i32);
+
+        let modified_at =
+            Timestamp { seconds: found.st_mtime as i64, nanos: found.st_mtime_nsec as i32 };
         self.entries.push(FileEntry {
             path: name.as_os_str().as_bytes().to_vec(),
             mode: shoal_files::platform::mode_bits(found),
             uid: found.st_uid,
             gid: found.st_gid,
-            modified_at: Some(Timestamp { seconds, nanos }),
+            modified_at: Some(modified_at),
             content,
         });
         Ok(())
