@@ -160,7 +160,10 @@ fn project_dir_follows_logical_pwd() {
     symlink("releases/7", project.path("current")).unwrap();
     let sources = |model: &Value| {
         let volumes = model["services"]["a"]["volumes"].as_array().unwrap();
-        volumes.iter().map(|one| PathBuf::from(one["source"].as_str().unwrap())).collect::<Vec<_>>()
+        volumes
+            .iter()
+            .map(|volume| PathBuf::from(volume["source"].as_str().unwrap()))
+            .collect::<Vec<_>>()
     };
     let via_symlink = project.path("current");
     let model = project.model("current", &[("PWD", via_symlink.to_str().unwrap())]);

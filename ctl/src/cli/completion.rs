@@ -61,6 +61,7 @@ impl Complete {
     pub(crate) async fn run(&self, connection: &ConnectionArgs) -> anyhow::Result<()> {
         let last = self.words.last().map(String::as_str).unwrap_or_default();
         let (typed, option) = split_inline_value(&self.words);
+
         let mut words = match candidates(&Cli::command(), &typed) {
             Candidates::Words(words) => words,
             Candidates::Names(kind) => {
@@ -77,6 +78,7 @@ impl Complete {
             }
             Candidates::Files => Vec::new(),
         };
+
         words.iter_mut().for_each(|word| word.insert_str(0, &option));
         words.retain(|word| word.starts_with(last));
         words.sort();
@@ -89,7 +91,9 @@ impl Complete {
 /// and nodes choose their own names.
 fn is_shell_safe(name: &str) -> bool {
     !name.starts_with('-')
-        && name.chars().all(|one| one.is_alphanumeric() || "_-.:/=@+".contains(one))
+        && name
+            .chars()
+            .all(|character| character.is_alphanumeric() || "_-.:/=@+".contains(character))
 }
 
 /// Splits a final `--option=value` into two words. Also returns the `--option=` prefix, if any.
@@ -97,8 +101,8 @@ fn split_inline_value(words: &[String]) -> (Vec<String>, String) {
     let last = words.last().filter(|last| last.starts_with("--"));
     match last.and_then(|last| last.split_once('=')) {
         Some((option, value)) => {
-            let two = [option, value].map(str::to_owned);
-            ([&words[..words.len() - 1], &two].concat(), format!("{option}="))
+            let split = [option, value].map(str::to_owned);
+            ([&words[..words.len() - 1], &split].concat(), format!("{option}="))
         }
         None => (words.to_vec(), String::new()),
     }
@@ -130,56 +134,77 @@ fn pending_option<'c>(root: &'c Command, command: &'c Command, word: &str) -> Op
 
 fn candidates(root: &Command, words: &[String]) -> Candidates {
     let Some((last, before)) = words.split_last() else { return Candidates::Files };
-    let (mut command, mut path, mut positionals) = (root, Vec::new(), 0);
-    let (mut option, mut previous) = (None, "");
+
+    let mut command = root;
+    let mut path = Vec::new();
+    let mut option = None;
+    let mut positionals = Vec::new();
     for word in before {
         if option.take().is_some() {
             continue;
         }
         if word.len() > 1 && word.starts_with('-') {
             option = pending_option(root, command, word);
-        } else if let Some(next) = command.find_subcommand(word).filter(|_| positionals == 0) {
+        } else if let Some(next) = command.find_subcommand(word).filter(|_| positionals.is_empty())
+        {
             command = next;
             path.push(next.get_name());
         } else {
-            positionals += 1;
-            previous = word.as_str();
+            positionals.push(word.as_str());
         }
     }
     if let Some(option) = option {
-        // `--name` needs a new name, so do not offer existing ones.
-        let long = option.get_long().unwrap_or_default();
-        let placeholder = option.get_value_names().and_then(|names| names.first());
-        return match (value(option, long), placeholder) {
-            _ if long == "name" => Candidates::Files,
-            (Candidates::Files, Some(name)) if *name != "NAME" => value(option, name),
-            (found, _) => found,
-        };
+        return option_values(option);
     }
-    let mut positional = command.get_positionals();
-    let ends_options = command.get_positionals().any(Arg::is_trailing_var_arg_set);
-    if last.starts_with('-') && !(ends_options && positionals > 0) {
-        let all =
-            command.get_arguments().chain(root.get_arguments().filter(|arg| arg.is_global_set()));
-        let long = all.filter(|arg| !arg.is_hide_set()).filter_map(Arg::get_long);
-        return Candidates::Words(long.chain(["help"]).map(|long| format!("--{long}")).collect());
+
+    let options_have_ended =
+        !positionals.is_empty() && command.get_positionals().any(Arg::is_trailing_var_arg_set);
+    if last.starts_with('-') && !options_have_ended {
+        return option_names(root, command);
     }
+
     if command.has_subcommands() && command.get_positionals().next().is_none() {
-        let shown = command.get_subcommands().filter(|one| !one.is_hide_set());
-        return Candidates::Words(shown.map(|one| one.get_name().to_owned()).collect());
+        let shown = command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
+        return Candidates::Words(
+            shown.map(|subcommand| subcommand.get_name().to_owned()).collect(),
+        );
     }
-    let Some(arg) = positional.nth(positionals).or_else(|| command.get_positionals().last()) else {
+    positional_values(command, &path, &positionals)
+}
+
+fn option_values(option: &Arg) -> Candidates {
+    // `--name` needs a new name, so do not offer existing ones.
+    let long = option.get_long().unwrap_or_default();
+    let placeholder = option.get_value_names().and_then(|names| names.first());
+    match (value(option, long), placeholder) {
+        _ if long == "name" => Candidates::Files,
+        (Candidates::Files, Some(name)) if *name != "NAME" => value(option, name),
+        (found, _) => found,
+    }
+}
+
+fn option_names(root: &Command, command: &Command) -> Candidates {
+    let all = command.get_arguments().chain(root.get_arguments().filter(|arg| arg.is_global_set()));
+    let long = all.filter(|arg| !arg.is_hide_set()).filter_map(Arg::get_long);
+    Candidates::Words(long.chain(["help"]).map(|long| format!("--{long}")).collect())
+}
+
+/// Completes the positional argument after `given`. `path` has the subcommands up to `command`.
+fn positional_values(command: &Command, path: &[&str], given: &[&str]) -> Candidates {
+    let next = command.get_positionals().nth(given.len());
+    let Some(arg) = next.or_else(|| command.get_positionals().last()) else {
         return Candidates::Files;
     };
+    let placeholder =
+        arg.get_value_names().and_then(|names| names.get(given.len()).or(names.first()));
+
     // Do not offer existing names to `create`. Elsewhere, NAME means the command's own object type.
     let about = path.first().copied().unwrap_or_default();
-    match (
-        path.last(),
-        arg.get_value_names().and_then(|names| names.get(positionals).or(names.first())),
-    ) {
+    match (path.last(), placeholder) {
         (Some(&"create"), Some(name)) if *name != "IMAGE" => Candidates::Files,
         (_, Some(name)) if *name == "SNAPSHOT" => {
-            Candidates::Names(format!("{SNAPSHOTS_OF}{previous}"))
+            let volume = given.last().copied().unwrap_or_default();
+            Candidates::Names(format!("{SNAPSHOTS_OF}{volume}"))
         }
         (_, Some(name)) if *name == "HOST" && about == "ingress" => {
             Candidates::Names("HOST".to_owned())
@@ -200,6 +225,7 @@ fn value(arg: &Arg, name: &str) -> Candidates {
     if !possible.is_empty() {
         return Candidates::Words(possible);
     }
+
     let kind = name.to_uppercase();
     // Accept plural placeholders.
     let kind = kind.strip_suffix('S').unwrap_or(&kind);
@@ -230,6 +256,7 @@ async fn names(connection: &ConnectionArgs, kind: &str) -> anyhow::Result<Vec<St
     if kind == "CONTEXT" {
         return crate::host::contexts::names();
     }
+
     let mut client = connection.target()?.connect(ReadConsistency { stale: true }).await?;
     if let Some(volume) = kind.strip_prefix(SNAPSHOTS_OF) {
         let default_node =
@@ -239,10 +266,11 @@ async fn names(connection: &ConnectionArgs, kind: &str) -> anyhow::Result<Vec<St
         let found = client.control.list_volume_snapshots(source).await;
         let found = found.into_iter().flat_map(|found| found.into_inner().snapshots);
         return Ok(found
-            .map(|one| format!("{:.8}", one.id))
+            .map(|snapshot| format!("{:.8}", snapshot.id))
             .chain(["latest".to_owned()])
             .collect());
     }
+
     // Ignore errors: a worker can list only its local objects.
     let mut known = async |kind: &str| list_names(&mut client, kind).await.unwrap_or_default();
     Ok(match kind {
@@ -266,88 +294,91 @@ async fn names(connection: &ConnectionArgs, kind: &str) -> anyhow::Result<Vec<St
 /// Lists the names of all objects of the given kind.
 pub(crate) async fn list_names(client: &mut Client, kind: &str) -> anyhow::Result<Vec<String>> {
     Ok(match kind {
-        "CONTAINER" => {
-            let request = |node: &str| ListContainersRequest {
-                all: true,
-                node: node.to_owned(),
-                ..Default::default()
-            };
-            let everywhere = client.containers.list_containers(request(ALL_NODES));
-            let found = match tokio::time::timeout(CLUSTER_TIMEOUT, everywhere).await {
-                Ok(Ok(found)) => found,
-                _ => client.containers.list_containers(request("")).await?,
-            };
-            let found = found.into_inner().containers;
-            // Offer service containers by slot name, which outlives the task ID.
-            let called = |name: &str, task: &str| {
-                let slot = name.strip_suffix(task).and_then(|name| name.strip_suffix('.'));
-                slot.filter(|_| !task.is_empty()).unwrap_or(name).to_owned()
-            };
-            found.iter().map(|one| called(&one.name, &one.task_id)).collect()
-        }
+        "CONTAINER" => container_names(client).await?,
         "IMAGE" => {
             let found =
                 client.images.list_images(ListImagesRequest::default()).await?.into_inner().images;
-            found.into_iter().flat_map(|one| one.tags).collect()
+            found.into_iter().flat_map(|image| image.tags).collect()
         }
-        "VOLUME" => {
-            let found = client
-                .volumes
-                .list_volumes(ListVolumesRequest { sizes: false, ..Default::default() })
-                .await?;
-            let local = found.into_inner().volumes.into_iter().map(|one| one.name);
-            let known = tokio::time::timeout(CLUSTER_TIMEOUT, locate::known_names(client)).await;
-            local.chain(known.unwrap_or_default()).collect()
-        }
+        "VOLUME" => volume_names(client).await?,
         "NETWORK" => {
             let found = client.list(ListNetworksRequest::default()).await?;
-            let networks = found.into_iter();
-            networks.map(|one| one.spec.unwrap_or_default().name).collect()
+            found.into_iter().map(|network| network.spec.unwrap_or_default().name).collect()
         }
         "NODE" => {
             let found = client.list(ListNodesRequest::default()).await?;
-            found.into_iter().map(|one| one.spec.unwrap_or_default().name).collect()
+            found.into_iter().map(|node| node.spec.unwrap_or_default().name).collect()
         }
         "SERVICE" => {
             let found = client.list(ListServicesRequest::default()).await?;
-            let services = found.into_iter();
-            let service = services.map(|one| one.service.unwrap_or_default());
-            service.map(|one| one.spec.unwrap_or_default().name).collect()
+            let services = found.into_iter().map(|summary| summary.service.unwrap_or_default());
+            services.map(|service| service.spec.unwrap_or_default().name).collect()
         }
         "STACK" => {
             let found = client.list(ListStacksRequest::default()).await?;
-            let stack = found.into_iter().map(|one| one.stack.unwrap_or_default());
-            stack.map(|one| one.spec.unwrap_or_default().name).collect()
+            let stacks = found.into_iter().map(|summary| summary.stack.unwrap_or_default());
+            stacks.map(|stack| stack.spec.unwrap_or_default().name).collect()
         }
         "SECRET" | "CONFIG" => {
             let found = match kind {
                 "SECRET" => client.list(ListSecretsRequest::default()).await?,
                 _ => client.list(ListConfigsRequest::default()).await?,
             };
-            let payload = found.into_iter().map(|one| one.payload.unwrap_or_default());
-            payload.map(|one| one.spec.unwrap_or_default().name).collect()
+            let payloads = found.into_iter().map(|summary| summary.payload.unwrap_or_default());
+            payloads.map(|payload| payload.spec.unwrap_or_default().name).collect()
         }
         "TOKEN" => {
             let mut tokens = TokensClient::new(client.transport());
             let found = tokens.list_tokens(v1::ListTokensRequest {}).await?.into_inner();
-            found.tokens.into_iter().map(|one| one.name).collect()
+            found.tokens.into_iter().map(|token| token.name).collect()
         }
         "USER" => {
             let mut users = v1::users_client::UsersClient::new(client.transport());
             let found = users.list_users(v1::ListUsersRequest {}).await?.into_inner();
-            found.users.into_iter().map(|one| one.name).collect()
+            found.users.into_iter().map(|user| user.name).collect()
         }
         "NOTIFIER" => {
             let mut alerts = AlertsClient::new(client.transport());
             let found = alerts.list_notifiers(v1::ListNotifiersRequest {}).await?.into_inner();
-            found.notifiers.into_iter().map(|one| one.name).collect()
+            found.notifiers.into_iter().map(|notifier| notifier.name).collect()
         }
         "HOST" => {
             let found = client.ingress.list_routes(v1::ListRoutesRequest::default()).await?;
-            found.into_inner().routes.into_iter().filter_map(|one| Some(one.route?.host)).collect()
+            let routes = found.into_inner().routes;
+            routes.into_iter().filter_map(|status| Some(status.route?.host)).collect()
         }
         _ => Vec::new(),
     })
+}
+
+/// Lists the containers of all nodes, or only the local ones if that fails or takes too long.
+async fn container_names(client: &mut Client) -> anyhow::Result<Vec<String>> {
+    let request = |node: &str| ListContainersRequest {
+        all: true,
+        node: node.to_owned(),
+        ..Default::default()
+    };
+    let everywhere = client.containers.list_containers(request(ALL_NODES));
+    let found = match tokio::time::timeout(CLUSTER_TIMEOUT, everywhere).await {
+        Ok(Ok(found)) => found,
+        _ => client.containers.list_containers(request("")).await?,
+    };
+    let found = found.into_inner().containers;
+
+    // Offer service containers by slot name, which outlives the task ID.
+    let called = |name: &str, task: &str| {
+        let slot = name.strip_suffix(task).and_then(|name| name.strip_suffix('.'));
+        slot.filter(|_| !task.is_empty()).unwrap_or(name).to_owned()
+    };
+    Ok(found.iter().map(|container| called(&container.name, &container.task_id)).collect())
+}
+
+async fn volume_names(client: &mut Client) -> anyhow::Result<Vec<String>> {
+    let request = ListVolumesRequest { sizes: false, ..Default::default() };
+    let found = client.volumes.list_volumes(request).await?;
+    let local = found.into_inner().volumes.into_iter().map(|volume| volume.name);
+    let known = tokio::time::timeout(CLUSTER_TIMEOUT, locate::known_names(client)).await;
+    Ok(local.chain(known.unwrap_or_default()).collect())
 }
 
 #[cfg(test)]

@@ -31,7 +31,9 @@ pub(crate) async fn hint(client: &Client, errors: &[Status], is_rejected: bool) 
 fn outdated(mut nodes: Vec<Node>) -> Option<String> {
     // A node that has never connected has no version.
     nodes.retain(|node| {
-        node.description.iter().any(|one| (1..PROTOCOL_VERSION).contains(&one.protocol))
+        node.description
+            .iter()
+            .any(|description| (1..PROTOCOL_VERSION).contains(&description.protocol))
     });
     let names = Vec::from_iter(nodes.into_iter().filter_map(|node| Some(node.spec?.name)));
     match names.len() {

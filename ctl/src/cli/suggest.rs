@@ -20,8 +20,8 @@ pub(crate) async fn hint(client: &mut Client, status: &Status) -> Option<String>
         // Containers can also be addressed by service name.
         let services = client.list(ListServicesRequest::default()).await;
         let services = services.unwrap_or_default();
-        let service = services.into_iter().map(|one| one.service.unwrap_or_default());
-        known.extend(service.map(|one| one.spec.unwrap_or_default().name));
+        let service = services.into_iter().map(|summary| summary.service.unwrap_or_default());
+        known.extend(service.map(|service| service.spec.unwrap_or_default().name));
     }
     let near = similar_names(name, known);
     (!near.is_empty()).then(|| format!("did you mean {}?", near.join(", ")))
@@ -32,14 +32,14 @@ pub(crate) async fn hint(client: &mut Client, status: &Status) -> Option<String>
 fn similar_names(name: &str, mut known: Vec<String>) -> Vec<String> {
     known.sort();
     known.dedup();
-    let is_last = |one: &&String| {
-        let rest = one.strip_suffix(name);
+    let is_last = |candidate: &&String| {
+        let rest = candidate.strip_suffix(name);
         rest.is_some_and(|rest| rest.ends_with(['_', '-', '.', '/']))
     };
     let mut found: Vec<String> = known.iter().filter(is_last).cloned().collect();
     if found.is_empty() {
         let max_distance = if name.chars().count() > 4 { 2 } else { 1 };
-        let is_near = |one: &String| suggest::edit_distance(name, one) <= max_distance;
+        let is_near = |candidate: &String| suggest::edit_distance(name, candidate) <= max_distance;
         found = known.into_iter().filter(is_near).collect();
     }
     found.truncate(MAX_SUGGESTIONS);

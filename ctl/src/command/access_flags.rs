@@ -79,7 +79,8 @@ impl AccessChange {
             for item in remove {
                 ensure!(old.contains(item), "cannot remove {item}: it is not in {old:?}");
             }
-            let kept = old.iter().filter(|it| role == UserRole::Deployer && !remove.contains(it));
+            let kept =
+                old.iter().filter(|entry| role == UserRole::Deployer && !remove.contains(entry));
             Ok(Vec::from_iter(kept.chain(add).cloned()))
         };
         let stacks = edit(&old.stacks, &self.stack_add, &self.stack_rm)?;

@@ -101,7 +101,7 @@ pub(super) async fn run(
 
 fn select(name: &str) -> anyhow::Result<()> {
     contexts::set_current(name)?;
-    if let Some(set) = ["SHOAL_HOST", "SHOAL_CONTEXT"].iter().find(|it| variable(it).is_some()) {
+    if let Some(set) = ["SHOAL_HOST", "SHOAL_CONTEXT"].iter().find(|key| variable(key).is_some()) {
         output::note(format!("warning: {set} overrides the context; unset it to use {name}"));
     }
     Ok(())
@@ -111,11 +111,13 @@ fn create(args: &Create, connection: &ConnectionArgs) -> anyhow::Result<()> {
     let urls: Vec<&str> = args.urls.iter().map(String::as_str).chain(connection.hosts()).collect();
     ensure!(!urls.is_empty(), "a context needs the URL of a manager, such as ssh://USER@HOST");
     let hosts = urls.join(",");
+
     let uses_tls = hosts.contains("https://");
     ensure!(
         uses_tls || (!args.token_stdin && args.ca_file.is_none()),
         "--token-stdin and --ca-file only apply to https:// hosts"
     );
+
     let token = match args.token_stdin {
         true => io::stdin().lines().next().transpose().context("cannot read the token")?,
         false => variable("SHOAL_TOKEN").filter(|_| uses_tls),
@@ -123,6 +125,7 @@ fn create(args: &Create, connection: &ConnectionArgs) -> anyhow::Result<()> {
     let ca_file = args.ca_file.as_ref().map(std::path::absolute).transpose()?;
     let target = Target { hosts, token, ca_file };
     target.validate()?;
+
     let Target { hosts, token, ca_file } = target;
     let description = args.description.clone().unwrap_or_default();
     contexts::create(&args.name, &Context { description, hosts, token, ca_file })?;
@@ -149,11 +152,13 @@ const TABLE: Table<'_> = Table {
 };
 
 fn ls(args: &ListArgs, connection: &ConnectionArgs) -> anyhow::Result<()> {
-    let (names, format) = (contexts::names()?, &args.listing.format);
+    let names = contexts::names()?;
+    let format = &args.listing.format;
     ensure!(!matches!(format, Format::Api), "contexts are not API objects; use --format json");
     if args.quiet {
         return names.iter().try_for_each(output::line);
     }
+
     let (current, explicit) = selected(connection)?;
     let row = |name: &String| {
         let is_current = *name == current;

@@ -72,10 +72,12 @@ pub(super) async fn run(client: &mut Client, args: Events) -> anyhow::Result<Exi
 }
 
 async fn show(client: &mut Client, args: &Events) -> anyhow::Result<()> {
-    let (sender, mut entries) = mpsc::channel(CHANNEL_CAPACITY);
+    let (node_sender, entries) = mpsc::channel(CHANNEL_CAPACITY);
+    let cluster_sender = node_sender.clone();
     let request = WatchHistoryRequest { since: args.since, until: args.until, after: 0 };
-    let (mut control, mut node) = (client.control.clone(), client.containers.clone());
-    let (cluster_sender, node_sender) = (sender.clone(), sender);
+    let mut control = client.control.clone();
+    let mut containers = client.containers.clone();
+
     let cluster = async {
         if is_all_local(&args.filter) {
             return Ok(());
@@ -92,30 +94,38 @@ async fn show(client: &mut Client, args: &Events) -> anyhow::Result<()> {
             followed => followed.map_err(anyhow::Error::from),
         }
     };
+
     let node = async {
         let watch = async |request: WatchHistoryRequest| {
-            node.watch_node(request).await.map(Response::into_inner)
+            containers.watch_node(request).await.map(Response::into_inner)
         };
         follow(watch, request, node_sender).await.map_err(anyhow::Error::from)
     };
-    let printed = async {
-        while let Some(first) = entries.recv().await {
-            let mut batch = vec![first];
-            let rest = async {
-                while let Some(next) = entries.recv().await {
-                    batch.push(next);
-                }
-            };
-            // Events that arrive after the window are newer than this batch.
-            let _ = tokio::time::timeout(REORDER_WINDOW, rest).await;
-            batch.sort_by_key(|entry| entry.time.map(|time| (time.seconds, time.nanos)));
-            for entry in batch.iter().filter(|entry| matches_filters(&args.filter, entry)) {
-                print(entry, &args.format)?;
+
+    tokio::try_join!(cluster, node, print_in_order(entries, args)).map(drop)
+}
+
+/// Prints the matching events, sorted by time within each [`REORDER_WINDOW`].
+async fn print_in_order(
+    mut entries: mpsc::Receiver<HistoryEntry>,
+    args: &Events,
+) -> anyhow::Result<()> {
+    while let Some(first) = entries.recv().await {
+        let mut batch = vec![first];
+        let rest = async {
+            while let Some(next) = entries.recv().await {
+                batch.push(next);
             }
+        };
+        // Events that arrive after the window are newer than this batch.
+        let _ = tokio::time::timeout(REORDER_WINDOW, rest).await;
+
+        batch.sort_by_key(|entry| entry.time.map(|time| (time.seconds, time.nanos)));
+        for entry in batch.iter().filter(|entry| matches_filters(&args.filter, entry)) {
+            print(entry, &args.format)?;
         }
-        anyhow::Ok(())
-    };
-    tokio::try_join!(cluster, node, printed).map(drop)
+    }
+    Ok(())
 }
 
 /// Forwards events to the channel, resuming after an agent restart.
@@ -126,12 +136,14 @@ async fn follow(
 ) -> Result<(), Status> {
     let begun = timestamp(SystemTime::now());
     let mut last_time = request.since;
+
     loop {
         let mut entries = with_retry(async || watch(request).await).await?;
         loop {
             match entries.message().await {
                 Ok(Some(entry)) => {
-                    (request.after, last_time) = (entry.number, entry.time);
+                    request.after = entry.number;
+                    last_time = entry.time;
                     if shoal_docker::event::is_local_image_removal(&entry) {
                         continue;
                     }
@@ -143,7 +155,8 @@ async fn follow(
                 Ok(None) if request.until.is_some() => return Ok(()),
                 Err(status) if status.code() == Code::OutOfRange => {
                     output::note("some events expired before they could be shown");
-                    (request.after, request.since) = (0, last_time);
+                    request.after = 0;
+                    request.since = last_time;
                     break;
                 }
                 Err(status) if !should_reconnect(&status) => return Err(status),
@@ -151,6 +164,7 @@ async fn follow(
                 Ok(None) | Err(_) => break,
             }
         }
+
         // If no event has arrived yet, resume from when the command started.
         request.since.get_or_insert(begun);
         tokio::time::sleep(RETRY_INTERVAL).await;
@@ -172,6 +186,7 @@ fn print(entry: &HistoryEntry, format: &Format) -> anyhow::Result<()> {
         let subject = subject.trim_end();
         return output::line(format!("{} {subject} ({words})", time::rfc3339_fixed(&time)));
     }
+
     let event = event::document(entry);
     match format {
         Format::Lines(template) | Format::Columns(template) => {

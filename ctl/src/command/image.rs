@@ -258,14 +258,16 @@ pub(super) async fn ls(client: &mut Client, args: Ls) -> anyhow::Result<ExitCode
     let details = args.filter.iter().any(|filter| filter.key == "label");
     let request = ListImagesRequest { node, details, ..ListImagesRequest::default() };
     let listed = client.images.list_images(request).await?.into_inner();
+
     let mut images = listed.images;
     let named = args.name.clone().map(|value| Filter { key: filter::REFERENCE, value });
     filter::retain_matching(&args.filter, &mut images)?;
     filter::retain_matching(named.as_slice(), &mut images)?;
     // Sort by tag, with untagged images last.
-    images.sort_by(|one, two| {
-        (one.tags.is_empty(), &one.tags).cmp(&(two.tags.is_empty(), &two.tags))
+    images.sort_by(|left, right| {
+        (left.tags.is_empty(), &left.tags).cmp(&(right.tags.is_empty(), &right.tags))
     });
+
     let rows = images.iter().flat_map(|image| rows(image, args.no_trunc, args.digests));
     let rows: Vec<Row> = rows.collect();
     let mut shown = vec!["Repository", "Tag", "ID", "CreatedSince", "Size"];
@@ -323,14 +325,18 @@ fn rows(image: &ImageSummary, no_trunc: bool, with_digests: bool) -> Vec<Row> {
 fn names(image: &ImageSummary, with_digests: bool) -> Vec<(&str, &str, &str)> {
     const NONE: &str = "<none>";
     let tags: Vec<_> = image.tags.iter().filter_map(|tag| tag.rsplit_once(':')).collect();
-    let digests: Vec<_> = image.digests.iter().filter_map(|one| one.split_once('@')).collect();
+    let digests: Vec<_> =
+        image.digests.iter().filter_map(|digest| digest.split_once('@')).collect();
     let untagged: BTreeSet<&str> = digests
         .iter()
         .map(|(repository, _)| *repository)
         .filter(|repository| tags.iter().all(|(tagged, _)| tagged != repository))
         .collect();
+
     let mut names = Vec::new();
-    for (repository, tag) in tags.into_iter().chain(untagged.into_iter().map(|one| (one, NONE))) {
+    for (repository, tag) in
+        tags.into_iter().chain(untagged.into_iter().map(|repository| (repository, NONE)))
+    {
         let own = digests.iter().filter(|(of, _)| *of == repository).map(|(_, digest)| *digest);
         let limit = if with_digests { usize::MAX } else { 1 };
         let before = names.len();
@@ -339,6 +345,7 @@ fn names(image: &ImageSummary, with_digests: bool) -> Vec<(&str, &str, &str)> {
             names.push((repository, tag, NONE));
         }
     }
+
     if names.is_empty() {
         names.push((NONE, NONE, NONE));
     }
@@ -375,9 +382,9 @@ mod tests {
 
     #[test]
     fn untagged_lines_precede_deleted_lines() {
-        let one = |text: &str| [text.to_owned()];
+        let list_of = |text: &str| [text.to_owned()];
         assert_eq!(
-            prune_lines(&one("web:1"), &one("sha256:0")),
+            prune_lines(&list_of("web:1"), &list_of("sha256:0")),
             ["untagged: web:1", "deleted: sha256:0"]
         );
     }

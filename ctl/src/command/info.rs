@@ -30,17 +30,20 @@ pub(super) async fn version(
     if args.output_format.is_default() {
         output::line(format!("ctl:   {own}"))?;
     }
+
     let mut client = connection.connect(ReadConsistency { stale: true }).await?;
     let info = client.control.get_info(GetInfoRequest {}).await?.into_inner();
     if args.output_format.is_default() {
         output::line(format!("agent: {}", info.version))?;
         return Ok(ExitCode::SUCCESS);
     }
+
     let platform = info.description.as_ref().and_then(|host| host.platform.clone());
     let platform = platform.unwrap_or_default();
     let os = if cfg!(target_os = "macos") { "darwin" } else { "linux" };
     let here = crate::cli::platform::platform(&format!("{os}/{}", std::env::consts::ARCH));
     let here = here.unwrap_or_default();
+
     let shown = object! {
         "Client": object! { "Version": own, "Os": here.os, "Arch": here.architecture },
         "Server": object! {
@@ -56,19 +59,22 @@ pub(super) async fn version(
 
 /// Builds the `docker info` fields that have an equivalent in Shoal.
 fn docker_info(info: &GetInfoResponse, containers: &[ContainerSummary], images: usize) -> Value {
-    let in_state = |wanted: &[ContainerStatus]| {
-        let state = |one: &&ContainerSummary| {
-            wanted.contains(&one.state.as_ref().map(|state| state.status()).unwrap_or_default())
-        };
-        containers.iter().filter(state).count()
+    use ContainerStatus::{Created, Exited, Paused, Restarting, Running};
+
+    let status = |container: &ContainerSummary| {
+        container.state.as_ref().map(|state| state.status()).unwrap_or_default()
     };
+    let in_state = |wanted: &[ContainerStatus]| {
+        containers.iter().filter(|container| wanted.contains(&status(container))).count()
+    };
+
     let host = info.description.clone().unwrap_or_default();
     let platform = host.platform.unwrap_or_default();
     let resources = host.resources.unwrap_or_default();
     let labels: Vec<String> =
         host.labels.iter().map(|(name, value)| format!("{name}={value}")).collect();
-    let warnings: Vec<String> = info.findings.iter().map(|one| one.summary()).collect();
-    use ContainerStatus::{Created, Exited, Paused, Restarting, Running};
+    let warnings: Vec<String> = info.findings.iter().map(|finding| finding.summary()).collect();
+
     object! {
         "ID": &info.node_id,
         "Name": &info.node_name,
@@ -131,6 +137,7 @@ fn render(shown: &Value, info: &GetInfoResponse) -> String {
     let of = |name: &str| shown.get(name).map(ToString::to_string).unwrap_or_default();
     let host = info.description.clone().unwrap_or_default();
     let memory = host.resources.unwrap_or_default().memory_bytes;
+
     let lines = [
         ("  Running", of("ContainersRunning")),
         ("  Paused", of("ContainersPaused")),
@@ -167,6 +174,7 @@ fn render(shown: &Value, info: &GetInfoResponse) -> String {
         (" ID", of("ID")),
         (" Docker Root Dir", of("DockerRootDir")),
     ];
+
     // Most nodes have no generic resources.
     let lines = lines.iter().filter(|(_, value)| !value.is_empty());
     let mut lines: String = lines.map(|(name, value)| format!("{name}: {value}\n")).collect();

@@ -82,11 +82,11 @@ pub(crate) async fn inspect_all(
     let mut outcome = Batch::new();
     let mut found = Vec::new();
     for name in names {
-        let one = match kind {
+        let inspected = match kind {
             Some(kind) => find::by_kind(client, kind, &name, sizes).await,
             None => find::by_name(client, &name, sizes, output_format).await,
         };
-        found.extend(outcome.value(one));
+        found.extend(outcome.value(inspected));
     }
     output_format.print(found)?;
     Ok(outcome.code)
@@ -142,9 +142,9 @@ impl FormatArgs {
     }
 
     /// Returns whether the template, if any, renders successfully for the object.
-    fn can_render(&self, one: &Inspected) -> bool {
+    fn can_render(&self, object: &Inspected) -> bool {
         match &self.format {
-            Some(InspectFormat::Template(template)) => template.render(&one.shown).is_ok(),
+            Some(InspectFormat::Template(template)) => template.render(&object.shown).is_ok(),
             _ => true,
         }
     }
@@ -155,35 +155,35 @@ impl FormatArgs {
     ///
     /// Returns an error if the template refers to a missing field or writing fails.
     pub(crate) fn print(&self, found: Vec<Inspected>) -> anyhow::Result<()> {
-        let shown = || found.iter().map(|one| one.shown.to_json()).collect::<Json>();
+        let shown = || found.iter().map(|object| object.shown.to_json()).collect::<Json>();
         match &self.format {
             None => print_pretty(&shown()),
             Some(InspectFormat::Json) => output::raw_line(shown()),
             Some(InspectFormat::Api) => {
-                print_pretty(&found.into_iter().map(|one| (one.api)()).collect())
+                print_pretty(&found.into_iter().map(|object| (object.api)()).collect())
             }
             Some(InspectFormat::Template(template)) => lines(template, &found),
         }
     }
 
     /// Prints a singleton object, such as the output of `info`, without an array.
-    pub(crate) fn print_one(&self, one: &Inspected) -> anyhow::Result<()> {
+    pub(crate) fn print_one(&self, object: &Inspected) -> anyhow::Result<()> {
         match &self.format {
-            Some(InspectFormat::Template(template)) => print_template(template, one),
-            Some(InspectFormat::Api) => print_pretty(&(one.api)()),
-            _ => output::raw_line(one.shown.to_json_text()),
+            Some(InspectFormat::Template(template)) => print_template(template, object),
+            Some(InspectFormat::Api) => print_pretty(&(object.api)()),
+            _ => output::raw_line(object.shown.to_json_text()),
         }
     }
 }
 
-fn print_template(template: &Template, one: &Inspected) -> anyhow::Result<()> {
-    output::raw_line(template.render(&one.shown).map_err(anyhow::Error::msg)?)
+fn print_template(template: &Template, object: &Inspected) -> anyhow::Result<()> {
+    output::raw_line(template.render(&object.shown).map_err(anyhow::Error::msg)?)
 }
 
 /// Renders one line per object and then returns the first error. Prints an empty line if nothing
 /// renders, as Docker does.
 fn lines(template: &Template, found: &[Inspected]) -> anyhow::Result<()> {
-    let rendered: Vec<_> = found.iter().map(|one| template.render(&one.shown)).collect();
+    let rendered: Vec<_> = found.iter().map(|object| template.render(&object.shown)).collect();
     rendered.iter().flatten().try_for_each(output::raw_line)?;
     if !rendered.iter().any(Result::is_ok) {
         output::line("")?;

@@ -81,13 +81,13 @@ pub(super) fn attributes(attrs: &BTreeMap<String, String>) -> String {
 
 /// Escapes `text` like Go's `url.QueryEscape`.
 fn escaped(text: &str) -> String {
-    let one = |byte: u8| match byte {
+    let encode_byte = |byte: u8| match byte {
         b' ' => "+".to_owned(),
         b'-' | b'_' | b'.' | b'~' => char::from(byte).to_string(),
         byte if byte.is_ascii_alphanumeric() => char::from(byte).to_string(),
         byte => format!("%{byte:02X}"),
     };
-    text.bytes().map(one).collect()
+    text.bytes().map(encode_byte).collect()
 }
 
 pub(super) fn tail(text: &str) -> Result<i64, String> {
@@ -110,15 +110,18 @@ pub(super) async fn show(
         until: args.until,
     });
     let details = if args.details { details(client, &request).await? } else { Details::default() };
+
     let mut entries = client.control.logs(request.clone()).await?.into_inner();
     let mut resume = LogCursor::new((args.tail >= 0).then(|| timestamp(SystemTime::now())));
     let mut code = ExitCode::SUCCESS;
+
     loop {
         let entry = tokio::select! {
             entry = entries.next() => entry.transpose(),
             () = time::wait_until(args.until.as_ref()), if follow => return Ok(code),
             _ = tokio::signal::ctrl_c() => return Ok(ExitCode::from(130)),
         };
+
         match entry {
             Ok(Some(entry)) if !entry.error.is_empty() => {
                 output::note(format!("error: {}", entry.error));
@@ -140,7 +143,8 @@ pub(super) async fn show(
                 if let Some(since) = resume.reconnect()
                     && let Some(options) = &mut request.options
                 {
-                    (options.since, options.tail) = (Some(since), None);
+                    options.since = Some(since);
+                    options.tail = None;
                 }
                 let again = with_retry(async || client.control.logs(request.clone()).await);
                 entries = tokio::select! {
@@ -167,6 +171,7 @@ fn print(entry: &LogEntry, args: &LogArgs, details: &Details) -> io::Result<()> 
             line.extend(format!("{name} | ").bytes());
         }
     }
+
     let head = line_prefix(entry, line, args.timestamps, details.get(&entry.service_name));
     // Prefix every line, so that a node cannot forge another task's output with embedded newlines.
     let mut lines = entry.line.split(|byte| *byte == b'\n');

@@ -178,17 +178,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
     match command {
         Command::Ls(args) => ls(client, &args).await,
         Command::Inspect(args) => self::inspect(client, args).await,
-        Command::Ps(Ps { mut nodes, listing }) => {
-            if nodes.is_empty() {
-                nodes.push(SELF.to_owned());
-            }
-            for node in &mut nodes {
-                *node = resolve_self(client, std::mem::take(node)).await?;
-            }
-            let request = |node| ListTasksRequest { node, ..ListTasksRequest::default() };
-            let requests = nodes.into_iter().map(request).collect();
-            tasks::list(client, requests, &listing).await
-        }
+        Command::Ps(args) => ps(client, args).await,
         Command::Stats { node, args } => {
             let node = resolve_self(client, node.unwrap_or_default()).await?;
             args.show_nodes(client, node).await
@@ -196,53 +186,71 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
         Command::Add(args) => add::run(client, args).await,
         Command::Check(args) => check::run(client, args).await,
         Command::Drain(args) => drain::run(client, args).await,
-        Command::Update(update) => {
-            let accept_impact = matches!(update.availability, Some(Availability::Drain))
-                && impact::confirm_drain(client, &update.node, update.force).await?;
-            let availability = update.availability.map(|availability| match availability {
-                Availability::Active => NodeAvailability::Active.into(),
-                Availability::Pause => NodeAvailability::Pause.into(),
-                Availability::Drain => NodeAvailability::Drain.into(),
-            });
-            let request = UpdateNodeRequest {
-                node: update.node.clone(),
-                availability,
-                accept_impact,
-                version: 0,
-                add_labels: labels(&update.label_add)?,
-                remove_labels: update.label_rm,
-                remove_stand_ins: update.stand_in_rm,
-                role: update.role.map(|role| match role {
-                    Role::Worker => NodeRole::Worker.into(),
-                    Role::Manager => NodeRole::Manager.into(),
-                }),
-            };
-            let managers = match update.role {
-                Some(_) => Some(Managers::load(client).await?),
-                None => None,
-            };
-
-            let updated = impact::update(client, request, update.force).await?;
-            output::line(update.node)?;
-            if let Some(mut managers) = managers {
-                managers.record(&updated);
-                managers.warn_if_two();
-            }
-            Ok(ExitCode::SUCCESS)
-        }
+        Command::Update(args) => update(client, args).await,
         Command::Reclaim(args) => reclaim::run(client, args).await,
         Command::Promote { nodes } => set_role(client, nodes, NodeRole::Manager, false).await,
         Command::Demote { nodes, force } => set_role(client, nodes, NodeRole::Worker, force).await,
-        Command::Rm { nodes, force } => {
-            let managers = Managers::load(client).await?;
-            let mut outcome = Batch::new();
-            for node in nodes {
-                outcome.add(impact::remove(client, &node, force).await, |()| node.clone())?;
-            }
-            managers.warn_if_changed_to_two(client).await;
-            Ok(outcome.code)
-        }
+        Command::Rm { nodes, force } => remove(client, nodes, force).await,
     }
+}
+
+async fn ps(client: &mut Client, Ps { mut nodes, listing }: Ps) -> anyhow::Result<ExitCode> {
+    if nodes.is_empty() {
+        nodes.push(SELF.to_owned());
+    }
+    for node in &mut nodes {
+        *node = resolve_self(client, std::mem::take(node)).await?;
+    }
+
+    let request = |node| ListTasksRequest { node, ..ListTasksRequest::default() };
+    let requests = nodes.into_iter().map(request).collect();
+    tasks::list(client, requests, &listing).await
+}
+
+async fn update(client: &mut Client, args: Update) -> anyhow::Result<ExitCode> {
+    let accept_impact = matches!(args.availability, Some(Availability::Drain))
+        && impact::confirm_drain(client, &args.node, args.force).await?;
+
+    let availability = args.availability.map(|availability| match availability {
+        Availability::Active => NodeAvailability::Active.into(),
+        Availability::Pause => NodeAvailability::Pause.into(),
+        Availability::Drain => NodeAvailability::Drain.into(),
+    });
+    let request = UpdateNodeRequest {
+        node: args.node.clone(),
+        availability,
+        accept_impact,
+        version: 0,
+        add_labels: labels(&args.label_add)?,
+        remove_labels: args.label_rm,
+        remove_stand_ins: args.stand_in_rm,
+        role: args.role.map(|role| match role {
+            Role::Worker => NodeRole::Worker.into(),
+            Role::Manager => NodeRole::Manager.into(),
+        }),
+    };
+    let managers = match args.role {
+        Some(_) => Some(Managers::load(client).await?),
+        None => None,
+    };
+
+    let updated = impact::update(client, request, args.force).await?;
+    output::line(args.node)?;
+    if let Some(mut managers) = managers {
+        managers.record(&updated);
+        managers.warn_if_two();
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn remove(client: &mut Client, nodes: Vec<String>, force: bool) -> anyhow::Result<ExitCode> {
+    let managers = Managers::load(client).await?;
+    let mut outcome = Batch::new();
+    for node in nodes {
+        outcome.add(impact::remove(client, &node, force).await, |()| node.clone())?;
+    }
+    managers.warn_if_changed_to_two(client).await;
+    Ok(outcome.code)
 }
 
 /// Docker's alias for the current node.
@@ -267,6 +275,7 @@ async fn inspect(client: &mut Client, args: Inspect) -> anyhow::Result<ExitCode>
         )
         .await;
     }
+
     let mut outcome = Batch::new();
     for (index, node) in args.nodes.into_iter().enumerate() {
         let node = resolve_self(client, node).await?;
@@ -365,6 +374,7 @@ fn row(node: &Node, current_id: &str) -> Row {
         ManagerState::Joining => ("manager (joining)", "Unknown"),
         ManagerState::None => ("worker", ""),
     };
+
     let state = output::capitalized(&status.state().to_string());
     let condition = match &status.unschedulable_reason {
         None => match status.encryption_error() {
@@ -373,6 +383,7 @@ fn row(node: &Node, current_id: &str) -> Row {
         },
         Some(reason) => format!("{state} ({})", reason.condition()),
     };
+
     let fields = object! {
         "ID": &node.id,
         "Identity": format!("{}{}", node.id, if node.id == current_id { " *" } else { "" }),

@@ -119,6 +119,7 @@ pub(crate) struct Names {
 pub(super) async fn run(client: &Client, command: Command) -> anyhow::Result<ExitCode> {
     let mut alerts = AlertsClient::new(client.transport());
     let mut outcome = Batch::new();
+
     match command {
         Command::Add(args) => {
             let created = alerts.create_notifier(args.into_request()?).await?.into_inner();
@@ -175,6 +176,7 @@ impl Add {
             url.clear();
             std::io::stdin().read_line(&mut url).context("cannot read the URL from stdin")?;
         }
+
         let kind = match self.kind {
             None => NotifierKind::Unspecified,
             Some(Kind::Webhook) => NotifierKind::Webhook,
@@ -188,6 +190,7 @@ impl Add {
             Some(Severity::Warning) => AlertSeverity::Warning,
             Some(Severity::Critical) => AlertSeverity::Critical,
         };
+
         let options = NotifierOptions {
             stacks: self.stacks,
             min_severity: min_severity.into(),

@@ -122,6 +122,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
     };
     let previous_provider = current.provider.clone();
     let mut request = SetOidcProviderRequest { previous_provider, ..Default::default() };
+
     match command {
         Command::Show => return show(&current).map(|()| ExitCode::SUCCESS),
         Command::Connect { issuer, client_id, settings, rule } => {
@@ -152,6 +153,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
             confirm::accept(&format!("disconnect {issuer} and delete its rules"), force)?;
         }
     }
+
     users.set_oidc_provider(request.clone()).await?;
     show(&v1::GetOidcProviderResponse { provider: request.provider, ..current })?;
     Ok(ExitCode::SUCCESS)
@@ -178,6 +180,7 @@ fn show(state: &v1::GetOidcProviderResponse) -> anyhow::Result<()> {
     let placeholder = if state.redirect_uri.starts_with('/') { "https://DASHBOARD" } else { "" };
     let minutes = provider.session_lifetime.map(|time| std_duration(&time).as_secs() / 60);
     let lifetime = minutes.map(|minutes| format!("{}h{}m", minutes / 60, minutes % 60));
+
     let lines = [
         ("Issuer:", if state.provider.is_some() { provider.issuer } else { "none".to_owned() }),
         ("Name:", provider.display_name),
@@ -192,10 +195,16 @@ fn show(state: &v1::GetOidcProviderResponse) -> anyhow::Result<()> {
     if provider.rules.is_empty() {
         return Ok(());
     }
+
     let row = |(number, rule): (usize, OidcRule)| {
-        let (claims, access) = (rule.claims.join(" and "), rule.access.unwrap_or_default());
-        let (stacks, grants) = (access.stacks.join(", "), access.grants.join(", "));
-        vec![number.to_string(), claims, access.role().to_string(), stacks, grants]
+        let access = rule.access.unwrap_or_default();
+        vec![
+            number.to_string(),
+            rule.claims.join(" and "),
+            access.role().to_string(),
+            access.stacks.join(", "),
+            access.grants.join(", "),
+        ]
     };
     output::line("")?;
     let rows = Vec::from_iter((1..).zip(provider.rules).map(row));

@@ -8,7 +8,7 @@ mod release;
 
 use std::fmt;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
@@ -86,12 +86,7 @@ impl Script<'_> {
         shell: &Shell,
         choose_package: &mut dyn FnMut(&str) -> anyhow::Result<Arc<Package>>,
     ) -> anyhow::Result<String> {
-        let shared = INSTALL_SCRIPT.split_once("\nmain() {").context("invalid install script")?.0;
-        let script = [shared, FUNCTIONS, self.text].concat();
-        let words = ["sh", "-c", AS_ROOT, "sh", "bash", "-c", script.as_str(), "shoal-install"];
-        let mut command = shell.command(&[&words[..], self.parameters].concat());
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = command.spawn().context("cannot run ssh")?;
+        let mut child = self.spawn(shell)?;
         let pipes = child.stdout.take().zip(child.stderr.take());
         let (replies, errors) = pipes.context("ssh has no output")?;
         let (done, printed) = mpsc::channel();
@@ -99,7 +94,10 @@ impl Script<'_> {
             lines(errors).for_each(output::note);
             done.send(())
         });
-        let (mut input, mut outcome, mut sent) = (child.stdin.take(), None, Ok(()));
+
+        let mut input = child.stdin.take();
+        let mut outcome = None;
+        let mut sent = Ok(());
         for line in lines(replies) {
             match (line.split_once(' '), &mut input) {
                 (Some(("send", "secret")), Some(pipe)) => sent = writeln!(pipe, "{}", self.secret),
@@ -123,6 +121,7 @@ impl Script<'_> {
                 _ => {}
             }
         }
+
         drop(input);
         let status = child.wait()?;
         let _ = printed.recv_timeout(STDERR_TIMEOUT);
@@ -132,6 +131,17 @@ impl Script<'_> {
             Err(error) => bail!("cannot send the files: {error}"),
             Ok(()) => bail!("the installation script failed ({status})"),
         })
+    }
+
+    /// Starts the script as root, with all three standard streams piped.
+    fn spawn(&self, shell: &Shell) -> anyhow::Result<Child> {
+        let shared = INSTALL_SCRIPT.split_once("\nmain() {").context("invalid install script")?.0;
+        let script = [shared, FUNCTIONS, self.text].concat();
+        let words = ["sh", "-c", AS_ROOT, "sh", "bash", "-c", script.as_str(), "shoal-install"];
+
+        let mut command = shell.command(&[&words[..], self.parameters].concat());
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command.spawn().context("cannot run ssh")
     }
 }
 

@@ -7,8 +7,8 @@ use clap::Args;
 use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::v1::alerts_client::AlertsClient;
 use shoal_proto::v1::{
-    ClusterVersions, GetClusterStatusRequest, GetClusterStatusResponse, HealthCount, MirrorStatus,
-    VolumeProtection,
+    Alert, ClusterVersions, GetClusterStatusRequest, GetClusterStatusResponse, HealthCount,
+    MirrorStatus, VolumeProtection,
 };
 
 use super::volume::records;
@@ -72,26 +72,57 @@ fn print_mirrors(mirrors: &BTreeMap<String, MirrorStatus>, outdated: &str) -> an
 }
 
 async fn print(client: &Client, status: &GetClusterStatusResponse) -> anyhow::Result<()> {
-    let ratio = |count: Option<HealthCount>| {
-        let count = count.unwrap_or_default();
-        format!("{}/{}", count.healthy, count.total)
-    };
-    let (leader, outdated) = match status.leader.as_str() {
-        "" => ("no leader".to_owned(), " (last known)"),
-        name => (format!("leader {name}"), ""),
-    };
-    let notifiers = match status.notifiers.unwrap_or_default() {
-        HealthCount { total: 0, .. } => "none; add one with \"ctl notify add\"".to_owned(),
-        HealthCount { healthy, total } if healthy == total => total.to_string(),
-        HealthCount { healthy, total } => {
-            format!("{} of {total} failing; see \"ctl notify ls\"", total.saturating_sub(healthy))
-        }
-    };
-    if let Some(recovery) = status.recovery.as_ref().filter(|recovery| recovery.is_paused()) {
+    let is_paused = status.recovery.as_ref().is_some_and(|recovery| recovery.is_paused());
+    let outdated = if status.leader.is_empty() { " (last known)" } else { "" };
+
+    if let Some(recovery) = status.recovery.as_ref().filter(|_| is_paused) {
         output::line(format!("Recovery:  {}", super::cluster::recovery::describe(recovery)))?;
     }
+    print_nodes(status, outdated)?;
+    print_services(status, outdated)?;
+    if !status.leader.is_empty() {
+        super::stack::print_git_status(client).await?;
+    }
+
+    if let Some(versions) = &status.versions {
+        print_versions(versions)?;
+    }
+    match is_paused {
+        true => output::line("Backups:   paused")?,
+        false => status.backup_coverage.iter().try_for_each(super::backup::policy::print_status)?,
+    }
+
+    output::line(format!(
+        "Notifiers: {}",
+        describe_notifiers(status.notifiers.unwrap_or_default())
+    ))?;
+    for silence in &status.silences {
+        output::line(format!("Silenced:  {}", super::notify::silence::describe(silence)))?;
+    }
+    match status.alerts.len() {
+        0 => output::line("Alerts:    none")?,
+        count => output::line(format!("Alerts:    {count}"))?,
+    }
+
+    for note in &status.notes {
+        output::line(format!("Note:      {note}"))?;
+    }
+    status.alerts.iter().try_for_each(print_alert)
+}
+
+fn ratio(count: Option<HealthCount>) -> String {
+    let count = count.unwrap_or_default();
+    format!("{}/{}", count.healthy, count.total)
+}
+
+fn print_nodes(status: &GetClusterStatusResponse, outdated: &str) -> anyhow::Result<()> {
+    let leader = match status.leader.as_str() {
+        "" => "no leader".to_owned(),
+        name => format!("leader {name}"),
+    };
     output::line(format!("Managers:  {} reachable, {leader}", ratio(status.managers)))?;
     output::line(format!("Nodes:     {} ready{outdated}", ratio(status.nodes)))?;
+
     if let Some(edge) = &status.edge_nodes {
         let nodes = super::cluster::edge::describe(edge);
         output::line(format!("Edge:      {}/{} ready{outdated}: {nodes}", edge.ready, edge.total))?;
@@ -99,6 +130,10 @@ async fn print(client: &Client, status: &GetClusterStatusResponse) -> anyhow::Re
     for address in status.floating_addresses.iter().map(super::ingress::addresses::describe) {
         output::line(format!("Address:   {address}{outdated}"))?;
     }
+    Ok(())
+}
+
+fn print_services(status: &GetClusterStatusResponse, outdated: &str) -> anyhow::Result<()> {
     let stopped = match status.stopped_services {
         0 => String::new(),
         count => format!(", {count} stopped"),
@@ -107,44 +142,40 @@ async fn print(client: &Client, status: &GetClusterStatusResponse) -> anyhow::Re
     if !status.mirrors.is_empty() {
         print_mirrors(&status.mirrors, outdated)?;
     }
-    if !status.leader.is_empty() {
-        super::stack::print_git_status(client).await?;
-    }
-    if let Some(versions) = &status.versions {
-        output::line(format!("Version:   {}", describe_versions(versions)))?;
-        if versions.agents.len() > 1 {
-            output::line("           to finish, run \"ctl cluster upgrade\" with the newer ctl")?;
-        } else if versions.protocol < PROTOCOL_VERSION {
-            output::line("           this ctl is newer; see \"ctl cluster upgrade --help\"")?;
-        }
-    }
-    match status.recovery.as_ref().is_some_and(|recovery| recovery.is_paused()) {
-        true => output::line("Backups:   paused")?,
-        false => status.backup_coverage.iter().try_for_each(super::backup::policy::print_status)?,
-    }
-    output::line(format!("Notifiers: {notifiers}"))?;
-    for silence in &status.silences {
-        output::line(format!("Silenced:  {}", super::notify::silence::describe(silence)))?;
-    }
-    match status.alerts.len() {
-        0 => output::line("Alerts:    none")?,
-        count => output::line(format!("Alerts:    {count}"))?,
-    }
-    for note in &status.notes {
-        output::line(format!("Note:      {note}"))?;
-    }
-    for alert in &status.alerts {
-        let severity = alert.severity().name().to_uppercase();
-        let since = alert.meta.as_ref().map(|meta| time::ago(meta.created_at.as_ref()));
-        let since = since.map(|since| format!(" ({})", since.to_lowercase())).unwrap_or_default();
-        output::line("")?;
-        let silenced = if alert.silenced { ", silenced" } else { "" };
-        output::line(format!("{severity} {}{since}{silenced}", alert.condition().name()))?;
-        output::line(format!("  {}", output::capitalized(&alert.summary)))?;
-        if !alert.detail.is_empty() {
-            output::line(format!("  Error: {}", alert.detail))?;
-        }
-        output::line(format!("  Next step: {}", alert.next_step))?;
+    Ok(())
+}
+
+fn print_versions(versions: &ClusterVersions) -> anyhow::Result<()> {
+    output::line(format!("Version:   {}", describe_versions(versions)))?;
+    if versions.agents.len() > 1 {
+        output::line("           to finish, run \"ctl cluster upgrade\" with the newer ctl")?;
+    } else if versions.protocol < PROTOCOL_VERSION {
+        output::line("           this ctl is newer; see \"ctl cluster upgrade --help\"")?;
     }
     Ok(())
+}
+
+fn describe_notifiers(count: HealthCount) -> String {
+    match count {
+        HealthCount { total: 0, .. } => "none; add one with \"ctl notify add\"".to_owned(),
+        HealthCount { healthy, total } if healthy == total => total.to_string(),
+        HealthCount { healthy, total } => {
+            format!("{} of {total} failing; see \"ctl notify ls\"", total.saturating_sub(healthy))
+        }
+    }
+}
+
+fn print_alert(alert: &Alert) -> anyhow::Result<()> {
+    let severity = alert.severity().name().to_uppercase();
+    let since = alert.meta.as_ref().map(|meta| time::ago(meta.created_at.as_ref()));
+    let since = since.map(|since| format!(" ({})", since.to_lowercase())).unwrap_or_default();
+    let silenced = if alert.silenced { ", silenced" } else { "" };
+
+    output::line("")?;
+    output::line(format!("{severity} {}{since}{silenced}", alert.condition().name()))?;
+    output::line(format!("  {}", output::capitalized(&alert.summary)))?;
+    if !alert.detail.is_empty() {
+        output::line(format!("  Error: {}", alert.detail))?;
+    }
+    output::line(format!("  Next step: {}", alert.next_step))
 }

@@ -91,6 +91,7 @@ async fn prune(client: &mut Client, args: &Prune) -> anyhow::Result<ExitCode> {
     let scope = if args.all_nodes { ", on each node" } else { "" };
     let what =
         format!("all stopped containers, unused networks{volumes}, {images}, and {cache}{scope}");
+
     if args.volumes && !args.force {
         let volumes = volume::Prune::anonymous(&args.filters);
         all_nodes::for_each_node(client, args.all_nodes, async |client| {
@@ -102,6 +103,7 @@ async fn prune(client: &mut Client, args: &Prune) -> anyhow::Result<ExitCode> {
     if !args.force && !confirm(&what)? {
         return Ok(ExitCode::SUCCESS);
     }
+
     let mut freed = 0;
     let pruned = all_nodes::for_each_node(client, args.all_nodes, async |client| {
         prune_node(client, args, &mut freed).await
@@ -109,6 +111,7 @@ async fn prune(client: &mut Client, args: &Prune) -> anyhow::Result<ExitCode> {
     .await?;
     let networks = network::remove_unused(client, &args.filters).await;
     print_reclaimed(freed)?;
+
     // A worker cannot prune cluster networks, which is not a failure.
     let is_worker = |error: &anyhow::Error| {
         error

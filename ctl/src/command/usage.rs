@@ -65,7 +65,8 @@ impl UsageArgs {
         let print = |GetUsageResponse { services, total, .. }: GetUsageResponse| {
             let mut rows: Vec<Row> = services.iter().map(service_row).collect();
             if self.shows_total(&rows) {
-                let tasks = services.iter().map(|one| one.tasks).fold(0, u32::saturating_add);
+                let tasks =
+                    services.iter().map(|service| service.tasks).fold(0, u32::saturating_add);
                 let service = "TOTAL".to_owned();
                 rows.push(service_row(&ServiceUsage {
                     service,
@@ -112,6 +113,7 @@ impl UsageArgs {
     ) -> anyhow::Result<ExitCode> {
         let mut usage = client.stats.get_usage(request.clone()).await?.into_inner();
         let mut is_first = true;
+
         loop {
             if !self.no_stream {
                 output::new_screen(std::mem::take(&mut is_first))?;
@@ -122,6 +124,7 @@ impl UsageArgs {
             if self.no_stream {
                 return Ok(code);
             }
+
             let next = async {
                 tokio::time::sleep(REFRESH_INTERVAL).await;
                 with_retry(async || client.stats.get_usage(request.clone()).await).await
@@ -163,20 +166,22 @@ fn service_row(service: &ServiceUsage) -> Row {
 
 /// Returns a row with the sums over `nodes`.
 fn node_row(name: &str, nodes: &[NodeUsage]) -> Row {
-    let sum = |value: fn(&NodeUsage) -> u64| nodes.iter().map(|one| value(one) as f64).sum::<f64>();
+    let sum =
+        |value: fn(&NodeUsage) -> u64| nodes.iter().map(|node| value(node) as f64).sum::<f64>();
     let used = |value: fn(ResourceUsage) -> f64| {
         nodes.iter().filter_map(|node| node.usage).map(value).sum::<f64>()
     };
-    let received = used(|one| one.received_bytes_per_second);
-    let read = used(|one| one.read_bytes_per_second);
+
+    let received = used(|usage| usage.received_bytes_per_second);
+    let read = used(|usage| usage.read_bytes_per_second);
     let fields = object! {
         "Name": name,
-        "Containers": sum(|one| one.containers.into()).to_string(),
-        "CPUs": format!("{:.2} / {}", used(|one| one.cpu_cores), sum(|one| one.cpus.into())),
-        "MemUsage": share(used(|one| one.memory_bytes), sum(|one| one.memory_total_bytes)),
-        "NetIO": rates(received, used(|one| one.sent_bytes_per_second)),
-        "BlockIO": rates(read, used(|one| one.written_bytes_per_second)),
-        "Disk": share(used(|one| one.disk_bytes), sum(|one| one.disk_total_bytes)),
+        "Containers": sum(|node| node.containers.into()).to_string(),
+        "CPUs": format!("{:.2} / {}", used(|usage| usage.cpu_cores), sum(|node| node.cpus.into())),
+        "MemUsage": share(used(|usage| usage.memory_bytes), sum(|node| node.memory_total_bytes)),
+        "NetIO": rates(received, used(|usage| usage.sent_bytes_per_second)),
+        "BlockIO": rates(read, used(|usage| usage.written_bytes_per_second)),
+        "Disk": share(used(|usage| usage.disk_bytes), sum(|node| node.disk_total_bytes)),
     };
     Row::new(name, fields)
 }

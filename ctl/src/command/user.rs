@@ -81,14 +81,19 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
     match command {
         Command::Invite { name, access, expires } => {
             require_public_url(client).await?;
-            let (access, expires_in) = (Some(access.into()), expires.map(proto_duration));
-            let request = v1::InviteUserRequest { name, access, expires_in };
+            let request = v1::InviteUserRequest {
+                name,
+                access: Some(access.into()),
+                expires_in: expires.map(proto_duration),
+            };
             print_link(users.invite_user(request).await?.into_inner().link)?;
         }
         Command::Link { name, expires } => {
             require_public_url(client).await?;
-            let (name, expires_in) = (name.unwrap_or_default(), expires.map(proto_duration));
-            let request = v1::CreateLoginLinkRequest { name, expires_in };
+            let request = v1::CreateLoginLinkRequest {
+                name: name.unwrap_or_default(),
+                expires_in: expires.map(proto_duration),
+            };
             print_link(users.create_login_link(request).await?.into_inner().link)?;
         }
         Command::Ls(args) => {
@@ -100,8 +105,10 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
             let found = all.into_iter().find(|user| user.name == name.trim_start_matches("user:"));
             let old = found.and_then(|user| user.access);
             let old = old.with_context(|| format!("no such user: {name}"))?;
-            let (access, previous_access) = (Some(change.apply(&old)?), Some(old));
-            let request = v1::UpdateUserRequest { name: name.clone(), access, previous_access };
+
+            let access = Some(change.apply(&old)?);
+            let request =
+                v1::UpdateUserRequest { name: name.clone(), access, previous_access: Some(old) };
             users.update_user(request).await?;
             output::line(name)?;
         }
@@ -121,7 +128,8 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
             list.print(tables::SESSIONS, &Vec::from_iter(all.iter().map(tables::session)), &all)?;
         }
         Command::Logout { name, session } => {
-            let (user, id) = (name.unwrap_or_default(), session.unwrap_or_default());
+            let user = name.unwrap_or_default();
+            let id = session.unwrap_or_default();
             let ended = format!("{user}{id}");
             users.end_login_sessions(v1::EndLoginSessionsRequest { id, user }).await?;
             output::line(ended)?;
@@ -157,10 +165,12 @@ fn print_removed(user: &v1::UserAccount) -> anyhow::Result<()> {
             "warning: {name} can log in again while a rule matches; see \"ctl oidc show\""
         ));
     }
+
     if !user.invited_users.is_empty() {
         let invited = user.invited_users.join(", ");
         output::note(format!("{name} invited {invited}. Their sessions continue."));
     }
+
     if !user.created_tokens.is_empty() {
         output::note(format!(
             "warning: the tokens that {name} created still work; run \"ctl token revoke {}\"",

@@ -223,17 +223,21 @@ async fn ls(client: &mut Client, args: &Ls) -> anyhow::Result<ExitCode> {
     let mut volumes = client.volumes.list_volumes(request).await?.into_inner().volumes;
     volumes.retain(matcher(&args.filter)?);
     volumes.sort_by_cached_key(|volume| natural_key(&volume.name));
-    let mirrored = match !args.ids.quiet && volumes.iter().any(|one| !one.copy_id.is_empty()) {
+
+    let may_have_mirror = volumes.iter().any(|volume| !volume.copy_id.is_empty());
+    let mirrored = match may_have_mirror && !args.ids.quiet {
         true => records::mirrored(client.clone()).await,
         false => Vec::new(),
     };
     let mirror = |volume: &Volume| {
         mirrored.iter().find(|record| record.name == volume.name && !volume.stale)
     };
+
     let rows: Vec<Row> = volumes.iter().map(|volume| row(volume, mirror(volume))).collect();
     let has_mirror = volumes.iter().any(|volume| mirror(volume).is_some());
     args.ids.print(if has_mirror { MIRROR_TABLE } else { TABLE }, &rows, &volumes)?;
     volumes.iter().for_each(|volume| backup::warn(&volume.name, volume.backup.as_ref()));
+
     if args.node.is_none() && args.filter.is_empty() && !args.ids.quiet {
         let known = tokio::time::timeout(HINT_TIMEOUT, locate::known_names(client)).await;
         if known.iter().flatten().any(|name| volumes.iter().all(|local| local.name != *name)) {
@@ -304,11 +308,13 @@ async fn prune(client: &mut Client, args: &Prune) -> anyhow::Result<ExitCode> {
         print_reclaimed(0)?;
         return Ok(ExitCode::SUCCESS);
     }
+
     if selected.iter().any(|volume| !dependents(volume).is_empty()) {
         confirm::accept("delete volumes that services need", args.force)?;
     } else if !args.force && !confirm("these volumes and their data")? {
         return Ok(ExitCode::SUCCESS);
     }
+
     // Spare the volumes that have become unused since they were listed.
     let names = selected.iter().map(|volume| volume.name.clone()).collect();
     let request = PruneVolumesRequest { names, ..prune_request(args) };

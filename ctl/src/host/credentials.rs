@@ -54,8 +54,9 @@ pub(crate) fn at(is_wanted: impl Fn(&str) -> bool) -> BTreeMap<String, RegistryA
             return BTreeMap::new();
         }
     };
-    let wanted =
-        registries.into_iter().filter(|one| one == image_name::DOCKER_HUB || is_wanted(one));
+    let wanted = registries
+        .into_iter()
+        .filter(|registry| registry == image_name::DOCKER_HUB || is_wanted(registry));
     wanted.filter_map(|registry| Some((registry.clone(), find_or_warn(&registry)?))).collect()
 }
 

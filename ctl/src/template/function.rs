@@ -34,16 +34,17 @@ pub(super) fn call(name: &str, args: &[Value]) -> Result<Value, String> {
         Value::Int(number) => usize::try_from(*number).map_err(|_| format!("{number} is negative")),
         other => Err(format!("wrong type for value; expected int; got {}", other.kind())),
     };
+
     Ok(match (name, args) {
         // The caller has already short-circuited on the earlier arguments.
         ("and" | "or", [.., last]) => last.clone(),
         ("not", [value]) => (!value.is_true()).into(),
         ("eq", [first, rest @ ..]) if !rest.is_empty() => any_equal(first, rest)?.into(),
-        ("ne", [one, two]) => (!equal(one, two)?).into(),
-        ("lt", [one, two]) => (order(one, two)? == Ordering::Less).into(),
-        ("le", [one, two]) => (order(one, two)? != Ordering::Greater).into(),
-        ("gt", [one, two]) => (order(one, two)? == Ordering::Greater).into(),
-        ("ge", [one, two]) => (order(one, two)? != Ordering::Less).into(),
+        ("ne", [left, right]) => (!equal(left, right)?).into(),
+        ("lt", [left, right]) => (order(left, right)? == Ordering::Less).into(),
+        ("le", [left, right]) => (order(left, right)? != Ordering::Greater).into(),
+        ("gt", [left, right]) => (order(left, right)? == Ordering::Greater).into(),
+        ("ge", [left, right]) => (order(left, right)? != Ordering::Less).into(),
         ("index", [value, keys @ ..]) => {
             keys.iter().try_fold(value.clone(), |value, key| index(&value, key))?
         }
@@ -69,14 +70,7 @@ pub(super) fn call(name: &str, args: &[Value]) -> Result<Value, String> {
         ("join", [other, _]) => {
             return Err(format!("wrong type for value; expected []string; got {}", other.kind()));
         }
-        ("split", [value, separator]) => {
-            let (value, separator) = (text(value)?, text(separator)?);
-            let parts: Vec<String> = match separator.as_str() {
-                "" => value.chars().map(String::from).collect(),
-                separator => value.split(separator).map(str::to_owned).collect(),
-            };
-            parts.into()
-        }
+        ("split", [value, separator]) => split(&text(value)?, &text(separator)?).into(),
         // Docker does not pad an empty string.
         ("pad", [value, before, after]) => match text(value)?.as_str() {
             "" => "".into(),
@@ -88,6 +82,13 @@ pub(super) fn call(name: &str, args: &[Value]) -> Result<Value, String> {
         }
         (_, args) => return Err(format!("wrong number of args: got {}", args.len())),
     })
+}
+
+fn split(text: &str, separator: &str) -> Vec<String> {
+    match separator {
+        "" => text.chars().map(String::from).collect(),
+        separator => text.split(separator).map(str::to_owned).collect(),
+    }
 }
 
 /// Concatenates values like Go's `fmt.Sprint`, with a space between adjacent non-strings.
@@ -211,27 +212,27 @@ fn any_equal(first: &Value, rest: &[Value]) -> Result<bool, String> {
     Ok(false)
 }
 
-fn equal(one: &Value, two: &Value) -> Result<bool, String> {
-    match (one, two) {
+fn equal(left: &Value, right: &Value) -> Result<bool, String> {
+    match (left, right) {
         (Value::Nothing(_), Value::Nothing(_)) => Ok(true),
         (Value::Nothing(_), _) | (_, Value::Nothing(_)) => Ok(false),
-        (Value::Bool(one), Value::Bool(two)) => Ok(one == two),
+        (Value::Bool(left), Value::Bool(right)) => Ok(left == right),
         (Value::List(_) | Value::Map(_) | Value::Struct(_) | Value::Method(_), _) => {
-            Err(format!("non-comparable type {}", one.kind()))
+            Err(format!("non-comparable type {}", left.kind()))
         }
-        _ => order(one, two).map(|order| order == Ordering::Equal),
+        _ => order(left, right).map(|order| order == Ordering::Equal),
     }
 }
 
-fn order(one: &Value, two: &Value) -> Result<Ordering, String> {
-    match (one, two) {
-        (Value::Int(one), Value::Int(two)) => Ok(one.cmp(two)),
-        (Value::Text(one), Value::Text(two)) => Ok(one.cmp(two)),
-        (Value::Float(one), Value::Float(two)) => {
-            one.partial_cmp(two).ok_or_else(|| "not a number".to_owned())
+fn order(left: &Value, right: &Value) -> Result<Ordering, String> {
+    match (left, right) {
+        (Value::Int(left), Value::Int(right)) => Ok(left.cmp(right)),
+        (Value::Text(left), Value::Text(right)) => Ok(left.cmp(right)),
+        (Value::Float(left), Value::Float(right)) => {
+            left.partial_cmp(right).ok_or_else(|| "not a number".to_owned())
         }
         (Value::Int(_) | Value::Text(_) | Value::Float(_) | Value::Bool(_), _)
-            if one.kind() != two.kind() =>
+            if left.kind() != right.kind() =>
         {
             Err("incompatible types for comparison".to_owned())
         }

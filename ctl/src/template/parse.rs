@@ -113,6 +113,7 @@ impl Parser<'_> {
                 }
                 Piece::Action { tokens, at } => (tokens, at),
             };
+
             let word = match tokens.first().map(|token| &token.kind) {
                 Some(Kind::Word(word)) => word.clone(),
                 _ => String::new(),
@@ -130,21 +131,21 @@ impl Parser<'_> {
                 }
                 "block" => self.block(rest(), at)?,
                 "template" => self.template(rest(), at)?,
-                "break" | "continue" => {
-                    expect_empty(&rest(), &word)?;
-                    if self.loops == 0 {
-                        return Err(Error::new(
-                            at,
-                            format!("{{{{{word}}}}} outside {{{{range}}}}"),
-                        ));
-                    }
-                    if word == "break" { Node::Break } else { Node::Continue }
-                }
+                "break" | "continue" => self.loop_control(&word, &rest(), at)?,
                 _ => Node::Print(self.whole_pipeline(tokens, at, "command")?),
             };
             nodes.push(node);
         }
         Ok((nodes, None))
+    }
+
+    /// Parses `break` or `continue`.
+    fn loop_control(&self, word: &str, rest: &[Token], at: usize) -> Result<Node, Error> {
+        expect_empty(rest, word)?;
+        if self.loops == 0 {
+            return Err(Error::new(at, format!("{{{{{word}}}}} outside {{{{range}}}}")));
+        }
+        Ok(if word == "break" { Node::Break } else { Node::Continue })
     }
 
     /// Parses a block up to its `{{end}}`.
@@ -167,10 +168,12 @@ impl Parser<'_> {
             Branch::Range => "range",
         };
         let on = self.whole_pipeline(tokens, at, word)?;
+
         self.loops += usize::from(kind == Branch::Range);
         let (body, end) = self.list()?;
         self.loops -= usize::from(kind == Branch::Range);
         let end = end.ok_or_else(|| Error::new(at, "unexpected EOF: missing {{end}}"))?;
+
         let other = match (end.word, end.rest.first().map(|token| &token.kind)) {
             ("else", None) => self.body(at)?,
             // `else if` and `else with` share the outer block's `{{end}}`.
@@ -183,6 +186,7 @@ impl Parser<'_> {
                 Vec::new()
             }
         };
+
         self.variables.truncate(known);
         Ok(Node::Branch { kind, on, body, other })
     }
@@ -243,6 +247,7 @@ impl Parser<'_> {
     fn pipeline(&mut self, tokens: &mut Tokens, context: &str) -> Result<Pipeline, Error> {
         let mut pipeline = Pipeline::default();
         self.declarations(&mut pipeline, tokens, context)?;
+
         let begin = tokens.offset();
         loop {
             let command = self.command(tokens)?;
@@ -250,6 +255,7 @@ impl Parser<'_> {
                 let message = if pipeline.commands.is_empty() { context } else { "command" };
                 return Err(Error::new(begin, format!("missing value for {message}")));
             };
+
             // A constant cannot receive the previous command's result.
             let is_constant = matches!(first.term, Term::Dot | Term::Nil | Term::Constant(_));
             if is_constant && first.fields.is_empty() && !pipeline.commands.is_empty() {
@@ -257,12 +263,14 @@ impl Parser<'_> {
                 let message = format!("non executable command in pipeline stage {stage}");
                 return Err(Error::new(first.at, message));
             }
+
             pipeline.commands.push(command);
             if tokens.peek() != Some(&Kind::Pipe) {
                 break;
             }
             tokens.next();
         }
+
         if !pipeline.assigns {
             self.variables.extend(pipeline.variables.iter().cloned());
         }
@@ -278,17 +286,18 @@ impl Parser<'_> {
     ) -> Result<(), Error> {
         let ahead = |number: usize| tokens.list.get(tokens.next + number).map(|token| &token.kind);
         let names: Vec<String> = match [0, 1, 2, 3].map(ahead) {
-            [Some(Kind::Variable(one)), Some(Kind::Declare | Kind::Assign), ..] => {
-                vec![one.clone()]
+            [Some(Kind::Variable(variable)), Some(Kind::Declare | Kind::Assign), ..] => {
+                vec![variable.clone()]
             }
             [
-                Some(Kind::Variable(one)),
+                Some(Kind::Variable(key)),
                 Some(Kind::Comma),
-                Some(Kind::Variable(two)),
+                Some(Kind::Variable(element)),
                 Some(Kind::Declare | Kind::Assign),
-            ] if context == "range" => vec![one.clone(), two.clone()],
+            ] if context == "range" => vec![key.clone(), element.clone()],
             _ => return Ok(()),
         };
+
         tokens.next += 2 * names.len();
         let assigns =
             tokens.list.get(tokens.next - 1).map(|token| &token.kind) == Some(&Kind::Assign);
@@ -296,7 +305,9 @@ impl Parser<'_> {
         if let Some(name) = unknown {
             return Err(Error::new(tokens.offset(), format!("undefined variable {name:?}")));
         }
-        (pipeline.variables, pipeline.assigns) = (names, assigns);
+
+        pipeline.variables = names;
+        pipeline.assigns = assigns;
         Ok(())
     }
 
@@ -325,19 +336,7 @@ impl Parser<'_> {
                 return Err(Error::new(token.at, format!("undefined variable {name:?}")));
             }
             Kind::Constant(value) => Term::Constant(value.clone()),
-            Kind::Word(word) => match word.as_str() {
-                "nil" => Term::Nil,
-                "true" => Term::Constant(Value::Bool(true)),
-                "false" => Term::Constant(Value::Bool(false)),
-                name if function::is_known(name) => Term::Function(name.to_owned()),
-                name => {
-                    let message = format!(
-                        "function {name:?} not defined; valid functions: {}",
-                        function::NAMES.join(", ")
-                    );
-                    return Err(Error::new(token.at, message));
-                }
-            },
+            Kind::Word(word) => word_term(word, token.at)?,
             Kind::Open => {
                 let inner = self.pipeline(tokens, "parenthesized pipeline")?;
                 match tokens.next() {
@@ -347,18 +346,34 @@ impl Parser<'_> {
             }
             _ => return Err(self.unexpected(token, "operand")),
         };
+
         while let Some(Token { kind: Kind::Field(name), follows_space: false, .. }) =
             tokens.list.get(tokens.next)
         {
             fields.push(name.clone());
             tokens.next += 1;
         }
+
         let end = tokens.list.get(tokens.next - 1).map_or(token.end, |last| last.end);
         let source = self.source.get(token.at..end).unwrap_or_default().to_owned();
         if !fields.is_empty() && matches!(term, Term::Nil | Term::Constant(_)) {
             return Err(Error::new(token.at, format!("unexpected . after term {source:?}")));
         }
         Ok(Operand { term, fields, at: token.at, source })
+    }
+}
+
+/// Parses a keyword or a function name.
+fn word_term(word: &str, at: usize) -> Result<Term, Error> {
+    match word {
+        "nil" => Ok(Term::Nil),
+        "true" => Ok(Term::Constant(Value::Bool(true))),
+        "false" => Ok(Term::Constant(Value::Bool(false))),
+        name if function::is_known(name) => Ok(Term::Function(name.to_owned())),
+        name => {
+            let known = function::NAMES.join(", ");
+            Err(Error::new(at, format!("function {name:?} not defined; valid functions: {known}")))
+        }
     }
 }
 

@@ -1,5 +1,8 @@
 //! Implements `printf` like Go's `fmt` package.
 
+use std::iter::Peekable;
+use std::str::Chars;
+
 use shoal_docker::text::float;
 
 use super::Value;
@@ -25,42 +28,8 @@ pub(super) fn sprintf(format: &str, args: &[Value]) -> String {
             text.push(letter);
             continue;
         }
-        let mut flags = Flags::default();
-        while let Some(flag) = letters.next_if(|letter| "-+# 0".contains(*letter)) {
-            match flag {
-                '-' => flags.minus = true,
-                '+' => flags.plus = true,
-                '#' => flags.sharp = true,
-                ' ' => flags.space = true,
-                _ => flags.zero = true,
-            }
-        }
-        let mut number = |next: &mut usize| {
-            if letters.next_if_eq(&'*').is_some() {
-                let value = args.get(*next);
-                *next += 1;
-                return match value {
-                    Some(Value::Int(number)) => usize::try_from(*number).ok(),
-                    _ => None,
-                };
-            }
-            let mut number = None;
-            while let Some(digit) = letters.peek().and_then(|letter| letter.to_digit(10)) {
-                number = Some((number.unwrap_or(0) * 10 + digit as usize).min(MAX_WIDTH));
-                letters.next();
-            }
-            number
-        };
-        flags.width = number(&mut next).unwrap_or(0).min(MAX_WIDTH);
-        let has_point = letters.next_if_eq(&'.').is_some();
-        let mut digits = 0;
-        while let Some(digit) =
-            letters.peek().and_then(|letter| letter.to_digit(10)).filter(|_| has_point)
-        {
-            digits = (digits * 10 + digit as usize).min(MAX_WIDTH);
-            letters.next();
-        }
-        flags.precision = has_point.then_some(digits);
+
+        let flags = parse_flags(&mut letters, args, &mut next);
         match letters.next() {
             None => text.push_str("%!(NOVERB)"),
             Some('%') => text.push('%'),
@@ -73,12 +42,51 @@ pub(super) fn sprintf(format: &str, args: &[Value]) -> String {
             }
         }
     }
+
     if let Some(extra) = args.get(next..).filter(|extra| !extra.is_empty()) {
         let extra: Vec<String> =
             extra.iter().map(|value| format!("{}={value}", value.kind())).collect();
         text.push_str(&format!("%!(EXTRA {})", extra.join(", ")));
     }
     text
+}
+
+/// Parses the flags, width and precision after a `%`. A width of `*` consumes argument `next`.
+fn parse_flags(letters: &mut Peekable<Chars<'_>>, args: &[Value], next: &mut usize) -> Flags {
+    let mut flags = Flags::default();
+    while let Some(flag) = letters.next_if(|letter| "-+# 0".contains(*letter)) {
+        match flag {
+            '-' => flags.minus = true,
+            '+' => flags.plus = true,
+            '#' => flags.sharp = true,
+            ' ' => flags.space = true,
+            _ => flags.zero = true,
+        }
+    }
+
+    if letters.next_if_eq(&'*').is_some() {
+        if let Some(Value::Int(width)) = args.get(*next) {
+            flags.width = usize::try_from(*width).unwrap_or(0).min(MAX_WIDTH);
+        }
+        *next += 1;
+    } else {
+        flags.width = parse_number(letters);
+    }
+
+    if letters.next_if_eq(&'.').is_some() {
+        flags.precision = Some(parse_number(letters));
+    }
+    flags
+}
+
+/// Parses decimal digits, and limits their value to [`MAX_WIDTH`]. Returns 0 if there are none.
+fn parse_number(letters: &mut Peekable<Chars<'_>>) -> usize {
+    let mut number = 0_usize;
+    while let Some(digit) = letters.peek().and_then(|letter| letter.to_digit(10)) {
+        number = (number * 10 + digit as usize).min(MAX_WIDTH);
+        letters.next();
+    }
+    number
 }
 
 /// Maximum width and precision, as in Go.
@@ -88,6 +96,7 @@ fn format_value(value: &Value, verb: char, flags: Flags) -> String {
     if matches!(value, Value::Bytes(_)) && verb != 'T' {
         return format_value(&Value::Text(value.to_string()), verb, flags);
     }
+
     // The verb applies to each element of a list.
     if let Value::List(list) = value
         && !matches!(verb, 'v' | 'T')
@@ -96,6 +105,7 @@ fn format_value(value: &Value, verb: char, flags: Flags) -> String {
             list.iter().map(|value| format_value(value, verb, flags)).collect();
         return format!("[{}]", shown.join(" "));
     }
+
     let shown = match (verb, value) {
         ('T', value) => value.kind().to_owned(),
         ('v', Value::Text(text)) if flags.sharp => format!("{text:?}"),

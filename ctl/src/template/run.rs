@@ -109,13 +109,14 @@ impl Executor<'_> {
         if entries.is_empty() {
             return self.nodes(other, dot);
         }
+
         for (key, value) in entries {
             let known = self.variables.len();
             match &on.variables[..] {
-                [one] => self.set(one, value.clone(), on.assigns),
-                [one, two] => {
-                    self.set(one, key, on.assigns);
-                    self.set(two, value.clone(), on.assigns);
+                [value_name] => self.set(value_name, value.clone(), on.assigns),
+                [key_name, value_name] => {
+                    self.set(key_name, key, on.assigns);
+                    self.set(value_name, value.clone(), on.assigns);
                 }
                 _ => {}
             }
@@ -141,6 +142,7 @@ impl Executor<'_> {
         if self.depth == MAX_DEPTH {
             return Err(Error::new(at, format!("exceeded maximum template depth ({MAX_DEPTH})")));
         }
+
         let value = match with {
             Some(pipeline) => self.pipeline(pipeline, dot)?,
             None => Value::MISSING,
@@ -192,6 +194,7 @@ impl Executor<'_> {
         if matches!(first.term, Term::Nil) {
             return Err(Error::new(first.at, "nil is not a command"));
         }
+
         let value = self.operand(first, dot, false)?;
         if let Value::Method(method) = &value {
             let mut args = rest
@@ -210,6 +213,7 @@ impl Executor<'_> {
                 )),
             };
         }
+
         match rest.is_empty() && last.is_none() {
             true => Ok(value),
             false => Err(error_at(
@@ -242,6 +246,7 @@ impl Executor<'_> {
             args.push(value);
         }
         args.extend(last);
+
         if self.is_header
             && function::STRING_TRANSFORMS.contains(&name)
             && let Some(head) = args.first()
@@ -266,6 +271,7 @@ impl Executor<'_> {
             Term::Function(name) => self.call(name, word, &[], None, dot)?,
             Term::Pipeline(pipeline) => self.pipeline(pipeline, dot)?,
         };
+
         for name in &word.fields {
             value = field(value, name).map_err(|message| error_at(word, &message))?;
         }

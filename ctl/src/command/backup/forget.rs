@@ -39,14 +39,16 @@ pub(super) async fn run(mut client: Client, args: Forget) -> anyhow::Result<Exit
     let source = args.source.source(&mut client, args.node).await?;
     let all = client.control.list_volume_snapshots(source.clone()).await?.into_inner();
     output::warnings(&all.warnings);
+
     let named = args.snapshots.iter().map(|id| select(&all.snapshots, id, &all.instance));
     let named = named.collect::<Result<Vec<_>, _>>()?;
-    let chosen = all.snapshots.iter().filter(|one| {
+    let chosen = all.snapshots.iter().filter(|snapshot| {
         named.iter().any(|named| match args.history {
-            true => named.instance == one.instance && named.history == one.history,
-            false => named.id == one.id,
+            true => named.instance == snapshot.instance && named.history == snapshot.history,
+            false => named.id == snapshot.id,
         })
     });
+
     let mut requests = BTreeMap::<_, ForgetSnapshotsRequest>::new();
     for snapshot in chosen {
         output::note(describe(snapshot, &all));
@@ -57,10 +59,12 @@ pub(super) async fn run(mut client: Client, args: Forget) -> anyhow::Result<Exit
             ));
         }
         let repository = snapshot.repository.clone().or_else(|| source.repository.clone());
-        let request = requests.entry(repository.clone().map(|one| one.location)).or_default();
+        let request =
+            requests.entry(repository.clone().map(|repository| repository.location)).or_default();
         request.source = Some(BackupSource { repository, ..source.clone() });
         request.ids.push(snapshot.id.clone());
     }
+
     confirm::accept("delete these snapshots permanently", args.force)?;
     for request in requests.into_values() {
         client.control.forget_snapshots(request.clone()).await?;

@@ -101,11 +101,13 @@ impl Set {
             timeout: self.timeout,
             ..BackupPolicy::default()
         };
+
         let credentials =
             self.credentials_file.map(|file| read_credentials(Some(&file))).transpose()?;
         let key = read_recovery_key(self.recovery_key_file.as_deref())?;
         // The environment may hold the user's personal credentials, so send them only if needed.
-        let names_bucket = policy.repository.iter().any(|one| one.location.starts_with("s3:"));
+        let names_bucket =
+            policy.repository.iter().any(|repository| repository.location.starts_with("s3:"));
         Ok(SetBackupPolicyRequest {
             default_credentials: match names_bucket && credentials.is_none() {
                 true => read_credentials(None)?,
@@ -129,6 +131,7 @@ pub(super) async fn run(client: &Client, command: Command) -> anyhow::Result<Exi
             if response.started {
                 output::note("The first backup is starting; follow it with \"ctl backup ls\".");
             }
+
             if response.recovery_key.is_empty() {
                 output::note(
                     "No new recovery key was created; \"ctl backup key\" prints the key in use.",
@@ -184,6 +187,7 @@ fn describe(coverage: &BackupCoverage) -> Vec<String> {
     } else {
         rows.push(("Repository:", NO_POLICY.to_owned()));
     }
+
     rows.push(("Covered:", covered(coverage)));
     rows.extend(
         coverage
@@ -210,6 +214,7 @@ pub(crate) fn print_status(coverage: &BackupCoverage) -> anyhow::Result<()> {
         }
         None => output::line(format!("Backups:   {NO_POLICY}"))?,
     }
+
     for gap in coverage.gaps.iter().take(MAX_STATUS_GAPS) {
         output::line(format!("           not covered: {}: {}", gap.subject, gap.reason))?;
     }

@@ -78,8 +78,9 @@ async fn follow(client: &Client, id: &str) -> anyhow::Result<BackupRun> {
 /// Describes everything that a run has done so far.
 fn describe(run: &BackupRun) -> Vec<String> {
     let mut lines: Vec<String> = run.volumes.iter().flat_map(describe_volume).collect();
-    let is_active = |one: &BackupRunVolume| one.is_pending() && !one.operation_id.is_empty();
-    match (run.phase(), run.volumes.iter().find(|one| one.is_pending())) {
+    let is_active =
+        |volume: &BackupRunVolume| volume.is_pending() && !volume.operation_id.is_empty();
+    match (run.phase(), run.volumes.iter().find(|volume| volume.is_pending())) {
         (Phase::Queued, _) => lines.push("Waiting for an earlier backup".to_owned()),
         (Phase::Volumes, Some(next)) if !run.volumes.iter().any(is_active) => {
             lines.push(format!(
@@ -90,9 +91,12 @@ fn describe(run: &BackupRun) -> Vec<String> {
         (Phase::State, _) => lines.push("Saving the state and the images".to_owned()),
         _ => {}
     }
+
     if let Some(saved) = &run.saved {
-        let (result, count) = (saved.result.clone().unwrap_or_default(), saved.images.len());
-        let (size, plural) = (ByteSize(result.size_bytes), if count == 1 { "" } else { "s" });
+        let result = saved.result.clone().unwrap_or_default();
+        let size = ByteSize(result.size_bytes);
+        let count = saved.images.len();
+        let plural = if count == 1 { "" } else { "s" };
         lines.push(format!("Saved the state and {count} image{plural} ({size})"));
         let deleted = result.deleted.iter().map(|id| output::short(id, false));
         lines.extend(deleted.map(|id| format!("Deleted expired backup {id}")));
@@ -111,6 +115,7 @@ fn describe_volume(volume: &BackupRunVolume) -> Vec<String> {
     if !error.is_empty() {
         lines.push(format!("Cannot back up {name}: {error}"));
     }
+
     let Some(result) = &volume.result else { return lines };
     let size = ByteSize(result.size_bytes);
     lines.push(format!("Saved {name} as snapshot {:.8} ({size})", result.snapshot_id));

@@ -79,7 +79,10 @@ impl Export {
             };
             return Ok(export);
         }
-        let (mut kind, mut dest, mut unpacked) = (String::new(), None, None);
+
+        let mut kind = String::new();
+        let mut dest = None;
+        let mut unpacked = None;
         for field in fields(text) {
             let (key, value) = field.split_once('=').unwrap_or((&field, ""));
             let flag = || value.is_empty() || value == "true";
@@ -107,21 +110,10 @@ impl Export {
                 }
             }
         }
-        export.kind = match kind.as_str() {
-            "local" | "tar" => Kind::Files,
-            "oci" => Kind::Oci,
-            "docker" if dest.is_some() => Kind::Docker,
-            "docker" | "image" => Kind::Image,
-            "registry" => {
-                export.push = true;
-                Kind::Image
-            }
-            "cacheonly" => Kind::None,
-            _ => {
-                let known = "local, tar, oci, docker, image, registry and cacheonly";
-                return Err(format!("unknown type={kind}; valid values: {known}"));
-            }
-        };
+
+        export.kind = Self::parse_kind(&kind, dest.is_some())?;
+        export.push |= kind == "registry";
+
         let is_unpacked = unpacked.unwrap_or(kind == "local");
         export.target = match (export.kind, dest.as_deref()) {
             (Kind::Image | Kind::None, _) => Target::Discard,
@@ -133,6 +125,21 @@ impl Export {
             (_, Some(file)) => Target::File(file.into()),
         };
         Ok(export)
+    }
+
+    /// Parses the value of `type=`.
+    fn parse_kind(kind: &str, has_dest: bool) -> Result<Kind, String> {
+        match kind {
+            "local" | "tar" => Ok(Kind::Files),
+            "oci" => Ok(Kind::Oci),
+            "docker" if has_dest => Ok(Kind::Docker),
+            "docker" | "image" | "registry" => Ok(Kind::Image),
+            "cacheonly" => Ok(Kind::None),
+            _ => {
+                let known = "local, tar, oci, docker, image, registry and cacheonly";
+                Err(format!("unknown type={kind}; valid values: {known}"))
+            }
+        }
     }
 }
 

@@ -139,9 +139,11 @@ impl Options {
         self.ignored.warn();
         let exports = self.exports();
         exports.iter().filter_map(Export::warning).for_each(output::note);
+
         let untrusted = &self.untrusted_dirs(context);
         let mut job = self.job(context, untrusted)?;
         self.check_output_paths(untrusted)?;
+
         let style = if self.quiet { Style::Quiet } else { self.progress };
         let mut built = BuildDone::default();
         for (number, export) in exports.iter().enumerate() {
@@ -151,11 +153,13 @@ impl Options {
             job.spec
                 .tags
                 .extend(export.names.iter().map(|name| image_name::with_default_tag(name)));
+
             let destination = Destination { export: export.clone(), untrusted: untrusted.clone() };
             match build(client, vec![job.clone()], &destination, style, NonZeroUsize::MIN).await? {
                 Outcome::Done(mut all) => built = all.pop().unwrap_or_default(),
                 Outcome::Exit(code) => return Ok(code),
             }
+
             for name in job.spec.tags.iter().filter(|_| export.push) {
                 let digest = push_as(client, name, export.by_digest, self.quiet).await?;
                 if !self.quiet {
@@ -166,6 +170,7 @@ impl Options {
                 built.digest = digest;
             }
         }
+
         if !job.spec.check {
             self.report_result(&built, &job.spec.tags, untrusted)?;
         }
@@ -216,6 +221,7 @@ impl Options {
             };
             contexts.insert(name.to_owned(), Source::parse(source, untrusted)?);
         }
+
         let args: BTreeMap<String, String> = build_args(&self.build_arg)?;
         let ssh = self.ssh.iter().map(|text| {
             let (id, socket) = text.split_once('=').unwrap_or((text, ""));
@@ -225,6 +231,7 @@ impl Options {
         if self.network == "host" {
             entitlements.push("network.host".to_owned());
         }
+
         let spec = BuildSpec {
             dockerfile: dockerfile.text,
             dockerfile_name: dockerfile.name,
@@ -233,7 +240,11 @@ impl Options {
             labels: pairs(&self.label),
             tags: self.tag.iter().map(|name| image_name::with_default_tag(name)).collect(),
             platforms: self.platform.clone(),
-            secrets: self.secret.iter().map(|one| one.read(untrusted)).collect::<Result<_, _>>()?,
+            secrets: self
+                .secret
+                .iter()
+                .map(|secret| secret.read(untrusted))
+                .collect::<Result<_, _>>()?,
             no_cache: self.no_cache,
             no_cache_filter: self.no_cache_filter.clone(),
             pull: self.pull,
@@ -270,6 +281,7 @@ impl Options {
         // For a remote or streamed context, `-f` is a path within the context.
         let from_context =
             || Dockerfile { name: file.unwrap_or_default().to_owned(), ..Dockerfile::default() };
+
         match (context, file) {
             ("-", Some("-")) => {
                 bail!("cannot read both the Dockerfile and the context from standard input")

@@ -41,6 +41,7 @@ pub(super) fn send(
             },
             Source::Url(_) | Source::Image(_) => continue,
         };
+
         match sent.and_then(|()| Ok(messages.finish()?)) {
             Err(error) if is_closed(&error) => return Ok(()),
             sent => sent?,
@@ -78,6 +79,7 @@ fn send_dir(
         let response = responses.recv().map_err(|_| ErrorKind::BrokenPipe)?;
         let cached =
             CachedVersions::new(&list, &if no_cache { CachedFiles::default() } else { response });
+
         let mut packer = Packer::new(&mut *messages);
         walk_included(context_dir, &ignore, |entry| match cached.has(entry)? {
             true => Ok(()),
@@ -85,6 +87,7 @@ fn send_dir(
         })?;
         packer.finish().map(drop)
     };
+
     send().map_err(|error: io::Error| match error.kind() {
         ErrorKind::BrokenPipe => error.into(),
         _ => anyhow!("cannot read directory {}: {error}", context_dir.path.display()),
@@ -112,6 +115,7 @@ fn walk_included(
         let of_dir = ancestors.last().map(|(matches, _)| matches.clone()).unwrap_or_default();
         let matches = ignore.matches(&path, &of_dir);
         let is_dir = kind(&entry.stat) == FileType::Directory;
+
         if matches.is_ignored() {
             if is_dir && ignore.ignores_all_in(&path, &matches) {
                 walk.skip_dir();
@@ -120,6 +124,7 @@ fn walk_included(
             }
             continue;
         }
+
         for dir in ancestors.iter_mut().filter_map(|(_, dir)| dir.take()) {
             visit(&dir)?;
         }
@@ -168,7 +173,7 @@ mod tests {
             let archive = packer.finish().unwrap();
             let mut archive = tar::Archive::new(&archive[..]);
             let entries = archive.entries().unwrap();
-            entries.map(|it| it.unwrap().path().unwrap().display().to_string()).collect()
+            entries.map(|entry| entry.unwrap().path().unwrap().display().to_string()).collect()
         };
         let wanted = ["Dockerfile", "app/", "app/main.c", "link", "out/", "out/deep/"];
         let rules = "target\nout\n!out/deep/keep\n";

@@ -39,6 +39,7 @@ pub(super) async fn run_build(
     spec.output = Some(BuildOutput { kind: destination.export.kind.into() });
     let mut ssh = SshAgents::open(&job.ssh)?;
     spec.ssh = job.ssh.into_keys().map(|id| BuildSsh { id }).collect();
+
     // A streamed archive cannot be replayed, so upload all contexts on the first attempt.
     let mut upload = client.is_remote
         || job.contexts.values().any(|source| matches!(source, Source::Archive(_)));
@@ -55,6 +56,7 @@ pub(super) async fn run_build(
             None => upload = true,
         }
     };
+
     sink.finish().await?;
     Ok(done)
 }
@@ -80,10 +82,12 @@ impl Attempt<'_> {
         let (requests, stream) = mpsc::channel(CHANNEL_CAPACITY);
         let spec = Request::Spec(self.request()?);
         requests.send(BuildRequest { request: Some(spec) }).await?;
+
         let (failed, failure) = oneshot::channel();
         let (answer, answers) = std::sync::mpsc::channel();
         if self.upload {
-            let (contexts, is_fresh) = (self.contexts.clone(), self.spec.no_cache);
+            let contexts = self.contexts.clone();
+            let is_fresh = self.spec.no_cache;
             let requests = requests.clone();
             // The thread is detached so that Ctrl-C works while it is blocked on stdin.
             thread::spawn(move || {
@@ -93,6 +97,7 @@ impl Attempt<'_> {
                 }
             });
         }
+
         let mut has_begun = false;
         let work = async {
             let mut steps = self.builds.build(ReceiverStream::new(stream)).await?.into_inner();
@@ -118,11 +123,13 @@ impl Attempt<'_> {
             }
             bail!("the agent closed the build stream without a result")
         };
+
         let result = tokio::select! {
             biased;
             Ok(error) = failure => return Err(error),
             result = work => result,
         };
+
         let needs_upload = |error: &anyhow::Error| {
             let status = error.downcast_ref::<Status>();
             status.is_some_and(|status| status.code() == Code::FailedPrecondition)

@@ -108,6 +108,7 @@ pub(in crate::command) async fn build(
     let display =
         RefCell::new(Display::new(style, jobs.iter().map(|job| job.name.clone()).collect()));
     let mut warnings: Vec<Vec<BuildWarning>> = vec![Vec::new(); jobs.len()];
+
     let start = |number, job, progress| {
         run_build(client.clone(), number, job, destination.clone(), progress)
     };
@@ -126,6 +127,7 @@ pub(in crate::command) async fn build(
             display.borrow_mut().draw();
         }
     };
+
     let result = tokio::select! {
         biased;
         _ = tokio::signal::ctrl_c() => None,
@@ -133,6 +135,7 @@ pub(in crate::command) async fn build(
         never = redraw => never,
     };
     display.into_inner().finish();
+
     match result {
         Some(Ok(built)) => print_summary(&jobs, destination.export.kind, built, &warnings, style),
         Some(Err(BuildError::Failed { error, .. })) => Err(match error.downcast::<Status>() {
@@ -156,43 +159,50 @@ fn print_summary(
     style: Style,
 ) -> anyhow::Result<Outcome> {
     if jobs.iter().any(|job| job.spec.check) {
-        for (job, warnings) in jobs.iter().zip(warnings) {
-            for warning in warnings {
-                let mut lines = vec![format_warning(job, warning)];
-                if let Some(text) =
-                    job.spec.dockerfile.as_ref().filter(|_| !warning.rule.is_empty())
-                {
-                    lines.extend(excerpt(text, warning.line as usize, warning.column as usize));
-                }
-                output::lines(&plain_lines(&lines.join("\n")))?;
-            }
-        }
-        let count = warnings.iter().flatten().count();
-        output::line(match count {
-            0 => "Check complete, no warnings found.".to_owned(),
-            1 => "Check complete, 1 warning has been found!".to_owned(),
-            _ => format!("Check complete, {count} warnings have been found!"),
-        })?;
-        return Ok(match count {
-            0 => Outcome::Done(built),
-            _ => Outcome::Exit(ExitCode::FAILURE),
-        });
+        return match print_check_result(jobs, warnings)? {
+            0 => Ok(Outcome::Done(built)),
+            _ => Ok(Outcome::Exit(ExitCode::FAILURE)),
+        };
     }
-    if matches!(style, Style::Auto | Style::Plain | Style::Tty) {
-        for (job, warnings) in jobs.iter().zip(warnings) {
-            warnings
-                .iter()
-                .for_each(|one| output::note(format!("warning: {}", format_warning(job, one))));
+    if !matches!(style, Style::Auto | Style::Plain | Style::Tty) {
+        return Ok(Outcome::Done(built));
+    }
+
+    for (job, warnings) in jobs.iter().zip(warnings) {
+        for warning in warnings {
+            output::note(format!("warning: {}", format_warning(job, warning)));
         }
-        for (job, done) in jobs.iter().zip(&built).filter(|_| kind == Kind::Image) {
-            let id = done.id.strip_prefix("sha256:").unwrap_or(&done.id);
-            let names = if job.spec.tags.is_empty() {
-                "an untagged image".to_owned()
-            } else {
-                job.spec.tags.join(", ")
-            };
-            output::note(format!("Built {names}: {}", output::short(id, false)));
-        }
+    }
+
+    for (job, done) in jobs.iter().zip(&built).filter(|_| kind == Kind::Image) {
+        let id = done.id.strip_prefix("sha256:").unwrap_or(&done.id);
+        let names = if job.spec.tags.is_empty() {
+            "an untagged image".to_owned()
+        } else {
+            job.spec.tags.join(", ")
+        };
+        output::note(format!("Built {names}: {}", output::short(id, false)));
     }
     Ok(Outcome::Done(built))
+}
+
+/// Prints the warnings of `--check` with their source lines, and returns their number.
+fn print_check_result(jobs: &[Job], warnings: &[Vec<BuildWarning>]) -> anyhow::Result<usize> {
+    for (job, warnings) in jobs.iter().zip(warnings) {
+        for warning in warnings {
+            let mut lines = vec![format_warning(job, warning)];
+            if let Some(text) = job.spec.dockerfile.as_ref().filter(|_| !warning.rule.is_empty()) {
+                lines.extend(excerpt(text, warning.line as usize, warning.column as usize));
+            }
+            output::lines(&plain_lines(&lines.join("\n")))?;
+        }
+    }
+
+    let count = warnings.iter().flatten().count();
+    output::line(match count {
+        0 => "Check complete, no warnings found.".to_owned(),
+        1 => "Check complete, 1 warning has been found!".to_owned(),
+        _ => format!("Check complete, {count} warnings have been found!"),
+    })?;
+    Ok(count)
 }

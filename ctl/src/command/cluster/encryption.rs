@@ -53,19 +53,24 @@ pub(super) async fn mode(client: &mut Client) -> anyhow::Result<&'static str> {
 
 /// Waits until all ready nodes have applied the setting or its verification has failed.
 async fn wait(client: &mut Client) -> anyhow::Result<ClusterEncryption> {
-    let (mut last, mut since) = (Vec::new(), Instant::now());
+    let mut last = Vec::new();
+    let mut since = Instant::now();
     loop {
         let cluster = with_retry(async || client.control.get_cluster(GetClusterRequest {}).await);
         let cluster = cluster.await?.into_inner();
-        let (setting, blockers) =
-            (cluster.encryption.unwrap_or_default(), cluster.encryption_blockers);
+        let setting = cluster.encryption.unwrap_or_default();
+        let blockers = cluster.encryption_blockers;
+
         // The leader limits the duration of a verification.
         let is_verifying = setting.mode() == EncryptionMode::Verifying;
-        if !is_verifying && (blockers.is_empty() || !setting.failures.is_empty()) {
+        let has_ended = blockers.is_empty() || !setting.failures.is_empty();
+        if !is_verifying && has_ended {
             return Ok(setting);
         }
+
         if is_verifying || blockers != last {
-            (last, since) = (blockers, Instant::now());
+            last = blockers;
+            since = Instant::now();
         } else if since.elapsed() > STALL_TIMEOUT {
             bail!("the change is saved, but these nodes have not completed it:{}", list(&last));
         }
@@ -74,7 +79,7 @@ async fn wait(client: &mut Client) -> anyhow::Result<ClusterEncryption> {
 }
 
 fn list(blockers: &[EncryptionBlocker]) -> String {
-    let lines = blockers.iter().map(|one| format!("\n  {}: {}", one.node, one.reason));
+    let lines = blockers.iter().map(|blocker| format!("\n  {}: {}", blocker.node, blocker.reason));
     lines.collect::<Vec<_>>().concat()
 }
 

@@ -107,25 +107,12 @@ async fn start(
     let discards_drill = before.mode() == RecoveryMode::Drill && !request.keep_drill_data;
     let response = RecoveryClient::new(client.transport()).start_recovery(request).await?;
     let mut recovery = response.into_inner().recovery.unwrap_or_default();
-    if recovery.is_starting()
-        && recovery.mode() == RecoveryMode::Resume
-        && before.mode != recovery.mode
-    {
-        if discards_drill {
-            output::line(
-                "Ending the drill. Its data becomes stale copies; its deploys and settings remain",
-            )?;
-        }
-        for node in &recovery.nodes {
-            output::line(match node.successor_id.as_str() {
-                "" => format!(
-                    "Keeping node {}. If it does not reconnect, restart its agent with --join and this host's address",
-                    node.name
-                ),
-                _ => format!("Replacing lost node {}", node.name),
-            })?;
-        }
+
+    let begins_resume = recovery.mode() == RecoveryMode::Resume && before.mode != recovery.mode;
+    if recovery.is_starting() && begins_resume {
+        announce_resume(&recovery, discards_drill)?;
     }
+
     if recovery.is_starting() && !options.detach {
         recovery = wait_for_volumes(client).await?;
         let failed = recovery.volumes.iter().filter(|volume| volume.state() == State::Failed);
@@ -139,6 +126,24 @@ async fn start(
         wait_for_services(client).await?;
     }
     output::line(output::capitalized(describe(&recovery)))
+}
+
+fn announce_resume(recovery: &ClusterRecovery, discards_drill: bool) -> anyhow::Result<()> {
+    if discards_drill {
+        output::line(
+            "Ending the drill. Its data becomes stale copies; its deploys and settings remain",
+        )?;
+    }
+    for node in &recovery.nodes {
+        output::line(match node.successor_id.as_str() {
+            "" => format!(
+                "Keeping node {}. If it does not reconnect, restart its agent with --join and this host's address",
+                node.name
+            ),
+            _ => format!("Replacing lost node {}", node.name),
+        })?;
+    }
+    Ok(())
 }
 
 async fn wait_for_volumes(client: &Client) -> anyhow::Result<ClusterRecovery> {
@@ -176,6 +181,7 @@ fn progress(volume: &RecoveredVolume) -> Option<String> {
 async fn wait_for_services(client: &Client) -> anyhow::Result<()> {
     output::warnings(&poll(client).await?.notes);
     output::line("Starting the services")?;
+
     let deadline = Instant::now() + START_TIMEOUT;
     loop {
         let status = poll(client).await?;
@@ -183,9 +189,11 @@ async fn wait_for_services(client: &Client) -> anyhow::Result<()> {
         if services.healthy == services.total {
             return Ok(());
         }
+
         let alerts = status.alerts.iter();
-        let mut alerts =
-            alerts.filter(|alert| alert.subject.iter().any(|one| one.kind == "service")).peekable();
+        let mut alerts = alerts
+            .filter(|alert| alert.subject.iter().any(|subject| subject.kind == "service"))
+            .peekable();
         if alerts.peek().is_some() || Instant::now() > deadline {
             alerts.for_each(|alert| output::note(output::capitalized(&alert.summary)));
             bail!(

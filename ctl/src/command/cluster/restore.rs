@@ -6,8 +6,8 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::Args;
 use shoal_proto::Timestamp;
-use shoal_proto::v1::RestoreClusterRequest;
 use shoal_proto::v1::cluster_restore_client::ClusterRestoreClient;
+use shoal_proto::v1::{ClusterRecovery, RestoreClusterRequest};
 
 use super::recovery::{POLL_INTERVAL, status};
 use crate::client::Client;
@@ -49,6 +49,7 @@ pub(super) async fn run(client: &Client, args: Restore) -> anyhow::Result<()> {
     };
     let backup = args.backup.unwrap_or_default();
     let request = RestoreClusterRequest { location, key, credentials, backup, at: args.at };
+
     // Wait for an agent that has only just started. The restore reports any lasting problem.
     let _ = status(client).await;
     output::note("Reading the backup");
@@ -56,16 +57,13 @@ pub(super) async fn run(client: &Client, args: Restore) -> anyhow::Result<()> {
     let response = restorer.restore_cluster(request).await?.into_inner();
     output::warnings(&response.warnings);
     let recovery = response.recovery.unwrap_or_default();
-    let restarted = async {
-        while !status(client).await.is_ok_and(|now| {
-            now.nodes.unwrap_or_default().healthy > 0
-                && now.recovery.is_some_and(|now| now.instance == recovery.instance)
-        }) {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    };
-    let restarted = tokio::time::timeout(RESTART_TIMEOUT, restarted).await.ok();
-    restarted.context("the agent has not started with the restored cluster; see its log")?;
+
+    let restarted = tokio::time::timeout(RESTART_TIMEOUT, wait_for_restart(client, &recovery));
+    restarted
+        .await
+        .ok()
+        .context("the agent has not started with the restored cluster; see its log")?;
+
     let source = match &recovery.backup_at {
         None => args.location,
         at => format!(
@@ -81,4 +79,14 @@ Restored the cluster from {source}. Nothing runs until you choose:
     ctl cluster resume    # the original is gone: restore the volumes and start everything
     ctl cluster drill     # rehearse, without outbound traffic, backups or notifications"
     ))
+}
+
+/// Waits until the agent serves the `restored` cluster and has a healthy node.
+async fn wait_for_restart(client: &Client, restored: &ClusterRecovery) {
+    while !status(client).await.is_ok_and(|now| {
+        now.nodes.unwrap_or_default().healthy > 0
+            && now.recovery.is_some_and(|recovery| recovery.instance == restored.instance)
+    }) {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }

@@ -73,11 +73,13 @@ pub(super) async fn run(
     if args.allow_unhealthy {
         expected.tolerate(&cluster);
     }
+
     let cluster = wait::before_start(client, &expected, &args).await?;
     let pending = plan::pending(&cluster.nodes, &expected.skipped);
     if pending.is_empty() {
         return print_result(&cluster);
     }
+
     print_plan(&pending, &hosts)?;
     let ingress = client.ingress.get_ingress(GetIngressRequest {}).await?.into_inner();
     output::warnings(&plan::narrowed_ranges(
@@ -85,18 +87,21 @@ pub(super) async fn run(
         &ingress.settings.unwrap_or_default().trusted_proxies,
     ));
     output::warnings(&plan::warnings(&cluster));
+
     for node in &pending {
         hosts.check(node).map_err(|error| anyhow!("{error:#}\nNo node was changed."))?;
     }
     if args.dry_run {
         return output::line(format!("The cluster can be upgraded to {VERSION}"));
     }
+
     confirm::accept(&format!("upgrade these nodes to {VERSION}"), args.force)?;
     back_up(client, &cluster, args.backup).await?;
     // An interrupted run has not monitored its last node.
     if cluster.nodes.iter().any(plan::is_upgraded) {
         wait::until_healthy(client, &expected, wait::MONITOR_PERIOD, args.timeout).await?;
     }
+
     let result = upgrade_nodes(client, &mut hosts, &mut expected, args.timeout).await;
     print_result(&result.map_err(|error| {
         anyhow!("{error:#}\nThe upgrade has stopped. To resume it, fix the problem and repeat the command.")
@@ -119,6 +124,7 @@ async fn upgrade_nodes(
         let tasks = wait::tasks_on(client, &node).await?;
         hosts.upgrade(&node, &unlock_key(client, &node).await?)?;
         expected.upgraded.insert(node.id.clone());
+
         let after = wait::until_healthy(client, expected, wait::MONITOR_PERIOD, timeout).await;
         let after = after.with_context(|| format!("after the installation on {name}"))?;
         let remaining = wait::tasks_on(client, &node).await?;
@@ -163,6 +169,7 @@ async fn back_up(
             dir.join(format!("{}-before-{VERSION}.backup", output::short(&id, false)))
         }
     };
+
     let mut managers = cluster.nodes.iter().filter(|node| node.spec().role() == NodeRole::Manager);
     if file.exists() && managers.any(plan::is_upgraded) {
         output::note(format!("Keeping the earlier backup {}", file.display()));

@@ -14,7 +14,7 @@ use shoal_proto::v1::{AttachResponse, KillContainerRequest, LogStream, TerminalS
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tonic::{Code, Streaming};
+use tonic::{Code, Status, Streaming};
 
 use super::reattach::{OutputTracker, Reattached};
 use super::terminal::{self, RawMode};
@@ -143,69 +143,59 @@ impl Session<'_> {
             true => Some(RawMode::enter()?),
             false => None,
         };
+
         let _passing = self.forward_signals(client, caught);
         // Relay input concurrently so that a process that does not read stdin cannot block its
         // output.
         let mut typing = pin!(self.forward_input(&input, raw.is_some()));
         let mut sizing = pin!(self.forward_resizes(&input));
+
         let ended = loop {
-            tokio::select! {
-                event = output.message() => match (event, &mut attached) {
-                    (Ok(Some(event)), attached) => match event.part {
-                        Some(Part::Stdout(bytes)) => {
-                            if self.shown[0] {
-                                write(&mut io::stdout(), &bytes)?;
-                            }
-                            attached.iter_mut().for_each(|one| one.record(LogStream::Stdout, &bytes));
-                        }
-                        Some(Part::Stderr(bytes)) => {
-                            if self.shown[1] {
-                                write(&mut io::stderr(), &bytes)?;
-                            }
-                            attached.iter_mut().for_each(|one| one.record(LogStream::Stderr, &bytes));
-                        }
-                        Some(Part::Exited(code)) => break SessionEnd::Exited(code),
-                        Some(Part::StartFailure(failure)) => {
-                            drop(raw);
-                            output::note(format!("error: {}", failure.message));
-                            return Ok(SessionEnd::Failed(failure.exit_code));
-                        }
-                        Some(Part::Exec(_)) | None => {}
-                    },
-                    (Err(status), _) if !should_reconnect(&status) => return Err(status.into()),
-                    // The agent is running but lost output. Fail, because the log cannot guarantee
-                    // complete output.
-                    (Err(status), _) if status.code() == Code::DataLoss && !self.tty => {
-                        return Err(status.into());
-                    }
-                    (Ok(None) | Err(_), Some(attached)) => {
-                        if self.stdin && !self.tty {
-                            output::note(
-                                "warning: the agent stopped; further standard input will not \
-                                 reach the container",
-                            );
-                        }
-                        let mut containers = client.containers.clone();
-                        let back = tokio::select! {
-                            back = attached.reattach(&mut containers, self.stdin, self.tty) => back?,
-                            () = &mut typing => break SessionEnd::Detached,
-                        };
-                        match back {
-                            Reattached::Streams(streams, sender) => {
-                                output = *streams;
-                                input.replace(sender);
-                            }
-                            Reattached::Exited(code) => break SessionEnd::Exited(code),
-                        }
-                    }
-                    (Ok(None) | Err(_), None) => {
-                        bail!("the agent closed the connection, which terminated the command")
-                    }
-                },
+            let event = tokio::select! {
+                event = output.message() => event,
                 () = &mut typing => break SessionEnd::Detached,
                 error = &mut sizing => return Err(error.into()),
+            };
+
+            match event {
+                Ok(Some(event)) => match event.part {
+                    Some(Part::Stdout(bytes)) => {
+                        self.show(LogStream::Stdout, &bytes, &mut attached)?
+                    }
+                    Some(Part::Stderr(bytes)) => {
+                        self.show(LogStream::Stderr, &bytes, &mut attached)?
+                    }
+                    Some(Part::Exited(code)) => break SessionEnd::Exited(code),
+                    Some(Part::StartFailure(failure)) => {
+                        drop(raw);
+                        output::note(format!("error: {}", failure.message));
+                        return Ok(SessionEnd::Failed(failure.exit_code));
+                    }
+                    Some(Part::Exec(_)) | None => {}
+                },
+                Err(status) if self.is_fatal(&status) => return Err(status.into()),
+                Ok(None) | Err(_) => {
+                    let Some(tracker) = &mut attached else {
+                        bail!("the agent closed the connection, which terminated the command")
+                    };
+                    self.warn_of_lost_input();
+
+                    let mut containers = client.containers.clone();
+                    let reattached = tokio::select! {
+                        result = tracker.reattach(&mut containers, self.stdin, self.tty) => result?,
+                        () = &mut typing => break SessionEnd::Detached,
+                    };
+                    match reattached {
+                        Reattached::Streams(streams, sender) => {
+                            output = *streams;
+                            input.replace(sender);
+                        }
+                        Reattached::Exited(code) => break SessionEnd::Exited(code),
+                    }
+                }
             }
         };
+
         drop(raw);
         if matches!(ended, SessionEnd::Detached) && self.exec > 0 {
             // An exec is hung up if the client disconnects without detaching. The agent closes the
@@ -215,6 +205,40 @@ impl Session<'_> {
             let _ = tokio::time::timeout(DETACH_TIMEOUT, acknowledged).await;
         }
         Ok(ended)
+    }
+
+    /// Writes the container's output, if its stream is shown, and records it for a reattachment.
+    fn show(
+        &self,
+        stream: LogStream,
+        bytes: &[u8],
+        tracker: &mut Option<OutputTracker<'_>>,
+    ) -> io::Result<()> {
+        match stream {
+            LogStream::Stdout if self.shown[0] => write(&mut io::stdout(), bytes)?,
+            LogStream::Stderr if self.shown[1] => write(&mut io::stderr(), bytes)?,
+            _ => {}
+        }
+        if let Some(tracker) = tracker {
+            tracker.record(stream, bytes);
+        }
+        Ok(())
+    }
+
+    /// Returns whether a stream error ends the session instead of causing a reattachment.
+    fn is_fatal(&self, status: &Status) -> bool {
+        // The agent is running but lost output. Fail, because the log cannot guarantee complete
+        // output.
+        let has_lost_output = status.code() == Code::DataLoss && !self.tty;
+        !should_reconnect(status) || has_lost_output
+    }
+
+    fn warn_of_lost_input(&self) {
+        if self.stdin && !self.tty {
+            output::note(
+                "warning: the agent stopped; further standard input will not reach the container",
+            );
+        }
     }
 
     /// Forwards signals to the container until the returned set is dropped.
@@ -245,6 +269,7 @@ impl Session<'_> {
         let (typed, mut keyboard) = mpsc::channel(4);
         read_input(typed);
         let mut detach = Detector::new(self.detach_keys);
+
         while let Some(bytes) = keyboard.recv().await.flatten() {
             let (passed, done) = if detachable { detach.filter(&bytes) } else { (bytes, false) };
             if !passed.is_empty() {
@@ -254,6 +279,7 @@ impl Session<'_> {
                 return;
             }
         }
+
         input.send(Input::Close).await;
         pending().await
     }

@@ -115,6 +115,7 @@ async fn copy_from(
     if target != "-" {
         clean_up_on_signal()?;
     }
+
     let (sender, receiver) = std::sync::mpsc::sync_channel::<Vec<u8>>(CHANNEL_CAPACITY);
     let mut receiver = Some(receiver);
     let mut unpacking = None;
@@ -124,13 +125,8 @@ async fn copy_from(
                 if target != "-"
                     && let Some(receiver) = receiver.take()
                 {
-                    let plan = Extractor::new(
-                        path,
-                        Path::new(target),
-                        info.is_dir,
-                        args.archive,
-                        &untrusted,
-                    )?;
+                    let target = Path::new(target);
+                    let plan = Extractor::new(path, target, info.is_dir, args.archive, &untrusted)?;
                     let chunks = ChunkReader::new(receiver);
                     unpacking = Some(tokio::task::spawn_blocking(move || {
                         plan.run(chunks, "without --archive: ")
@@ -149,6 +145,7 @@ async fn copy_from(
             None => {}
         }
     }
+
     drop(sender);
     if let Some(unpacking) = unpacking {
         unpacking.await??;
@@ -203,15 +200,18 @@ async fn copy_to(
         fs::symlink_metadata(source).with_context(|| format!("cannot copy {source}"))?;
     }
     let untrusted = untrusted_dirs(client, container).await?;
+
+    let copies_file_into_dir = path.ends_with('/') && !Path::new(source).is_dir();
     let header = CopyToHeader {
         container: container.to_owned(),
         path: path.to_owned(),
         keep_owners: args.archive,
         owner: String::new(),
-        must_be_dir: from_archive || path.ends_with('/') && !Path::new(source).is_dir(),
+        must_be_dir: from_archive || copies_file_into_dir,
     };
     let (sender, parts) = mpsc::channel::<CopyToContainerRequest>(CHANNEL_CAPACITY);
     sender.send(CopyToContainerRequest { part: Some(ToPart::Header(header)) }).await?;
+
     let source = PathBuf::from(source);
     let follow = args.follow_link;
     let packing = tokio::task::spawn_blocking(move || {
@@ -222,6 +222,7 @@ async fn copy_to(
         };
         packed.and_then(|()| messages.flush().map_err(Into::into))
     });
+
     let copied =
         client.containers.copy_to_container(ReceiverStream::new(parts).map(|part| part)).await;
     let packed = packing.await?;

@@ -65,6 +65,7 @@ pub(super) async fn run(client: &mut Client, args: Exec) -> anyhow::Result<ExitC
     if !args.detach {
         attach_stdio::check_terminal(args.interactive, args.tty)?;
     }
+
     let mut words = args.words.into_iter();
     let container = words.next().unwrap_or_default();
     let header = ExecHeader {
@@ -87,20 +88,16 @@ pub(super) async fn run(client: &mut Client, args: Exec) -> anyhow::Result<ExitC
         tty: args.tty,
         detach_keys: args.detach_keys.bytes(),
     };
+
     // Also catch signals that arrive while the command is starting.
     let caught = if args.detach { Vec::new() } else { session.catch_signals()? };
+
     let (input, parts) = mpsc::channel::<Input>(CHANNEL_CAPACITY);
     let first = ExecStreamRequest { part: Some(Part::Header(header)) };
-    let rest = ReceiverStream::new(parts).map(|input| ExecStreamRequest {
-        part: Some(match input {
-            Input::Data(bytes) => Part::Input(bytes),
-            Input::Close => Part::CloseInput(true),
-            Input::Resize(size) => Part::Resize(size),
-            Input::Detach => Part::Detach(true),
-        }),
-    });
+    let rest = ReceiverStream::new(parts).map(input_request);
     let requests = tokio_stream::once(first).chain(rest);
     let mut output = client.containers.exec_container(requests).await?.into_inner();
+
     // The first message reports whether the command started.
     let exec = match output.message().await?.and_then(|event| event.part) {
         Some(Started::StartFailure(failure)) => {
@@ -113,7 +110,18 @@ pub(super) async fn run(client: &mut Client, args: Exec) -> anyhow::Result<ExitC
     if args.detach {
         return Ok(ExitCode::SUCCESS);
     }
+
     let signals_to = session.signals_to.filter(|_| exec > 0);
     let session = Session { exec, signals_to, ..session };
     Ok(session.run(client, output, input, caught, None).await?.code())
+}
+
+fn input_request(input: Input) -> ExecStreamRequest {
+    let part = match input {
+        Input::Data(bytes) => Part::Input(bytes),
+        Input::Close => Part::CloseInput(true),
+        Input::Resize(size) => Part::Resize(size),
+        Input::Detach => Part::Detach(true),
+    };
+    ExecStreamRequest { part: Some(part) }
 }

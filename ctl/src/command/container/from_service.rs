@@ -43,13 +43,15 @@ impl ServiceTemplate {
         let service = service.unwrap_or_default();
         let networks = client.list(ListNetworksRequest::default()).await?.into_iter();
         let specs: BTreeMap<String, NetworkSpec> =
-            networks.map(|one| (one.id, one.spec.unwrap_or_default())).collect();
+            networks.map(|network| (network.id, network.spec.unwrap_or_default())).collect();
+
         let spec = service.spec();
         let task = spec.task();
         let mode = overrides.spec.as_ref().map_or("", |spec| &spec.network_mode);
         let has_network = !overrides.networks.is_empty() || !mode.is_empty();
         let joins_task = !has_network && !all_attachable(task, &specs);
         let home = TargetNode::select(client, spec, joins_task).await?;
+
         let mut like = Self::new(&service, &home, &specs).map_err(anyhow::Error::msg)?;
         for from in task.volumes_from.iter().filter(|from| home.has(&from.service)) {
             let name = home.container(&from.service);
@@ -80,6 +82,7 @@ impl ServiceTemplate {
             stdin_once: false,
             ..task.container().clone()
         };
+
         for mode in
             [&mut spec.network_mode, &mut spec.pid_mode, &mut spec.ipc_mode, &mut spec.uts_mode]
         {
@@ -92,24 +95,15 @@ impl ServiceTemplate {
             spec.network_mode =
                 NamespaceMode::Container(&home.container(&service_spec.name)).to_string();
         }
+
         let attachment = |network: &NetworkSpec| ContainerNetwork {
             network: network.name.clone(),
             ..ContainerNetwork::default()
         };
         let networks =
             task_networks(task, networks).filter(|_| is_attachable).map(attachment).collect();
-        let context = FirstTask { service, home };
-        for variable in &mut spec.env {
-            if let Some((name, value)) =
-                variable.split_once('=').filter(|(_, value)| has_placeholders(value))
-            {
-                let value = expand(value, &context).map_err(|error| error.to_string())?;
-                *variable = format!("{name}={value}");
-            }
-        }
-        for mount in &mut spec.mounts {
-            mount.source = expand(&mount.source, &context).map_err(|error| error.to_string())?;
-        }
+
+        expand_templates(&mut spec, &FirstTask { service, home })?;
         Ok(Self { spec, networks, service: (service.id.clone(), service_spec.name.clone()) })
     }
 
@@ -123,9 +117,12 @@ impl ServiceTemplate {
         let Self { mut spec, networks, service } = self;
         (config.service_id, config.service_name) = service;
         let overrides = config.spec.take().unwrap_or_default();
+
         if overrides.set_command {
             // Overriding the entrypoint clears the command, as it does for an image.
-            (spec.command, spec.args, spec.set_args) = (Vec::new(), Vec::new(), false);
+            spec.command = Vec::new();
+            spec.args = Vec::new();
+            spec.set_args = false;
         }
         if overrides.set_args {
             spec.args.clear();
@@ -136,6 +133,7 @@ impl ServiceTemplate {
         if overrides.log.is_some() {
             spec.log = None;
         }
+
         let is_free = |target: &str| overrides.mounts.iter().all(|given| given.target != target);
         spec.mounts.retain(|mount| is_free(&mount.target));
         let sets =
@@ -144,6 +142,7 @@ impl ServiceTemplate {
             "" => is_free(&payload.target),
             name => !sets(name),
         });
+
         for (given, list) in [
             (&overrides.dns, &mut spec.dns),
             (&overrides.dns_search, &mut spec.dns_search),
@@ -153,11 +152,13 @@ impl ServiceTemplate {
                 list.clear();
             }
         }
+
         if !config.networks.is_empty() {
             spec.network_mode.clear();
         } else if overrides.network_mode.is_empty() {
             config.networks = networks;
         }
+
         // Protocol Buffers, "Last One Wins": set fields replace, lists and maps are joined.
         spec.merge(overrides.encode_to_vec().as_slice())?;
         config.spec = Some(spec);
@@ -165,12 +166,29 @@ impl ServiceTemplate {
     }
 }
 
+/// Expands the placeholders in the environment and the mount sources.
+fn expand_templates(spec: &mut ContainerSpec, context: &FirstTask<'_>) -> Result<(), String> {
+    for variable in &mut spec.env {
+        if let Some((name, value)) =
+            variable.split_once('=').filter(|(_, value)| has_placeholders(value))
+        {
+            let value = expand(value, context).map_err(|error| error.to_string())?;
+            *variable = format!("{name}={value}");
+        }
+    }
+
+    for mount in &mut spec.mounts {
+        mount.source = expand(&mount.source, context).map_err(|error| error.to_string())?;
+    }
+    Ok(())
+}
+
 /// Returns the networks that the task attaches to. `networks` is keyed by ID.
 fn task_networks<'a>(
     task: &'a TaskSpec,
     networks: &'a BTreeMap<String, NetworkSpec>,
 ) -> impl Iterator<Item = &'a NetworkSpec> {
-    task.networks.iter().filter_map(move |one| networks.get(&one.network_id))
+    task.networks.iter().filter_map(move |attachment| networks.get(&attachment.network_id))
 }
 
 /// Returns whether all of the task's networks accept standalone containers.
@@ -263,7 +281,7 @@ mod tests {
     fn apply_overrides(overrides: ContainerSpec) -> (ContainerSpec, Vec<String>) {
         let mut config = ContainerConfig { spec: Some(overrides), ..ContainerConfig::default() };
         like(true).apply(&mut config).unwrap();
-        let networks = config.networks.into_iter().map(|one| one.network).collect();
+        let networks = config.networks.into_iter().map(|attachment| attachment.network).collect();
         (config.spec.unwrap(), networks)
     }
 

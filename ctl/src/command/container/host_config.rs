@@ -80,6 +80,7 @@ impl HostConfigArgs {
                 field.clone_from(value);
             }
         }
+
         set(&mut spec.domainname, &self.domainname);
         set(&mut spec.shm_size_bytes, &self.shm_size);
         set(&mut spec.privileged, &self.privileged);
@@ -93,6 +94,7 @@ impl HostConfigArgs {
             spec.annotations = pairs(&self.annotation);
         }
         spec.oom_score_adj = self.oom_score_adj.or(spec.oom_score_adj);
+
         if !self.device.is_empty() || self.gpus.is_some() {
             spec.devices.clear();
             spec.cdi_devices = self.gpus.as_ref().map(|gpus| gpus.0.clone()).unwrap_or_default();
@@ -106,6 +108,7 @@ impl HostConfigArgs {
         if !self.device_cgroup_rule.is_empty() {
             spec.device_cgroup_rules.clone_from(&self.device_cgroup_rule);
         }
+
         if !self.security_opt.is_empty() {
             spec.security = security(&self.security_opt)?;
         }

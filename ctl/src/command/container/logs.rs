@@ -68,14 +68,18 @@ pub(super) async fn run(client: &mut Client, mut args: Logs) -> anyhow::Result<E
         true => Some(details(inspect_container(&mut client.containers, &args.container).await?)),
         false => None,
     };
+
     let mut entries = client.containers.container_logs(request.clone()).await?.into_inner();
-    let (mut resume, mut printer) = (LogCursor::default(), LinePrinter::default());
+    let mut resume = LogCursor::default();
+    let mut printer = LinePrinter::default();
+
     loop {
         let entry = tokio::select! {
             entry = entries.message() => entry,
             () = time::wait_until(args.until.as_ref()), if args.follow => return Ok(ExitCode::SUCCESS),
             _ = tokio::signal::ctrl_c() => return Ok(ExitCode::from(130)),
         };
+
         match entry {
             Ok(Some(entry)) => {
                 let position = resume.observe(&entry);
@@ -97,7 +101,8 @@ pub(super) async fn run(client: &mut Client, mut args: Logs) -> anyhow::Result<E
             // The agent stopped but the container is still running, so reconnect.
             Ok(None) | Err(_) => {
                 if let Some(since) = resume.reconnect() {
-                    (request.since, request.tail) = (Some(since), None);
+                    request.since = Some(since);
+                    request.tail = None;
                 }
                 let call = async || client.containers.container_logs(request.clone()).await;
                 entries = tokio::select! {

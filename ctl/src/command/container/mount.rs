@@ -66,63 +66,14 @@ pub(in crate::command) fn from_fields(fields: &[String]) -> Result<Mount, String
     let mut mount = Mount::default();
     let mut kind = MountType::Volume;
     for part in fields {
-        let (key, value) = part.split_once('=').unwrap_or((part, ""));
-        let flag = || match part.contains('=') {
-            true => bool_flag::parse_bool(value).map_err(|error| format!("{key}: {error}")),
-            false => Ok(true),
-        };
-        match key {
-            "type" => {
-                kind = match value {
-                    "bind" => MountType::Bind,
-                    "volume" => MountType::Volume,
-                    "tmpfs" => MountType::Tmpfs,
-                    "image" => MountType::Image,
-                    other => return Err(format!("mount type {other:?} is unknown")),
-                }
-            }
-            "source" | "src" => mount.source = value.to_owned(),
-            "target" | "dst" | "destination" => mount.target = value.to_owned(),
-            "readonly" | "ro" => mount.read_only = flag()?,
-            // This option is for macOS file sharing. Docker also ignores it on Linux.
-            "consistency" => {}
-            "bind-propagation" => mount.propagation = value.to_owned(),
-            "bind-nonrecursive" => {
-                mount.recursive = if flag()? { "disabled".to_owned() } else { String::new() };
-            }
-            "bind-recursive" => match value {
-                "enabled" | "readonly" => mount.recursive.clear(),
-                "disabled" | "writable" => value.clone_into(&mut mount.recursive),
-                _ => {
-                    return Err(
-                        "bind-recursive must be enabled, disabled, writable or readonly".into()
-                    );
-                }
-            },
-            "volume-nocopy" => mount.no_copy = flag()?,
-            "volume-subpath" | "image-subpath" => value.clone_into(&mut mount.subpath),
-            "volume-driver" if value == "local" => {}
-            "volume-opt" | "volume-label" => {
-                let (name, value) = value.split_once('=').unwrap_or((value, ""));
-                let volume = mount.volume.get_or_insert_default();
-                let into = match key {
-                    "volume-opt" => &mut volume.options,
-                    _ => &mut volume.labels,
-                };
-                into.insert(name.to_owned(), value.to_owned());
-                volume.labels_only = volume.options.is_empty();
-            }
-            "tmpfs-size" => mount.tmpfs_size_bytes = super::limits::bytes(value)?,
-            "tmpfs-mode" => {
-                mount.tmpfs_mode = u32::from_str_radix(value, 8).map_err(|_| {
-                    format!("invalid tmpfs-mode {value:?}: expected an octal mode such as 1777")
-                })?;
-            }
-            other => return Err(format!("mount option {other:?} is unknown")),
+        match part.split_once('=').unwrap_or((part, "")) {
+            ("type", value) => kind = parse_type(value)?,
+            _ => set_option(&mut mount, part)?,
         }
     }
     check_type(fields, kind)?;
     mount.set_type(kind);
+
     if let Some(volume) = &mount.volume {
         let source = volume::source(&volume.options).map_err(|error| error.to_string())?;
         if mount.source.is_empty() && source.kind != Kind::Dir {
@@ -132,6 +83,70 @@ pub(in crate::command) fn from_fields(fields: &[String]) -> Result<Mount, String
     if !mount.target.starts_with('/') {
         return Err("a mount needs target=, an absolute path in the container".to_owned());
     }
+    resolve_source(mount, kind)
+}
+
+fn parse_type(text: &str) -> Result<MountType, String> {
+    match text {
+        "bind" => Ok(MountType::Bind),
+        "volume" => Ok(MountType::Volume),
+        "tmpfs" => Ok(MountType::Tmpfs),
+        "image" => Ok(MountType::Image),
+        other => Err(format!("mount type {other:?} is unknown")),
+    }
+}
+
+/// Applies a field of `--mount` other than `type`.
+fn set_option(mount: &mut Mount, part: &str) -> Result<(), String> {
+    let (key, value) = part.split_once('=').unwrap_or((part, ""));
+    let flag = || match part.contains('=') {
+        true => bool_flag::parse_bool(value).map_err(|error| format!("{key}: {error}")),
+        false => Ok(true),
+    };
+
+    match key {
+        "source" | "src" => mount.source = value.to_owned(),
+        "target" | "dst" | "destination" => mount.target = value.to_owned(),
+        "readonly" | "ro" => mount.read_only = flag()?,
+        // This option is for macOS file sharing. Docker also ignores it on Linux.
+        "consistency" => {}
+        "bind-propagation" => mount.propagation = value.to_owned(),
+        "bind-nonrecursive" => {
+            mount.recursive = if flag()? { "disabled".to_owned() } else { String::new() };
+        }
+        "bind-recursive" => match value {
+            "enabled" | "readonly" => mount.recursive.clear(),
+            "disabled" | "writable" => value.clone_into(&mut mount.recursive),
+            _ => {
+                return Err("bind-recursive must be enabled, disabled, writable or readonly".into());
+            }
+        },
+        "volume-nocopy" => mount.no_copy = flag()?,
+        "volume-subpath" | "image-subpath" => value.clone_into(&mut mount.subpath),
+        "volume-driver" if value == "local" => {}
+        "volume-opt" | "volume-label" => {
+            let (name, value) = value.split_once('=').unwrap_or((value, ""));
+            let volume = mount.volume.get_or_insert_default();
+            let into = match key {
+                "volume-opt" => &mut volume.options,
+                _ => &mut volume.labels,
+            };
+            into.insert(name.to_owned(), value.to_owned());
+            volume.labels_only = volume.options.is_empty();
+        }
+        "tmpfs-size" => mount.tmpfs_size_bytes = super::limits::bytes(value)?,
+        "tmpfs-mode" => {
+            mount.tmpfs_mode = u32::from_str_radix(value, 8).map_err(|_| {
+                format!("invalid tmpfs-mode {value:?}: expected an octal mode such as 1777")
+            })?;
+        }
+        other => return Err(format!("mount option {other:?} is unknown")),
+    }
+    Ok(())
+}
+
+/// Checks and normalizes the source according to the mount's type.
+fn resolve_source(mut mount: Mount, kind: MountType) -> Result<Mount, String> {
     match kind {
         // Unlike `-v`, `--mount` never creates the source directory.
         MountType::Bind if mount.source.is_empty() => {

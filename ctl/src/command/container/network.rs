@@ -30,45 +30,49 @@ pub(in crate::command) fn parse(text: &str) -> Result<NetworkArg, String> {
     if NamespaceMode::parse(text).replaces_networks() {
         return Ok(NetworkArg::Mode(text.to_owned()));
     }
+
     let mut network = ContainerNetwork::default();
-    if !text.contains('=') {
-        text.clone_into(&mut network.network);
+    if text.contains('=') {
+        text.split(',').try_for_each(|part| set_option(&mut network, part))?;
     } else {
-        for part in text.split(',') {
-            let (key, value) = part.split_once('=').ok_or(format!("{part:?} has no value"))?;
-            match key {
-                "name" => value.clone_into(&mut network.network),
-                "ip" => value.clone_into(&mut network.address),
-                "ip6" => value.clone_into(&mut network.address6),
-                "mac-address" => value.clone_into(&mut network.mac_address),
-                "alias" => network.aliases.push(value.to_owned()),
-                "driver-opt" => set(network.interface.get_or_insert_default(), value)?,
-                "gw-priority" => {
-                    network.interface.get_or_insert_default().gateway_priority = value
-                        .parse()
-                        .map_err(|_| format!("gw-priority {value:?} is not a number"))?;
-                }
-                "link-local-ip" => {
-                    let interface = network.interface.get_or_insert_default();
-                    interface.link_local.push(value.to_owned());
-                }
-                _ => {
-                    return Err(format!(
-                        "unknown key {key:?}; valid keys: name, ip, ip6, mac-address, alias, \
-                         driver-opt, gw-priority and link-local-ip"
-                    ));
-                }
-            }
-        }
+        text.clone_into(&mut network.network);
     }
+
     if network.network.is_empty() {
         return Err("a network name is required".to_owned());
     }
-    let interface = network.interface.as_ref();
-    interface
-        .map_or(Ok(()), interface::check)
-        .map_err(|error| error.to_string())
-        .map(|()| NetworkArg::Attachment(Box::new(network)))
+    if let Some(spec) = &network.interface {
+        interface::check(spec).map_err(|error| error.to_string())?;
+    }
+    Ok(NetworkArg::Attachment(Box::new(network)))
+}
+
+/// Applies one `KEY=VALUE` field of `--network`.
+fn set_option(network: &mut ContainerNetwork, part: &str) -> Result<(), String> {
+    let (key, value) = part.split_once('=').ok_or(format!("{part:?} has no value"))?;
+    match key {
+        "name" => value.clone_into(&mut network.network),
+        "ip" => value.clone_into(&mut network.address),
+        "ip6" => value.clone_into(&mut network.address6),
+        "mac-address" => value.clone_into(&mut network.mac_address),
+        "alias" => network.aliases.push(value.to_owned()),
+        "driver-opt" => set(network.interface.get_or_insert_default(), value)?,
+        "gw-priority" => {
+            network.interface.get_or_insert_default().gateway_priority =
+                value.parse().map_err(|_| format!("gw-priority {value:?} is not a number"))?;
+        }
+        "link-local-ip" => {
+            let interface = network.interface.get_or_insert_default();
+            interface.link_local.push(value.to_owned());
+        }
+        _ => {
+            return Err(format!(
+                "unknown key {key:?}; valid keys: name, ip, ip6, mac-address, alias, driver-opt, \
+                 gw-priority and link-local-ip"
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Applies a `NAME=VALUE` driver option to an attachment's interface.
@@ -100,10 +104,11 @@ pub(in crate::command) fn resolve(
     let EndpointFlags { aliases, address, address6, mac_address, link_local } = flags;
     let has_address = address.is_some() || address6.is_some() || mac_address.is_some();
     let has_endpoint_flags = has_address || !aliases.is_empty() || !link_local.is_empty();
+
     let mut mode = String::new();
     let mut networks = Vec::new();
-    for one in chosen {
-        match one {
+    for choice in chosen {
+        match choice {
             NetworkArg::Mode(text) if mode.is_empty() || mode == text => mode = text,
             NetworkArg::Mode(text) => {
                 bail!("--network {mode} and --network {text} are mutually exclusive")
@@ -111,6 +116,7 @@ pub(in crate::command) fn resolve(
             NetworkArg::Attachment(network) => networks.push(*network),
         }
     }
+
     if !mode.is_empty() {
         if let Some(other) = networks.first() {
             bail!("--network {mode} and --network {} are mutually exclusive", other.network);
@@ -126,6 +132,7 @@ pub(in crate::command) fn resolve(
     if !has_endpoint_flags {
         return Ok((mode, networks));
     }
+
     if networks.is_empty() {
         networks
             .push(ContainerNetwork { network: "bridge".to_owned(), ..ContainerNetwork::default() });
@@ -136,6 +143,7 @@ pub(in crate::command) fn resolve(
              name=NAME,ip=ADDRESS,ip6=ADDRESS,mac-address=MAC,alias=ALIAS"
         );
     };
+
     network.aliases.extend(aliases);
     if !link_local.is_empty() {
         let more = link_local.iter().map(ToString::to_string);
@@ -155,9 +163,12 @@ mod tests {
         let parsed: Result<Vec<NetworkArg>, String> =
             texts.iter().map(|text| parse(text)).collect();
         let (mode, networks) = resolve(parsed?, flags).map_err(|error| error.to_string())?;
-        let shown = networks.iter().map(|one| {
-            let aliases = one.aliases.join("+");
-            format!("{} {} {} {aliases}", one.network, one.address, one.mac_address)
+        let shown = networks.iter().map(|attachment| {
+            let aliases = attachment.aliases.join("+");
+            format!(
+                "{} {} {} {aliases}",
+                attachment.network, attachment.address, attachment.mac_address
+            )
         });
         Ok((mode, shown.map(|text| text.trim_end().to_owned()).collect()))
     }

@@ -208,6 +208,7 @@ fn restart(text: &str) -> Result<ContainerRestartPolicy, String> {
             ));
         }
     };
+
     let max_retries = match times {
         None => 0,
         Some(times) => times.parse().map_err(|_| format!("invalid retry count {times:?}"))?,
@@ -260,6 +261,7 @@ fn lines(files: &[PathBuf]) -> anyhow::Result<Vec<String>> {
             lines.filter(|line| !line.is_empty() && !line.starts_with('#')).map(str::to_owned),
         );
     }
+
     if let Some(entry) = entries.iter().find(|entry| name(entry).contains(char::is_whitespace)) {
         bail!(
             "invalid name {:?} in an env or label file: it contains whitespace; remove shell \
@@ -306,10 +308,12 @@ impl Options {
         let mut healthcheck = None;
         self.health.apply(&mut healthcheck);
         let mounts = [self.volume, self.mount, self.tmpfs].concat();
+
         let mut limits = self.limits.to_proto();
         limits.oom_kill_disable = self.oom_kill_disable;
         limits.pids = limits.pids.max(0);
         self.rates.add_to(&mut limits);
+
         let endpoint = network::EndpointFlags {
             aliases: self.network_alias,
             address: self.ip,
@@ -318,12 +322,14 @@ impl Options {
             link_local: self.link_local_ip,
         };
         let (network_mode, networks) = network::resolve(self.network, endpoint)?;
+
         let mut words = self.words.into_iter();
         let image = match self.like {
             None => words.next().unwrap_or_default(),
             Some(_) => String::new(),
         };
         let args: Vec<String> = words.collect();
+
         let mut spec = ContainerSpec {
             image,
             command: self.entrypoint.iter().filter(|text| !text.is_empty()).cloned().collect(),
@@ -360,6 +366,7 @@ impl Options {
             ..ContainerSpec::default()
         };
         self.access.apply(&mut spec)?;
+
         Ok(ContainerConfig {
             name: self.name.unwrap_or_default(),
             spec: Some(spec),

@@ -89,7 +89,8 @@ impl<'a> OutputTracker<'a> {
         passed: &mut Option<[StreamPosition; 2]>,
     ) -> Option<&'e [u8]> {
         if let [out, err] = &entry.after[..] {
-            let after = [out, err].map(|one| StreamPosition { lines: one.lines, bytes: one.bytes });
+            let after = [out, err]
+                .map(|position| StreamPosition { lines: position.lines, bytes: position.bytes });
             if self.from_start {
                 self.has_gap |= after.iter().zip(&self.shown).any(|(after, shown)| after > shown);
                 *passed = Some(after);
@@ -97,10 +98,12 @@ impl<'a> OutputTracker<'a> {
             // A client that attached late cannot know how much output preceded it.
             self.has_gap |= passed.is_none() && after != [StreamPosition::default(); 2];
         }
+
         let stream = entry.stream() as usize;
-        let (passed, shown) =
-            (&mut passed.get_or_insert_default()[stream], &mut self.shown[stream]);
+        let passed = &mut passed.get_or_insert_default()[stream];
+        let shown = &mut self.shown[stream];
         let from = std::mem::replace(passed, passed.after(entry));
+
         let time = entry.time.unwrap_or_default();
         // An entry newer than all received output was not shown, whatever the positions say.
         if order(&time) > order(&self.last) {
@@ -108,6 +111,7 @@ impl<'a> OutputTracker<'a> {
         } else if passed <= shown {
             return None;
         }
+
         let begun =
             if from.lines == shown.lines { shown.bytes.saturating_sub(from.bytes) } else { 0 };
         *shown = (*passed).max(*shown);
@@ -137,10 +141,12 @@ impl<'a> OutputTracker<'a> {
                 Err(status) => return Err(status.into()),
             }
         }
+
         while !self.replay_log(client, None).await? {
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
         let code = exit_code(client, self.container, true).await?;
+
         if self.has_gap {
             let message = "the agent restarted, so the output may be incomplete";
             // Fail so that scripts do not mistake partial output for a complete result.
@@ -176,13 +182,15 @@ impl<'a> OutputTracker<'a> {
             }
             Err(status) => return Err(status.into()),
         };
+
         let mut passed = None;
         loop {
             match entries.message().await {
                 Ok(Some(entry)) => {
                     if let Some(rest) = self.unseen_part(&entry, &mut passed) {
                         // The log replaces invalid UTF-8 with U+FFFD.
-                        self.has_gap |= rest.windows(3).any(|one| one == "\u{fffd}".as_bytes());
+                        self.has_gap |=
+                            rest.windows(3).any(|window| window == "\u{fffd}".as_bytes());
                         print(&entry, rest)?;
                     }
                 }

@@ -110,12 +110,15 @@ async fn try_run(client: &mut Client, args: Run) -> anyhow::Result<ExitCode> {
     let shown = [wants(Stream::Stdout), wants(Stream::Stderr)];
     // As in Docker, `-i` attaches stdin regardless of `--attach`. Otherwise the command would wait
     // for EOF forever.
-    let (stdin, tty, remove) = (options.interactive, options.tty, options.rm);
+    let stdin = options.interactive;
+    let tty = options.tty;
+    let remove = options.rm;
     if !detach && let Err(error) = attach_stdio::check_terminal(stdin, tty) {
         output::print_error(&error);
         // Docker exits with 1 here, because no request has been sent yet.
         return Ok(ExitCode::FAILURE);
     }
+
     let change = |config: &mut shoal_proto::v1::ContainerConfig| {
         config.spec.get_or_insert_default().stdin_once &= !detach;
         [config.unattached_stdout, config.unattached_stderr] = shown.map(|shown| detach || !shown);
@@ -127,22 +130,9 @@ async fn try_run(client: &mut Client, args: Run) -> anyhow::Result<ExitCode> {
     let (created, _) = create::create(client, options, change).await?;
     let id = created.id;
     if detach {
-        let request = ContainerRequest { container: id.clone() };
-        return match client.containers.start_container(request).await {
-            Ok(_) => {
-                output::line(id)?;
-                Ok(ExitCode::SUCCESS)
-            }
-            Err(status) => {
-                let code = exit_code_of(client, &id).await;
-                output::print_error(&status.into());
-                if remove {
-                    discard(client, &id).await;
-                }
-                Ok(ExitCode::from(code))
-            }
-        };
+        return start_detached(client, &id, remove).await;
     }
+
     // With only stdin attached, print the ID so that the user can fetch the logs.
     let shows_output = shown.contains(&true);
     if !shows_output {
@@ -164,6 +154,7 @@ async fn try_run(client: &mut Client, args: Run) -> anyhow::Result<ExitCode> {
         }
         ended => ended?,
     };
+
     if matches!(ended, SessionEnd::Failed(_)) && remove {
         discard(client, &id).await;
     }
@@ -171,6 +162,22 @@ async fn try_run(client: &mut Client, args: Run) -> anyhow::Result<ExitCode> {
         SessionEnd::Exited(_) if !shows_output => ExitCode::SUCCESS,
         ended => ended.code(),
     })
+}
+
+/// Starts the container and prints its ID. With `remove`, removes a container that cannot start.
+async fn start_detached(client: &mut Client, id: &str, remove: bool) -> anyhow::Result<ExitCode> {
+    let request = ContainerRequest { container: id.to_owned() };
+    let Err(status) = client.containers.start_container(request).await else {
+        output::line(id)?;
+        return Ok(ExitCode::SUCCESS);
+    };
+
+    let code = exit_code_of(client, id).await;
+    output::print_error(&status.into());
+    if remove {
+        discard(client, id).await;
+    }
+    Ok(ExitCode::from(code))
 }
 
 /// Removes an `--rm` container that failed to start.
@@ -239,10 +246,12 @@ pub(super) async fn attach(client: &mut Client, args: Attach) -> anyhow::Result<
     if state.status() == ContainerStatus::Paused {
         bail!("container {} is paused; unpause it first", args.container);
     }
+
     let spec = found.config.and_then(|config| config.spec).unwrap_or_default();
     let tty = spec.tty;
     let stdin = spec.open_stdin && !args.no_stdin;
     attach_stdio::check_terminal(stdin, tty)?;
+
     let session = Session {
         signals_to: args.sig_proxy.then_some(args.container.as_str()),
         exec: 0,

@@ -48,6 +48,7 @@ pub(super) async fn run(client: &mut Client, args: Stats) -> anyhow::Result<Exit
     let mut samples = client.containers.container_stats(request.clone()).await?.into_inner();
     let shown = [TABLE.shown, if args.all_nodes { &["Node"] } else { &[] }].concat();
     let mut code = ExitCode::SUCCESS;
+
     loop {
         let sample = tokio::select! {
             sample = samples.message() => sample,
@@ -67,6 +68,7 @@ pub(super) async fn run(client: &mut Client, args: Stats) -> anyhow::Result<Exit
             }
             Err(status) => return Err(status.into()),
         };
+
         if args.all && args.containers.is_empty() {
             add_stopped(client, request.node.clone(), &mut sample.containers).await?;
         }
@@ -74,7 +76,8 @@ pub(super) async fn run(client: &mut Client, args: Stats) -> anyhow::Result<Exit
             // Clear the screen and move the cursor to the top.
             write!(io::stdout(), "\x1b[2J\x1b[H")?;
         }
-        let rows: Vec<Row> = sample.containers.iter().map(|one| row(one, &args)).collect();
+        let rows: Vec<Row> =
+            sample.containers.iter().map(|container| row(container, &args)).collect();
         args.listing.print(Table { shown: &shown, ..TABLE }, &rows, &sample.containers)?;
         code = all_nodes::report(&sample.node_errors);
     }
@@ -88,9 +91,9 @@ async fn add_stopped(
 ) -> anyhow::Result<()> {
     let request = ListContainersRequest { all: true, sizes: false, node };
     let all = client.containers.list_containers(request).await?.into_inner().containers;
-    for one in all {
-        if entries.iter().all(|entry| entry.id != one.id) {
-            let ContainerSummary { id, name, node_id, node_name, .. } = one;
+    for container in all {
+        if entries.iter().all(|entry| entry.id != container.id) {
+            let ContainerSummary { id, name, node_id, node_name, .. } = container;
             entries.push(ContainerStatsEntry {
                 id,
                 name,
@@ -127,6 +130,7 @@ fn row(entry: &ContainerStatsEntry, args: &Stats) -> Row {
     // The `Container` field shows the name or ID as the user typed it.
     let is_match = |typed: &&String| **typed == entry.name || entry.id.starts_with(typed.as_str());
     let typed = args.containers.iter().find(is_match).unwrap_or(&id);
+
     let fields = object! {
         "ID": &id,
         "Container": typed,

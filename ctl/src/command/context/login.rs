@@ -44,8 +44,12 @@ pub(crate) struct Login {
 pub(super) async fn run(args: &Login, connection: &ConnectionArgs) -> anyhow::Result<()> {
     let usage = "name a context and the dashboard's URL, as in \"ctl context login prod \
                  https://shoal.example.com\"";
-    let name = args.name.clone().map_or_else(|| super::selected(connection).map(|it| it.0), Ok)?;
+    let name = match &args.name {
+        Some(name) => name.clone(),
+        None => super::selected(connection)?.0,
+    };
     ensure!(name != contexts::DEFAULT && !name.contains("://"), usage);
+
     let is_new = !contexts::exists(&name)?;
     let mut context = if is_new { contexts::Context::default() } else { contexts::load(&name)? };
     let urls = args.urls.iter().map(String::as_str).chain(connection.hosts());
@@ -59,6 +63,7 @@ pub(super) async fn run(args: &Login, connection: &ConnectionArgs) -> anyhow::Re
             context.hosts
         );
     }
+
     let dashboard = context.hosts.split(',').find(|url| url.starts_with("https://"));
     let dashboard = dashboard.context(usage)?.trim_end_matches('/').to_owned();
     Host::parse_list(&context.hosts)?;
@@ -67,11 +72,12 @@ pub(super) async fn run(args: &Login, connection: &ConnectionArgs) -> anyhow::Re
     }
 
     context.token = Some(obtain_token(&dashboard).await?.to_string());
-    let (token, ca_file) = (context.token.clone(), context.ca_file.clone());
-    let target = Target { hosts: dashboard, token, ca_file };
+    let target =
+        Target { hosts: dashboard, token: context.token.clone(), ca_file: context.ca_file.clone() };
     let client = target.connect(ReadConsistency { stale: false }).await?;
     let user = TokensClient::new(client.transport()).who_am_i(WhoAmIRequest {}).await?.into_inner();
     contexts::save(&name, &context)?;
+
     let role = user.access.unwrap_or_default().role();
     output::note(format!("Logged in as {} with the {role} role.", user.name));
     if is_new {
@@ -95,7 +101,8 @@ async fn obtain_token(dashboard: &str) -> anyhow::Result<BearerToken> {
     output::line(format!("{dashboard}/login/ctl?{query}"))?;
 
     let (sender, mut codes) = mpsc::channel(1);
-    let (stdin, pasted) = (std::io::stdin(), sender.clone());
+    let stdin = std::io::stdin();
+    let pasted = sender.clone();
     // A background job that reads from the terminal would be stopped.
     if !stdin.is_terminal() || rustix::termios::tcgetpgrp(&stdin) == Ok(rustix::process::getpgrp())
     {
@@ -104,6 +111,7 @@ async fn obtain_token(dashboard: &str) -> anyhow::Result<BearerToken> {
             stdin.lines().map_while(Result::ok).try_for_each(|line| pasted.blocking_send(line))
         });
     }
+
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             tokio::spawn(timeout(
@@ -112,6 +120,7 @@ async fn obtain_token(dashboard: &str) -> anyhow::Result<BearerToken> {
             ));
         }
     });
+
     while let Ok(Some(code)) = timeout(LOGIN_TIMEOUT, codes.recv()).await {
         match format!("{}{secret}", code.trim()).parse() {
             Ok(token) => return Ok(token),

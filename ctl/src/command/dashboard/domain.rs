@@ -84,6 +84,7 @@ async fn publish(
     if let Some(old) = before.dashboard.as_ref().filter(is_other) {
         confirm_loss(old, args.force)?;
     }
+
     let tls = args.tls.map(|name| if name == "acme" { RouteTls::Acme } else { RouteTls::Internal });
     let request = SetDashboardDomainRequest { host: host.clone(), tls: tls.map(Into::into) };
     client.ingress.set_dashboard_domain(request).await?;
@@ -91,19 +92,27 @@ async fn publish(
     let after = ingress(client).await.with_context(|| {
         format!("the domain is set; if ctl used the old domain, connect to https://{host}")
     })?;
-    let (old, new) = (&before.public_url, after.public_url);
+
+    let old = &before.public_url;
+    let new = after.public_url;
     if !old.is_empty() && *old != new {
         output::note(format!("Links and single sign-on now use {new} instead of {old}"));
     }
+
     let kept = after.next_dashboard.and(after.dashboard);
     let kept = kept.map(|old| format!("{} stays in use until {host} has a certificate", old.url));
     let status = waited.with_context(|| {
         let state = kept.as_deref().unwrap_or("the domain is set, but may not work yet");
         format!("{state} (see \"ctl ingress check {host}\")")
     })?;
-    if let Some(kept) = kept {
-        return output::line(kept);
+    match kept {
+        Some(kept) => output::line(kept),
+        None => print_published(client, status).await,
     }
+}
+
+/// Prints the dashboard's URL, with the problems and limits of its route.
+async fn print_published(client: &mut Client, status: RouteStatus) -> anyhow::Result<()> {
     let nodes = client.ingress.list_routes(ListRoutesRequest::default()).await?.into_inner();
     for (node, error) in &nodes.node_errors {
         output::note(format!("warning: node {node}: {error}"));
@@ -111,6 +120,7 @@ async fn publish(
     if !status.error.is_empty() {
         output::note(format!("warning: {}. {}", status.error, status.next_step));
     }
+
     output::line(format!("The dashboard and the API are at {}", status.url))?;
     if let Some(nodes) = &nodes.edge_nodes {
         output::note(format!("Served only by the edge nodes: {}", edge::describe(nodes)));
@@ -123,24 +133,31 @@ async fn publish(
 
 /// Returns the domain's status once it has a certificate, or at once with `detach`.
 async fn wait(client: &mut Client, detach: bool) -> anyhow::Result<RouteStatus> {
-    let (started, mut is_announced) = (Instant::now(), false);
+    let started = Instant::now();
+    let mut is_announced = false;
     let mut earlier_failures = None;
     loop {
         let GetIngressResponse { dashboard, next_dashboard, .. } = ingress(client).await?;
         let is_active = next_dashboard.is_none();
         let status = next_dashboard.or(dashboard).context("another user has removed it")?;
         let tls = status.route.as_ref().map(|route| route.tls());
-        let certificate = status.certificate.clone().filter(|one| Some(one.tls()) == tls);
+        let certificate =
+            status.certificate.clone().filter(|certificate| Some(certificate.tls()) == tls);
         let CertificateStatus { next_attempt, not_after, failures, error, .. } =
             certificate.unwrap_or_default();
+
         // The time of a running attempt is in the past.
         let has_ended = next_attempt.is_some_and(|at| time::is_pending(Some(&at)));
-        if failures > *earlier_failures.get_or_insert(failures) || (failures > 0 && has_ended) {
+        let has_new_failure = failures > *earlier_failures.get_or_insert(failures);
+        let has_failed = failures > 0 && has_ended;
+        if has_new_failure || has_failed {
             bail!("{error}");
         }
-        if detach || (is_active && has_ended && not_after.is_some()) {
+        let is_issued = is_active && has_ended && not_after.is_some();
+        if detach || is_issued {
             return Ok(status);
         }
+
         ensure!(started.elapsed() < CERTIFICATE_TIMEOUT, "the certificate is still pending");
         if tls == Some(RouteTls::Acme) && !std::mem::replace(&mut is_announced, true) {
             output::note("Waiting for the certificate");

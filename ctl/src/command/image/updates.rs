@@ -81,7 +81,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
             let request = CheckImageUpdatesRequest { stack: stack.unwrap_or_default() };
             let updates = client.stacks.check_image_updates(request).await?.into_inner().updates;
             print(&list, &updates)?;
-            let has_failed = updates.iter().any(|one| one.state() == ImageUpdateState::Error);
+            let has_failed = updates.iter().any(|update| update.state() == ImageUpdateState::Error);
             Ok(if has_failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
         }
         Command::Apply(args) => apply(client, args).await,
@@ -97,12 +97,14 @@ async fn apply(client: &mut Client, args: Apply) -> anyhow::Result<ExitCode> {
         output::line(format!("Service {service} is up to date"))?;
         return Ok(ExitCode::SUCCESS);
     };
+
     for name in &deployed.updated {
         output::line(format!("Updating service {name}"))?;
     }
     if detach {
         return Ok(ExitCode::SUCCESS);
     }
+
     // The leader times the rollout.
     let options = WaitOptions { quiet, ..WaitOptions::default() };
     watch_rollout(client, deployed.awaited, deployed.stack.as_ref(), options).await

@@ -155,6 +155,7 @@ async fn add(client: &mut Client, args: Add) -> anyhow::Result<()> {
     let Settings { endpoint, credentials, .. } = &args.settings;
     ensure!(endpoint.is_some() || kind == DnsProviderKind::Cloudflare, "--endpoint is required");
     ensure!(credentials.is_some() || kind == DnsProviderKind::Webhook, "--credentials is required");
+
     let provider = DnsProvider {
         kind: kind.into(),
         zones: domains(&args.zone),
@@ -172,6 +173,7 @@ async fn update(client: &mut Client, args: Update) -> anyhow::Result<()> {
     let provider = listed.providers.into_iter().find(|provider| provider.name == *name);
     let mut provider = provider.with_context(|| format!("no such DNS provider: {name}"))?;
     provider.stacks = stacks(&provider);
+
     for (list, added, removed) in [
         (&mut provider.zones, domains(&args.zone_add), domains(&args.zone_rm)),
         (&mut provider.wildcards, domains(&args.wildcard_add), domains(&args.wildcard_rm)),
@@ -184,6 +186,7 @@ async fn update(client: &mut Client, args: Update) -> anyhow::Result<()> {
         list.retain(|entry| !removed.contains(entry) && !added.contains(entry));
         list.extend(added);
     }
+
     // An empty list would admit all stacks.
     ensure!(!provider.stacks.is_empty(), "no stack would remain; add one, or remove the provider");
     args.settings.store(client, provider, true).await
@@ -205,6 +208,7 @@ impl Settings {
         let credentials = credentials.context("cannot read the file that --credentials names")?;
         let is_blank = credentials.as_ref().is_some_and(|text| text.trim().is_empty());
         ensure!(!is_blank, "the credentials are empty");
+
         let provider = DnsProvider {
             name: self.provider.clone(),
             endpoint: self.endpoint.unwrap_or(base.endpoint),
@@ -212,6 +216,7 @@ impl Settings {
             propagation_delay: self.propagation_delay.or(base.propagation_delay),
             ..base
         };
+
         let request = SetDnsProviderRequest {
             provider: Some(provider),
             credentials: credentials.unwrap_or_default(),
@@ -236,8 +241,11 @@ async fn list(client: &mut Client, args: ListArgs) -> anyhow::Result<()> {
     let listed = client.ingress.list_dns_providers(ListDnsProvidersRequest {}).await?.into_inner();
     args.print(TABLE, &listed.providers.iter().map(row).collect::<Vec<_>>(), &listed.providers)?;
     let orders = listed.wildcard_errors.iter().map(|(host, error)| format!("{host}: {error}"));
-    let records = listed.records.iter().filter(|one| !one.error.is_empty()).map(|one| {
-        format!("{}: cannot delete {} TXT {} yet: {}", one.provider, one.name, one.value, one.error)
+    let records = listed.records.iter().filter(|record| !record.error.is_empty()).map(|record| {
+        format!(
+            "{}: cannot delete {} TXT {} yet: {}",
+            record.provider, record.name, record.value, record.error
+        )
     });
     output::warnings(&orders.chain(records).collect::<Vec<_>>());
     Ok(())

@@ -62,7 +62,8 @@ pub(super) async fn run(client: &mut Client, args: List) -> anyhow::Result<()> {
 /// Explains why URLs of a stack that was just deployed do not work yet. Prints nothing if the
 /// routes cannot be listed, because the deploy has succeeded.
 pub(crate) async fn report_routes(client: &mut Client, stack: String) {
-    let (request, started) = (ListRoutesRequest { stack }, Instant::now());
+    let request = ListRoutesRequest { stack };
+    let started = Instant::now();
     let may_open = |route: &RouteStatus| {
         route.port_check_pending
             || matches!(
@@ -70,6 +71,7 @@ pub(crate) async fn report_routes(client: &mut Client, stack: String) {
                 RouteFailure::ConnectionRefused | RouteFailure::AuthUnavailable
             )
     };
+
     let listed = loop {
         let Ok(listed) = client.ingress.list_routes(request.clone()).await else { return };
         if started.elapsed() >= LISTEN_TIMEOUT || !listed.get_ref().routes.iter().any(may_open) {
@@ -78,10 +80,13 @@ pub(crate) async fn report_routes(client: &mut Client, stack: String) {
         tokio::time::sleep(LISTEN_POLL_INTERVAL).await;
     };
     print_remarks(listed.get_ref());
+
     let is_pending = |status: &RouteStatus| {
         let certificate = status.certificate.as_ref();
         status.route.as_ref().is_some_and(|route| route.tls() != RouteTls::None)
-            && certificate.is_none_or(|one| one.not_after.is_none() && one.failures == 0)
+            && certificate.is_none_or(|certificate| {
+                certificate.not_after.is_none() && certificate.failures == 0
+            })
     };
     if listed.get_ref().routes.iter().any(is_pending) {
         output::note("Certificates are pending; \"ctl ingress ls\" shows the result");
@@ -120,6 +125,7 @@ fn row(status: &RouteStatus) -> Row {
     let certificate = status.certificate.clone().unwrap_or_default();
     let failure = status.failure().name().replace('_', " ");
     let error = if status.error.is_empty() { &certificate.error } else { &status.error };
+
     let state = match &certificate.not_after {
         _ if status.maintenance => "maintenance",
         _ if !status.error.is_empty() => failure.as_str(),
@@ -131,6 +137,7 @@ fn row(status: &RouteStatus) -> Row {
         _ if !certificate.error.is_empty() => "expires soon",
         _ => "ready",
     };
+
     let target = route.target_port().map(|port| format!("{}:{port}", status.service));
     let target = target.or(status.service.is_empty().then(|| "(dashboard)".to_owned()));
     let tls = status.certificate.as_ref().map_or(route.tls(), CertificateStatus::tls);

@@ -51,6 +51,7 @@ pub(super) async fn by_name(
                 continue;
             }
         }
+
         match by_kind(&mut local, *kind, name, sizes).await {
             Err(status) if status.code() == Code::NotFound => {}
             // The name may not be a valid image reference.
@@ -65,6 +66,7 @@ pub(super) async fn by_name(
             found => return found,
         }
     }
+
     for kind in [Kind::Container, Kind::Volume] {
         match by_kind(client, kind, name, sizes).await {
             Err(status) if status.code() == Code::NotFound => {}
@@ -108,6 +110,7 @@ pub(super) async fn by_kind(
 ) -> Result<Inspected, Status> {
     let not_found = || Status::not_found(format!("no such object: {name}"));
     let name = name.to_owned();
+
     Ok(match kind {
         Kind::Container => {
             let request = InspectContainerRequest { container: name, sizes };
@@ -123,18 +126,7 @@ pub(super) async fn by_kind(
             let network = client.inspect_network(&name).await?;
             Inspected::new(inspect_json::network(&network), &network)
         }
-        Kind::Volume => {
-            let (_, volume) = locate::find(client, &name).await?;
-            if !volume.node_name.is_empty() {
-                output::note(format!("Volume {name} is on node {}.", volume.node_name));
-            }
-            if !volume.copy_id.is_empty() {
-                let mirrored = records::mirrored(client.clone()).await;
-                let own = mirrored.iter().filter(|record| record.name == volume.name);
-                own.filter_map(records::describe_mirror).for_each(output::note);
-            }
-            Inspected::new(inspect_json::volume(&volume), &volume)
-        }
+        Kind::Volume => volume(client, &name).await?,
         Kind::Service => {
             let response = client.control.get_service(GetServiceRequest { service: name }).await?;
             let service = response.into_inner().service.ok_or_else(not_found)?;
@@ -155,6 +147,19 @@ pub(super) async fn by_kind(
         Kind::Secret => payload(client, PayloadKind::Secret, name).await?,
         Kind::Config => payload(client, PayloadKind::Config, name).await?,
     })
+}
+
+async fn volume(client: &mut Client, name: &str) -> Result<Inspected, Status> {
+    let (_, volume) = locate::find(client, name).await?;
+    if !volume.node_name.is_empty() {
+        output::note(format!("Volume {name} is on node {}.", volume.node_name));
+    }
+    if !volume.copy_id.is_empty() {
+        let mirrored = records::mirrored(client.clone()).await;
+        let own = mirrored.iter().filter(|record| record.name == volume.name);
+        own.filter_map(records::describe_mirror).for_each(output::note);
+    }
+    Ok(Inspected::new(inspect_json::volume(&volume), &volume))
 }
 
 async fn payload(

@@ -25,7 +25,16 @@ pub(super) struct Project<'a> {
 
 /// Returns a message for each job on the host whose root directory is `root`.
 pub(super) fn find(root: &Path, project: &Project<'_>) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut found = jobs(root, project);
+    found.extend(enabled_units(root, project));
+    found.extend(restarting_units(root, project));
+    found.sort();
+    found.dedup();
+    found
+}
+
+/// Describes the crontabs and scripts that use the project.
+fn jobs(root: &Path, project: &Project<'_>) -> Vec<String> {
     let files = |paths: &[&str]| -> Vec<PathBuf> {
         paths
             .iter()
@@ -36,14 +45,23 @@ pub(super) fn find(root: &Path, project: &Project<'_>) -> Vec<String> {
     let mut jobs = files(&CRONTABS);
     jobs.retain(|path| read(path).lines().any(|line| project.is_used_by(line)));
     jobs.extend(files(&SCRIPTS).into_iter().filter(|path| project.is_used_by(&read(path))));
+
+    let mut found = Vec::new();
     for path in jobs {
         found.push(format!(
             "{} starts or uses the project in Docker; remove that job, or change it to ctl",
             path.display()
         ));
     }
+    found
+}
+
+/// Describes the enabled systemd units that use the project.
+fn enabled_units(root: &Path, project: &Project<'_>) -> Vec<String> {
     let mut targets = children(&root.join(UNIT_DIRS[0]));
     targets.retain(|dir| dir.extension().is_some_and(|end| end == "wants" || end == "requires"));
+
+    let mut found = Vec::new();
     for link in targets.iter().flat_map(|dir| children(dir)) {
         let name = link.file_name().unwrap_or_default().to_string_lossy();
         if project.is_used_by(&unit_text(root, &name)) {
@@ -54,10 +72,17 @@ pub(super) fn find(root: &Path, project: &Project<'_>) -> Vec<String> {
             ));
         }
     }
+    found
+}
+
+/// Describes the running systemd units that would restart the project when it stops.
+fn restarting_units(root: &Path, project: &Project<'_>) -> Vec<String> {
+    let mut found = Vec::new();
     // systemd has a link for each running unit, even if the unit is disabled.
     for link in children(&root.join("run/systemd/units")) {
         let name = link.file_name().unwrap_or_default().to_string_lossy();
         let Some(name) = name.strip_prefix("invocation:") else { continue };
+
         let text = unit_text(root, name);
         let is_attached = !words(&text).any(|word| matches!(word, "-d" | "--detach" | "--wait"));
         let restarts = text.lines().rev().find_map(|line| line.strip_prefix("Restart="));
@@ -68,8 +93,6 @@ pub(super) fn find(root: &Path, project: &Project<'_>) -> Vec<String> {
             ));
         }
     }
-    found.sort();
-    found.dedup();
     found
 }
 
@@ -78,25 +101,29 @@ impl Project<'_> {
         let paths = words(job).filter(|word| word.starts_with('/'));
         let scripts = paths.map(|path| read(Path::new(path))).filter(|text| text.starts_with("#!"));
         let text = scripts.fold(job.to_owned(), |all, script| all + "\n" + &script);
+
         let all: Vec<&str> = words(&text).collect();
         let is_named = all.iter().any(|word| {
             let in_home = word.strip_prefix("~/").or_else(|| word.strip_prefix("$HOME/"));
+            let is_in_dir = self.dir.len() > 1 && Path::new(word).starts_with(self.dir);
             *word == self.name
-                || self.dir.len() > 1 && Path::new(word).starts_with(self.dir)
+                || is_in_dir
                 || in_home.is_some_and(|rest| Path::new(self.dir).ends_with(rest))
         });
         let names_object = all
             .iter()
             .flat_map(|word| word.split(['/', ':', ',']))
             .any(|part| self.objects.contains(&part));
+
         text.replace("\\\n", " ").lines().any(|line| {
             let has = |any: &[&str]| {
                 words(line).any(|word| word.split('/').any(|part| any.contains(&part)))
             };
-            is_named
-                && has(&["compose", "docker-compose"])
-                && has(&["up", "start", "restart", "run", "exec", "cp"])
-                || has(&["docker"]) && names_object
+            let runs_compose = has(&["compose", "docker-compose"])
+                && has(&["up", "start", "restart", "run", "exec", "cp"]);
+            let uses_project = is_named && runs_compose;
+            let uses_object = names_object && has(&["docker"]);
+            uses_project || uses_object
         })
     }
 }

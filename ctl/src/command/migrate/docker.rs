@@ -101,7 +101,7 @@ impl Docker {
                 found.push(container);
             }
         }
-        found.sort_by(|one, other| one.name().cmp(other.name()));
+        found.sort_by(|container, other| container.name().cmp(other.name()));
         Ok(found)
     }
 }

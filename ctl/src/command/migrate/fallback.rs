@@ -36,11 +36,12 @@ pub(super) fn check(
     networks: &Value,
     force: bool,
 ) -> anyhow::Result<()> {
-    for original in journal.containers.iter().filter(|one| one.was_running) {
+    for original in journal.containers.iter().filter(|original| original.was_running) {
         let name = &original.name;
-        let Some(container) = existing.iter().find(|one| one.name() == name) else {
+        let Some(container) = existing.iter().find(|container| container.name() == name) else {
             bail!("Docker no longer has {name}; {RECREATE}");
         };
+
         for (network, endpoint) in entries(&container.0["NetworkSettings"]["Networks"]) {
             // The default bridge gets a new ID whenever dockerd starts.
             let (key, value) = match text(&endpoint["NetworkID"]) {
@@ -48,16 +49,19 @@ pub(super) fn check(
                 id => ("Id", id),
             };
             ensure!(
-                items(networks).any(|one| one[key] == value),
+                items(networks).any(|candidate| candidate[key] == value),
                 "Docker no longer has the network {network} of {name}; {RECREATE}"
             );
         }
     }
+
     let current = sources(existing);
     for source in &journal.sources {
         let Source { container, volume, .. } = source;
         ensure!(
-            force || current.contains(source) || existing.iter().all(|one| one.name() != container),
+            force
+                || current.contains(source)
+                || existing.iter().all(|other| other.name() != container),
             "{container} no longer has its original volume {volume}, and may start empty; restore \
              its data in Docker, then use --force"
         );

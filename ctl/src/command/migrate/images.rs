@@ -38,6 +38,7 @@ pub(super) async fn copy(
         .filter_map(|summary| summary.service.as_ref())
         .map(|service| fully_qualified(without_digest(&service.spec().task().container().image)))
         .collect();
+
     let mut loaded = BTreeMap::new();
     for id in images.values().collect::<BTreeSet<_>>() {
         let own = match id_of(client, id).await {
@@ -46,6 +47,7 @@ pub(super) async fn copy(
         };
         loaded.insert(id, own);
     }
+
     for service in &mut stack.services {
         let Some(id) = images.get(&service.name).and_then(|id| loaded.get(id)) else { continue };
         let task = service.spec.get_or_insert_default().task.get_or_insert_default();
@@ -54,20 +56,15 @@ pub(super) async fn copy(
         if is_tag && taken.insert(fully_qualified(&name)) {
             tag(client, id, &name).await?;
         }
+
         let mut image = None;
         if id_of(client, &name).await.as_ref() == Some(id) && is_tag {
             image = pin(client, &name).await;
         }
         if image.is_none() {
-            let short = output::short(id.trim_start_matches("sha256:"), false);
-            let own = format!("{}:docker-{short}", repository(&name));
-            output::note(format!(
-                "warning: {} runs Docker's image as {own}; the next deploy uses Shoal's {name}",
-                service.name
-            ));
-            tag(client, id, &own).await?;
-            image = pin(client, &own).await;
+            image = pin_under_own_name(client, id, &name, &service.name).await?;
         }
+
         task.container.get_or_insert_default().image =
             image.with_context(|| format!("cannot find the copy of image {name}"))?;
         task.set_pull(PullPolicy::Missing);
@@ -75,6 +72,22 @@ pub(super) async fn copy(
         task.set_image_origin(ImageOrigin::Local);
     }
     Ok(())
+}
+
+/// Tags and pins image `id` under a name derived from `name`, if `name` itself cannot be used.
+async fn pin_under_own_name(
+    client: &mut Client,
+    id: &str,
+    name: &str,
+    service: &str,
+) -> anyhow::Result<Option<String>> {
+    let short = output::short(id.trim_start_matches("sha256:"), false);
+    let own = format!("{}:docker-{short}", repository(name));
+    output::note(format!(
+        "warning: {service} runs Docker's image as {own}; the next deploy uses Shoal's {name}"
+    ));
+    tag(client, id, &own).await?;
+    Ok(pin(client, &own).await)
 }
 
 /// Returns the ID of an image, if this node has it.

@@ -94,6 +94,7 @@ pub(super) async fn migrate(
         ),
         _ => {}
     }
+
     let is_resumed = journal.is_interrupted();
     let mut attempt = Attempt { may_have_stack: is_resumed, may_be_stopping: is_resumed };
     if let Err(error) = switch(engines, journal, &mut attempt).await {
@@ -108,6 +109,7 @@ pub(super) async fn migrate(
         };
         bail!("the migration failed, and {project} is back in Docker{kept}");
     }
+
     // A request that fails may still take effect, so this step is never reverted.
     if let Err(error) = engines.run(Step::Open, journal).await {
         engines.report(&error);
@@ -157,19 +159,23 @@ async fn switch(
         engines.run(Step::RemoveStack, journal).await?;
         attempt.may_have_stack = false;
     }
+
     engines.run(Step::Plan, journal).await?;
     engines.run(Step::Copy, journal).await?;
+
     journal.has_writes = false;
     enter(engines, journal, Phase::Switching).await?;
     for step in [Step::DisableRestart, Step::StopDocker, Step::CopyChanges, Step::CheckDocker] {
         engines.run(step, journal).await?;
     }
+
     journal.has_writes = engines.is_exposed();
     engines.save(journal).await?;
     attempt.may_have_stack = true;
     for step in [Step::Deploy, Step::AwaitHealth, Step::CheckDocker] {
         engines.run(step, journal).await?;
     }
+
     enter(engines, journal, Phase::Opening).await
 }
 
@@ -189,6 +195,7 @@ async fn revert(
         if attempt.may_be_stopping {
             engines.run(Step::StopDocker, journal).await?;
         }
+
         engines.run(Step::StartDocker, journal).await?;
         if !journal.has_writes
             && let Err(error) = engines.run(Step::RemoveCopies, journal).await
@@ -197,6 +204,7 @@ async fn revert(
         }
         enter(engines, journal, Phase::InDocker).await
     };
+
     let Err(error) = steps.await else { return Ok(()) };
     engines.report(&error);
     let project = engines.project();

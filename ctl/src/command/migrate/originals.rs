@@ -20,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 fn levels<'a>(containers: impl Iterator<Item = &'a Original>) -> Vec<Vec<&'a Original>> {
     let mut levels: BTreeMap<usize, Vec<&Original>> = BTreeMap::new();
-    containers.for_each(|one| levels.entry(one.level).or_default().push(one));
+    containers.for_each(|original| levels.entry(original.level).or_default().push(original));
     levels.into_values().collect()
 }
 
@@ -65,19 +65,22 @@ pub(super) async fn restore(docker: &Docker, containers: &[Original]) -> anyhow:
     for container in containers {
         errors.extend(set_policy(docker, &container.name, &container.restart_policy).await.err());
     }
+
     let mut previous: Vec<&Original> = Vec::new();
-    for level in levels(containers.iter().filter(|one| one.was_running)) {
+    for level in levels(containers.iter().filter(|original| original.was_running)) {
         let deadline = Instant::now() + HEALTH_TIMEOUT;
         for dependency in previous {
             while Instant::now() < deadline && is_starting(docker, &dependency.name).await {
                 sleep(POLL_INTERVAL).await;
             }
         }
+
         let starts: JoinSet<_> =
-            level.iter().map(|one| start(docker.clone(), one.name.clone())).collect();
+            level.iter().map(|original| start(docker.clone(), original.name.clone())).collect();
         errors.extend(starts.join_all().await.into_iter().filter_map(Result::err));
         previous = level;
     }
+
     errors.iter().for_each(output::print_error);
     ensure!(errors.is_empty(), "cannot restore all of Docker's containers");
     Ok(())

@@ -55,11 +55,16 @@ pub(super) struct Facts {
 
 impl Facts {
     fn recorded(&self, container: &Container) -> Option<&Original> {
-        self.interrupted.as_ref()?.containers.iter().find(|one| one.name == container.name())
+        self.interrupted
+            .as_ref()?
+            .containers
+            .iter()
+            .find(|original| original.name == container.name())
     }
 
     fn was_running(&self, container: &Container) -> bool {
-        container.is_running() || self.recorded(container).is_some_and(|one| one.was_running)
+        container.is_running()
+            || self.recorded(container).is_some_and(|original| original.was_running)
     }
 
     fn is_project_stopped(&self) -> bool {
@@ -73,9 +78,13 @@ impl Facts {
 
     /// Returns a service's containers in the order of their slots.
     pub(super) fn replicas(&self, service: &str) -> Vec<&Container> {
-        let mut replicas: Vec<_> = self.own.iter().filter(|one| one.service() == service).collect();
-        replicas.sort_by_key(|one| {
-            (!self.should_run(one), one.compose_label("container-number").parse::<u64>().ok())
+        let mut replicas: Vec<_> =
+            self.own.iter().filter(|replica| replica.service() == service).collect();
+        replicas.sort_by_key(|replica| {
+            (
+                !self.should_run(replica),
+                replica.compose_label("container-number").parse::<u64>().ok(),
+            )
         });
         replicas
     }
@@ -125,7 +134,8 @@ impl Plan {
     pub(super) fn check_copied_paths(&mut self, paths: &[ProjectPath], deployed: &StackSpec) {
         for path in paths {
             let Some((name, spec)) = specs(deployed).nth(path.service) else { continue };
-            if spec.task().container().payloads.iter().any(|one| one.target == path.target) {
+            if spec.task().container().payloads.iter().any(|payload| payload.target == path.target)
+            {
                 self.in_place.remove(&path.path);
                 self.risks.push(format!(
                     "{name} would get a copy of {}, which does not follow changes on this host; \
@@ -156,15 +166,20 @@ impl Plan {
                 None => format!("{name} ({size})"),
             }
         });
+
         let sections: [(&str, BTreeSet<String>); 7] = [
             ("Services", self.services.iter().cloned().collect()),
             ("Volumes to copy", copies.collect()),
-            ("Networks to create", self.networks.iter().map(|one| one.name.clone()).collect()),
+            (
+                "Networks to create",
+                self.networks.iter().map(|network| network.name.clone()).collect(),
+            ),
             ("Used in place", self.in_place.clone()),
             ("Warnings", self.warnings.iter().cloned().collect()),
             ("Risks", self.risks.iter().cloned().collect()),
             ("Errors", self.errors.iter().cloned().collect()),
         ];
+
         for (heading, entries) in sections.iter().filter(|(_, entries)| !entries.is_empty()) {
             output::line(format!("{heading}:"))?;
             // Only errors span lines. Elsewhere, a newline comes from a file name and is escaped.
@@ -178,7 +193,10 @@ impl Plan {
 
 /// Returns each service's name in the compose file, and its spec.
 pub(super) fn specs(stack: &StackSpec) -> impl Iterator<Item = (&str, &ServiceSpec)> {
-    stack.services.iter().filter_map(|one| Some((one.name.as_str(), one.spec.as_ref()?)))
+    stack
+        .services
+        .iter()
+        .filter_map(|service| Some((service.name.as_str(), service.spec.as_ref()?)))
 }
 
 /// Joins the first few names, and counts the rest.

@@ -18,11 +18,12 @@ pub(super) async fn changed(docker: &Docker, facts: &Facts, stack: &StackSpec) -
     for (name, spec) in specs(stack) {
         let Some(container) = facts.replicas(name).first().copied() else { continue };
         for used in &spec.task().container().payloads {
-            let payload = stack.payloads.iter().find(|one| {
-                one.key == used.payload_id
-                    && one.spec.as_ref().is_some_and(|spec| spec.kind == used.kind)
+            let payload = stack.payloads.iter().find(|payload| {
+                payload.key == used.payload_id
+                    && payload.spec.as_ref().is_some_and(|spec| spec.kind == used.kind)
             });
-            let expected = payload.filter(|one| !one.external).map(|one| &one.data);
+            let expected = payload.filter(|payload| !payload.external).map(|payload| &payload.data);
+
             let limit = expected.map_or(0, Vec::len);
             let actual = read(docker, container.id(), &used.target, limit).await;
             if expected.is_none() || actual.as_ref() != expected {

@@ -96,14 +96,7 @@ impl<'a> Migration<'a> {
     async fn perform(&mut self, step: Step, journal: &mut Journal) -> anyhow::Result<()> {
         let project = self.project;
         match step {
-            Step::Plan => {
-                let survey = survey::run(self, journal).await?;
-                survey.plan.check(self.args.force)?;
-                self.args.confirm(&format!("migrate {project}"))?;
-                journal.containers.clone_from(&survey.plan.containers);
-                self.survey = Some(survey);
-                self.catch_signals()?;
-            }
+            Step::Plan => self.plan(journal).await?,
             Step::Copy => self.copy(journal).await?,
             Step::DisableRestart => {
                 output::note("Disabling restart policies in Docker");
@@ -128,19 +121,32 @@ impl<'a> Migration<'a> {
                 with_retry(async || self.client.stacks.open_stack(request.clone()).await).await?;
             }
             Step::RemoveStack => self.remove_stack().await?,
-            Step::RemoveCopies => {
-                let all = volumes::list(&mut self.client).await?.into_iter();
-                let copies =
-                    all.filter(|volume| volumes::is_copy_for(volume, project, &journal.volumes));
-                let names: Vec<String> = copies.map(|volume| volume.name).collect();
-                volumes::remove(&mut self.client, &self.info.node_id, &names).await?;
-            }
+            Step::RemoveCopies => self.remove_copies(journal).await?,
             Step::StartDocker => {
                 output::note("Starting Docker's containers");
                 originals::restore(&self.docker, &journal.containers).await?;
             }
         }
         Ok(())
+    }
+
+    /// Surveys the project, and asks the user to confirm the plan.
+    async fn plan(&mut self, journal: &mut Journal) -> anyhow::Result<()> {
+        let survey = survey::run(self, journal).await?;
+        survey.plan.check(self.args.force)?;
+        self.args.confirm(&format!("migrate {}", self.project))?;
+
+        journal.containers.clone_from(&survey.plan.containers);
+        self.survey = Some(survey);
+        self.catch_signals()
+    }
+
+    async fn remove_copies(&mut self, journal: &Journal) -> anyhow::Result<()> {
+        let project = self.project;
+        let all = volumes::list(&mut self.client).await?.into_iter();
+        let copies = all.filter(|volume| volumes::is_copy_for(volume, project, &journal.volumes));
+        let names: Vec<String> = copies.map(|volume| volume.name).collect();
+        volumes::remove(&mut self.client, &self.info.node_id, &names).await
     }
 
     /// Returns the project's containers in Docker.
@@ -153,8 +159,10 @@ impl<'a> Migration<'a> {
     async fn copy(&mut self, journal: &mut Journal) -> anyhow::Result<()> {
         let Survey { plan, loaded, .. } = self.survey.as_mut().context("no plan")?;
         let client = &mut self.client;
+
         output::note("Copying images");
         images::copy(client, &self.docker, &plan.images, &mut loaded.stack.spec).await?;
+
         output::note("Copying volumes");
         volumes::remove(client, &self.info.node_id, &plan.replaced).await?;
         for spec in &plan.networks {
@@ -166,12 +174,14 @@ impl<'a> Migration<'a> {
         for request in &plan.attached {
             client.volumes.create_volume(request.clone()).await?;
         }
+
         for request in plan.copies.values() {
             self.transfers.push(Transfer::start(client, request.clone()).await?);
         }
         if self.transfers.len() > 1 {
             volumes::copy_changes(&mut self.transfers, false).await?;
         }
+
         journal.volumes = plan.copies.keys().cloned().collect();
         self.record_docker(journal).await
     }
@@ -185,6 +195,7 @@ impl<'a> Migration<'a> {
             "the project's containers have changed since the plan; run the command again"
         );
         journal.sources = fallback::sources(&containers);
+
         let mut before = std::mem::take(&mut journal.listeners);
         for service in &loaded.stack.spec.services {
             let Some(spec) = &service.spec else { continue };
@@ -193,10 +204,12 @@ impl<'a> Migration<'a> {
             ports.extend(
                 containers
                     .iter()
-                    .filter(|one| one.service() == service.name)
+                    .filter(|container| container.service() == service.name)
                     .flat_map(listeners::of),
             );
-            ports.retain(|port| spec.ports.iter().any(|one| one.target_ports().contains(port)));
+            ports.retain(|port| {
+                spec.ports.iter().any(|published| published.target_ports().contains(port))
+            });
             if !ports.is_empty() {
                 journal.listeners.insert(spec.name.clone(), ports);
             }
@@ -229,6 +242,7 @@ impl<'a> Migration<'a> {
         for volume in external.filter(|volume| plan.copies.contains_key(&volume.name)) {
             volumes::await_report(&self.client, &self.info.node_id, &volume.name).await?;
         }
+
         let state = DeployState::fetch(self.client.clone(), self.project.to_owned()).await?;
         let options = survey::deploy_options(&self.info);
         // The plan has shown the notices and warnings.
@@ -249,7 +263,9 @@ impl<'a> Migration<'a> {
         output::note("Waiting for the stack to become healthy");
         let timeout = Some(self.args.timeout).filter(|timeout| !timeout.is_zero());
         let options = WaitOptions { timeout, monitor: MONITOR_PERIOD, quiet: false };
-        let (mut client, awaited) = (self.client.clone(), self.deployed.awaited.clone());
+        let mut client = self.client.clone();
+        let awaited = self.deployed.awaited.clone();
+
         let second_writer = async {
             loop {
                 sleep(DOCKER_POLL_INTERVAL).await;
@@ -258,6 +274,7 @@ impl<'a> Migration<'a> {
                 }
             }
         };
+
         let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
         let healthy = async {
             let code =
@@ -265,6 +282,7 @@ impl<'a> Migration<'a> {
             ensure!(code == ExitCode::SUCCESS, "interrupted");
             listeners::wait(&client, &self.info.node_id, &journal.listeners, deadline).await
         };
+
         tokio::select! {
             result = healthy => result,
             error = second_writer => Err(error),
@@ -296,15 +314,16 @@ impl<'a> Migration<'a> {
         let list =
             async || self.client.containers.list_containers(ListContainersRequest::default()).await;
         let running = with_retry(list).await?.into_inner().containers;
-        Ok(running
-            .iter()
-            .any(|one| one.labels.get(STACK_LABEL).is_some_and(|stack| stack == self.project)))
+        Ok(running.iter().any(|container| {
+            container.labels.get(STACK_LABEL).is_some_and(|stack| stack == self.project)
+        }))
     }
 }
 
 fn start_times(containers: &[Container]) -> StartTimes {
-    let entry =
-        |one: &Container| (one.id().to_owned(), text(&one.0["State"]["StartedAt"]).to_owned());
+    let entry = |container: &Container| {
+        (container.id().to_owned(), text(&container.0["State"]["StartedAt"]).to_owned())
+    };
     containers.iter().map(entry).collect()
 }
 

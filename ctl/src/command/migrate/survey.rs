@@ -11,7 +11,7 @@ use shoal_proto::api::time::proto_duration;
 use shoal_proto::units::bytesize::ByteSize;
 use shoal_proto::v1::{
     FileChoices, GetInfoResponse, GetIngressRequest, ListNetworksRequest, RolloutOptions,
-    SecretChoice, StackCutover, VolumeReplicas,
+    SecretChoice, StackCutover, StackSpec, VolumeReplicas,
 };
 
 use super::container::Container;
@@ -46,50 +46,22 @@ pub(super) async fn run(
         !matches!(journal.phase, Phase::Migrated | Phase::Undoing),
         "{project} is already migrated; to return to Docker, run \"ctl migrate --undo {project}\""
     );
+
     let facts = gather(migration, journal).await?;
-    // The newest container has the options of the last `docker compose up`. Without its image, its
-    // labels cannot be verified.
-    let verified = facts.own.iter().filter(|one| facts.images.contains_key(one.image_id()));
-    let Some(newest) = verified.max_by_key(|one| text(&one.0["Created"])) else {
-        ensure!(
-            facts.own.is_empty(),
-            "Docker no longer has the images of {project}; run \"docker compose up -d\""
-        );
-        bail!(
-            "Docker has no Compose project {project}; run \"ctl migrate\" to list the projects, or \
-             see the guide \"Migrate from Docker Swarm\" for a Swarm stack"
-        );
-    };
-    let dir = newest.compose_label("project.working_dir");
-    let paths = |label: &str| -> Vec<PathBuf> {
-        let listed = newest.compose_label(label).split(',').filter(|path| !path.is_empty());
-        listed.map(|path| Path::new(dir).join(path)).collect()
-    };
-    let origin = ComposeOrigin {
-        name: project,
-        dir: dir.into(),
-        files: paths("project.config_files"),
-        env_files: paths("project.environment_file"),
-        services: facts
-            .own
-            .iter()
-            .filter(|one| facts.should_run(one))
-            .map(Container::service)
-            .collect(),
-    };
-    let (mut loaded, deploy_command) = origin.load(&migration.args.files)?;
+    let newest = newest_container(&facts, project)?;
+    let (mut loaded, deploy_command) =
+        origin(&facts, newest, project).load(&migration.args.files)?;
+
     let mut plan = Plan::new(&facts, &mut loaded.stack.spec);
-    let objects = facts
-        .own
-        .iter()
-        .map(Container::name)
-        .chain(plan.copies.keys().map(String::as_str))
-        .collect();
+    let dir = newest.compose_label("project.working_dir");
+    let containers = facts.own.iter().map(Container::name);
+    let objects = containers.chain(plan.copies.keys().map(String::as_str)).collect();
     let jobs = autostart::find(Path::new("/"), &autostart::Project { name: project, dir, objects });
     plan.risks.extend(jobs);
     plan.risks
         .extend(secrets_configs::changed(&migration.docker, &facts, &loaded.stack.spec).await);
     measure(migration, &facts, &mut plan).await?;
+
     match migration.stack_state().await? {
         StackState::Absent => simulate(migration, &loaded, &mut plan).await?,
         StackState::Closed if journal.is_interrupted() => {}
@@ -97,6 +69,7 @@ pub(super) async fn run(
             "Shoal already has a stack {project}; remove it with \"ctl stack rm {project}\""
         )),
     }
+
     let files: Vec<&str> = loaded.source.sources.iter().map(|file| file.path.as_str()).collect();
     let printed = output::line(format!("Project {project} ({})", files.join(", ")));
     // A broken pipe must not look like a successful migration.
@@ -104,11 +77,49 @@ pub(super) async fn run(
     Ok(Survey { plan, loaded, deploy_command })
 }
 
+/// Returns the container that has the options of the last `docker compose up`.
+fn newest_container<'a>(facts: &'a Facts, project: &str) -> anyhow::Result<&'a Container> {
+    // Without its image, a container's labels cannot be verified.
+    let verified =
+        facts.own.iter().filter(|container| facts.images.contains_key(container.image_id()));
+    if let Some(newest) = verified.max_by_key(|container| text(&container.0["Created"])) {
+        return Ok(newest);
+    }
+
+    ensure!(
+        facts.own.is_empty(),
+        "Docker no longer has the images of {project}; run \"docker compose up -d\""
+    );
+    bail!(
+        "Docker has no Compose project {project}; run \"ctl migrate\" to list the projects, or see \
+         the guide \"Migrate from Docker Swarm\" for a Swarm stack"
+    )
+}
+
+/// Reads from the labels of `newest` how the project was started.
+fn origin<'a>(facts: &'a Facts, newest: &Container, project: &'a str) -> ComposeOrigin<'a> {
+    let dir = newest.compose_label("project.working_dir");
+    let paths = |label: &str| -> Vec<PathBuf> {
+        let listed = newest.compose_label(label).split(',').filter(|path| !path.is_empty());
+        listed.map(|path| Path::new(dir).join(path)).collect()
+    };
+    let running = facts.own.iter().filter(|container| facts.should_run(container));
+
+    ComposeOrigin {
+        name: project,
+        dir: dir.into(),
+        files: paths("project.config_files"),
+        env_files: paths("project.environment_file"),
+        services: running.map(Container::service).collect(),
+    }
+}
+
 async fn gather(migration: &mut Migration<'_>, journal: &Journal) -> anyhow::Result<Facts> {
     let Migration { docker, client, project, .. } = migration;
     let all = docker.containers(None).await?.into_iter();
-    let (own, others) = all.partition(|one| one.project() == Some(*project));
+    let (own, others) = all.partition(|container| container.project() == Some(*project));
     let ingress = client.ingress.get_ingress(GetIngressRequest {}).await?.into_inner();
+
     let mut facts = Facts {
         own,
         others,
@@ -124,8 +135,10 @@ async fn gather(migration: &mut Migration<'_>, journal: &Journal) -> anyhow::Res
         interrupted: journal.is_interrupted().then(|| journal.clone()),
         ..Facts::default()
     };
+
     for container in &facts.own {
-        let (id, image) = (container.id(), container.image_id());
+        let id = container.id();
+        let image = container.image_id();
         let found = docker.find(&format!("/images/{image}/json")).await?;
         facts.images.extend(found.map(|found| (image.to_owned(), found)));
         // The comparison can fail on a file that the container has just deleted.
@@ -141,21 +154,14 @@ async fn measure(
     facts: &Facts,
     plan: &mut Plan,
 ) -> anyhow::Result<()> {
-    let size = |dir: &str| {
-        let mut bytes = 0_u64;
-        volumes::walk(Path::new(dir), |_, found| {
-            let links = if found.is_dir() { 1 } else { found.nlink().max(1) };
-            bytes += found.blocks() * 512 / links;
-        });
-        bytes
-    };
     for (name, copy) in &plan.copies {
-        plan.sizes.insert(name.clone(), size(&copy.source));
+        plan.sizes.insert(name.clone(), disk_usage(&copy.source));
         if !Path::new(&copy.source).is_dir() {
             plan.errors
                 .push(format!("volume {name} is not on this host: {} is missing", copy.source));
         }
     }
+
     let mut needed: u64 = plan.sizes.values().sum();
     for (id, image) in &facts.images {
         if images::id_of(&mut migration.client, id).await.is_none() {
@@ -163,15 +169,17 @@ async fn measure(
             needed += 2 * image["Size"].as_u64().unwrap_or_default();
         }
     }
+
     let dir = migration.info.data_dir.as_str();
     let disk = rustix::fs::statvfs(dir).with_context(|| format!("cannot read {dir}"))?;
-    let replaced = facts.shoal_volumes.iter().filter(|one| plan.replaced.contains(&one.name));
-    let free =
-        disk.f_bavail * disk.f_frsize + replaced.map(|one| size(&one.mountpoint)).sum::<u64>();
+    let replaced = facts.shoal_volumes.iter().filter(|volume| plan.replaced.contains(&volume.name));
+    let free = disk.f_bavail * disk.f_frsize
+        + replaced.map(|volume| disk_usage(&volume.mountpoint)).sum::<u64>();
     if needed > free {
         let (needed, free) = (ByteSize(needed), ByteSize(free));
         plan.risks.push(format!("the copies need about {needed}, but {dir} has only {free} free"));
     }
+
     let mut options = items(&facts.info["SecurityOptions"]).map(text);
     if options.any(|option| matches!(option, "name=userns" | "name=rootless")) {
         plan.errors.push(
@@ -183,6 +191,16 @@ async fn measure(
     Ok(())
 }
 
+/// Returns the bytes that `dir` occupies. Hard links share the size of their file.
+fn disk_usage(dir: &str) -> u64 {
+    let mut bytes = 0_u64;
+    volumes::walk(Path::new(dir), |_, found| {
+        let links = if found.is_dir() { 1 } else { found.nlink().max(1) };
+        bytes += found.blocks() * 512 / links;
+    });
+    bytes
+}
+
 /// Adds what the managers would say about the deploy.
 async fn simulate(
     migration: &mut Migration<'_>,
@@ -190,28 +208,12 @@ async fn simulate(
     plan: &mut Plan,
 ) -> anyhow::Result<()> {
     let mut stack = loaded.stack.clone();
-    // External networks and volumes exist only after the copy.
-    for network in &mut stack.spec.networks {
-        let name = network.spec.as_ref().map(|spec| &spec.name);
-        if let Some(spec) = plan.networks.iter().find(|spec| Some(&spec.name) == name) {
-            (network.external, network.spec) = (false, Some(spec.clone()));
-        }
-    }
-    let is_pending = |name: &String| {
-        plan.copies.contains_key(name) || plan.attached.iter().any(|one| one.name == *name)
-    };
-    stack.spec.volumes.retain(|volume| !volume.external || !is_pending(&volume.name));
-    let containers = stack
-        .spec
-        .services
-        .iter_mut()
-        .filter_map(|one| one.spec.as_mut()?.task.as_mut()?.container.as_mut());
-    for mount in containers.flat_map(|container| &mut container.mounts) {
-        mount.external &= !is_pending(&mount.source);
-    }
+    declare_pending_objects(&mut stack.spec, plan);
+
     let client = &mut migration.client;
     let state = DeployState::fetch(client.clone(), migration.project.to_owned()).await?;
     let options = deploy_options(&migration.info);
+
     match shoal_deploy::plan(client, &loaded.source, &mut stack, &state, options, &output::note)
         .await
     {
@@ -229,6 +231,30 @@ async fn simulate(
         }),
     }
     Ok(())
+}
+
+/// Treats the external networks and volumes that exist only after the copy as the stack's own.
+fn declare_pending_objects(stack: &mut StackSpec, plan: &Plan) {
+    for network in &mut stack.networks {
+        let name = network.spec.as_ref().map(|spec| &spec.name);
+        if let Some(spec) = plan.networks.iter().find(|spec| Some(&spec.name) == name) {
+            network.external = false;
+            network.spec = Some(spec.clone());
+        }
+    }
+
+    let is_pending = |name: &String| {
+        plan.copies.contains_key(name) || plan.attached.iter().any(|volume| volume.name == *name)
+    };
+    stack.volumes.retain(|volume| !volume.external || !is_pending(&volume.name));
+
+    let containers = stack
+        .services
+        .iter_mut()
+        .filter_map(|service| service.spec.as_mut()?.task.as_mut()?.container.as_mut());
+    for mount in containers.flat_map(|container| &mut container.mounts) {
+        mount.external &= !is_pending(&mount.source);
+    }
 }
 
 pub(super) fn deploy_options(info: &GetInfoResponse) -> DeployOptions {

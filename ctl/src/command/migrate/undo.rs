@@ -24,36 +24,27 @@ pub(super) async fn run(
         ensure!(!migration.replicas().await?.is_empty(), "Docker has no project {project}");
         return output::line(format!("Nothing to undo: {project} is not migrated."));
     }
+
     let existing = migration.replicas().await?;
     let exists = |name: &str| existing.iter().any(|container| container.name() == name);
-    journal.containers.retain(|one| one.was_running || exists(&one.name));
+    journal.containers.retain(|original| original.was_running || exists(&original.name));
     let networks = migration.docker.get("/networks").await?;
     fallback::check(journal, &existing, &networks, migration.args.force)?;
+
     let shown = writes(migration, journal).await?;
     if journal.has_writes || migration.stack_state().await? == StackState::Open {
-        let since = journal.copied_at.unwrap_or_default();
-        output::line(format!(
-            "Docker's volumes are as of {since:.0}. All later writes to these volumes are left behind:"
-        ))?;
-        shown.iter().try_for_each(|line| output::line(format!("  {line}")))?;
-        if shown.is_empty() {
-            output::line("  (none)")?;
-        }
-        output::lines(
-            "Writes that the services still hold in memory are also left behind.\n\
-             Shoal keeps these volumes; read them with \"ctl volume export\".\n\
-             Bind mounts on this host and network volumes keep their writes.\n\
-             Files outside volumes, and anonymous volumes added since then, are deleted with the stack.",
-        )?;
+        print_lost_writes(journal, &shown)?;
     } else {
         output::line("The stack's ports never opened, so no client's writes are left behind.")?;
     }
     if migration.args.dry_run {
         return Ok(());
     }
+
     migration.args.confirm(&format!("remove stack {project} and return to Docker"))?;
     migration.catch_signals()?;
     machine::undo(migration, journal).await?;
+
     // Only now is the list complete, because services such as Redis save their data when they stop.
     if journal.has_writes {
         for line in writes(migration, journal).await?.iter().filter(|line| !shown.contains(line)) {
@@ -66,14 +57,34 @@ pub(super) async fn run(
     output::line(format!("{project} is back in Docker."))
 }
 
+fn print_lost_writes(journal: &Journal, writes: &[String]) -> anyhow::Result<()> {
+    let since = journal.copied_at.unwrap_or_default();
+    output::line(format!(
+        "Docker's volumes are as of {since:.0}. All later writes to these volumes are left behind:"
+    ))?;
+    writes.iter().try_for_each(|line| output::line(format!("  {line}")))?;
+    if writes.is_empty() {
+        output::line("  (none)")?;
+    }
+
+    output::lines(
+        "Writes that the services still hold in memory are also left behind.\n\
+         Shoal keeps these volumes; read them with \"ctl volume export\".\n\
+         Bind mounts on this host and network volumes keep their writes.\n\
+         Files outside volumes, and anonymous volumes added since then, are deleted with the stack.",
+    )
+}
+
 /// Returns a line for each volume whose writes Docker does not get.
 async fn writes(migration: &mut Migration<'_>, journal: &Journal) -> anyhow::Result<Vec<String>> {
-    let (project, since) = (migration.project, journal.copied_at.unwrap_or_default());
+    let project = migration.project;
+    let since = journal.copied_at.unwrap_or_default();
     let mut lines = Vec::new();
     for volume in volumes::list(&mut migration.client).await? {
         let is_own = volume.labels.get(STACK_LABEL).is_some_and(|stack| stack == project);
         let is_added = is_own && volume.options.is_empty() && !volume.anonymous;
-        if !volume.stale && (is_added || volumes::is_copy_for(&volume, project, &journal.volumes)) {
+        let is_affected = is_added || volumes::is_copy_for(&volume, project, &journal.volumes);
+        if !volume.stale && is_affected {
             lines.push(format!(
                 "{}: {}",
                 volumes::describe(&volume),
@@ -81,6 +92,7 @@ async fn writes(migration: &mut Migration<'_>, journal: &Journal) -> anyhow::Res
             ));
         }
     }
+
     let prefix = format!("{project}_");
     for record in records::list(&mut migration.client).await? {
         let is_own = journal.volumes.contains(&record.name)

@@ -119,11 +119,14 @@ pub(super) async fn remove(
         Err(status) if status.code() != Code::NotFound => Err(anyhow!("{}", status.message())),
         _ => Ok(()),
     };
+
     let records = records::list(client).await?;
     for name in names {
         let context = || format!("cannot remove Shoal's volume {name}");
         unless_missing(remove_volume(client, name).await).with_context(context)?;
-        for record in records.iter().filter(|one| one.name == *name && one.node_id == node_id) {
+        for record in
+            records.iter().filter(|record| record.name == *name && record.node_id == node_id)
+        {
             let request = ClusterVolumeRequest { volume: record.id.clone() };
             let removed = client.control.remove_cluster_volume(request).await;
             unless_missing(removed.map(drop)).with_context(context)?;

@@ -75,13 +75,8 @@ async fn add_host(
     let request = GetJoinTokenRequest { role: role.into(), rotate: false };
     let join = client.control.get_join_token(request).await?.into_inner();
     let cluster = client.control.get_info(GetInfoRequest {}).await?.into_inner();
-    // JSON strings and arrays are valid TOML.
-    let mut settings = format!("join = {}", serde_json::to_string(&join.addresses)?);
-    for (key, value) in [("name", &args.name), ("advertise", &args.advertise)] {
-        if let Some(value) = value {
-            settings += &format!("\n{key} = {}", serde_json::to_string(value)?);
-        }
-    }
+
+    let settings = settings(args, &join.addresses)?;
     let parameters: [&str; 4] =
         [&cluster.cluster_id, &cluster.version, &join.addresses.join(" "), &settings];
     let script = Script {
@@ -99,7 +94,9 @@ async fn add_host(
 
     let node = wait_until_ready(client, &id).await?;
     let spec = node.spec.unwrap_or_default();
-    let (name, address) = (&spec.name, node.status.unwrap_or_default().address);
+    let name = &spec.name;
+    let address = node.status.unwrap_or_default().address;
+
     // Nothing listened on the node's port before it joined, so this direction is checked last.
     let reached =
         client.for_node(&id).builds.list_build_cache(ListBuildCacheRequest::default()).await;
@@ -111,9 +108,22 @@ async fn add_host(
         "{name} is already a {}; change that with \"ctl node update --role {role} {name}\"",
         spec.role()
     );
+
     output::line(format!("{name} is ready as a {} at {address}", spec.role()))?;
     warn_about_broken_paths(client, &id, name).await;
     super::check::new_node(client, &id, name).await
+}
+
+/// Renders the new agent's configuration file.
+fn settings(args: &Add, managers: &[String]) -> anyhow::Result<String> {
+    // JSON strings and arrays are valid TOML.
+    let mut settings = format!("join = {}", serde_json::to_string(managers)?);
+    for (key, value) in [("name", &args.name), ("advertise", &args.advertise)] {
+        if let Some(value) = value {
+            settings += &format!("\n{key} = {}", serde_json::to_string(value)?);
+        }
+    }
+    Ok(settings)
 }
 
 /// Warns if the overlay does not reach the node, as when a firewall blocks only UDP.
@@ -129,6 +139,7 @@ async fn warn_about_broken_paths(client: &mut Client, id: &str, name: &str) {
             }
             Err(status) => format!("cannot test the network of {name}: {}", status.message()),
         };
+
         if started.elapsed() > OVERLAY_TIMEOUT {
             break problem;
         }

@@ -40,7 +40,7 @@ pub(super) async fn run(client: &mut Client, args: Check) -> anyhow::Result<Exit
         }
     }
     let code = all_nodes::report(&checked.node_errors);
-    let is_healthy = findings(&checked).all(|one| one.severity() == FindingSeverity::Note);
+    let is_healthy = findings(&checked).all(|finding| finding.severity() == FindingSeverity::Note);
     Ok(if is_healthy { code } else { ExitCode::FAILURE })
 }
 
@@ -57,12 +57,14 @@ pub(super) async fn new_node(client: &mut Client, id: &str, name: &str) -> anyho
             return Ok(());
         }
     };
+
     for error in &checked.node_errors {
         output::warnings(&[format!("cannot check {name}: {}", error.message)]);
     }
     for finding in findings(&checked) {
         output::note(format!("{}: {}", finding.severity().name(), finding.summary()));
     }
+
     ensure!(
         !findings(&checked).any(Finding::is_error),
         "{name} has joined, but has failed its check; apply the fixes above, and run \"ctl node \
@@ -94,7 +96,7 @@ async fn print_last_report(client: &mut Client, id: &str) -> anyhow::Result<()> 
     if !findings.is_empty() {
         output::line(format!("{} cannot be checked; it last reported:", node.spec().name))?;
     }
-    findings
-        .iter()
-        .try_for_each(|one| output::line(format!("  {}: {}", one.severity().name(), one.summary())))
+    findings.iter().try_for_each(|finding| {
+        output::line(format!("  {}: {}", finding.severity().name(), finding.summary()))
+    })
 }

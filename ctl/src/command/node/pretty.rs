@@ -13,12 +13,14 @@ pub(super) fn page(node: &Node) -> String {
     let platform = host.platform.clone().unwrap_or_default();
     let joined = node.meta.and_then(|meta| meta.created_at);
     let labels = spec.labels.iter().map(|(name, value)| format!("{name}={value}"));
+
     let mut page = DetailView::default();
     page.field("ID", &node.id);
     page.field("Name", &spec.name);
     page.list("Labels", labels);
     page.field("Hostname", &host.hostname);
     page.field("Joined at", joined.as_ref().map(time::rfc3339).unwrap_or_default());
+
     page.section("Status", |page| {
         page.field("State", status.state());
         page.field("Message", &status.message);
@@ -27,13 +29,14 @@ pub(super) fn page(node: &Node) -> String {
             status.unschedulable_reason.as_ref().map(ToString::to_string).unwrap_or_default(),
         );
         page.field("Cannot encrypt", status.encryption_error().unwrap_or_default());
-        page.list("Findings", status.findings().iter().map(|one| one.summary()));
+        page.list("Findings", status.findings().iter().map(|finding| finding.summary()));
         page.field("Host addresses", status.host_addresses.join(", "));
         page.field("Availability", spec.availability());
         page.field("Edge node", node.edge.map_or("", |edge| if edge { "yes" } else { "no" }));
         page.field("Address", &status.address);
         page.field("Overlay Address", &node.overlay_address);
     });
+
     page.section("Manager Status", |page| {
         let (is_leader, reachability) = match node.manager() {
             ManagerState::None => return,
@@ -45,6 +48,7 @@ pub(super) fn page(node: &Node) -> String {
         page.field("Leader", is_leader);
         page.field("Reachability", reachability);
     });
+
     page.section("Platform", |page| {
         page.field("Operating System", &host.operating_system);
         page.field("Kernel", &host.kernel_version);
@@ -55,6 +59,7 @@ pub(super) fn page(node: &Node) -> String {
         page.field("Reserved", format_resources(node.reserved.as_ref()));
         page.field("Free", format_resources(node.free.as_ref()));
     });
+
     page.field("Agent Version", &host.agent_version);
     page.into_text()
 }

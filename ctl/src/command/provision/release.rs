@@ -31,7 +31,7 @@ impl Format {
     pub(super) fn of(name: &str) -> Option<Self> {
         [Self::Deb, Self::Rpm, Self::Archive]
             .into_iter()
-            .find(|one| name.ends_with(one.extension()))
+            .find(|format| name.ends_with(format.extension()))
     }
 
     pub(super) fn extension(self) -> &'static str {
@@ -80,6 +80,7 @@ impl Release {
             Self::Directory(dir) if !dir.join(CHECKSUMS).exists() => None,
             _ => Some(String::from_utf8_lossy(&self.read(CHECKSUMS)?).into_owned()),
         };
+
         for format in [wanted.format, Format::Archive] {
             let name = PackageName { format, ..wanted }.to_string();
             let expected = checksums.as_deref().and_then(|list| checksum_of(&name, list));

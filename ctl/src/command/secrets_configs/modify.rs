@@ -100,8 +100,11 @@ pub(crate) async fn update(
             args.name
         );
     }
+
     let data = args.file.map(|file| read(kind, &file)).transpose()?;
-    let (name, add_labels, remove_labels) = (args.name, pairs(&args.label_add), args.label_rm);
+    let name = args.name;
+    let add_labels = pairs(&args.label_add);
+    let remove_labels = args.label_rm;
     let services = if kind == PayloadKind::Config {
         let request = v1::UpdateConfigRequest { config: name, data, add_labels, remove_labels };
         client.configs.update_config(request).await?.into_inner().services
@@ -109,25 +112,36 @@ pub(crate) async fn update(
         let request = v1::UpdateSecretRequest { secret: name, data, add_labels, remove_labels };
         client.secrets.update_secret(request).await?.into_inner().services
     };
+
     for service in &services {
         output::line(format!("Updating service {service}"))?;
     }
     if services.is_empty() {
         return Ok(ExitCode::SUCCESS);
     }
+
     // Waiting is optional, because a script may have to change a key after its certificate.
     if !args.wait {
         let command = format!("ctl service ps {}", services.join(" "));
         output::note(format!("Not waiting for the result (--wait); see \"{command}\"."));
         return Ok(ExitCode::SUCCESS);
     }
+    wait_for_services(client, services, args.timeout).await
+}
+
+async fn wait_for_services(
+    client: &mut Client,
+    services: Vec<String>,
+    timeout: Duration,
+) -> anyhow::Result<ExitCode> {
     let mut updated = Vec::new();
     for service in services {
         let found = client.control.get_service(v1::GetServiceRequest { service }).await?;
         let service = found.into_inner().service.unwrap_or_default();
         updated.push(awaited(&service, service.meta.and_then(|meta| meta.updated_at)));
     }
-    let timeout = (!args.timeout.is_zero()).then_some(args.timeout);
+
+    let timeout = (!timeout.is_zero()).then_some(timeout);
     let options = WaitOptions { timeout, monitor: MONITOR_PERIOD, quiet: false };
     wait_for_rollout(client, updated, options).await
 }

@@ -96,7 +96,8 @@ async fn print(
 ) -> anyhow::Result<()> {
     output::warnings(&response.warnings);
     if state == RunState::Stopped {
-        let names: Vec<String> = response.awaited.iter().map(|one| one.name.clone()).collect();
+        let names: Vec<String> =
+            response.awaited.iter().map(|service| service.name.clone()).collect();
         ingress::report_lost_auth(client, &names).await;
     }
     let verb = match state {

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use clap::Args;
 use shoal_proto::net::port::coalesce;
-use shoal_proto::v1::{PayloadKind, Platform, ServiceSpec};
+use shoal_proto::v1::{ContainerSpec, PayloadKind, Placement, Platform, ServiceSpec, TaskSpec};
 
 use super::options::placement::spread;
 use super::options::port::Target;
@@ -102,6 +102,7 @@ impl Removals {
                 warn_missing("label-rm", name);
             }
         }
+
         for target in &self.publish_rm {
             let mut ports: Vec<_> =
                 spec.ports.iter().flat_map(|port| port.individual_ports()).collect();
@@ -110,13 +111,22 @@ impl Removals {
             });
             spec.ports = coalesce(&ports);
         }
+
         let task = spec.task.get_or_insert_default();
+        self.apply_to_task(task, networks);
+        self.apply_to_dns(task.container.get_or_insert_default());
+        edit(&mut task.placement, |placement| self.apply_to_placement(placement));
+        self.apply_to_container(task.container.get_or_insert_default());
+    }
+
+    fn apply_to_task(&self, task: &mut TaskSpec, networks: &Networks) {
         for kind in &self.generic_resource_rm {
             let reservations = &mut task.generic_reservations;
             remove_matching(reservations, "generic-resource-rm", kind, |reserved| {
                 reserved.kind == *kind
             });
         }
+
         for name in &self.network_rm {
             if task.container.as_ref().is_some_and(|container| *name == container.network_mode) {
                 task.container.get_or_insert_default().network_mode.clear();
@@ -127,56 +137,67 @@ impl Removals {
                 attached.network_id == *id
             });
         }
-        let container = task.container.get_or_insert_default();
+    }
+
+    fn apply_to_dns(&self, container: &mut ContainerSpec) {
         for server in &self.dns_rm {
             let name = server.to_string();
             remove_matching(&mut container.dns, "dns-rm", &name, |own| own.parse() == Ok(*server));
         }
+
         for domain in &self.dns_search_rm {
             remove_matching(&mut container.dns_search, "dns-search-rm", domain, |own| {
                 own == domain
             });
         }
+
         for name in &self.dns_option_rm {
             remove_matching(&mut container.dns_options, "dns-option-rm", name, |own| {
                 own == name || option_name(own) == name
             });
         }
-        edit(&mut task.placement, |placement| {
-            for rule in &self.constraint_rm {
-                let bare = |rule: &str| rule.split_whitespace().collect::<String>();
-                remove_matching(&mut placement.constraints, "constraint-rm", rule, |r| {
-                    bare(r) == bare(rule)
-                });
-            }
-            for level in &self.placement_pref_rm {
-                remove_matching(&mut placement.spread, "placement-pref-rm", level, |l| l == level);
-            }
-            for service in &self.affinity_rm {
-                let affinities = &mut placement.affinities;
-                remove_matching(affinities, "affinity-rm", service, |near| {
-                    near.service == *service
-                });
-            }
-            for platform in &self.platform_rm {
-                let name = platform.to_string();
-                remove_matching(&mut placement.platforms, "platform-rm", &name, |p| p == platform);
-            }
-        });
-        let container = task.container.get_or_insert_default();
+    }
+
+    fn apply_to_placement(&self, placement: &mut Placement) {
+        for rule in &self.constraint_rm {
+            let bare = |rule: &str| rule.split_whitespace().collect::<String>();
+            remove_matching(&mut placement.constraints, "constraint-rm", rule, |own| {
+                bare(own) == bare(rule)
+            });
+        }
+
+        for level in &self.placement_pref_rm {
+            remove_matching(&mut placement.spread, "placement-pref-rm", level, |own| own == level);
+        }
+
+        for service in &self.affinity_rm {
+            let affinities = &mut placement.affinities;
+            remove_matching(affinities, "affinity-rm", service, |near| near.service == *service);
+        }
+
+        for platform in &self.platform_rm {
+            let name = platform.to_string();
+            remove_matching(&mut placement.platforms, "platform-rm", &name, |own| own == platform);
+        }
+    }
+
+    fn apply_to_container(&self, container: &mut ContainerSpec) {
         for name in &self.env_rm {
             remove_matching(&mut container.env, "env-rm", name, |entry| same_variable(entry, name));
         }
+
         for name in &self.container_label_rm {
             if container.labels.remove(name).is_none() {
                 warn_missing("container-label-rm", name);
             }
         }
+
         for target in &self.mount_rm {
             remove_matching(&mut container.mounts, "mount-rm", target, |mount| {
                 mount.target == *target
             });
         }
+
         for (option, kind, names) in [
             ("secret-rm", PayloadKind::Secret, &self.secret_rm),
             ("config-rm", PayloadKind::Config, &self.config_rm),
@@ -187,6 +208,7 @@ impl Removals {
                 });
             }
         }
+
         for line in &self.host_rm {
             // If an address is given, remove only that entry.
             let exact = host(line).ok();
@@ -195,14 +217,17 @@ impl Removals {
                 None => same_variable(own, line),
             });
         }
+
         for group in &self.group_rm {
             remove_matching(&mut container.group_add, "group-rm", group, |own| own == group);
         }
+
         for name in &self.sysctl_rm {
             if container.sysctls.remove(name).is_none() {
                 warn_missing("sysctl-rm", name);
             }
         }
+
         for name in &self.ulimit_rm {
             remove_matching(&mut container.ulimits, "ulimit-rm", name, |limit| limit.name == *name);
         }
@@ -212,7 +237,7 @@ impl Removals {
 #[cfg(test)]
 mod tests {
     use clap::Parser;
-    use shoal_proto::v1::{ContainerSpec, NetworkAttachmentSpec, PortSpec, TaskSpec};
+    use shoal_proto::v1::{NetworkAttachmentSpec, PortSpec};
 
     use super::*;
 

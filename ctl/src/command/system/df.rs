@@ -85,19 +85,26 @@ fn print_all(usage: &DiskUsageResponse) -> anyhow::Result<()> {
         ["REPOSITORY", "TAG", "IMAGE ID", "SIZE", "SHARED SIZE", "UNIQUE SIZE", "CONTAINERS"];
     output::table(&head, &usage.images.iter().map(image_row).collect::<Vec<_>>())?;
     output::line("")?;
+
     output::line("Containers space usage:")?;
     let shown = ["ID", "Image", "Command", "LocalVolumes", "Size", "RunningFor", "Status", "Names"];
-    let rows: Vec<Row> = usage.containers.iter().map(|one| ls::row(one, false)).collect();
+    let rows: Vec<Row> =
+        usage.containers.iter().map(|container| ls::row(container, false)).collect();
     Format::Table.print(Table { shown: &shown, ..ls::TABLE }, &rows)?;
     output::line("")?;
+
     output::line("Local Volumes space usage:")?;
     let volume = |volume: &Volume| {
-        let (links, size) = (volume.used_by.len().to_string(), ByteSize(volume.size).to_string());
-        vec![volume.name.clone(), links, size]
+        vec![
+            volume.name.clone(),
+            volume.used_by.len().to_string(),
+            ByteSize(volume.size).to_string(),
+        ]
     };
     let rows: Vec<_> = usage.volumes.iter().map(volume).collect();
     output::table(&["VOLUME NAME", "LINKS", "SIZE"], &rows)?;
     output::line("")?;
+
     let size = usage.build_cache.iter().map(|step| step.size_bytes).sum();
     output::line(format!("Build cache usage: {}", ByteSize(size)))?;
     cache::print(&usage.build_cache)

@@ -57,6 +57,7 @@ pub(super) async fn export(client: &mut Client, args: Export) -> anyhow::Result<
     if args.output.is_none() && io::stdout().is_terminal() {
         bail!("refusing to write an archive to a terminal; use -o FILE or redirect the output");
     }
+
     let (mut node, request) = locate(client, &args.name, args.node).await?;
     let name = &request.name;
     let volume =
@@ -69,6 +70,7 @@ pub(super) async fn export(client: &mut Client, args: Export) -> anyhow::Result<
             volume.used_by.join(", ")
         ));
     }
+
     let chunks = node.volumes.export_volume(request).await?.into_inner();
     write_archive(args.output.as_deref(), chunks, |chunk| &chunk.data).await?;
     Ok(ExitCode::SUCCESS)
@@ -85,6 +87,7 @@ pub(super) async fn locate(
         let node = client.control.get_node(GetNodeRequest { node }).await?.into_inner().node;
         return Ok((client.for_node(&node.unwrap_or_default().id), any_copy));
     }
+
     let mut found = match records(client, name).await {
         Ok(found) => found,
         // A worker, or a manager without a quorum, can still export its own copy.
@@ -95,16 +98,17 @@ pub(super) async fn locate(
             Vec::new()
         }
     };
+
     found.retain(|volume| volume.state() == VolumeState::Ready);
     match &found[..] {
         [] => {
             let (node, volume) = super::locate::find(client, name).await?;
             Ok((node, ExportVolumeRequest { name: volume.name, ..any_copy }))
         }
-        [one] => {
+        [volume] => {
             let request =
-                ExportVolumeRequest { name: one.name.clone(), copy_id: one.copy_id.clone() };
-            Ok((client.for_node(&one.node_id), request))
+                ExportVolumeRequest { name: volume.name.clone(), copy_id: volume.copy_id.clone() };
+            Ok((client.for_node(&volume.node_id), request))
         }
         _ => bail!("several nodes have a volume named {name}; choose one with --node"),
     }
@@ -117,6 +121,7 @@ pub(super) async fn import(client: &mut Client, args: Import) -> anyhow::Result<
     }
     let file = Archive::open(path.as_deref())?.into_file();
     let size = file.metadata().ok().filter(std::fs::Metadata::is_file).map(|found| found.len());
+
     let info = client.control.get_info(GetInfoRequest::default()).await?.into_inner();
     let request = StartVolumeImportRequest {
         name: args.name.clone(),
@@ -127,6 +132,7 @@ pub(super) async fn import(client: &mut Client, args: Import) -> anyhow::Result<
     let started = client.control.start_volume_import(request).await?.into_inner();
     let operation = started.operation.clone().unwrap_or_default();
     let mut target = client.for_node(&operation.target_node_id);
+
     let (sender, chunks) = mpsc::channel(MAX_QUEUED_CHUNKS);
     sender.send(VolumeChunk { operation_id: operation.id, ..VolumeChunk::default() }).await?;
     // Unlike a blocking task, a thread that waits for input does not delay the exit.
@@ -137,6 +143,7 @@ pub(super) async fn import(client: &mut Client, args: Import) -> anyhow::Result<
     });
     // A failed upload fails the operation, which has the better error message.
     tokio::spawn(async move { target.volumes.import_volume(ReceiverStream::new(chunks)).await });
+
     let ended = follow(client, started, size).await?;
     output::line(format!("Imported {} on {}", args.name, ended.target_node_name))?;
     wait_for_users(client, &ended).await

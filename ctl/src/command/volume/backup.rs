@@ -135,7 +135,9 @@ pub(super) async fn back_up(client: &mut Client, args: Backup) -> anyhow::Result
     let requested = text.rsplit_once('@').map_or(text.as_str(), |(name, _)| name).to_owned();
     let request = BackUpVolumeRequest { volume: args.target.volume, repository, stop: args.stop };
     let started = client.control.back_up_volume(request).await?.into_inner();
-    let policy = started.operation.as_ref().and_then(|one| one.job(&requested)?.policy.as_ref());
+
+    let policy =
+        started.operation.as_ref().and_then(|operation| operation.job(&requested)?.policy.as_ref());
     let is_live =
         policy.is_some_and(|policy| !policy.stop && !policy.pause && policy.dump.is_none());
     if is_ad_hoc && is_live && !started.services.is_empty() {
@@ -143,6 +145,7 @@ pub(super) async fn back_up(client: &mut Client, args: Backup) -> anyhow::Result
             "warning: files that are in use may be inconsistent; use --stop for a database",
         );
     }
+
     let ended = follow(client, started, None).await?;
     let operation = ended.operation.clone().unwrap_or_default();
     for name in &ended.volumes {
@@ -154,6 +157,7 @@ pub(super) async fn back_up(client: &mut Client, args: Backup) -> anyhow::Result
         }
         note_result(name, &result);
     }
+
     if let Some(pause) = operation.results.values().find_map(|result| result.pause) {
         output::note(format_args!("The services were paused for {:.0?}", std_duration(&pause)));
     }
@@ -183,9 +187,11 @@ pub(super) async fn snapshots(client: &mut Client, args: Snapshots) -> anyhow::R
     let source = args.source.source(client, args.node).await?;
     let all = client.control.list_volume_snapshots(source).await?.into_inner();
     output::warnings(&all.warnings);
-    let rows = Vec::from_iter(all.snapshots.iter().map(|one| row(one, &all)));
+    let rows = Vec::from_iter(all.snapshots.iter().map(|snapshot| row(snapshot, &all)));
     let mut shown = TABLE.shown.to_vec();
-    shown.extend(all.snapshots.iter().any(|one| one.repository.is_some()).then_some("Repository"));
+    shown.extend(
+        all.snapshots.iter().any(|snapshot| snapshot.repository.is_some()).then_some("Repository"),
+    );
     args.ids.print(Table { shown: &shown, ..TABLE }, &rows, &all.snapshots)?;
     Ok(ExitCode::SUCCESS)
 }
@@ -199,44 +205,58 @@ pub(super) async fn restore(client: &mut Client, args: Restore) -> anyhow::Resul
         replace: false,
         skip_load: args.no_load,
     };
+
     let started = match client.control.restore_volume(request.clone()).await {
         Err(status) if status.code() == Code::AlreadyExists => {
-            if !args.force {
-                let source = request.source.clone().unwrap_or_default();
-                let all = client.control.list_volume_snapshots(source).await?.into_inner();
-                output::warnings(&all.warnings);
-                let snapshot = select(&all.snapshots, &request.snapshot, &all.instance)?;
-                output::note(describe(snapshot, &all));
-                // A backup that ends during the prompt must not change what is restored.
-                request.snapshot.clone_from(&snapshot.id);
-            }
-            output::note(format_args!(
-                "The services that use {name} will restart on the snapshot. The present data is \
-                 kept as a stale copy."
-            ));
-            if name.starts_with('/') {
-                output::note(
-                    "This replaces all files in the path, including later edits. On its node, \"ctl \
-                     volume ls --filter stale=true\" then lists the old files.",
-                );
-            }
-            confirm::accept(&format!("replace volume {name}"), args.force)?;
+            confirm_replacement(client, &mut request, args.force).await?;
             client.control.restore_volume(RestoreVolumeRequest { replace: true, ..request }).await?
         }
         started => started?,
     };
+
     let ended = follow(client, started.into_inner(), None).await?;
     let snapshot = short_id(ended.operation.as_ref().map_or("", |operation| &operation.outcome));
     let node = &ended.target_node_name;
     output::line(format_args!("Restored snapshot {snapshot} to volume {name} on {node}"))?;
     let results = ended.operation.iter().flat_map(|operation| operation.results.values());
     results.for_each(|result| output::warnings(&result.warnings));
+
     let missing = left_behind(client, &ended).await?;
     if missing.is_empty() {
         return wait_for_users(client, &ended).await;
     }
     confirm::list("The services also use this data on the previous node", missing);
     Ok(ExitCode::SUCCESS)
+}
+
+/// Asks whether to replace the existing volume, and pins `request` to the snapshot that was shown.
+async fn confirm_replacement(
+    client: &mut Client,
+    request: &mut RestoreVolumeRequest,
+    force: bool,
+) -> anyhow::Result<()> {
+    if !force {
+        let source = request.source.clone().unwrap_or_default();
+        let all = client.control.list_volume_snapshots(source).await?.into_inner();
+        output::warnings(&all.warnings);
+        let snapshot = select(&all.snapshots, &request.snapshot, &all.instance)?;
+        output::note(describe(snapshot, &all));
+        // A backup that ends during the prompt must not change what is restored.
+        request.snapshot.clone_from(&snapshot.id);
+    }
+
+    let name = &request.name;
+    output::note(format_args!(
+        "The services that use {name} will restart on the snapshot. The present data is kept as a \
+         stale copy."
+    ));
+    if name.starts_with('/') {
+        output::note(
+            "This replaces all files in the path, including later edits. On its node, \"ctl volume \
+             ls --filter stale=true\" then lists the old files.",
+        );
+    }
+    confirm::accept(&format!("replace volume {name}"), force)
 }
 
 /// Describes one of the listed snapshots for a prompt.
@@ -280,8 +300,10 @@ async fn left_behind(
     client: &mut Client,
     ended: &VolumeOperationStatus,
 ) -> anyhow::Result<Vec<String>> {
-    let Some(operation) =
-        ended.operation.as_ref().filter(|one| one.source_node_id != one.target_node_id)
+    let Some(operation) = ended
+        .operation
+        .as_ref()
+        .filter(|operation| operation.source_node_id != operation.target_node_id)
     else {
         return Ok(Vec::new());
     };
@@ -331,7 +353,7 @@ fn row(snapshot: &VolumeSnapshot, all: &VolumeSnapshots) -> Row {
         "Contents": contents(snapshot),
         "Size": size(snapshot),
         "History": history(snapshot, all),
-        "Repository": snapshot.repository.as_ref().map_or("", |one| one.location.as_str()),
+        "Repository": snapshot.repository.as_ref().map_or("", |stored| stored.location.as_str()),
         "Node": &snapshot.node,
     };
     Row::new(id, fields)

@@ -76,6 +76,7 @@ async fn list_nodes(client: &mut Client) -> anyhow::Result<BTreeMap<String, Node
     let members = client.list(ListNodesRequest::default()).await?;
     let request = ListVolumesRequest { sizes: true, node: ALL_NODES.to_owned() };
     let listed = client.volumes.list_volumes(request).await?.into_inner();
+
     let mut nodes = BTreeMap::new();
     for node in members {
         let name = node.spec.unwrap_or_default().name;
@@ -95,6 +96,7 @@ async fn list_nodes(client: &mut Client) -> anyhow::Result<BTreeMap<String, Node
         }
         nodes.insert(node.id, NodeVolumes { name, is_reachable: error.is_none(), volumes });
     }
+
     for volume in listed.volumes {
         if let Some(node) = nodes.get_mut(&volume.node_id) {
             node.volumes.push(volume);
@@ -111,70 +113,97 @@ fn named(name: String) -> Volume {
 fn join(records: &[ClusterVolume], mut nodes: BTreeMap<String, NodeVolumes>) -> Vec<Entry<'_>> {
     let mut entries = Vec::new();
     for record in records {
-        let node = nodes.get_mut(&record.node_id);
-        let is_reachable = node.as_ref().map(|node| node.is_reachable);
-        let is_shared = record.storage.as_ref().is_some_and(|storage| storage.shared);
-        let is_current =
-            |one: &Volume| one.name == record.name && (is_shared || one.copy_id == record.copy_id);
-        let found = node.and_then(|node| {
-            let index = node.volumes.iter().position(is_current)?;
-            Some(node.volumes.swap_remove(index))
-        });
-        let status = match (record.state(), is_reachable) {
-            _ if is_shared => "shared",
-            (VolumeState::Removed, _) => "deleted",
-            (VolumeState::New | VolumeState::Reset | VolumeState::Adopting, _) => "pending",
-            (VolumeState::Ready, None) => "node removed",
-            (VolumeState::Ready, Some(false)) => "unreachable",
-            (VolumeState::Ready, _) if found.is_some() || records::is_path(record) => "current",
-            (VolumeState::Ready, _) => "missing",
-        };
-        let volume = found.unwrap_or_else(|| named(record.name.clone()));
-        let volume = Volume { services: records::services(record), ..volume };
-        let (node, labels) = (record.node_name.clone(), volume.labels.clone());
-        entries.push(Entry { volume, node, status, record: Some(record) });
-        if let Some(standby) = records::standby(record) {
-            if let Some(node) = nodes.get_mut(&standby.node_id) {
-                // The last report of a lost primary still has the volume.
-                node.volumes.retain(|one| one.name != record.name || one.stale);
-            }
-            let volume = Volume {
-                labels,
-                services: records::services(record),
-                ..named(record.name.clone())
-            };
-            entries.push(Entry {
-                volume,
-                node: standby.node_name.clone(),
-                status: "standby",
-                record: None,
-            });
-        }
-        // A node that is down has not marked its copy yet.
-        for copy in &record.stale_copies {
-            let volumes = nodes.get_mut(&copy.node_id).into_iter().flat_map(|one| &mut one.volumes);
-            volumes.for_each(|one| one.stale |= one.name == record.name);
-        }
+        let primary = take_primary(record, &mut nodes);
+        let standby = take_standby(record, &primary.volume, &mut nodes);
+        entries.push(primary);
+        entries.extend(standby);
+        mark_stale_copies(record, &mut nodes);
     }
+
     for node in nodes.into_values() {
-        entries.extend(node.volumes.into_iter().map(|volume| {
-            let status = match (volume.stale, volume.anonymous) {
-                (true, _) => "stale",
-                (false, true) => "anonymous",
-                (false, false) => "untracked",
-            };
-            let volume = Volume { services: Vec::new(), ..volume };
-            Entry { volume, node: node.name.clone(), status, record: None }
-        }));
+        entries.extend(node.volumes.into_iter().map(|volume| unrecorded(volume, &node.name)));
     }
     entries
+}
+
+/// Returns the entry for the record's current copy, and removes that copy from `nodes`.
+fn take_primary<'a>(
+    record: &'a ClusterVolume,
+    nodes: &mut BTreeMap<String, NodeVolumes>,
+) -> Entry<'a> {
+    let node = nodes.get_mut(&record.node_id);
+    let is_reachable = node.as_ref().map(|node| node.is_reachable);
+    let is_shared = record.storage.as_ref().is_some_and(|storage| storage.shared);
+    let is_current = |volume: &Volume| {
+        let is_same_copy = is_shared || volume.copy_id == record.copy_id;
+        volume.name == record.name && is_same_copy
+    };
+    let found = node.and_then(|node| {
+        let index = node.volumes.iter().position(is_current)?;
+        Some(node.volumes.swap_remove(index))
+    });
+
+    let status = match (record.state(), is_reachable) {
+        _ if is_shared => "shared",
+        (VolumeState::Removed, _) => "deleted",
+        (VolumeState::New | VolumeState::Reset | VolumeState::Adopting, _) => "pending",
+        (VolumeState::Ready, None) => "node removed",
+        (VolumeState::Ready, Some(false)) => "unreachable",
+        (VolumeState::Ready, _) if found.is_some() || records::is_path(record) => "current",
+        (VolumeState::Ready, _) => "missing",
+    };
+
+    let volume = found.unwrap_or_else(|| named(record.name.clone()));
+    let volume = Volume { services: records::services(record), ..volume };
+    Entry { volume, node: record.node_name.clone(), status, record: Some(record) }
+}
+
+/// Returns the entry for the standby of a mirrored volume, and removes that copy from `nodes`.
+fn take_standby<'a>(
+    record: &'a ClusterVolume,
+    primary: &Volume,
+    nodes: &mut BTreeMap<String, NodeVolumes>,
+) -> Option<Entry<'a>> {
+    let standby = records::standby(record)?;
+    if let Some(node) = nodes.get_mut(&standby.node_id) {
+        // The last report of a lost primary still has the volume.
+        node.volumes.retain(|volume| volume.name != record.name || volume.stale);
+    }
+
+    let volume = Volume {
+        labels: primary.labels.clone(),
+        services: records::services(record),
+        ..named(record.name.clone())
+    };
+    Some(Entry { volume, node: standby.node_name.clone(), status: "standby", record: None })
+}
+
+/// Marks the record's stale copies, because a node that is down has not marked its copy yet.
+fn mark_stale_copies(record: &ClusterVolume, nodes: &mut BTreeMap<String, NodeVolumes>) {
+    for copy in &record.stale_copies {
+        let Some(node) = nodes.get_mut(&copy.node_id) else { continue };
+        for volume in &mut node.volumes {
+            volume.stale |= volume.name == record.name;
+        }
+    }
+}
+
+/// Returns the entry for a volume that is not the current copy or the standby of any record.
+fn unrecorded<'a>(volume: Volume, node: &str) -> Entry<'a> {
+    let status = match (volume.stale, volume.anonymous) {
+        (true, _) => "stale",
+        (false, true) => "anonymous",
+        (false, false) => "untracked",
+    };
+    let volume = Volume { services: Vec::new(), ..volume };
+    Entry { volume, node: node.to_owned(), status, record: None }
 }
 
 /// Returns the services that use a volume, followed by the containers that are not their tasks.
 fn users(volume: &Volume) -> String {
     let is_task = |name: &str| {
         name.rsplit_once('.')
-            .is_some_and(|(service, _)| volume.services.iter().any(|one| one == service))
+            .is_some_and(|(service, _)| volume.services.iter().any(|user| user == service))
     };
     let containers = volume.used_by.iter().filter(|name| !is_task(name));
     volume.services.iter().chain(containers).cloned().collect::<Vec<_>>().join(", ")
@@ -184,6 +213,7 @@ fn row(entry: &Entry<'_>) -> Row {
     let volume = &entry.volume;
     let is_measured = !volume.mountpoint.is_empty() && volume.options.is_empty();
     let last_backup = entry.record.and_then(|record| record.backup.as_ref());
+
     let fields = object! {
         "Name": &volume.name,
         "Node": &entry.node,

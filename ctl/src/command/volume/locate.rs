@@ -53,7 +53,8 @@ pub(super) async fn copies(client: &mut Client, name: &str) -> Vec<Volume> {
     let listed = listed.map(tonic::Response::into_inner).unwrap_or_default();
     let (mut volumes, errors) = (listed.volumes, listed.node_errors);
     if !errors.is_empty() {
-        let is_missing = |one: &Volume| errors.iter().any(|error| error.node_id == one.node_id);
+        let is_missing =
+            |volume: &Volume| errors.iter().any(|error| error.node_id == volume.node_id);
         volumes.extend(reported(client).await.into_iter().filter(is_missing));
     }
     volumes.retain(|volume| volume.name == name);
@@ -79,6 +80,7 @@ pub(crate) async fn find(client: &mut Client, text: &str) -> Result<(Client, Vol
         Err(status) if status.code() == Code::NotFound && request.name == text => status,
         found => return Ok((node, found?.into_inner())),
     };
+
     let mut copies = copies(client, text).await;
     if copies.iter().any(|copy| !copy.stale) {
         copies.retain(|copy| !copy.stale);
@@ -88,6 +90,7 @@ pub(crate) async fn find(client: &mut Client, text: &str) -> Result<(Client, Vol
         [copy] => copy,
         copies => return Err(ambiguous(text, copies)),
     };
+
     let mut node = client.for_node(&copy.node_id);
     let volume = node.volumes.inspect_volume(request).await?.into_inner();
     Ok((

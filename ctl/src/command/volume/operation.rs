@@ -39,6 +39,7 @@ pub(crate) async fn follow(
         }
         _ => set_total(&bar, total_bytes),
     }
+
     let ended = tokio::select! {
         ended = wait(client.clone(), started.clone(), &bar) => Some(ended),
         Ok(never) = count_bytes(client, &started, &bar), if !bar.is_hidden() => match never {},
@@ -48,7 +49,9 @@ pub(crate) async fn follow(
     if let Some(ended) = ended {
         return ended;
     }
-    let (mut client, kind) = (client.clone(), operation.kind());
+
+    let mut client = client.clone();
+    let kind = operation.kind();
     let canceled = tokio::select! {
         canceled = client.control.cancel_volume_operation(request(&operation)) => canceled?.into_inner(),
         _ = ctrl_c() => bail!("interrupted; the {kind} may continue"),
@@ -61,7 +64,7 @@ pub(crate) async fn follow(
 
 /// Returns whether a cancellation has only ended the wait for a standby.
 fn has_succeeded(canceled: &VolumeOperationStatus) -> bool {
-    canceled.operation.as_ref().is_some_and(|one| one.phase() == VolumePhase::Succeeded)
+    canceled.operation.as_ref().is_some_and(|operation| operation.phase() == VolumePhase::Succeeded)
 }
 
 fn request(operation: &VolumeOperation) -> VolumeOperationRequest {
@@ -73,7 +76,8 @@ async fn wait(
     mut status: VolumeOperationStatus,
     bar: &ProgressBar,
 ) -> anyhow::Result<VolumeOperationStatus> {
-    let (started, mut shown) = (Instant::now(), String::new());
+    let started = Instant::now();
+    let mut shown = String::new();
     loop {
         let operation = status.operation.clone().unwrap_or_default();
         match operation.phase() {
@@ -86,11 +90,13 @@ async fn wait(
             ),
             _ => {}
         }
+
         let text = describe(&status, &operation);
         if text != shown {
             bar.suspend(|| output::note(&text));
             shown = text;
         }
+
         // Keep the delay small compared with a short operation.
         sleep((started.elapsed() / 20).clamp(POLL_INTERVAL / 4, POLL_INTERVAL)).await;
         let get = async || client.control.get_volume_operation(request(&operation)).await;
@@ -99,9 +105,11 @@ async fn wait(
 }
 
 fn describe(status: &VolumeOperationStatus, operation: &VolumeOperation) -> String {
-    let (volumes, target) = (status.volumes.join(", "), &status.target_node_name);
+    let volumes = status.volumes.join(", ");
+    let target = &status.target_node_name;
     let percent = status.mirror_status.as_ref().and_then(|mirror| mirror.resync_percent);
     let progress = percent.map(|percent| format!(" ({percent}%)")).unwrap_or_default();
+
     match (operation.phase(), operation.kind()) {
         (VolumePhase::Online, Kind::Switch) if status.mirror_status.is_some() => {
             format!("Waiting for {target} to catch up with {volumes}{progress}")
@@ -161,6 +169,7 @@ async fn count_bytes(
 ) -> anyhow::Result<Infallible> {
     let operation = status.operation.clone().unwrap_or_default();
     let mut target = client.for_node(&operation.target_node_id);
+
     let measure = async {
         if matches!(operation.kind(), Kind::Move | Kind::Convert) {
             set_total(bar, size(client, &operation.source_node_id, &status.volumes).await.ok());
@@ -219,7 +228,8 @@ pub(super) async fn records(
 
 /// Implements `ctl volume cancel`.
 pub(super) async fn cancel(client: &mut Client, name: &str) -> anyhow::Result<ExitCode> {
-    let mut operations = records(client, name).await?.into_iter().filter_map(|one| one.operation);
+    let mut operations =
+        records(client, name).await?.into_iter().filter_map(|status| status.operation);
     let operation = operations.find(VolumeOperation::is_running);
     let operation =
         operation.with_context(|| format!("no operation is in progress on volume {name}"))?;

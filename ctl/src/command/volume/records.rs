@@ -37,7 +37,7 @@ pub(crate) fn services(record: &ClusterVolume) -> Vec<String> {
 /// Returns the records of mirrored volumes, or nothing if the managers do not respond promptly.
 pub(crate) async fn mirrored(mut client: Client) -> Vec<ClusterVolume> {
     let listed = tokio::time::timeout(super::HINT_TIMEOUT, list(&mut client)).await;
-    listed.into_iter().flatten().flatten().filter(|one| one.mirror_status.is_some()).collect()
+    listed.into_iter().flatten().flatten().filter(|record| record.mirror_status.is_some()).collect()
 }
 
 pub(crate) fn standby(record: &ClusterVolume) -> Option<&MirrorStandby> {

@@ -90,7 +90,7 @@ pub(super) async fn reset(client: &mut Client, args: Reset) -> anyhow::Result<Ex
     let volume = record_name(&args.volume)?;
     if !args.force {
         for record in
-            records::list(client).await?.iter().filter(|one| records::is_named(one, &volume))
+            records::list(client).await?.iter().filter(|record| records::is_named(record, &volume))
         {
             output::note(format!("A reset gives up the data of {}.", records::describe(record)));
             if record.backup.as_ref().is_some_and(|backup| backup.succeeded_at.is_some()) {

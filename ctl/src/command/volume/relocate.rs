@@ -56,10 +56,11 @@ pub(super) async fn run(client: &mut Client, args: Move) -> anyhow::Result<ExitC
 async fn finish(client: &mut Client, started: VolumeOperationStatus) -> anyhow::Result<ExitCode> {
     let ended = follow(client, started, None).await?;
     let (source, target) = (&ended.source_node_name, &ended.target_node_name);
-    let old_copy = match ended.operation.as_ref().is_some_and(|one| one.kind() == Kind::Switch) {
-        true => format!("{source} is now the standby"),
-        false => format!("the stale data remains on {source} until it is pruned"),
-    };
+    let old_copy =
+        match ended.operation.as_ref().is_some_and(|operation| operation.kind() == Kind::Switch) {
+            true => format!("{source} is now the standby"),
+            false => format!("the stale data remains on {source} until it is pruned"),
+        };
     output::line(format!("Moved {} to {target}; {old_copy}", ended.volumes.join(", ")))?;
     wait_for_users(client, &ended).await
 }
@@ -71,7 +72,8 @@ pub(in crate::command) async fn empty_node(
     node: &str,
     force: bool,
 ) -> anyhow::Result<ExitCode> {
-    let (mut tried, mut has_waited) = (BTreeSet::new(), false);
+    let mut tried = BTreeSet::new();
+    let mut has_waited = false;
     loop {
         let volumes = node_volumes(client, node).await?;
         if volumes.iter().any(is_backing_up) {
@@ -83,6 +85,7 @@ pub(in crate::command) async fn empty_node(
             tokio::time::sleep(BACKUP_POLL_INTERVAL).await;
             continue;
         }
+
         let mut movable = volumes.into_iter().filter(|volume| {
             volume.state() == VolumeState::Ready
                 && !volume.per_node
@@ -91,6 +94,7 @@ pub(in crate::command) async fn empty_node(
         let Some(volume) = movable.find(|volume| tried.insert(volume.id.clone())) else {
             return Ok(ExitCode::SUCCESS);
         };
+
         let request = MoveVolumeRequest { name: volume.id.clone(), to: String::new(), force };
         match client.control.move_volume(request).await {
             Err(status) if status.code() == Code::FailedPrecondition => {

@@ -103,18 +103,24 @@ impl Expectation {
     }
 
     pub(super) fn problems(&self, cluster: &Snapshot) -> Vec<Problem> {
-        use ProblemKind::{Busy, Unavailable, Unhealthy};
-
         let mut problems: Vec<Problem> =
             cluster.nodes.iter().filter_map(|node| self.node_problem(node)).collect();
         problems.extend(self.traffic_problems(&cluster.nodes));
-        let managers = cluster.status.managers.unwrap_or_default();
-        if cluster.status.leader.is_empty() {
-            problems.push(Problem::new(Unavailable, "the cluster has no leader".to_owned()));
-        } else if managers.healthy < managers.total {
-            let text = format!("{} of {} managers are reachable", managers.healthy, managers.total);
-            problems.push(Problem::new(Unavailable, text));
-        }
+        problems.extend(quorum_problem(&cluster.status));
+        problems.extend(self.service_problems(cluster));
+        problems.extend(self.alert_problems(&cluster.status));
+        problems.extend(self.running_operations(cluster));
+
+        problems.retain(|problem| {
+            problem.subject.as_ref().is_none_or(|id| !self.tolerated.contains(id))
+        });
+        problems
+    }
+
+    fn service_problems(&self, cluster: &Snapshot) -> Vec<Problem> {
+        use ProblemKind::{Busy, Unhealthy};
+
+        let mut problems = Vec::new();
         for (service, ServiceCounts { running, desired, .. }) in cluster.services() {
             let name = &service.spec().name;
             if running < desired {
@@ -124,24 +130,33 @@ impl Expectation {
                     _ => Problem::about(&service.id, Unhealthy, text),
                 });
             }
+
             let update = service.update.as_ref().map(|update| update.state());
             let is_updating =
                 matches!(update, Some(UpdateState::Updating | UpdateState::RollingBack));
             if is_updating && !service.is_stopped() {
-                problems.push(Problem::about(
-                    &service.id,
-                    Busy,
-                    format!("service {name} is updating"),
-                ));
+                let text = format!("service {name} is updating");
+                problems.push(Problem::about(&service.id, Busy, text));
             }
         }
-        for alert in &cluster.status.alerts {
+        problems
+    }
+
+    fn alert_problems(&self, status: &GetClusterStatusResponse) -> Vec<Problem> {
+        let mut problems = Vec::new();
+        for alert in &status.alerts {
             let subject = alert.subject.clone().unwrap_or_default();
             if BLOCKING_ALERTS.contains(&alert.condition()) && !self.skipped.contains(&subject.id) {
                 let key = if subject.kind == "service" { &subject.id } else { &alert.id };
-                problems.push(Problem::about(key, Unhealthy, alert.summary.clone()));
+                problems.push(Problem::about(key, ProblemKind::Unhealthy, alert.summary.clone()));
             }
         }
+        problems
+    }
+
+    /// Returns the deploys and volume operations that are in progress.
+    fn running_operations(&self, cluster: &Snapshot) -> Vec<Problem> {
+        let mut problems = Vec::new();
         for stack in cluster.stacks.iter().filter_map(|summary| summary.stack.as_ref()) {
             // The rollout of a broken service may never finish.
             let is_broken = cluster.services().any(|(service, _)| {
@@ -149,25 +164,28 @@ impl Expectation {
             });
             if stack.rollout.as_ref().is_some_and(|rollout| rollout.is_active()) && !is_broken {
                 let name = stack.spec.as_ref().map_or("", |spec| &spec.name);
-                problems.push(Problem::new(Busy, format!("stack {name} is being deployed")));
+                let text = format!("stack {name} is being deployed");
+                problems.push(Problem::new(ProblemKind::Busy, text));
             }
         }
+
         for volume in &cluster.volumes {
             if volume.operation.as_ref().is_some_and(|operation| operation.is_running()) {
                 let text = format!("volume {} is being moved, backed up or restored", volume.name);
-                problems.push(Problem::new(Busy, text));
+                problems.push(Problem::new(ProblemKind::Busy, text));
             }
         }
-        problems.retain(|one| one.subject.as_ref().is_none_or(|id| !self.tolerated.contains(id)));
         problems
     }
 
     fn node_problem(&self, node: &Node) -> Option<Problem> {
         use ProblemKind::{Busy, Unavailable};
 
-        let (name, is_manager) = (&node.spec().name, node.spec().role() == NodeRole::Manager);
+        let name = &node.spec().name;
+        let is_manager = node.spec().role() == NodeRole::Manager;
         let reason = node.status().unschedulable_reason.clone().unwrap_or_default();
         let down = "is down; see \"journalctl -u shoal\" on it";
+
         let (kind, text) = match (node.status().state(), reason.condition()) {
             // The quorum needs even a skipped manager.
             _ if !is_manager && self.skipped.contains(&node.id) => return None,
@@ -200,21 +218,27 @@ impl Expectation {
             let full = if cause.is_empty() { text.clone() } else { format!("{text}: {cause}") };
             problems.push(Problem::about(&text, ProblemKind::Unhealthy, full));
         };
+
         // A leader of 0.1 stores no failing routes, so old failures appear after the last node.
         let checks_routes = !plan::pending(nodes, &self.skipped).is_empty();
         for node in nodes.iter().filter(|node| !self.skipped.contains(&node.id)) {
-            let (name, status) = (&node.spec().name, node.status());
+            let name = &node.spec().name;
+            let status = node.status();
             let warnings = status.warnings.clone().unwrap_or_default();
+
             if !warnings.ingress.is_empty() {
                 add(format!("node {name} cannot serve HTTP routes"), &warnings.ingress);
             }
             if warnings.unreachable_node_ids.iter().any(|id| !self.skipped.contains(id)) {
                 add(format!("node {name} cannot reach all nodes; see \"ctl network check\""), "");
             }
-            if let Some(failed) = status.encryption.as_ref().filter(|one| !one.error.is_empty()) {
+            if let Some(failed) =
+                status.encryption.as_ref().filter(|encryption| !encryption.error.is_empty())
+            {
                 add(format!("node {name} cannot encrypt its traffic"), &failed.error);
             }
-            for conflict in status.port_conflicts.iter().filter(|one| !one.loopback) {
+
+            for conflict in status.port_conflicts.iter().filter(|conflict| !conflict.loopback) {
                 add(
                     format!("published port {} is in use on node {name}", conflict.port),
                     &conflict.holder,
@@ -239,13 +263,14 @@ impl Expectation {
     ) -> Vec<String> {
         let wanted = |cluster: &Snapshot, task: &Task| {
             let (service, counts) =
-                cluster.services().find(|(one, _)| one.id == task.service_id)?;
+                cluster.services().find(|(service, _)| service.id == task.service_id)?;
             Some((service.last_spec_version, service.run, counts.desired))
         };
         let is_running = |task: &Task| {
             task.status().state() == TaskState::Running
                 && task.desired_state() == TaskState::Running
         };
+
         let is_lost = |task: &&Task| {
             let has_survived = after.1.iter().filter(|now| now.id == task.id).any(|now| {
                 is_running(now) || now.moving || now.status().state() == TaskState::Complete
@@ -258,4 +283,16 @@ impl Expectation {
         let lost = before.1.iter().filter(is_lost);
         lost.map(|task| format!("{}.{}", task.service_name, task.slot)).collect()
     }
+}
+
+fn quorum_problem(status: &GetClusterStatusResponse) -> Option<Problem> {
+    let managers = status.managers.unwrap_or_default();
+    let text = if status.leader.is_empty() {
+        "the cluster has no leader".to_owned()
+    } else if managers.healthy < managers.total {
+        format!("{} of {} managers are reachable", managers.healthy, managers.total)
+    } else {
+        return None;
+    };
+    Some(Problem::new(ProblemKind::Unavailable, text))
 }

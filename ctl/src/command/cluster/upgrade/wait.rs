@@ -91,7 +91,10 @@ async fn poll(
     period: Duration,
     timeout: &dyn Fn(&[Problem]) -> Duration,
 ) -> Result<Snapshot, Vec<Problem>> {
-    let (started_at, mut healthy_since, mut printed) = (Instant::now(), None, BTreeSet::new());
+    let started_at = Instant::now();
+    let mut healthy_since = None;
+    let mut printed = BTreeSet::new();
+
     loop {
         let problems = match Snapshot::load(client).await {
             Ok(cluster) => {
@@ -106,12 +109,14 @@ async fn poll(
             // The connected manager may be the one that restarts.
             Err(status) => vec![Problem::new(ProblemKind::Busy, status.message().to_owned())],
         };
+
         if !problems.is_empty() {
             healthy_since = None;
             if started_at.elapsed() >= timeout(&problems) {
                 return Err(problems);
             }
         }
+
         for Problem { text, .. } in problems {
             if started_at.elapsed() >= REPORT_DELAY && printed.insert(text.clone()) {
                 output::note(format!("waiting: {text}"));
@@ -122,5 +127,8 @@ async fn poll(
 }
 
 fn list(problems: &[Problem]) -> String {
-    problems.iter().flat_map(|one| ["\n  ".to_owned(), output::sanitize(&one.text)]).collect()
+    problems
+        .iter()
+        .flat_map(|problem| ["\n  ".to_owned(), output::sanitize(&problem.text)])
+        .collect()
 }

@@ -27,6 +27,7 @@ pub(super) fn pack(
     let how =
         if follow || contents || is_dir { ResolveMode::Follow } else { ResolveMode::NoFollow };
     let find = |path: &Path| untrusted.resolve(path, how);
+
     // A file descriptor path is itself a symlink, so resolve it to the real file.
     let resolved = find(source).and_then(|resolved| match resolved.is_descriptor {
         true => find(&resolved.fd_path()?.canonicalize()?),
@@ -34,6 +35,7 @@ pub(super) fn pack(
     });
     let resolved = resolved.with_context(|| format!("cannot read {}", source.display()))?;
     let real = &resolved.real;
+
     // The target replaces the first path component. A followed symlink keeps its name. Directory
     // contents have no prefix but start with an entry for the destination directory, which is
     // created if missing.
@@ -43,12 +45,14 @@ pub(super) fn pack(
         None => PathBuf::from("root"),
     };
     let read_error = |path: &Path| format!("cannot read {}", real.join(path).display());
+
     let mut packer = Packer::new(output);
     let top = match resolved.name.as_os_str() {
         last if !contents && last != "." => {
             let dir = Rc::new(SafeDir::from_path(&resolved.parent())?);
-            let (path, stat) = (name.clone(), dir.lstat(last)?);
-            let entry = Entry { dir: Rc::clone(&dir), name: last.to_owned(), path, stat };
+            let stat = dir.lstat(last)?;
+            let entry =
+                Entry { dir: Rc::clone(&dir), name: last.to_owned(), path: name.clone(), stat };
             packer.add_entry(&name, &entry).with_context(|| read_error(Path::new("")))?;
             if kind(&stat) != FileType::Directory {
                 packer.finish()?;
@@ -63,6 +67,7 @@ pub(super) fn pack(
             top
         }
     };
+
     let mut walk = Walk::new(&top);
     while let Some(entry) = walk.next()? {
         let packed = packer.add_entry(&name.join(&entry.path), &entry);

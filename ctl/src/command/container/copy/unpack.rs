@@ -119,14 +119,16 @@ impl Destination {
         let device = makedev(entry.device.0, entry.device.1);
         let mode = entry_mode(entry, keep_all);
         mknodat(&self.dir, &self.name, kind, mode_from_bits(mode), device)?;
+
         // Restore the bits that the umask cleared. Use `O_PATH`, since a real open could block or
         // have side effects.
-        let (name, flags) = (Path::new(&self.name), OFlags::PATH | OFlags::NOFOLLOW);
-        let created = self.dir.resolve(name, flags, ResolveFlags::BENEATH)?;
+        let flags = OFlags::PATH | OFlags::NOFOLLOW;
+        let created = self.dir.resolve(Path::new(&self.name), flags, ResolveFlags::BENEATH)?;
         let found = fstat(&created)?;
         if (shoal_files::kind(&found), found.st_rdev) != (kind, device) {
             return Err(Errno::NOENT.into());
         }
+
         let created = fd_path(&created)?;
         if keep_all {
             chown(&created, Some(entry.uid), Some(entry.gid))?;
@@ -211,6 +213,7 @@ impl Extractor {
         let of_contents = path.ends_with("/.");
         let requested = Path::new(path).file_name().filter(|_| !of_contents).map(OsStr::to_owned);
         let wants_dir = target.as_os_str().to_string_lossy().ends_with('/');
+
         remove_copied_symlink(target, untrusted)
             .with_context(|| format!("cannot replace {}", target.display()))?;
         // Follow any other symlink that the user named explicitly.
@@ -221,6 +224,7 @@ impl Extractor {
             dest => dest.with_context(|| format!("cannot write {}", target.display()))?,
         };
         let is_special = atomic_file::is_special(&dest)?;
+
         let open = |dir: &Path| {
             SafeDir::from_path(dir).with_context(|| format!("cannot open {}", target.display()))
         };
@@ -234,12 +238,14 @@ impl Extractor {
             special: None,
             keep_all,
         };
+
         match dest.stat().map(shoal_files::kind) {
             Some(FileType::Directory) => return Ok(within(open(&dest.fd_path()?)?, false)),
             Some(_) if is_dir => bail!("{} is not a directory", target.display()),
             _ if wants_dir && !is_dir => bail!("no such directory: {}", target.display()),
             _ => {}
         }
+
         let parent = open(&dest.parent())?;
         if requested.is_none() {
             let created = fs::create_dir(dest.entry_path())
@@ -275,15 +281,18 @@ impl Extractor {
         let mut archive = Archive::new(BufReader::with_capacity(READ_BUFFER_SIZE, archive));
         let mut dropped = Dropped::default();
         let top = &self.top;
+
         // Hashes of the extracted paths. Hard links may target only these, or they could expose an
         // existing file to other users.
-        let (hasher, mut extracted) = (RandomState::new(), HashSet::new());
+        let hasher = RandomState::new();
+        let mut extracted = HashSet::new();
         // Stack of nested directories whose timestamps are set once their contents are complete.
         let mut open_dirs: Vec<(PathBuf, Timestamps)> = Vec::new();
         let set_times = |(path, times): (PathBuf, Timestamps)| {
             // The new mode may deny access to the current user.
             let _ = top.open_dir_nofollow(&path).map(|dir| futimens(dir, &times));
         };
+
         while let Some(entry) = archive.next()? {
             let within = self.relative_path(entry.name())?;
             let is_left =
@@ -291,10 +300,12 @@ impl Extractor {
             while let Some(left) = open_dirs.pop_if(is_left) {
                 set_times(left);
             }
+
             if let Some(special) = &self.special {
                 write_to(special, &entry, &mut archive)?;
                 continue;
             }
+
             let dest = self.open_destination(&within)?;
             let is_named = self.is_named && within == Path::new(&self.name);
             let created = match entry.kind {
@@ -335,9 +346,11 @@ impl Extractor {
                     dest.create_special(&entry, self.keep_all)
                 }
             };
+
             created.with_context(|| format!("cannot write {}", dest.path.display()))?;
             extracted.insert(hasher.hash_one(&dest.path));
         }
+
         open_dirs.into_iter().for_each(set_times);
         Ok(dropped)
     }

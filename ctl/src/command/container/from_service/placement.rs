@@ -41,35 +41,16 @@ impl TargetNode {
         for service in [spec.name.as_str()].into_iter().chain(task.colocated_services()) {
             tasks.push((service.to_owned(), tasks_of(client, service).await?));
         }
+
         let home = match joins_task || is_node_bound(task) {
-            true => {
-                // Enforce placement constraints: the node receives the service's secrets, and a
-                // compromised node can claim to have any volume.
-                let constraints = task.placement().constraints.clone();
-                let fit =
-                    client.list(ListNodesRequest { constraints, ..Default::default() }).await?;
-                // Another node may have a stale or unrelated volume of the same name.
-                let current = records::list(client).await?.into_iter().find(|record| {
-                    let is_first = !record.per_node && record.slot <= 1;
-                    let is_used = records::services(record).contains(&spec.name);
-                    is_first && is_used && !record.node_id.is_empty()
-                });
-                match current {
-                    Some(record) => {
-                        let is_eligible = fit.iter().any(|node| node.id == record.node_id);
-                        let data = records::describe(&record);
-                        anyhow::ensure!(is_eligible, "no eligible node has {data}");
-                        Some(record.node_id)
-                    }
-                    None => choose_node(task, &tasks, &fit),
-                }
-            }
+            true => find_home(client, spec, &tasks).await?,
             false => None,
         };
         let slot = |(service, tasks): &(String, Vec<Task>)| {
             Some((service.clone(), first_task(tasks, home.as_deref())?.slot))
         };
         let slots = tasks.iter().filter_map(slot).collect();
+
         let id = home.as_ref().unwrap_or(&local_id);
         let node = nodes.into_iter().find(|node| node.id == *id).unwrap_or_default();
         if *id != local_id {
@@ -98,6 +79,31 @@ impl TargetNode {
     pub(super) fn container(&self, service: &str) -> String {
         format!("{service}.{}", self.slot(service))
     }
+}
+
+/// Returns the ID of the node that has the service's data, or else of the best eligible node.
+async fn find_home(
+    client: &mut Client,
+    spec: &ServiceSpec,
+    tasks: &[(String, Vec<Task>)],
+) -> anyhow::Result<Option<String>> {
+    // Enforce placement constraints: the node receives the service's secrets, and a compromised
+    // node can claim to have any volume.
+    let constraints = spec.task().placement().constraints.clone();
+    let eligible = client.list(ListNodesRequest { constraints, ..Default::default() }).await?;
+
+    // Another node may have a stale or unrelated volume of the same name.
+    let current = records::list(client).await?.into_iter().find(|record| {
+        let is_first = !record.per_node && record.slot <= 1;
+        let is_used = records::services(record).contains(&spec.name);
+        is_first && is_used && !record.node_id.is_empty()
+    });
+    let Some(record) = current else { return Ok(choose_node(spec.task(), tasks, &eligible)) };
+
+    let is_eligible = eligible.iter().any(|node| node.id == record.node_id);
+    let data = records::describe(&record);
+    anyhow::ensure!(is_eligible, "no eligible node has {data}");
+    Ok(Some(record.node_id))
 }
 
 /// Lists a service's tasks. Returns an empty list if the service was removed.

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use serde_json::Value;
 use shoal_proto::spec::image_name::fully_qualified;
-use shoal_proto::v1::{MountType, PortSpec, ServiceSpec, StackSpec};
+use shoal_proto::v1::{ContainerSpec, MountType, PortSpec, ServiceSpec, StackSpec};
 
 use super::{Facts, Plan, abridge, privileges, specs};
 use crate::command::migrate::container::Container;
@@ -35,6 +35,7 @@ pub(super) fn check(facts: &Facts, stack: &StackSpec, plan: &mut Plan) {
             keys.extend(privileges::changed(container, spec.task().container()));
             keys.extend(mounts(container, &image["Config"], spec));
             keys.extend(networks(container, stack, spec));
+
             if !keys.is_empty() {
                 plan.risks.push(format!(
                     "{name}: the files differ from its container in {}; set the variables that \
@@ -63,51 +64,25 @@ fn strings(list: &Value) -> Vec<String> {
 }
 
 fn settings(container: &Container, image: &Value, spec: &ServiceSpec) -> Vec<String> {
-    let (config, own) = (&container.0["Config"], spec.task().container());
-    let actual = environment(items(&config["Env"]).map(text));
-    let planned =
-        environment(items(&image["Env"]).map(text).chain(own.env.iter().map(String::as_str)));
-    let names: BTreeSet<&str> = actual.keys().chain(planned.keys()).copied().collect();
-    let changed = names.into_iter().filter(|name| actual.get(name) != planned.get(name));
-    let mut keys: Vec<String> = changed.map(|name| format!("environment.{name}")).collect();
-    let labels = own.labels.iter().filter(|(key, value)| {
-        // The compose loader adds labels of its own, as for `expose`.
-        let is_generated = key.starts_with("com.docker.") || key.starts_with("shoal.");
-        !is_generated && text(&config["Labels"][key.as_str()]) != value.as_str()
-    });
-    keys.extend(labels.map(|(key, _)| format!("labels.{key}")));
+    let config = &container.0["Config"];
+    let own = spec.task().container();
+    let mut keys = changed_variables(config, image, own);
+    keys.extend(changed_labels(config, own));
 
-    let entrypoint =
-        if own.overrides_command() { own.command.clone() } else { strings(&image["Entrypoint"]) };
-    let args = if own.overrides_args() || !own.command.is_empty() {
-        own.args.clone()
-    } else {
-        strings(&image["Cmd"])
-    };
     let is_set_to = |key: &str, value: &str| {
         Path::new(text(&config[key]))
             == Path::new(if value.is_empty() { text(&image[key]) } else { value })
     };
-    let port_key = |port: PortSpec| {
-        let address = port.address().filter(|address| !address.is_unspecified());
-        (address, port.published_port, port.target_port, port.protocol)
-    };
-    let fixed = spec.ports.iter().filter(|port| port.published_port != 0 && !port.single_target);
-    let ports: BTreeSet<_> = fixed.flat_map(|port| port.individual_ports()).map(port_key).collect();
-    let published: BTreeSet<_> = container.ports().into_iter().map(port_key).collect();
     // Compose 1 joined the names of built images with an underscore.
     let image_key = |name: &str| fully_qualified(name).replace('_', "-");
     let started_from = text(&config["Image"]);
+
     let checks = [
         (
             "image",
             started_from.starts_with("sha256:") || image_key(started_from) == image_key(&own.image),
         ),
-        (
-            "command",
-            [entrypoint, args].concat()
-                == [strings(&config["Entrypoint"]), strings(&config["Cmd"])].concat(),
-        ),
+        ("command", has_same_command(config, image, own)),
         ("user", is_set_to("User", &own.user)),
         ("working_dir", own.working_dir.is_empty() || is_set_to("WorkingDir", &own.working_dir)),
         ("hostname", own.hostname.is_empty() || is_set_to("Hostname", &own.hostname)),
@@ -117,35 +92,78 @@ fn settings(container: &Container, image: &Value, spec: &ServiceSpec) -> Vec<Str
                 check.test.is_empty() || check.test == strings(&config["Healthcheck"]["Test"])
             }),
         ),
-        ("ports", !own.network_mode.is_empty() || ports == published),
+        ("ports", !own.network_mode.is_empty() || has_same_ports(container, spec)),
     ];
     keys.extend(checks.iter().filter(|(_, is_same)| !is_same).map(|(key, _)| (*key).to_owned()));
     keys
 }
 
+fn changed_variables(config: &Value, image: &Value, own: &ContainerSpec) -> Vec<String> {
+    let actual = environment(items(&config["Env"]).map(text));
+    let planned =
+        environment(items(&image["Env"]).map(text).chain(own.env.iter().map(String::as_str)));
+    let names: BTreeSet<&str> = actual.keys().chain(planned.keys()).copied().collect();
+    let changed = names.into_iter().filter(|name| actual.get(name) != planned.get(name));
+    changed.map(|name| format!("environment.{name}")).collect()
+}
+
+fn changed_labels(config: &Value, own: &ContainerSpec) -> Vec<String> {
+    let labels = own.labels.iter().filter(|(key, value)| {
+        // The compose loader adds labels of its own, as for `expose`.
+        let is_generated = key.starts_with("com.docker.") || key.starts_with("shoal.");
+        !is_generated && text(&config["Labels"][key.as_str()]) != value.as_str()
+    });
+    labels.map(|(key, _)| format!("labels.{key}")).collect()
+}
+
+fn has_same_command(config: &Value, image: &Value, own: &ContainerSpec) -> bool {
+    let entrypoint =
+        if own.overrides_command() { own.command.clone() } else { strings(&image["Entrypoint"]) };
+    let args = if own.overrides_args() || !own.command.is_empty() {
+        own.args.clone()
+    } else {
+        strings(&image["Cmd"])
+    };
+    [entrypoint, args].concat()
+        == [strings(&config["Entrypoint"]), strings(&config["Cmd"])].concat()
+}
+
+fn has_same_ports(container: &Container, spec: &ServiceSpec) -> bool {
+    let port_key = |port: PortSpec| {
+        let address = port.address().filter(|address| !address.is_unspecified());
+        (address, port.published_port, port.target_port, port.protocol)
+    };
+    let fixed = spec.ports.iter().filter(|port| port.published_port != 0 && !port.single_target);
+    let ports: BTreeSet<_> = fixed.flat_map(|port| port.individual_ports()).map(port_key).collect();
+    let published: BTreeSet<_> = container.ports().into_iter().map(port_key).collect();
+    ports == published
+}
+
 fn mounts(container: &Container, image: &Value, spec: &ServiceSpec) -> Vec<String> {
     let own = spec.task().container();
-    let is_same = |one: &str, other: &str| Path::new(one) == Path::new(other);
+    let is_same = |path: &str, other: &str| Path::new(path) == Path::new(other);
     let mut keys = Vec::new();
     for mount in container.mounts() {
-        let is_kept = match own.mounts.iter().find(|one| is_same(&one.target, mount.target)) {
-            Some(planned) if planned.read_only == mount.is_writable => false,
-            Some(planned) if planned.source.is_empty() => mount.is_anonymous(),
-            Some(planned) => {
-                is_same(&planned.source, mount.source)
-                    || planned.docker_socket_role().is_some()
-                        && mount.source.ends_with("/docker.sock")
-            }
-            None if mount.is_anonymous() => {
-                entries(&image["Volumes"]).any(|(target, _)| is_same(target, mount.target))
-                    || !spec.task().volumes_from.is_empty()
-            }
-            None => own.payloads.iter().any(|one| is_same(&one.target, mount.target)),
-        };
+        let is_kept =
+            match own.mounts.iter().find(|candidate| is_same(&candidate.target, mount.target)) {
+                Some(planned) if planned.read_only == mount.is_writable => false,
+                Some(planned) if planned.source.is_empty() => mount.is_anonymous(),
+                Some(planned) => {
+                    let is_socket = planned.docker_socket_role().is_some()
+                        && mount.source.ends_with("/docker.sock");
+                    is_same(&planned.source, mount.source) || is_socket
+                }
+                None if mount.is_anonymous() => {
+                    entries(&image["Volumes"]).any(|(target, _)| is_same(target, mount.target))
+                        || !spec.task().volumes_from.is_empty()
+                }
+                None => own.payloads.iter().any(|payload| is_same(&payload.target, mount.target)),
+            };
         if !is_kept {
             keys.push(format!("the mount at {} (now {})", mount.target, mount.source));
         }
     }
+
     let added = own.mounts.iter().filter(|planned| {
         matches!(planned.r#type(), MountType::Volume | MountType::Bind)
             && !container.mounts().any(|mount| is_same(mount.target, &planned.target))
@@ -156,12 +174,11 @@ fn mounts(container: &Container, image: &Value, spec: &ServiceSpec) -> Vec<Strin
 
 /// Names the networks that only `docker network connect` has attached.
 fn networks(container: &Container, stack: &StackSpec, spec: &ServiceSpec) -> Vec<String> {
-    let joined = stack
-        .networks
-        .iter()
-        .filter(|network| spec.task().networks.iter().any(|one| one.network_id == network.key));
+    let joined = stack.networks.iter().filter(|network| {
+        spec.task().networks.iter().any(|attachment| attachment.network_id == network.key)
+    });
     let planned: Vec<&str> =
-        joined.filter_map(|one| Some(one.spec.as_ref()?.name.as_str())).collect();
+        joined.filter_map(|network| Some(network.spec.as_ref()?.name.as_str())).collect();
     let extra = container.networks().filter(|name| *name != "bridge" && !planned.contains(name));
     extra.map(|name| format!("network {name}")).collect()
 }
@@ -173,14 +190,20 @@ fn check_layer(facts: &Facts, container: &Container, spec: &ServiceSpec, plan: &
         plan.warnings.push(prefix);
         return;
     };
+
     let own = spec.task().container();
     let mut ignored: Vec<&str> = container.mounts().map(|mount| mount.target).collect();
-    ignored.extend(own.mounts.iter().map(|one| one.target.as_str()));
-    ignored
-        .extend(own.payloads.iter().map(|one| one.target.as_str()).filter(|one| !one.is_empty()));
+    ignored.extend(own.mounts.iter().map(|mount| mount.target.as_str()));
+    ignored.extend(
+        own.payloads
+            .iter()
+            .map(|payload| payload.target.as_str())
+            .filter(|target| !target.is_empty()),
+    );
     ignored.extend(TRANSIENT_DIRS);
+
     let parents: BTreeSet<&Path> =
-        items(changes).filter_map(|one| Path::new(text(&one["Path"])).parent()).collect();
+        items(changes).filter_map(|change| Path::new(text(&change["Path"])).parent()).collect();
     let present = items(changes).filter(|change| change["Kind"] != DELETED);
     let mut files: Vec<&str> = present.map(|change| text(&change["Path"])).collect();
     files.retain(|file| {
@@ -190,6 +213,7 @@ fn check_layer(facts: &Facts, container: &Container, spec: &ServiceSpec, plan: &
             && !ignored.iter().any(|dir| path.starts_with(dir))
     });
     files.sort_unstable();
+
     if !files.is_empty() {
         plan.warnings.push(format!("{prefix}: {}", abridge(&files)));
     }

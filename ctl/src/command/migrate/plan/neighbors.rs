@@ -20,6 +20,7 @@ pub(super) fn check(facts: &Facts, stack: &mut StackSpec, plan: &mut Plan) {
         if !other.is_active() {
             continue;
         }
+
         let name = describe(other);
         for key in ["NetworkMode", "PidMode", "IpcMode"] {
             let joined = text(&other.0["HostConfig"][key]).strip_prefix("container:");
@@ -30,6 +31,7 @@ pub(super) fn check(facts: &Facts, stack: &mut StackSpec, plan: &mut Plan) {
                     .push(format!("{name} shares a namespace of {}, and loses it", own.name()));
             }
         }
+
         check_ingress_ports(facts, other, stack, plan);
         for port in other.ports() {
             if specs(stack).flat_map(|(_, spec)| &spec.ports).any(|own| own.overlaps(&port)) {
@@ -69,7 +71,7 @@ fn describe(container: &Container) -> String {
 
 /// Returns the host path of a mount, or the name of a volume that has none.
 pub(super) fn location<'a>(facts: &'a Facts, mount: &DockerMount<'a>) -> &'a str {
-    let Some(volume) = items(&facts.volumes).find(|one| one["Name"] == mount.source) else {
+    let Some(volume) = items(&facts.volumes).find(|volume| volume["Name"] == mount.source) else {
         return mount.source;
     };
     match text(&volume["Options"]["device"]) {
@@ -100,6 +102,7 @@ fn check_data(facts: &Facts, other: &Container, plan: &mut Plan) {
             }
             continue;
         }
+
         if !other.is_active() || !theirs.is_writable || is_system_path(theirs.source) {
             continue;
         }
@@ -118,16 +121,20 @@ fn check_data(facts: &Facts, other: &Container, plan: &mut Plan) {
 }
 
 fn check_networks(facts: &Facts, stack: &mut StackSpec, plan: &mut Plan) {
-    let joined: BTreeSet<&str> = facts.own.iter().flat_map(|one| one.networks()).collect();
+    let joined: BTreeSet<&str> =
+        facts.own.iter().flat_map(|container| container.networks()).collect();
     let hosted = specs(stack).filter(|(_, spec)| spec.task().container().network_mode == "host");
     let mut exposed: Vec<String> =
         hosted.map(|(name, _)| format!("{name} (network_mode: host)")).collect();
+
     for network in items(&facts.networks) {
         let name = text(&network["Name"]);
         if matches!(text(&network["Driver"]), "macvlan" | "ipvlan") {
             exposed.extend(joined.contains(name).then(|| format!("network {name}")));
         }
-        let members = facts.others.iter().filter(|other| other.networks().any(|one| one == name));
+
+        let members =
+            facts.others.iter().filter(|other| other.networks().any(|attached| attached == name));
         let remaining = members.clone().find(|other| other.is_active()).map(describe);
         let members: Vec<String> = members.map(describe).collect();
         if joined.contains(name) && !members.is_empty() {
@@ -139,10 +146,12 @@ fn check_networks(facts: &Facts, stack: &mut StackSpec, plan: &mut Plan) {
                 abridge(&members)
             ));
         }
+
         if network["Driver"] == "bridge" && joined.contains(name) {
             take_subnets(network, remaining.as_deref(), stack, plan);
         }
     }
+
     plan.is_exposed = !exposed.is_empty();
     plan.warnings.extend(exposed.iter().map(|what| {
         format!(
@@ -155,15 +164,20 @@ fn check_networks(facts: &Facts, stack: &mut StackSpec, plan: &mut Plan) {
 /// Lets the stack keep the fixed subnets of Docker's bridge, unless a container remains on it.
 fn take_subnets(bridge: &Value, remaining: Option<&str>, stack: &mut StackSpec, plan: &mut Plan) {
     let taken: Vec<IpNet> = items(&bridge["IPAM"]["Config"])
-        .filter_map(|one| text(&one["Subnet"]).parse().ok())
+        .filter_map(|config| text(&config["Subnet"]).parse().ok())
         .collect();
-    for spec in
-        stack.networks.iter_mut().filter_map(|one| one.spec.as_mut()).chain(&mut plan.networks)
+
+    for spec in stack
+        .networks
+        .iter_mut()
+        .filter_map(|network| network.spec.as_mut())
+        .chain(&mut plan.networks)
     {
-        let own = [&spec.subnet, &spec.subnet6].map(|one| one.parse::<IpNet>().ok());
-        let Some(subnet) = own.into_iter().flatten().find(|one| taken.contains(one)) else {
+        let own = [&spec.subnet, &spec.subnet6].map(|subnet| subnet.parse::<IpNet>().ok());
+        let Some(subnet) = own.into_iter().flatten().find(|subnet| taken.contains(subnet)) else {
             continue;
         };
+
         spec.labels.insert(SHARED_SUBNET_LABEL.to_owned(), "true".to_owned());
         if let Some(remaining) = remaining {
             plan.errors.push(format!(

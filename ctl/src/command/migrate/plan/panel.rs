@@ -46,14 +46,17 @@ pub(super) fn check(facts: &Facts, stack: &StackSpec, plan: &mut Plan) {
             ));
         }
     }
+
     for (name, spec) in specs(stack) {
         let public = spec.routes.iter().filter(|route| is_public(route));
         let public = Vec::from_iter(public.map(|route| format!("{}{}", route.host, route.path)));
         if public.is_empty() {
             continue;
         }
+
         let replicas = facts.replicas(name).into_iter();
-        let controls: BTreeSet<_> = replicas.flat_map(|one| access_controls(facts, one)).collect();
+        let controls: BTreeSet<_> =
+            replicas.flat_map(|replica| access_controls(facts, replica)).collect();
         if !controls.is_empty() {
             plan.risks.push(format!(
                 "{name} would be public at {}, but its proxy may restrict access with {}; set \

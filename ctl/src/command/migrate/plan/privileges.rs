@@ -16,14 +16,18 @@ pub(super) fn changed(container: &Container, own: &ContainerSpec) -> Vec<String>
         actual == planned.iter().map(String::as_str).map(capability).collect::<BTreeSet<_>>()
     };
     let has_mode = |key: &str, planned: &str| sharing(text(&host[key])) == sharing(planned);
+
     let options: Vec<String> = items(&host["SecurityOpt"]).map(text).map(security_option).collect();
     let has_option = |option: &String| match option.as_str() {
         "systempaths=unconfined" => items(&host["MaskedPaths"]).next().is_none(),
         _ => options.contains(&security_option(option)),
     };
-    let has_device = |path: &str| items(&host["Devices"]).any(|one| one["PathOnHost"] == path);
-    let has_rule =
-        |rule: &String| items(&host["DeviceCgroupRules"]).any(|one| text(one) == rule.as_str());
+    let has_device =
+        |path: &str| items(&host["Devices"]).any(|device| device["PathOnHost"] == path);
+    let has_rule = |rule: &String| {
+        items(&host["DeviceCgroupRules"]).any(|existing| text(existing) == rule.as_str())
+    };
+
     let checks = [
         ("privileged", own.privileged == (host["Privileged"] == true)),
         ("read_only", own.read_only == (host["ReadonlyRootfs"] == true)),

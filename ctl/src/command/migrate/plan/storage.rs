@@ -14,13 +14,30 @@ use crate::command::migrate::volumes::{MOUNT_LABEL, PROJECT_LABEL, describe, is_
 use crate::command::volume::records;
 
 pub(super) fn select(facts: &Facts, stack: &StackSpec, plan: &mut Plan) {
+    select_bind_mounts(facts, stack, plan);
+
     let slots = anonymous_volumes(facts, stack);
     let mounts = || facts.own.iter().flat_map(|container| container.mounts());
+    for found in items(&facts.volumes) {
+        let name = text(&found["Name"]);
+        let is_declared = stack.volumes.iter().any(|volume| volume.name == name);
+        let is_own = found["Labels"]["com.docker.compose.project"] == stack.name.as_str();
+        if is_own || is_declared || mounts().any(|mount| mount.source == name) {
+            let slot = slots.get(name).filter(|_| !is_declared).cloned();
+            select_volume(found, slot, stack, plan);
+        }
+    }
+
+    check_existing(facts, &stack.name, plan);
+    check_records(facts, plan);
+}
+
+fn select_bind_mounts(facts: &Facts, stack: &StackSpec, plan: &mut Plan) {
     for container in &facts.own {
         let spec = specs(stack).find(|(name, _)| *name == container.service());
         let payloads = spec.map_or(&[][..], |(_, spec)| &spec.task().container().payloads);
         for bind in container.mounts().filter(|mount| !mount.is_volume) {
-            if payloads.iter().any(|one| one.target == bind.target) {
+            if payloads.iter().any(|payload| payload.target == bind.target) {
                 plan.warnings.push(format!(
                     "{} is copied as a secret or config; deploy the stack again when it changes",
                     bind.source
@@ -30,53 +47,62 @@ pub(super) fn select(facts: &Facts, stack: &StackSpec, plan: &mut Plan) {
             }
         }
     }
-    for found in items(&facts.volumes) {
-        let name = text(&found["Name"]);
-        let declared = stack.volumes.iter().find(|one| one.name == name);
-        let is_own = found["Labels"]["com.docker.compose.project"] == stack.name.as_str();
-        if !is_own && declared.is_none() && !mounts().any(|mount| mount.source == name) {
-            continue;
+}
+
+/// Plans to copy Docker's volume `found` or to use it in place. `slot` is set if it is anonymous.
+fn select_volume(found: &Value, slot: Option<SlotMount>, stack: &StackSpec, plan: &mut Plan) {
+    let name = text(&found["Name"]);
+    let options = string_map(&found["Options"]);
+    let mut labels = string_map(&found["Labels"]);
+    labels.retain(|key, _| !key.starts_with("com.docker."));
+
+    let declared = stack.volumes.iter().find(|volume| volume.name == name);
+    let planned = declared
+        .filter(|volume| !volume.external)
+        .map(|volume| volume.options.clone().unwrap_or_default());
+
+    if found["Driver"] != "local" {
+        plan.errors.push(format!(
+            "volume {name} uses the plugin {}; move its data to a local or NFS volume",
+            text(&found["Driver"])
+        ));
+    } else if planned.as_ref().is_some_and(|planned| planned.options != options) {
+        plan.errors.push(format!(
+            "volume {name} has other driver_opts than the files; copy them from \"docker volume \
+             inspect {name}\", or declare the volume external"
+        ));
+    } else if options.contains_key("device") {
+        match volume::source(&options) {
+            Ok(source) => plan.in_place.extend([format!("{name} ({source})")]),
+            Err(error) => plan.errors.push(format!("volume {name}: {error}")),
         }
-        let (options, mut labels) = (string_map(&found["Options"]), string_map(&found["Labels"]));
-        labels.retain(|key, _| !key.starts_with("com.docker."));
-        let planned =
-            declared.filter(|one| !one.external).map(|one| one.options.clone().unwrap_or_default());
-        if found["Driver"] != "local" {
-            plan.errors.push(format!(
-                "volume {name} uses the plugin {}; move its data to a local or NFS volume",
-                text(&found["Driver"])
-            ));
-        } else if planned.as_ref().is_some_and(|planned| planned.options != options) {
-            plan.errors.push(format!(
-                "volume {name} has other driver_opts than the files; copy them from \"docker volume \
-                 inspect {name}\", or declare the volume external"
-            ));
-        } else if options.contains_key("device") {
-            match volume::source(&options) {
-                Ok(source) => plan.in_place.extend([format!("{name} ({source})")]),
-                Err(error) => plan.errors.push(format!("volume {name}: {error}")),
-            }
-            if planned.is_none() {
-                plan.attached.push(CreateVolumeRequest { name: name.to_owned(), labels, options });
-            }
-        } else {
-            labels.insert(PROJECT_LABEL.to_owned(), stack.name.clone());
-            let slot = slots.get(name).filter(|_| declared.is_none()).cloned();
-            if let Some(SlotMount { service, slot, target }) = &slot {
-                labels.insert(STACK_LABEL.to_owned(), stack.name.clone());
-                labels.insert(MOUNT_LABEL.to_owned(), format!("{target} in {service}.{slot}"));
-            }
-            let copy = SyncVolumeRequest {
-                source: text(&found["Mountpoint"]).to_owned(),
-                name: if slot.is_some() { String::new() } else { name.to_owned() },
-                slot,
-                labels,
-                last: false,
-            };
-            plan.copies.insert(name.to_owned(), copy);
+        if planned.is_none() {
+            plan.attached.push(CreateVolumeRequest { name: name.to_owned(), labels, options });
         }
+    } else {
+        plan.copies.insert(name.to_owned(), copy_request(found, labels, slot, &stack.name));
     }
-    check_existing(facts, &stack.name, plan);
+}
+
+fn copy_request(
+    found: &Value,
+    mut labels: BTreeMap<String, String>,
+    slot: Option<SlotMount>,
+    stack: &str,
+) -> SyncVolumeRequest {
+    labels.insert(PROJECT_LABEL.to_owned(), stack.to_owned());
+    if let Some(SlotMount { service, slot, target }) = &slot {
+        labels.insert(STACK_LABEL.to_owned(), stack.to_owned());
+        labels.insert(MOUNT_LABEL.to_owned(), format!("{target} in {service}.{slot}"));
+    }
+
+    SyncVolumeRequest {
+        source: text(&found["Mountpoint"]).to_owned(),
+        name: if slot.is_some() { String::new() } else { text(&found["Name"]).to_owned() },
+        slot,
+        labels,
+        last: false,
+    }
 }
 
 fn string_map(value: &Value) -> BTreeMap<String, String> {
@@ -89,11 +115,13 @@ fn anonymous_volumes<'a>(facts: &'a Facts, stack: &StackSpec) -> BTreeMap<&'a st
     let mut names: Vec<(&str, String)> =
         specs(stack).map(|(name, spec)| (name, spec.name.clone())).collect();
     names.sort_by_key(|(_, full)| levels[full.as_str()]);
+
     // A service of an inactive profile gets its volumes when it is deployed.
     let prefix = format!("{}_", stack.name);
     names.extend(
         stack.inactive.iter().filter_map(|full| Some((full.strip_prefix(&prefix)?, full.clone()))),
     );
+
     let mut slots = BTreeMap::new();
     for (name, service) in names {
         for (slot, container) in (1..).zip(facts.replicas(name)) {
@@ -111,11 +139,14 @@ fn check_existing(facts: &Facts, project: &str, plan: &mut Plan) {
     let are_copies_unused = facts.interrupted.as_ref().is_some_and(|journal| !journal.has_writes);
     let copied = facts.interrupted.as_ref().map_or(&[][..], |journal| journal.volumes.as_slice());
     let mut kept = Vec::new();
+
     for existing in &facts.shoal_volumes {
-        let (name, is_copy) = (&existing.name, is_copy_for(existing, project, copied));
+        let name = &existing.name;
+        let is_copy = is_copy_for(existing, project, copied);
         if !is_copy && !plan.copies.contains_key(name) {
             continue;
         }
+
         let own = facts.records.iter().filter(|record| record.name == *name);
         let mut users: Vec<String> = own.flat_map(records::services).collect();
         users.extend(existing.used_by.iter().cloned());
@@ -140,6 +171,7 @@ fn check_existing(facts: &Facts, project: &str, plan: &mut Plan) {
             kept.push(describe(existing));
         }
     }
+
     if !kept.is_empty() {
         plan.errors.push(format!(
             "these volumes in Shoal may have data that Docker lacks; save them with \"ctl volume \
@@ -147,11 +179,15 @@ fn check_existing(facts: &Facts, project: &str, plan: &mut Plan) {
             kept.join("\n  ")
         ));
     }
+}
+
+/// Checks the planned copies against the cluster's volume records.
+fn check_records(facts: &Facts, plan: &mut Plan) {
     for record in &facts.records {
         let is_copied = plan.copies.contains_key(&record.name);
         if record.node_id == facts.node_id {
             // The record of a deleted volume would make the tasks wait for that volume.
-            if is_copied && facts.shoal_volumes.iter().all(|one| one.name != record.name) {
+            if is_copied && facts.shoal_volumes.iter().all(|volume| volume.name != record.name) {
                 plan.replaced.push(record.name.clone());
             }
         } else if is_copied && !record.node_id.is_empty() {

@@ -30,13 +30,13 @@ fn mounting(mut container: Container, volume: &str) -> Container {
 }
 
 fn facts(own: Vec<Container>) -> Facts {
-    let volumes = own.iter().flat_map(|one| one.mounts()).map(|mount| {
+    let volumes = own.iter().flat_map(|container| container.mounts()).map(|mount| {
         json!({ "Name": mount.source, "Driver": "local", "Mountpoint": format!("/v/{}", mount.source) })
     });
     Facts {
         volumes: volumes.collect(),
         images: [("sha256:1".to_owned(), json!({}))].into(),
-        changes: own.iter().map(|one| (one.id().to_owned(), Value::Null)).collect(),
+        changes: own.iter().map(|container| (container.id().to_owned(), Value::Null)).collect(),
         own,
         ..Facts::default()
     }
@@ -238,8 +238,8 @@ fn volumes_on_other_storage_are_not_copied() {
 fn reports_what_stays_in_docker() {
     let mut facts = database();
     facts.others = vec![mounting(container("other", 1, true), "shop_data")];
-    for one in facts.own.iter_mut().chain(&mut facts.others) {
-        one.0["NetworkSettings"]["Networks"] = json!({ "shop_default": {} });
+    for container in facts.own.iter_mut().chain(&mut facts.others) {
+        container.0["NetworkSettings"]["Networks"] = json!({ "shop_default": {} });
     }
     let ipam = json!({ "Config": [{ "Subnet": "172.20.1.0/24" }] });
     facts.networks = json!([{ "Name": "shop_default", "Driver": "bridge", "IPAM": ipam }]);

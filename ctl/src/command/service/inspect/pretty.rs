@@ -26,6 +26,7 @@ pub(super) fn page(
     let mut page = DetailView::default();
     let spec = service.spec();
     let task = spec.task();
+
     page.field("ID", &service.id);
     page.field("Name", &spec.name);
     page.list("Labels", pairs(&spec.labels));
@@ -35,26 +36,20 @@ pub(super) fn page(
     page.field("Service Mode", mode::name(spec));
     page.field("Semantics", task.semantics());
     page.field("On Unhealthy", task.on_unhealthy());
+
     page.section("Tasks", |page| task_counts(page, service, spec, counts));
     page.section("Schedule", |page| schedule(page, service, spec));
     page.section("Update Status", |page| update_status(page, service));
     page.section("Placement", |page| {
         placement(page, task);
-        let image =
-            service.image_platforms.iter().filter(|one| one.image == task.container().image);
-        page.list("Image Platforms", image.flat_map(|one| &one.platforms).map(ToString::to_string));
+        image_platforms(page, service);
     });
+
     page.section("Update Config", |page| rollout(page, spec.update.as_ref()));
-    page.section("Image Updates", |page| {
-        let Some(policy) = &spec.image_update else { return };
-        page.field("Mode", policy.mode().name());
-        page.field("Interval", time(policy.interval.as_ref()));
-        page.field("Schedule", &policy.schedule);
-        page.field("Time Zone", &policy.time_zone);
-        page.field("Window", time(policy.window.as_ref()));
-    });
+    page.section("Image Updates", |page| image_updates(page, spec));
     page.section("Rollback Config", |page| rollout(page, spec.rollback.as_ref()));
     page.section("Restart Policy", |page| restart(page, task));
+
     let container = task.container();
     page.section("Container", |page| {
         container_fields(page, container);
@@ -70,42 +65,75 @@ pub(super) fn page(
     ] {
         page.section(head, |page| payloads(page, container, kind));
     }
-    page.section("Resources", |page| {
-        page.section("Reservations", |page| {
-            resources(page, &task.reservations.unwrap_or_default());
-            for reserved in &task.generic_reservations {
-                page.field(&reserved.kind, reserved.count);
-            }
-        });
-        page.section("Limits", |page| {
-            let limits = container.limits();
-            let (nano_cpus, memory_bytes) = (limits.nano_cpus, limits.memory_bytes);
-            resources(page, &Resources { nano_cpus, memory_bytes, pids: limits.pids });
-        });
+    page.section("Resources", |page| reservations_and_limits(page, task));
+
+    page.field("Networks", attached_networks(task, networks));
+    page.field("Endpoint Mode", endpoint_mode(spec));
+    page.list("Ports", service.ports.iter().map(port));
+    page.list("Routes", spec.routes.iter().map(|route| format!("{}{}", route.host, route.path)));
+    page.into_text()
+}
+
+fn image_platforms(page: &mut DetailView, service: &Service) {
+    let image = &service.spec().task().container().image;
+    let entries = service.image_platforms.iter().filter(|entry| entry.image == *image);
+    page.list(
+        "Image Platforms",
+        entries.flat_map(|entry| &entry.platforms).map(ToString::to_string),
+    );
+}
+
+fn image_updates(page: &mut DetailView, spec: &ServiceSpec) {
+    let Some(policy) = &spec.image_update else { return };
+    page.field("Mode", policy.mode().name());
+    page.field("Interval", time(policy.interval.as_ref()));
+    page.field("Schedule", &policy.schedule);
+    page.field("Time Zone", &policy.time_zone);
+    page.field("Window", time(policy.window.as_ref()));
+}
+
+fn reservations_and_limits(page: &mut DetailView, task: &TaskSpec) {
+    page.section("Reservations", |page| {
+        resources(page, &task.reservations.unwrap_or_default());
+        for reserved in &task.generic_reservations {
+            page.field(&reserved.kind, reserved.count);
+        }
     });
+
+    page.section("Limits", |page| {
+        let limits = task.container().limits();
+        let amounts = Resources {
+            nano_cpus: limits.nano_cpus,
+            memory_bytes: limits.memory_bytes,
+            pids: limits.pids,
+        };
+        resources(page, &amounts);
+    });
+}
+
+/// Describes the task's networks. `names` maps network IDs to names.
+fn attached_networks(task: &TaskSpec, names: &BTreeMap<String, String>) -> String {
+    let mode = &task.container().network_mode;
+    if !mode.is_empty() {
+        return mode.clone();
+    }
+
     let attached = task.networks.iter().map(|attached| {
-        let name = networks.get(&attached.network_id).unwrap_or(&attached.network_id);
+        let name = names.get(&attached.network_id).unwrap_or(&attached.network_id);
         match attached.aliases.is_empty() {
             true => name.clone(),
             false => format!("{name} (as {})", attached.aliases.join(", ")),
         }
     });
-    let attached = match container.network_mode.as_str() {
-        "" => attached.collect::<Vec<_>>().join(", "),
-        mode => mode.to_owned(),
-    };
-    page.field("Networks", attached);
-    page.field(
-        "Endpoint Mode",
-        match spec.endpoint_mode() {
-            EndpointMode::Vip if spec.sticky => "vip, sticky",
-            EndpointMode::Vip => "vip",
-            EndpointMode::Dnsrr => "dnsrr",
-        },
-    );
-    page.list("Ports", service.ports.iter().map(port));
-    page.list("Routes", spec.routes.iter().map(|route| format!("{}{}", route.host, route.path)));
-    page.into_text()
+    attached.collect::<Vec<_>>().join(", ")
+}
+
+fn endpoint_mode(spec: &ServiceSpec) -> &'static str {
+    match spec.endpoint_mode() {
+        EndpointMode::Vip if spec.sticky => "vip, sticky",
+        EndpointMode::Vip => "vip",
+        EndpointMode::Dnsrr => "dnsrr",
+    }
 }
 
 fn pairs(map: &BTreeMap<String, String>) -> Vec<String> {
@@ -139,6 +167,7 @@ fn task_counts(
         }
         Some(Mode::Global(_) | Mode::GlobalJob(_)) | None => {}
     }
+
     let Some(job) = service.job.as_ref().filter(|job| job.iteration > 0) else { return };
     page.field("Run", job.iteration);
     page.field("Began", time::ago(job.started_at.as_ref()));
@@ -163,8 +192,10 @@ fn schedule(page: &mut DetailView, service: &Service, spec: &ServiceSpec) {
             ConcurrencyPolicy::Replace => "replace",
         },
     );
+
     page.field("Starting Deadline", time(schedule.starting_deadline.as_ref()));
     page.field("Suspended", schedule.suspended);
+
     let job = service.job.clone().unwrap_or_default();
     page.field("Last Due", job.due_at.as_ref().map(time::rfc3339).unwrap_or_default());
     page.field("Next Run", job.next_at.as_ref().map(time::rfc3339).unwrap_or_default());
@@ -220,6 +251,7 @@ fn rollout(page: &mut DetailView, config: Option<&UpdateConfig>) {
             Some(number) => number.to_string(),
         },
     );
+
     page.field("Delay", time(config.delay.as_ref()));
     page.field(
         "On Failure",
@@ -229,6 +261,7 @@ fn rollout(page: &mut DetailView, config: Option<&UpdateConfig>) {
             UpdateFailureAction::Rollback => "rollback",
         },
     );
+
     page.field("Monitoring Period", time(config.monitor.as_ref()));
     page.field("Max Failure Ratio", config.max_failure_ratio);
     page.field(
@@ -272,6 +305,7 @@ fn container_fields(page: &mut DetailView, container: &ContainerSpec) {
     page.field("Groups", container.group_add.join(", "));
     page.field("Hostname", &container.hostname);
     page.list("Hosts", container.extra_hosts.iter().cloned());
+
     for (name, is_set) in
         [("Init", container.init), ("Read Only", container.read_only), ("TTY", container.tty)]
     {
@@ -279,11 +313,13 @@ fn container_fields(page: &mut DetailView, container: &ContainerSpec) {
             page.field(name, true);
         }
     }
+
     page.field("Stop Signal", &container.stop_signal);
     page.field("Stop Grace Period", time(container.stop_grace_period.as_ref()));
     page.field("Added Capabilities", container.cap_add.join(", "));
     page.field("Dropped Capabilities", container.cap_drop.join(", "));
     page.list("Sysctls", pairs(&container.sysctls));
+
     if let Some(check) = &container.healthcheck {
         page.section("Health Check", |page| {
             page.field("Command", check.test.join(" "));

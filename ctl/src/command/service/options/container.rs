@@ -100,7 +100,9 @@ pub(super) struct Container {
 /// Parses a service's `--mount`. Unlike for standalone containers, bind sources must be absolute,
 /// volume names may be templated, and options can describe how the data affects placement.
 fn parse_mount(text: &str) -> Result<Mount, String> {
-    let (mut disposable, mut shared_storage, mut replicas) = (false, false, None);
+    let mut disposable = false;
+    let mut shared_storage = false;
+    let mut replicas = None;
     let mut rest = Vec::new();
     for part in mount::fields(text) {
         let (key, value) = part.split_once('=').unwrap_or((&part, "true"));
@@ -115,6 +117,7 @@ fn parse_mount(text: &str) -> Result<Mount, String> {
             _ => rest.push(part),
         }
     }
+
     let source = rest.iter().find_map(|part| match part.split_once('=') {
         Some(("source" | "src", source)) => Some(source),
         _ => None,
@@ -124,8 +127,10 @@ fn parse_mount(text: &str) -> Result<Mount, String> {
     {
         return Err("source= must be an absolute path on the nodes".to_owned());
     }
+
     let mut mount = Mount { disposable, shared_storage, ..mount::from_fields(&rest)? };
     mount.set_replicas(replicas.map(Into::into).unwrap_or_default());
+
     let holds_data =
         matches!(mount.r#type(), MountType::Volume | MountType::Bind) && !mount.source.is_empty();
     let options = "disposable, shared-storage and volume-replicas";
@@ -149,9 +154,9 @@ pub(in crate::command::service) fn host(text: &str) -> Result<String, String> {
 }
 
 /// Returns whether two `NAME[=VALUE]` entries have the same name.
-pub(in crate::command::service) fn same_variable(one: &str, other: &str) -> bool {
+pub(in crate::command::service) fn same_variable(left: &str, right: &str) -> bool {
     let name = |entry: &str| entry.split('=').next().unwrap_or_default().to_owned();
-    name(one) == name(other)
+    name(left) == name(right)
 }
 
 /// Adds capabilities to `into` and removes them from `other`.
@@ -184,6 +189,7 @@ impl Container {
         for mount in &self.mount {
             upsert(&mut spec.mounts, mount.clone(), |a, b| a.target == b.target);
         }
+
         let given: Vec<&PayloadReference> = self.secret.iter().chain(&self.config).collect();
         if let Some(message) = secrets_configs::duplicate_target_error(&given) {
             bail!(message);
@@ -191,6 +197,7 @@ impl Container {
         for reference in given {
             upsert(&mut spec.payloads, reference.clone(), secrets_configs::same_target);
         }
+
         set(&mut spec.user, &self.user);
         for group in &self.group {
             upsert(&mut spec.group_add, group.clone(), |a, b| a == b);
@@ -200,6 +207,7 @@ impl Container {
         for line in &self.hosts {
             upsert(&mut spec.extra_hosts, line.clone(), |a, b| a == b);
         }
+
         if let Some(entrypoint) = &self.entrypoint {
             spec.command.clone_from(&entrypoint.0);
             spec.set_command = true;
@@ -209,6 +217,7 @@ impl Container {
         }
         set(&mut spec.stop_signal, &self.stop_signal);
         self.health.apply(&mut spec.healthcheck);
+
         set(&mut spec.init, &self.init);
         set(&mut spec.read_only, &self.read_only);
         set(&mut spec.tty, &self.tty);

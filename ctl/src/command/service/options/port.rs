@@ -26,43 +26,9 @@ fn long(text: &str) -> Result<PortSpec, String> {
         let Some((key, value)) = part.split_once('=') else {
             return Err(format!("{part:?} is not KEY=VALUE"));
         };
-        let number = || match value.parse::<u32>() {
-            Ok(port @ 1..=65535) => Ok(port),
-            _ => Err(format!("{key}: {value:?} is not a port from 1 to 65535")),
-        };
-        match key {
-            "target" => spec.target_port = number()?,
-            // As in Docker, this selects any free port.
-            "published" if ["", "0"].contains(&value) => {}
-            "published" => match syntax::range(value, 1) {
-                Ok(ports) => spec.set_host_ports(ports),
-                Err(_) => {
-                    return Err(format!("published: {value:?} is neither a port nor a range"));
-                }
-            },
-            "mode" => spec.set_mode(match value {
-                "ingress" => PublishMode::Ingress,
-                "host" => PublishMode::Host,
-                other => return Err(format!("mode {other:?} is neither ingress nor host")),
-            }),
-            "protocol" => spec.set_protocol(protocol(value)?),
-            "host_ip" => match value.parse::<std::net::IpAddr>() {
-                Ok(address) => spec.host_ip = address.to_string(),
-                Err(_) => return Err(format!("host_ip: invalid IP address {value:?}")),
-            },
-            "name" => value.clone_into(&mut spec.name),
-            "proxy-protocol" => match value.parse::<bool>() {
-                Ok(flag) => spec.proxy_protocol = flag,
-                Err(_) => return Err(format!("{key}: {value:?} is neither true nor false")),
-            },
-            other => {
-                return Err(format!(
-                    "unknown key {other:?}; valid keys: target, published, mode, protocol, \
-                     host_ip, name and proxy-protocol"
-                ));
-            }
-        }
+        set_option(&mut spec, key, value)?;
     }
+
     if spec.proxy_protocol && spec.protocol() != PortProtocol::Tcp {
         let protocol = spec.protocol();
         return Err(format!("proxy-protocol requires tcp, but the port uses {protocol}"));
@@ -71,6 +37,43 @@ fn long(text: &str) -> Result<PortSpec, String> {
         0 => Err("the container's port is missing: target=PORT".to_owned()),
         _ => Ok(spec),
     }
+}
+
+fn set_option(spec: &mut PortSpec, key: &str, value: &str) -> Result<(), String> {
+    match key {
+        "target" => match value.parse::<u32>() {
+            Ok(port @ 1..=65535) => spec.target_port = port,
+            _ => return Err(format!("{key}: {value:?} is not a port from 1 to 65535")),
+        },
+        // As in Docker, this selects any free port.
+        "published" if ["", "0"].contains(&value) => {}
+        "published" => match syntax::range(value, 1) {
+            Ok(ports) => spec.set_host_ports(ports),
+            Err(_) => return Err(format!("published: {value:?} is neither a port nor a range")),
+        },
+        "mode" => spec.set_mode(match value {
+            "ingress" => PublishMode::Ingress,
+            "host" => PublishMode::Host,
+            other => return Err(format!("mode {other:?} is neither ingress nor host")),
+        }),
+        "protocol" => spec.set_protocol(protocol(value)?),
+        "host_ip" => match value.parse::<std::net::IpAddr>() {
+            Ok(address) => spec.host_ip = address.to_string(),
+            Err(_) => return Err(format!("host_ip: invalid IP address {value:?}")),
+        },
+        "name" => value.clone_into(&mut spec.name),
+        "proxy-protocol" => match value.parse::<bool>() {
+            Ok(flag) => spec.proxy_protocol = flag,
+            Err(_) => return Err(format!("{key}: {value:?} is neither true nor false")),
+        },
+        other => {
+            return Err(format!(
+                "unknown key {other:?}; valid keys: target, published, mode, protocol, host_ip, \
+                 name and proxy-protocol"
+            ));
+        }
+    }
+    Ok(())
 }
 
 fn protocol(text: &str) -> Result<PortProtocol, String> {
@@ -95,8 +98,8 @@ pub(in crate::command) fn published(port: &PortSpec) -> String {
 }
 
 /// Returns whether two ports have the same container port and protocol.
-fn same_target(one: &PortSpec, other: &PortSpec) -> bool {
-    (one.target_port, one.protocol) == (other.target_port, other.protocol)
+fn same_target(left: &PortSpec, right: &PortSpec) -> bool {
+    (left.target_port, left.protocol) == (right.target_port, right.protocol)
 }
 
 /// Returns whether `new` replaces `old`: they use the same host port, or both are auto-assigned
@@ -115,7 +118,7 @@ pub(super) fn add(ports: &mut Vec<PortSpec>, added: &[PublishedPorts]) {
     if added.is_empty() {
         return;
     }
-    let added: Vec<PortSpec> = added.iter().flat_map(|one| coalesce(&one.0)).collect();
+    let added: Vec<PortSpec> = added.iter().flat_map(|ports| coalesce(&ports.0)).collect();
     let old = ports.iter().flat_map(PortSpec::individual_ports);
     let kept: Vec<_> = old.filter(|old| !added.iter().any(|new| replaces(new, old))).collect();
     *ports = [coalesce(&kept), added].concat();

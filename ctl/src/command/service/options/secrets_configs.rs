@@ -32,6 +32,7 @@ fn parse(kind: PayloadKind, text: &str) -> Result<PayloadReference, String> {
     if reference.name.is_empty() {
         return Err(format!("a {kind} name is required: source=NAME"));
     }
+
     let is_file = !reference.target.is_empty()
         || reference.mode != 0
         || reference.uid.or(reference.gid).is_some();
@@ -53,6 +54,7 @@ fn set(reference: &mut PayloadReference, part: &str) -> Result<(), String> {
     let Some((key, value)) = part.split_once('=') else {
         return Err(format!("{part:?} is not KEY=VALUE"));
     };
+
     let number = || value.parse().map_err(|_| format!("{key}: {value:?} is not a number"));
     match key {
         "source" | "src" => value.clone_into(&mut reference.name),
@@ -88,8 +90,8 @@ fn path(kind: PayloadKind, text: &str) -> Result<String, String> {
 }
 
 /// Returns whether two references have the same target path or variable.
-pub(super) fn same_target(one: &PayloadReference, other: &PayloadReference) -> bool {
-    (&one.target, &one.env) == (&other.target, &other.env)
+pub(super) fn same_target(left: &PayloadReference, right: &PayloadReference) -> bool {
+    (&left.target, &left.env) == (&right.target, &right.env)
 }
 
 /// Returns an error message if two references have the same target.
@@ -115,12 +117,13 @@ mod tests {
         let big = big.unwrap();
         let message = "/run/secrets/a cannot be both secret key and secret big";
         assert_eq!(duplicate_target_error(&[&key, &big]).as_deref(), Some(message));
-        let (one, two) = (config("source=one,env=A").unwrap(), config("source=two,env=A").unwrap());
+        let (first, second) =
+            (config("source=one,env=A").unwrap(), config("source=two,env=A").unwrap());
         let message = "the variable A cannot be both config one and config two";
-        assert_eq!(duplicate_target_error(&[&key, &one, &two]).as_deref(), Some(message));
+        assert_eq!(duplicate_target_error(&[&key, &first, &second]).as_deref(), Some(message));
         let there = config("source=one,target=/run/secrets/a").unwrap();
         assert!(duplicate_target_error(&[&key, &there]).is_some());
-        assert_eq!(duplicate_target_error(&[&key, &one, &config("a").unwrap()]), None);
+        assert_eq!(duplicate_target_error(&[&key, &first, &config("a").unwrap()]), None);
     }
 
     #[test]

@@ -89,13 +89,13 @@ fn creates_no_directories_through_escaping_symlinks() {
 fn symlink_swap_cannot_escape() {
     let host = Host::new();
     host.link("app/link", "../other");
-    let (one, other) = (host.top.join("app/data"), host.top.join("app/link"));
+    let (data, other) = (host.top.join("app/data"), host.top.join("app/link"));
     std::thread::scope(|scope| {
         let swapping = scope.spawn(|| {
             for _ in 0..10_000 {
                 rustix::fs::renameat_with(
                     CWD,
-                    &one,
+                    &data,
                     CWD,
                     &other,
                     rustix::fs::RenameFlags::EXCHANGE,
