@@ -93,6 +93,7 @@ impl TaskNames<'_> {
         };
         let own = [self.service, self.container].into_iter().filter(|name| !name.is_empty());
         let mut own = own.into_iter();
+
         if self.id == text {
             Some(MatchKind::Id)
         } else if own.clone().any(|name| name == text) {
@@ -143,20 +144,23 @@ pub fn resolve_name<'a, T>(
     tasks: impl Iterator<Item = (TaskNames<'a>, T)>,
 ) -> Result<T, LookupError> {
     let text = crate::native_id(text);
-    let matches = tasks.filter_map(|(one, task)| Some((one.match_kind(text)?, one, task)));
+    let matches = tasks.filter_map(|(names, task)| Some((names.match_kind(text)?, names, task)));
     let mut matches: Vec<(MatchKind, TaskNames<'a>, T)> = matches.collect();
     let nearest = matches.iter().map(|(kind, ..)| *kind).min();
     matches.retain(|(kind, ..)| Some(*kind) == nearest);
+
     // Prefer active slots to slots that only have task history.
-    let slot_key = |one: &TaskNames<'a>| (one.service, one.slot);
-    let active = matches.iter().filter(|(_, one, _)| one.desired <= TaskState::Running);
-    let active: BTreeSet<_> = active.map(|(_, one, _)| slot_key(one)).collect();
-    matches.retain(|(_, one, _)| active.is_empty() || active.contains(&slot_key(one)));
-    matches.sort_by_key(|(_, one, _)| Reverse(one.rank()));
+    let slot_key = |names: &TaskNames<'a>| (names.service, names.slot);
+    let active = matches.iter().filter(|(_, names, _)| names.desired <= TaskState::Running);
+    let active: BTreeSet<_> = active.map(|(_, names, _)| slot_key(names)).collect();
+    matches.retain(|(_, names, _)| active.is_empty() || active.contains(&slot_key(names)));
+    matches.sort_by_key(|(_, names, _)| Reverse(names.rank()));
+
     let mut slots = BTreeMap::new();
-    for (_, one, task) in matches {
-        slots.entry(slot_key(&one)).or_insert(task);
+    for (_, names, task) in matches {
+        slots.entry(slot_key(&names)).or_insert(task);
     }
+
     let names = slots.keys().map(|(service, slot)| format!("{service}.{slot}"));
     let mut candidates: Vec<String> = names.take(MAX_CANDIDATES).collect();
     if slots.len() > MAX_CANDIDATES {
@@ -190,7 +194,7 @@ mod tests {
     }
 
     fn found(tasks: &[TaskNames<'static>], text: &str) -> String {
-        match resolve_name(text, tasks.iter().map(|one| (one.clone(), one.id.clone()))) {
+        match resolve_name(text, tasks.iter().map(|names| (names.clone(), names.id.clone()))) {
             Ok(id) => id,
             Err(error) => error.to_string(),
         }

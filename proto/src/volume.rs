@@ -51,6 +51,6 @@ pub const PROJECT_VERSION_BYTES: usize = 6;
 pub fn is_project_version(stack: &str, name: &str) -> bool {
     let path = name.strip_prefix(stack).and_then(|rest| rest.strip_prefix("_project-"));
     path.and_then(|path| path.rsplit_once('.')).is_some_and(|(_, hash)| {
-        hash.len() == 2 * PROJECT_VERSION_BYTES && hash.bytes().all(|one| one.is_ascii_hexdigit())
+        hash.len() == 2 * PROJECT_VERSION_BYTES && hash.bytes().all(|byte| byte.is_ascii_hexdigit())
     })
 }

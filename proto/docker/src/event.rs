@@ -104,8 +104,10 @@ pub fn matches_filters(filters: &[Filter], entry: &HistoryEntry) -> bool {
             "image" => {
                 // Service images have a digest after the tag.
                 let of = attribute(entry, "image").split('@').next().unwrap_or_default();
-                (entry.kind == "image" && is_match)
-                    || !of.is_empty() && image_name::repository(of) == *value
+                let is_image_event = entry.kind == "image" && is_match;
+                let has_repository = !of.is_empty() && image_name::repository(of) == *value;
+                is_image_event
+                    || has_repository
                     || image_name::with_default_tag(of) == image_name::with_default_tag(value)
             }
             "container" => entry.kind == "container" && is_match,
@@ -114,12 +116,16 @@ pub fn matches_filters(filters: &[Filter], entry: &HistoryEntry) -> bool {
             "address" => author.address == *value,
             "stack" => {
                 let is_of = entry.name.strip_prefix(value.as_str());
-                (entry.kind == "stack" && is_match)
+                let is_stack_event = entry.kind == "stack" && is_match;
+                is_stack_event
                     || attribute(entry, shoal_proto::spec::label::STACK_LABEL) == value
                     || is_of.is_some_and(|rest| rest.starts_with('_'))
             }
             // Service and node filters also match the events of their tasks.
-            key => (entry.kind == key && is_match) || attribute(entry, key) == value,
+            key => {
+                let is_own_event = entry.kind == key && is_match;
+                is_own_event || attribute(entry, key) == value
+            }
         }
     })
 }
@@ -131,9 +137,12 @@ pub fn attributes(entry: &HistoryEntry) -> impl Iterator<Item = (&str, &String)>
     });
     let own = [("name", &entry.name)].into_iter().chain(author);
     // A label must not replace the container's name.
-    let others = entry.attributes.iter().filter(|one| one.name != "name" || entry.name.is_empty());
+    let others = entry
+        .attributes
+        .iter()
+        .filter(|attribute| attribute.name != "name" || entry.name.is_empty());
     own.filter(|(_, value)| !value.is_empty())
-        .chain(others.map(|one| (one.name.as_str(), &one.value)))
+        .chain(others.map(|attribute| (attribute.name.as_str(), &attribute.value)))
 }
 
 /// Converts an event to Docker's JSON shape.
@@ -143,6 +152,7 @@ pub fn document(entry: &HistoryEntry) -> Value {
     let attributes: BTreeMap<String, &String> =
         attributes(entry).map(|(name, value)| (name.to_owned(), value)).collect();
     let nanos = time.seconds.saturating_mul(1_000_000_000).saturating_add(time.nanos.into());
+
     // Docker duplicates some fields under legacy names for containers and images.
     let is_old = matches!(kind.as_str(), "container" | "image");
     let legacy = |value: &str| Value::from(if is_old { value } else { "" }).or_omitted();

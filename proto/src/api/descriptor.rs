@@ -81,21 +81,29 @@ fn cached(name: String) -> MessageDescriptor {
 
 /// Builds a pool of the message `name` and the types that it contains, with one file per package.
 fn load(name: &str) -> MessageDescriptor {
-    let (mut messages, mut enums) = (BTreeMap::new(), BTreeMap::new());
+    let mut messages = BTreeMap::new();
+    let mut enums = BTreeMap::new();
     for file in decode::<FileSet>(&Bytes::from_static(FILE_DESCRIPTOR_SET)).files {
-        let named = |one| (format!(".{}.{}", file.package, decode::<Definition>(&one).name), one);
+        let named = |encoded| {
+            (format!(".{}.{}", file.package, decode::<Definition>(&encoded).name), encoded)
+        };
         messages.extend(file.messages.into_iter().map(named));
         enums.extend(file.enums.into_iter().map(named));
     }
-    let [mut well_known, mut api] = [WELL_KNOWN_PACKAGE, crate::v1::Meta::PACKAGE].map(|package| {
-        let (name, package) = (package.to_owned(), package.to_owned());
-        File { name, package, syntax: "proto3".to_owned(), ..File::default() }
-    });
+
+    let [mut well_known, mut api] =
+        [WELL_KNOWN_PACKAGE, crate::v1::Meta::PACKAGE].map(|package| File {
+            name: package.to_owned(),
+            package: package.to_owned(),
+            syntax: "proto3".to_owned(),
+            ..File::default()
+        });
     api.imports.push(well_known.name.clone());
     // Without these placeholders, prost-reflect loads all of descriptor.proto to read an option.
     for name in ["MessageOptions", "FieldOptions"] {
         well_known.messages.push(Definition { name: name.to_owned() }.encode_to_vec().into());
     }
+
     let mut wanted = BTreeSet::from([format!(".{name}")]);
     while let Some(name) = wanted.pop_first() {
         let file = if name.contains(WELL_KNOWN_PACKAGE) { &mut well_known } else { &mut api };
@@ -107,6 +115,7 @@ fn load(name: &str) -> MessageDescriptor {
         // A nested type is part of its parent's definition.
         wanted.extend(name.rsplit_once('.').map(|(parent, _)| parent.to_owned()));
     }
+
     let set = FileSet { files: vec![well_known, api] }.encode_to_vec();
     DescriptorPool::decode(&*set).expect(VALID).get_message_by_name(name).expect("an API message")
 }

@@ -34,8 +34,8 @@ pub fn system_time(stamp: &Timestamp) -> SystemTime {
 /// Returns the absolute difference between two times. Either may be earlier, because clocks are
 /// skewed and can be adjusted.
 #[must_use]
-pub fn abs_diff(one: SystemTime, other: SystemTime) -> Duration {
-    one.duration_since(other).unwrap_or_else(|earlier| earlier.duration())
+pub fn abs_diff(left: SystemTime, right: SystemTime) -> Duration {
+    left.duration_since(right).unwrap_or_else(|earlier| earlier.duration())
 }
 
 /// Converts a duration to protobuf, capped at 10,000 years.

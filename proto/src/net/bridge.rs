@@ -62,6 +62,7 @@ pub fn set_option(spec: &mut NetworkSpec, name: &str, value: &str) -> Result<Out
         }
         _ => return Ok(Outcome::Unknown),
     }
+
     spec.bridge = (options != BridgeOptions::default()).then_some(options);
     Ok(Outcome::Applied)
 }
@@ -85,7 +86,7 @@ pub fn set_default_host_ip<'a>(
     networks: impl IntoIterator<Item = &'a NetworkSpec>,
 ) {
     let open = networks.into_iter().filter(|network| !network.internal);
-    if let Some(default) = open.map(|one| &one.bridge().host_ip).find(|ip| !ip.is_empty()) {
+    if let Some(default) = open.map(|network| &network.bridge().host_ip).find(|ip| !ip.is_empty()) {
         for port in ports.iter_mut().filter(|port| port.host_ip.is_empty()) {
             port.host_ip.clone_from(default);
         }

@@ -120,10 +120,12 @@ pub fn requested_subnet(spec: &NetworkSpec) -> Result<Option<Ipv6Net>, DualStack
     if !spec.enable_ipv6 {
         return Err(DualStackError::Disabled { text });
     }
+
     let Ok(subnet) = text.parse::<Ipv6Net>() else {
         return Err(DualStackError::Subnet { text });
     };
     let subnet = subnet.trunc();
+
     let overlaps = |other: &Ipv6Net| other.contains(&subnet) || subnet.contains(other);
     if let Some((range, what)) = SPECIAL_RANGES.into_iter().find(|(range, _)| overlaps(range)) {
         return Err(DualStackError::Special { subnet, what, range });
@@ -141,7 +143,7 @@ pub fn requested_subnet(spec: &NetworkSpec) -> Result<Option<Ipv6Net>, DualStack
 /// Returns an error unless `text` is a host address in the spec's IPv6 subnet.
 pub fn host_address(spec: &NetworkSpec, text: &str) -> Result<Ipv6Addr, DualStackError> {
     let subnet = subnet_for(spec, text)?;
-    let is_host = |one: &Ipv6Addr| subnet.contains(one) && *one != subnet.network();
+    let is_host = |address: &Ipv6Addr| subnet.contains(address) && *address != subnet.network();
     let outside =
         || DualStackError::Outside { text: text.to_owned(), what: "host address", subnet };
     text.parse().ok().filter(is_host).ok_or_else(outside)

@@ -9,7 +9,8 @@ impl NodeStatus {
     /// Returns why the node cannot encrypt although the cluster requires it.
     #[must_use]
     pub fn encryption_error(&self) -> Option<&str> {
-        let report = self.encryption.as_ref().filter(|one| one.mode() == EncryptionMode::On)?;
+        let report =
+            self.encryption.as_ref().filter(|report| report.mode() == EncryptionMode::On)?;
         Some(report.error.as_str()).filter(|error| !error.is_empty())
     }
 }

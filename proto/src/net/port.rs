@@ -17,9 +17,9 @@ const DYNAMIC_PORT_RANGE: RangeInclusive<u32> = 30_000..=32_767;
 /// `None` means all addresses. A wildcard also covers the other address family, because clients
 /// that connect by name may use either.
 #[must_use]
-pub fn addresses_overlap(one: Option<IpAddr>, other: Option<IpAddr>) -> bool {
+pub fn addresses_overlap(left: Option<IpAddr>, right: Option<IpAddr>) -> bool {
     let specific = |address: Option<IpAddr>| address.filter(|ip| !ip.is_unspecified());
-    specific(one).zip(specific(other)).is_none_or(|(one, other)| one == other)
+    specific(left).zip(specific(right)).is_none_or(|(left, right)| left == right)
 }
 
 /// Rewrites the valid host addresses of `ports` in their canonical form.
@@ -155,7 +155,7 @@ mod tests {
     #[test]
     fn ports_overlap_by_number_protocol_and_address() {
         let udp = PortSpec { protocol: PortProtocol::Udp.into(), ..port(80, "") };
-        for (one, other, overlap) in [
+        for (left, right, overlap) in [
             (port(80, ""), port(80, "127.0.0.1"), true),
             (port(80, "::"), port(80, "127.0.0.1"), true),
             (port(80, "10.0.0.1"), port(80, "10.0.0.1"), true),
@@ -170,9 +170,9 @@ mod tests {
             (port(80, ""), udp, false),
         ] {
             assert_eq!(
-                (one.overlaps(&other), other.overlaps(&one)),
+                (left.overlaps(&right), right.overlaps(&left)),
                 (overlap, overlap),
-                "{one:?}, {other:?}"
+                "{left:?}, {right:?}"
             );
         }
     }
@@ -187,11 +187,11 @@ mod tests {
     #[test]
     fn expands_only_ingress_ranges() {
         let range = PortSpec { published_from: 8300, published_to: 8302, ..port(0, "::1") };
-        let each: Vec<PortSpec> = range.expand_range().collect();
-        assert_eq!(each, [port(8300, "::1"), port(8301, "::1"), port(8302, "::1")]);
+        let expanded: Vec<PortSpec> = range.expand_range().collect();
+        assert_eq!(expanded, [port(8300, "::1"), port(8301, "::1"), port(8302, "::1")]);
         let host = PortSpec { mode: PublishMode::Host.into(), ..range };
-        for one in [host, port(0, ""), port(80, "")] {
-            assert_eq!(one.expand_range().collect::<Vec<_>>(), [one]);
+        for unchanged in [host, port(0, ""), port(80, "")] {
+            assert_eq!(unchanged.expand_range().collect::<Vec<_>>(), [unchanged]);
         }
     }
 

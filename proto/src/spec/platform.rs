@@ -78,6 +78,7 @@ impl Platform {
         if self.variant == offered.variant {
             return Some(0);
         }
+
         let level = |platform: &Self| match platform.variant.as_deref() {
             None => Some(1),
             Some(variant) => variant.strip_prefix('v')?.parse::<u8>().ok(),
@@ -126,7 +127,7 @@ impl v1::TaskSpec {
     #[must_use]
     pub fn image_platforms(&self, nodes: &BTreeSet<Platform>) -> BTreeSet<Platform> {
         let requested = self.placement.iter().flat_map(|placement| &placement.platforms);
-        let requested = requested.filter(|one| !one.architecture.is_empty());
+        let requested = requested.filter(|platform| !platform.architecture.is_empty());
         let requested: BTreeSet<Platform> = requested.map(Platform::from).collect();
         let baseline = |node: &Platform| Platform::new(&node.os, &node.architecture, None);
         if requested.is_empty() { nodes.iter().map(baseline).collect() } else { requested }

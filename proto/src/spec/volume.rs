@@ -185,7 +185,9 @@ impl fmt::Display for Source {
 pub fn source<'a>(
     options: impl IntoIterator<Item = (&'a String, &'a String)>,
 ) -> Result<Source, VolumeOptionError> {
-    let (mut kind, mut device, mut all) = ("", "", "");
+    let mut kind = "";
+    let mut device = "";
+    let mut all = "";
     for (name, value) in options {
         match name.as_str() {
             "type" => kind = value,
@@ -195,49 +197,59 @@ pub fn source<'a>(
         }
     }
     let options = split_options(all, matches!(kind, "cifs" | "smb3"));
-    let is_bind = options.iter().any(|option| matches!(option.as_str(), "bind" | "rbind"));
-    let wrong_device = |rule| Err(VolumeOptionError::Device { device: device.to_owned(), rule });
-    let (kind, file_system) = match kind {
-        "" if device.is_empty() && options.is_empty() => (Kind::Dir, ""),
-        "" if !is_bind => {
-            let rule = "type is missing: expected a type such as nfs, cifs, tmpfs or none (with \"o: \
-                 bind\")";
-            return Err(VolumeOptionError::Missing(rule));
-        }
-        "" | "none" | "bind" if is_bind || kind == "bind" => (Kind::Bind, ""),
-        "none" => {
-            let rule = "type none needs \"o: bind\" to mount a host directory";
-            return Err(VolumeOptionError::Missing(rule));
-        }
-        "tmpfs" => (Kind::Memory, kind),
-        "nfs" | "nfs4" | "cifs" | "smb3" | "ceph" | "glusterfs" | "9p" => (Kind::Shared, kind),
-        _ if kind.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte)) => {
-            (Kind::Device, kind)
-        }
-        _ => return Err(VolumeOptionError::Type(kind.to_owned())),
-    };
-    match (kind, file_system) {
-        (Kind::Dir | Kind::Memory, _) => {}
-        (_, _) if device.is_empty() => {
-            return Err(VolumeOptionError::Missing(
-                "device is missing: specify the path, device or export to mount",
-            ));
-        }
-        (Kind::Bind, _) if !device.starts_with('/') => {
-            return wrong_device("must be an absolute path on the node");
-        }
-        (_, "nfs" | "nfs4") if !device.contains(":/") => {
-            return wrong_device("must be HOST:/PATH, or :/PATH with \"o: addr=HOST\"");
-        }
-        (_, "cifs" | "smb3") if !device.starts_with("//") => {
-            return wrong_device("must be //HOST/SHARE");
-        }
-        _ => {}
-    }
+
+    let (kind, file_system) = classify(kind, device, &options)?;
+    check_device(kind, file_system, device)?;
+
     let source =
         Source { kind, file_system: file_system.to_owned(), device: device.to_owned(), options };
     check(&source)?;
     Ok(source)
+}
+
+/// Returns the kind of storage and the filesystem type for the `type` option `kind`.
+fn classify<'a>(
+    kind: &'a str,
+    device: &str,
+    options: &[String],
+) -> Result<(Kind, &'a str), VolumeOptionError> {
+    let is_bind = options.iter().any(|option| matches!(option.as_str(), "bind" | "rbind"));
+    match kind {
+        "" if device.is_empty() && options.is_empty() => Ok((Kind::Dir, "")),
+        "" if !is_bind => Err(VolumeOptionError::Missing(
+            "type is missing: expected a type such as nfs, cifs, tmpfs or none (with \"o: bind\")",
+        )),
+        "" | "none" | "bind" if is_bind || kind == "bind" => Ok((Kind::Bind, "")),
+        "none" => {
+            let rule = "type none needs \"o: bind\" to mount a host directory";
+            Err(VolumeOptionError::Missing(rule))
+        }
+        "tmpfs" => Ok((Kind::Memory, kind)),
+        "nfs" | "nfs4" | "cifs" | "smb3" | "ceph" | "glusterfs" | "9p" => Ok((Kind::Shared, kind)),
+        _ if kind.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte)) => {
+            Ok((Kind::Device, kind))
+        }
+        _ => Err(VolumeOptionError::Type(kind.to_owned())),
+    }
+}
+
+/// Checks that the `device` option has the form that the filesystem needs.
+fn check_device(kind: Kind, file_system: &str, device: &str) -> Result<(), VolumeOptionError> {
+    let wrong_device = |rule| Err(VolumeOptionError::Device { device: device.to_owned(), rule });
+    match (kind, file_system) {
+        (Kind::Dir | Kind::Memory, _) => Ok(()),
+        (_, _) if device.is_empty() => Err(VolumeOptionError::Missing(
+            "device is missing: specify the path, device or export to mount",
+        )),
+        (Kind::Bind, _) if !device.starts_with('/') => {
+            wrong_device("must be an absolute path on the node")
+        }
+        (_, "nfs" | "nfs4") if !device.contains(":/") => {
+            wrong_device("must be HOST:/PATH, or :/PATH with \"o: addr=HOST\"")
+        }
+        (_, "cifs" | "smb3") if !device.starts_with("//") => wrong_device("must be //HOST/SHARE"),
+        _ => Ok(()),
+    }
 }
 
 /// Splits `o` into individual options. In SMB values, a double comma is an escaped comma, as in the
@@ -292,12 +304,12 @@ fn check(source: &Source) -> Result<(), VolumeOptionError> {
         Kind::Memory => ("tmpfs", &TMPFS_OPTIONS),
         Kind::Dir | Kind::Shared | Kind::Device => {
             let has = |name: &str| source.options.iter().any(|option| option.starts_with(name));
-            if matches!(&*source.file_system, "cifs" | "smb3")
-                && (has("credentials=") || has("cred="))
-            {
+            let has_credentials_file = has("credentials=") || has("cred=");
+            if matches!(&*source.file_system, "cifs" | "smb3") && has_credentials_file {
                 let rule = "o: credentials files are not supported; use username=… and password=…";
                 return Err(VolumeOptionError::Missing(rule));
             }
+
             let needs_address = source.file_system.starts_with("nfs")
                 && source.device.starts_with(':')
                 && !has("addr=");
@@ -309,6 +321,7 @@ fn check(source: &Source) -> Result<(), VolumeOptionError> {
             };
         }
     };
+
     let is_known = |option: &&String| {
         let name = option.split('=').next().unwrap_or(option);
         FLAGS.contains(&option.as_str()) || own.contains(&name)

@@ -37,7 +37,7 @@ pub fn join_with_or<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     let names: Vec<&str> = names.into_iter().collect();
     match names.as_slice() {
         [] => String::new(),
-        [one] => (*one).to_owned(),
+        [only] => (*only).to_owned(),
         [first @ .., last] => format!("{} or {last}", first.join(", ")),
     }
 }
@@ -45,8 +45,8 @@ pub fn join_with_or<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
 /// Returns the edit distance between two strings, counting insertions, deletions, substitutions and
 /// adjacent transpositions (optimal string alignment).
 #[must_use]
-pub fn edit_distance(one: &str, other: &str) -> usize {
-    strsim::osa_distance(one, other)
+pub fn edit_distance(left: &str, right: &str) -> usize {
+    strsim::osa_distance(left, right)
 }
 
 #[cfg(test)]

@@ -50,24 +50,28 @@ pub fn select<'a>(
     instance: &str,
 ) -> Result<&'a VolumeSnapshot, SelectError> {
     if !prefix.is_empty() {
-        let found = Vec::from_iter(snapshots.iter().filter(|one| one.id.starts_with(prefix)));
+        let found =
+            Vec::from_iter(snapshots.iter().filter(|snapshot| snapshot.id.starts_with(prefix)));
         return match found[..] {
-            [one] => Ok(one),
+            [snapshot] => Ok(snapshot),
             _ => Err(SelectError::NoUniqueMatch { prefix: prefix.to_owned(), count: found.len() }),
         };
     }
+
     let heads = heads(snapshots);
     let (&newest, others) = heads.split_first().ok_or(SelectError::Empty)?;
     let is_rival = |other: &&VolumeSnapshot| {
         let is_foreign = newest.instance != instance
             && newest.instance != other.instance
             && !other.instance.is_empty();
-        is_foreign || !newest.restored && began_at(other) < began_at(newest)
+        let began_earlier = !newest.restored && began_at(other) < began_at(newest);
+        is_foreign || began_earlier
     };
     if !others.iter().any(is_rival) {
         return Ok(newest);
     }
-    let choices = heads.iter().take(MAX_CHOICES).map(|one| describe(one, instance));
+
+    let choices = heads.iter().take(MAX_CHOICES).map(|snapshot| describe(snapshot, instance));
     Err(SelectError::Ambiguous(Vec::from_iter(choices).join(", ")))
 }
 
@@ -75,7 +79,11 @@ pub fn select<'a>(
 #[must_use]
 pub fn heads(snapshots: &[VolumeSnapshot]) -> Vec<&VolumeSnapshot> {
     let mut seen = BTreeSet::new();
-    snapshots.iter().rev().filter(|&one| seen.insert((&one.instance, &one.history))).collect()
+    snapshots
+        .iter()
+        .rev()
+        .filter(|&snapshot| seen.insert((&snapshot.instance, &snapshot.history)))
+        .collect()
 }
 
 /// Returns the Unix time in milliseconds by which the snapshot's data existed.
@@ -120,7 +128,9 @@ mod tests {
     }
 
     fn has_latest(all: &[VolumeSnapshot], instance: &str) -> bool {
-        select(all, "", instance).inspect(|one| assert_eq!(Some(*one), all.last())).is_ok()
+        select(all, "", instance)
+            .inspect(|snapshot| assert_eq!(Some(*snapshot), all.last()))
+            .is_ok()
     }
 
     #[test]

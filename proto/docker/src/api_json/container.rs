@@ -57,10 +57,12 @@ pub fn container(found: &InspectContainerResponse) -> Json {
         shown["Config"]["AttachStdout"] = json!(false);
         shown["Config"]["AttachStderr"] = json!(false);
     }
+
     mounts(&mut shown);
     volume_modes(&mut shown, found.summary());
     let settings = &mut shown["NetworkSettings"];
     endpoints(settings, found.summary());
+
     // The outer fields describe only the default network, which for a task is `cluster`.
     let networks = &settings["Networks"];
     let default = networks.get("bridge").unwrap_or(&networks["cluster"]).clone();
@@ -86,7 +88,7 @@ fn host_config(shown: &mut Json, found: &InspectContainerResponse) {
         shown[name] = empty.clone();
     }
     let spec = found.config().spec();
-    if !spec.privileged && spec.security.iter().all(|one| !one.starts_with("systempaths")) {
+    if !spec.privileged && spec.security.iter().all(|option| !option.starts_with("systempaths")) {
         shown["MaskedPaths"] = json!(MASKED_PATHS);
         shown["ReadonlyPaths"] = json!(READONLY_PATHS);
     }

@@ -45,8 +45,10 @@ fn visit(value: &mut Json, path: &str, edit: &dyn Fn(&mut Map<String, Json>)) {
     match (value, name) {
         (Json::Array(items), _) => items.iter_mut().for_each(|item| visit(item, path, edit)),
         (Json::Object(fields), "") => edit(fields),
-        (Json::Object(fields), "*") => fields.values_mut().for_each(|one| visit(one, rest, edit)),
-        (value, _) => value.get_mut(name).into_iter().for_each(|one| visit(one, rest, edit)),
+        (Json::Object(fields), "*") => {
+            fields.values_mut().for_each(|child| visit(child, rest, edit))
+        }
+        (value, _) => value.get_mut(name).into_iter().for_each(|child| visit(child, rest, edit)),
     }
 }
 

@@ -126,12 +126,14 @@ pub fn task(task: &Task, networks: &[Network]) -> Json {
             &[("", Omit, "ContainerStatus"), ("PortStatus", Omit, "Ports")],
         );
     }
+
     for (index, attached) in task.networks.iter().enumerate() {
-        if let Some(network) = networks.iter().find(|one| one.id == attached.network_id) {
+        if let Some(network) = networks.iter().find(|network| network.id == attached.network_id) {
             shown["NetworksAttachments"][index]["Network"] =
                 inspect_json::swarm_network(network).to_json();
         }
     }
+
     let rules = [
         ("", OmitEmpty, "NodeID Slot NetworksAttachments"),
         ("", NullIfEmpty, "Volumes"),

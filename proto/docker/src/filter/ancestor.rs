@@ -16,17 +16,22 @@ pub async fn find_descendants<F: Future<Output = Option<String>>>(
     image_config: impl Fn(String) -> F,
 ) -> Built {
     let parse = |config: String| serde_json::from_str::<Json>(&config).ok();
-    let bases: BTreeSet<&String> =
-        filters.iter().filter(|one| one.key == "ancestor").map(|one| &one.value).collect();
+    let bases: BTreeSet<&String> = filters
+        .iter()
+        .filter(|filter| filter.key == "ancestor")
+        .map(|filter| &filter.value)
+        .collect();
     let mut built = Built::new();
     if bases.is_empty() {
         return built;
     }
-    let ids: BTreeSet<&String> = containers.iter().map(|one| &one.image_id).collect();
+
+    let ids: BTreeSet<&String> = containers.iter().map(|container| &container.image_id).collect();
     let mut images = BTreeMap::new();
     for id in ids {
         images.insert(id.clone(), image_config(id.clone()).await.and_then(parse));
     }
+
     for name in bases {
         // An image that is not on the node can still match a container by name.
         let Some(base) = image_config(name.clone()).await.and_then(parse) else { continue };

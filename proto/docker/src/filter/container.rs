@@ -64,9 +64,11 @@ pub fn retain_matching(
     let mut times = Vec::new();
     for Filter { key, value } in filters {
         if ["before", "since"].contains(key) {
-            let called = containers.iter().find(|one| all_names(one).contains(&value.as_str()));
-            let found = called
-                .or_else(|| containers.iter().find(|one| one.id.starts_with(native_id(value))));
+            let called =
+                containers.iter().find(|container| all_names(container).contains(&value.as_str()));
+            let found = called.or_else(|| {
+                containers.iter().find(|container| container.id.starts_with(native_id(value)))
+            });
             let found = found.ok_or_else(|| FilterError::NotFound {
                 key,
                 kind: "container",
@@ -76,13 +78,14 @@ pub fn retain_matching(
         }
     }
     let time_of = |name: &str| times.iter().find(|(own, _)| own == name).map(|(_, at)| *at);
+
     let names = name_patterns(filters)?;
-    containers.retain(|one| {
+    containers.retain(|container| {
         // Docker's container names start with a slash, and patterns may rely on it.
-        let has_name = all_names(one).iter().any(|name| {
+        let has_name = all_names(container).iter().any(|name| {
             names.is_match(name.as_bytes()) || names.is_match(format!("/{name}").as_bytes())
         });
-        passes_filters(filters, |filter| matches(one, filter, built, has_name, &time_of))
+        passes_filters(filters, |filter| matches(container, filter, built, has_name, &time_of))
     });
     Ok(())
 }
@@ -92,14 +95,14 @@ fn order(time: Option<&Timestamp>) -> (i64, i32) {
 }
 
 fn matches(
-    one: &ContainerSummary,
+    container: &ContainerSummary,
     Filter { key, value }: &Filter,
     built: &Built,
     has_name: bool,
     time_of: &impl Fn(&str) -> Option<(i64, i32)>,
 ) -> bool {
-    let state = one.state.clone().unwrap_or_default();
-    let created = order(one.created_at.as_ref());
+    let state = container.state.clone().unwrap_or_default();
+    let created = order(container.created_at.as_ref());
     let has_port = |port: &PortSpec, numbers: std::ops::RangeInclusive<u32>| {
         ports(value).is_some_and(|(first, last, protocol)| {
             first <= *numbers.end()
@@ -107,44 +110,45 @@ fn matches(
                 && port.protocol().to_string() == protocol
         })
     };
+
     match *key {
         "name" => has_name,
-        "id" => one.id.starts_with(native_id(value)),
+        "id" => container.id.starts_with(native_id(value)),
         "status" => status_name(state.status()) == value,
-        "label" => has_label(&one.labels, value),
+        "label" => has_label(&container.labels, value),
         "ancestor" => {
-            uses_image(one, value)
-                || built.get(value).is_some_and(|images| images.contains(&one.image_id))
+            uses_image(container, value)
+                || built.get(value).is_some_and(|images| images.contains(&container.image_id))
         }
         "health" => health_name(state.health()) == value,
         "exited" => {
             state.status() == ContainerStatus::Exited && value.parse() == Ok(state.exit_code)
         }
-        "volume" => one
+        "volume" => container
             .mounts
             .iter()
             .any(|mount| [&mount.name, &mount.source, &mount.target].contains(&value)),
         "network" => {
-            one.networks.contains(value)
-                || one
+            container.networks.contains(value)
+                || container
                     .endpoints
                     .iter()
                     .any(|endpoint| endpoint.network_id.starts_with(value.as_str()))
         }
-        "publish" => one.ports.iter().any(|port| has_port(port, port.published_ports())),
-        "expose" => one.ports.iter().any(|port| has_port(port, port.target_ports())),
+        "publish" => container.ports.iter().any(|port| has_port(port, port.published_ports())),
+        "expose" => container.ports.iter().any(|port| has_port(port, port.target_ports())),
         "before" => time_of(value).is_some_and(|time| created < time),
         "since" => time_of(value).is_some_and(|time| created > time),
-        _ => parse_bool(value) == Some(!one.task_id.is_empty()),
+        _ => parse_bool(value) == Some(!container.task_id.is_empty()),
     }
 }
 
 /// Returns whether the container uses `image`, given as a name (default tag `latest`) or an ID
 /// prefix.
-fn uses_image(one: &ContainerSummary, image: &str) -> bool {
+fn uses_image(container: &ContainerSummary, image: &str) -> bool {
     let id = |text: &str| text.strip_prefix("sha256:").unwrap_or(text).to_owned();
-    normalize_image(&one.image) == normalize_image(image)
-        || (image.len() >= 4 && id(&one.image_id).starts_with(&id(image)))
+    normalize_image(&container.image) == normalize_image(image)
+        || (image.len() >= 4 && id(&container.image_id).starts_with(&id(image)))
 }
 
 fn normalize_image(image: &str) -> String {
@@ -160,7 +164,7 @@ mod tests {
 
     use super::*;
 
-    fn one(name: &str, created: i64) -> ContainerSummary {
+    fn summary(name: &str, created: i64) -> ContainerSummary {
         let port = PortSpec { target_port: 80, published_port: 8080, ..PortSpec::default() };
         let mount = ContainerMountInfo {
             name: "v1".to_owned(),
@@ -184,10 +188,10 @@ mod tests {
 
     fn shown(filters: &[&str]) -> String {
         let filters: Vec<Filter> = filters.iter().map(|text| parse(text).unwrap()).collect();
-        let mut all = vec![one("myweb1", 3), one("web1", 2), one("db", 1)];
+        let mut all = vec![summary("myweb1", 3), summary("web1", 2), summary("db", 1)];
         let built = [("base".to_owned(), ["sha256:0123456".to_owned()].into())].into();
         retain_matching(&filters, &built, &mut all).unwrap();
-        all.into_iter().map(|one| one.name).collect::<Vec<_>>().join(" ")
+        all.into_iter().map(|container| container.name).collect::<Vec<_>>().join(" ")
     }
 
     #[test]

@@ -38,7 +38,8 @@ pub fn retain_matching(
 ) -> Result<(), FilterError> {
     let time = |image: &ImageSummary| image.created.map(|at| (at.seconds, at.nanos));
     let mut times = Vec::new();
-    for Filter { key, value } in filters.iter().filter(|one| ["before", "since"].contains(&one.key))
+    for Filter { key, value } in
+        filters.iter().filter(|filter| ["before", "since"].contains(&filter.key))
     {
         let found = images.iter().find(|image| matches_name(image, value));
         let found = found.ok_or_else(|| FilterError::NotFound {
@@ -49,21 +50,14 @@ pub fn retain_matching(
         times.push((value.clone(), time(found)));
     }
     let time_of = |name: &str| times.iter().find(|(own, _)| own == name).and_then(|(_, at)| *at);
+
+    let references: Vec<&Filter> =
+        filters.iter().filter(|filter| filter.key == REFERENCE).collect();
     images.retain_mut(|image| {
-        let references: Vec<&Filter> = filters.iter().filter(|one| one.key == REFERENCE).collect();
-        if !references.is_empty() {
-            image
-                .tags
-                .retain(|tag| references.iter().any(|one| matches_reference(&one.value, tag)));
-            // Match digests by repository.
-            image.digests.retain(|digest| {
-                let repository = digest.split('@').next().unwrap_or_default();
-                references.iter().any(|one| wildcard(&one.value, repository))
-            });
-            if image.tags.is_empty() && image.digests.is_empty() {
-                return false;
-            }
+        if !references.is_empty() && !retain_names(image, &references) {
+            return false;
         }
+
         let created = time(image);
         passes_filters(filters, |Filter { key, value }| match *key {
             "dangling" => parse_bool(value) == Some(image.tags.is_empty()),
@@ -74,6 +68,17 @@ pub fn retain_matching(
         })
     });
     Ok(())
+}
+
+/// Removes the tags and digests that match none of `references`. Returns whether any remain.
+fn retain_names(image: &mut ImageSummary, references: &[&Filter]) -> bool {
+    image.tags.retain(|tag| references.iter().any(|filter| matches_reference(&filter.value, tag)));
+    // Match digests by repository.
+    image.digests.retain(|digest| {
+        let repository = digest.split('@').next().unwrap_or_default();
+        references.iter().any(|filter| wildcard(&filter.value, repository))
+    });
+    !image.tags.is_empty() || !image.digests.is_empty()
 }
 
 fn matches_name(image: &ImageSummary, name: &str) -> bool {

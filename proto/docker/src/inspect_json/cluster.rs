@@ -31,21 +31,9 @@ pub(crate) fn resources(resources: Option<&Resources>) -> Value {
 pub fn node(node: &Node) -> Value {
     let spec = node.spec();
     let host = node.description.clone().unwrap_or_default();
-    let status = node.status();
     let meta = node.meta.unwrap_or_default();
     let platform = host.platform.unwrap_or_default();
-    let manager = match node.manager() {
-        ManagerState::None => Value::OMITTED,
-        state => object! {
-            "Leader": state == ManagerState::Leader,
-            "Reachability": match state {
-                ManagerState::Leader | ManagerState::Reachable => "reachable",
-                ManagerState::Unreachable => "unreachable",
-                ManagerState::Joining | ManagerState::None => "unknown",
-            },
-            "Addr": &status.address,
-        },
-    };
+
     object! {
         "ID": &node.id,
         "Version": version(&meta),
@@ -68,18 +56,44 @@ pub fn node(node: &Node) -> Value {
                 "Plugins": plugins(),
             },
         },
-        "Status": object! {
-            "State": status.state().to_string(),
-            "Message": match status.message.as_str() {
-                "" => Value::from(status.unschedulable_reason.as_ref().map(ToString::to_string).unwrap_or_default()).or_omitted(),
-                message => message.into(),
-            },
-            "Addr": super::without_port(&status.address),
-            "OverlayAddr": Value::from(node.overlay_address.as_str()).or_omitted(),
-        },
-        "ManagerStatus": manager,
+        "Status": node_status(node),
+        "ManagerStatus": manager_status(node),
         "Reserved": resources(node.reserved.as_ref()),
         "Free": resources(node.free.as_ref()),
+    }
+}
+
+fn node_status(node: &Node) -> Value {
+    let status = node.status();
+    let message = match status.message.as_str() {
+        "" => {
+            let reason = status.unschedulable_reason.as_ref().map(ToString::to_string);
+            Value::from(reason.unwrap_or_default()).or_omitted()
+        }
+        message => message.into(),
+    };
+
+    object! {
+        "State": status.state().to_string(),
+        "Message": message,
+        "Addr": super::without_port(&status.address),
+        "OverlayAddr": Value::from(node.overlay_address.as_str()).or_omitted(),
+    }
+}
+
+fn manager_status(node: &Node) -> Value {
+    let state = node.manager();
+    let reachability = match state {
+        ManagerState::None => return Value::OMITTED,
+        ManagerState::Leader | ManagerState::Reachable => "reachable",
+        ManagerState::Unreachable => "unreachable",
+        ManagerState::Joining => "unknown",
+    };
+
+    object! {
+        "Leader": state == ManagerState::Leader,
+        "Reachability": reachability,
+        "Addr": &node.status().address,
     }
 }
 
@@ -94,10 +108,12 @@ fn plugins() -> Value {
 
 /// Converts a network to Docker's `swarm.Network`.
 pub(crate) fn swarm_network(network: &Network) -> Value {
-    let (spec, meta) = (network.spec(), network.meta.unwrap_or_default());
+    let spec = network.spec();
+    let meta = network.meta.unwrap_or_default();
     let driver = object! { "Name": spec.driver() };
     let subnet = object! { "Subnet": &network.subnet, "Gateway": &network.gateway };
     let subnet6 = (!network.subnet6.is_empty()).then(|| object! { "Subnet": &network.subnet6 });
+
     object! {
         "ID": &network.id,
         "Version": version(&meta),
@@ -134,6 +150,7 @@ pub fn payload(payload: &Payload) -> Value {
         PayloadKind::Config => Value::Bytes(payload.data.clone()),
         _ => Value::from("").or_omitted(),
     };
+
     object! {
         "ID": &payload.id,
         "Version": version(&meta),
@@ -159,8 +176,8 @@ pub fn service(service: &Service) -> Value {
     let vip = |vip: &shoal_proto::v1::Vip| {
         object! { "NetworkID": &vip.network_id, "Addr": format!("{}/{}", vip.address, vip.prefix_length) }
     };
-    let update = service.update.clone().unwrap_or_default();
     let job = service.job.clone().unwrap_or_default();
+
     object! {
         "ID": &service.id,
         "Version": version(&meta),
@@ -180,20 +197,25 @@ pub fn service(service: &Service) -> Value {
             },
             _ => Value::OMITTED,
         },
-        "UpdateStatus": match update.state() {
-            UpdateState::None => Value::OMITTED,
-            state => object! {
-                "State": match state {
-                    UpdateState::RollingBack => "rollback_started".to_owned(),
-                    UpdateState::RolledBack => "rollback_completed".to_owned(),
-                    UpdateState::RollbackPaused => "rollback_paused".to_owned(),
-                    other => other.to_string(),
-                },
-                "StartedAt": time(update.started_at.as_ref()),
-                "CompletedAt": update.ended_at.map_or(Value::OMITTED, |at| time(Some(&at)).into()),
-                "Message": &update.message,
-            },
-        },
+        "UpdateStatus": update_status(service),
+    }
+}
+
+fn update_status(service: &Service) -> Value {
+    let update = service.update.clone().unwrap_or_default();
+    let state = match update.state() {
+        UpdateState::None => return Value::OMITTED,
+        UpdateState::RollingBack => "rollback_started".to_owned(),
+        UpdateState::RolledBack => "rollback_completed".to_owned(),
+        UpdateState::RollbackPaused => "rollback_paused".to_owned(),
+        other => other.to_string(),
+    };
+
+    object! {
+        "State": state,
+        "StartedAt": time(update.started_at.as_ref()),
+        "CompletedAt": update.ended_at.map_or(Value::OMITTED, |at| time(Some(&at)).into()),
+        "Message": &update.message,
     }
 }
 
@@ -213,6 +235,7 @@ pub fn task(task: &Task) -> Value {
         .filter(|port| port.mode() == PublishMode::Host && port.published_port != 0);
     let on_host: Vec<_> = on_host.chain(&status.ports).cloned().collect();
     let labels: BTreeMap<String, String> = BTreeMap::new();
+
     object! {
         "ID": &task.id,
         "Version": version(&meta),

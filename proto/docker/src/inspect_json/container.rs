@@ -14,16 +14,19 @@ use crate::{Value, object};
 
 /// Converts a container to Docker's `types.ContainerJSON`.
 pub fn container(found: &InspectContainerResponse, ids: IdForm) -> Value {
-    let (summary, spec) = (found.summary(), found.config().spec());
+    let summary = found.summary();
+    let spec = found.config().spec();
     let (config, host_config) = mapping::show(found, ids);
     let state = summary.state.clone().unwrap_or_default();
     let mut args = found.args.clone();
     let path = if args.is_empty() { String::new() } else { args.remove(0) };
+
     let etc_file = |name: &str| match found.etc_dir.as_str() {
         "" => String::new(),
         dir => format!("{dir}/{name}"),
     };
     let size = |bytes: Option<u64>| bytes.map_or(Value::OMITTED, Value::from);
+
     object! {
         "Id": ids.id(&summary.id),
         "Created": time(summary.created_at.as_ref()),
@@ -52,6 +55,7 @@ pub fn container(found: &InspectContainerResponse, ids: IdForm) -> Value {
 
 fn state(state: &ContainerStateInfo, found: &InspectContainerResponse) -> Value {
     use ContainerStatus::{Paused, Restarting, Running};
+
     let status = state.status();
     let health = match state.health() {
         Health::None => Value::OMITTED,
@@ -61,6 +65,7 @@ fn state(state: &ContainerStateInfo, found: &InspectContainerResponse) -> Value 
             "Log": found.health_results.iter().map(health_result).collect::<Vec<_>>(),
         },
     };
+
     object! {
         "Status": status_name(status),
         "Running": matches!(status, Running | Paused | Restarting),
@@ -108,6 +113,7 @@ pub(super) fn mount(mount: &ContainerMountInfo, spec: &ContainerSpec) -> Value {
         Some(propagation) => propagation,
         None => "",
     };
+
     object! {
         "Type": &mount.r#type,
         "Name": Value::from(&mount.name).or_omitted(),
@@ -124,17 +130,20 @@ fn network_settings(found: &InspectContainerResponse, published: &[PortSpec], pi
     let first = found.networks.first().cloned().unwrap_or_default();
     let (_, length) = split(&first.address);
     let (_, length6) = split(&first.address6);
+
     // Only the summary lists the networks `host` and `none`.
     let listed = &found.summary().endpoints;
     let all = listed.iter().chain(&found.networks);
-    let mut networks: BTreeMap<_, _> =
-        all.map(|one| (one.name.clone(), endpoint(one, found.summary()))).collect();
+    let mut networks: BTreeMap<_, _> = all
+        .map(|attachment| (attachment.name.clone(), endpoint(attachment, found.summary())))
+        .collect();
     for (network, wanted) in listed.iter().zip(&found.config().networks) {
         if let Some(Value::Struct(fields)) = networks.get_mut(&network.name) {
             let hostname = &found.config().spec().hostname;
             fields.extend(mapping::network::show(wanted, found.summary(), hostname));
         }
     }
+
     object! {
         "Ports": ports(published),
         "SandboxID": runtime_id(found.summary(), "sandbox"),

@@ -13,13 +13,17 @@ use crate::{Value, object};
 pub fn container_summary(container: &ContainerSummary, now: &Timestamp) -> Value {
     let state = container.state.clone().unwrap_or_default();
     let size = |bytes: Option<u64>| bytes.map_or(Value::OMITTED, Value::from);
-    let ports = container.ports.iter().flat_map(PortSpec::individual_ports).map(|one| port(&one));
-    let networks =
-        container.endpoints.iter().map(|one| (one.name.clone(), endpoint(one, container)));
-    let mounts = container.mounts.iter().map(|one| mount(one, &ContainerSpec::default()));
+    let ports =
+        container.ports.iter().flat_map(PortSpec::individual_ports).map(|single| port(&single));
+    let networks = container
+        .endpoints
+        .iter()
+        .map(|attachment| (attachment.name.clone(), endpoint(attachment, container)));
+    let mounts = container.mounts.iter().map(|mounted| mount(mounted, &ContainerSpec::default()));
     let mode = &container.network_mode;
     let mode =
         IdForm::Docker.mode(mode).unwrap_or(container.networks.first().unwrap_or(mode).clone());
+
     object! {
         "Id": docker_id(&container.id),
         "Names": vec![format!("/{}", crate::status::docker_name(container))],

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use shoal_proto::net::dual_stack::AddressPairs;
-use shoal_proto::v1::{GetNetworkResponse, Volume};
+use shoal_proto::v1::{GetNetworkResponse, Network, NetworkSpec, Volume};
 
 use super::time;
 use crate::{Value, object};
@@ -13,6 +13,30 @@ pub fn network(found: &GetNetworkResponse) -> Value {
     let network = found.network.clone().unwrap_or_default();
     let spec = network.spec();
     let meta = network.meta.unwrap_or_default();
+
+    object! {
+        "Name": &spec.name,
+        "Id": &network.id,
+        "Created": time(meta.created_at.as_ref()),
+        "Scope": spec.scope(),
+        "Driver": spec.driver(),
+        "EnableIPv4": true,
+        "EnableIPv6": spec.enable_ipv6,
+        "IPAM": object! { "Driver": "default", "Options": Value::NIL, "Config": ranges(&network) },
+        "Internal": spec.internal,
+        "Attachable": spec.attachable,
+        "Ingress": false,
+        "ConfigFrom": object! { "Network": "" },
+        "ConfigOnly": false,
+        "Containers": containers(found, &network),
+        "Options": driver_options(spec),
+        "Labels": spec.labels.clone(),
+    }
+}
+
+/// Returns the IPAM configuration of each of the network's subnets.
+fn ranges(network: &Network) -> Vec<Value> {
+    let spec = network.spec();
     let range = |subnet: &str, gateway: &str| {
         let (ip_range, reserved) = match subnet == network.subnet {
             true => (spec.ip_range.as_str(), spec.aux_addresses.clone()),
@@ -25,25 +49,35 @@ pub fn network(found: &GetNetworkResponse) -> Value {
             "AuxiliaryAddresses": Value::map_or_null(reserved).or_omitted(),
         }
     };
+
     let mut ranges = Vec::new();
     if !network.subnet.is_empty() {
         ranges.push(range(&network.subnet, &network.gateway));
     }
     if !network.subnet6.is_empty() {
-        let subnets = network.subnet.parse().ok().zip(network.subnet6.parse().ok());
-        let gateway =
-            subnets.zip(network.gateway.parse().ok()).and_then(|((subnet, subnet6), ipv4)| {
-                AddressPairs::from_network(&network).to_ipv6(subnet, subnet6, ipv4)
-            });
-        ranges
-            .push(range(&network.subnet6, &gateway.map(|one| one.to_string()).unwrap_or_default()));
+        ranges.push(range(&network.subnet6, &gateway6(network).unwrap_or_default()));
     }
+    ranges
+}
+
+/// Returns the IPv6 address that is paired with the IPv4 gateway.
+fn gateway6(network: &Network) -> Option<String> {
+    let subnet = network.subnet.parse().ok()?;
+    let subnet6 = network.subnet6.parse().ok()?;
+    let gateway = network.gateway.parse().ok()?;
+    let address = AddressPairs::from_network(network).to_ipv6(subnet, subnet6, gateway)?;
+    Some(address.to_string())
+}
+
+fn containers(found: &GetNetworkResponse, network: &Network) -> BTreeMap<String, Value> {
     // Docker appends the subnet's prefix length to addresses.
     let within = |address: &str, subnet: &str| match subnet.split_once('/') {
         Some((_, length)) if !address.is_empty() => format!("{address}/{length}"),
         _ => address.to_owned(),
     };
-    let held = found.allocated.iter().map(|held| {
+
+    let mut containers = BTreeMap::new();
+    for held in &found.allocated {
         let entry = object! {
             "Name": &held.name,
             "EndpointID": super::derived_id(&held.id, &network.id),
@@ -52,8 +86,16 @@ pub fn network(found: &GetNetworkResponse) -> Value {
             "IPv6Address": within(&held.address6, &network.subnet6),
             "Holder": &held.holder,
         };
-        (held.id.clone(), entry)
-    });
+        containers.insert(held.id.clone(), entry);
+    }
+    containers
+}
+
+fn driver_options(spec: &NetworkSpec) -> BTreeMap<String, String> {
+    if !spec.docker_options.is_empty() {
+        return spec.docker_options.clone();
+    }
+
     let mut options = spec.lan.clone().unwrap_or_default().options;
     options.extend(spec.bridge().driver_options());
     if spec.encrypted {
@@ -62,27 +104,7 @@ pub fn network(found: &GetNetworkResponse) -> Value {
     if spec.mtu > 0 {
         options.insert("com.docker.network.driver.mtu".to_owned(), spec.mtu.to_string());
     }
-    if !spec.docker_options.is_empty() {
-        options.clone_from(&spec.docker_options);
-    }
-    object! {
-        "Name": &spec.name,
-        "Id": &network.id,
-        "Created": time(meta.created_at.as_ref()),
-        "Scope": spec.scope(),
-        "Driver": spec.driver(),
-        "EnableIPv4": true,
-        "EnableIPv6": spec.enable_ipv6,
-        "IPAM": object! { "Driver": "default", "Options": Value::NIL, "Config": ranges },
-        "Internal": spec.internal,
-        "Attachable": spec.attachable,
-        "Ingress": false,
-        "ConfigFrom": object! { "Network": "" },
-        "ConfigOnly": false,
-        "Containers": held.collect::<BTreeMap<_, _>>(),
-        "Options": options,
-        "Labels": spec.labels.clone(),
-    }
+    options
 }
 
 /// Converts a volume to Docker's `types.Volume`, adding `UsedBy`.

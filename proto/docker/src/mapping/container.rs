@@ -129,15 +129,19 @@ impl CreateRequest {
     /// Fails if a field is invalid or unsupported.
     pub fn parse(body: &Json) -> Result<Self> {
         request::refuse(body, &UNSUPPORTED)?;
-        let (mut settings, host) = (Settings::default(), request::field(body, "HostConfig"));
+
+        let mut settings = Settings::default();
+        let host = request::field(body, "HostConfig");
         settings.read(CONFIG, "Config", body)?;
         settings.read(HOST_CONFIG, "HostConfig", host)?;
         host_config::finish(&mut settings)?;
+
         // An inspect response, which always names the runtime, shows the default mode as "private".
         // Only the default lets other containers join the namespace.
         if settings.spec.ipc_mode == "private" && host["Runtime"] == "runc" {
             settings.spec.ipc_mode.clear();
         }
+
         let mut config = to_repeat(CONFIG, body);
         config.retain(|_, value| !value.is_null());
         settings.config.docker_settings = json!({
@@ -146,6 +150,7 @@ impl CreateRequest {
             "Empty": host_config::empty_fields(host),
         })
         .to_string();
+
         let networking = request::decode(request::field(body, "NetworkingConfig"))?;
         Ok(Self { settings, networking })
     }
@@ -176,8 +181,8 @@ impl CreateRequest {
     pub fn take_references(&mut self) -> Vec<Reference> {
         let mut references = take(&mut self.settings.pending.references);
         // The CLI repeats the links of an endpoint, whose targets need not exist yet.
-        references.retain(|one| match one.kind {
-            ReferenceKind::Link { .. } => !self.networking.links_to(&one.container),
+        references.retain(|reference| match reference.kind {
+            ReferenceKind::Link { .. } => !self.networking.links_to(&reference.container),
             ReferenceKind::Volumes { .. } => true,
         });
         references
@@ -210,7 +215,8 @@ impl CreateRequest {
         } else {
             self.networking.apply(&mut config, &mut spec, &pending.network_mode, known)?;
         }
-        if let Some(first) = config.networks.first_mut().filter(|one| one.mac_address.is_empty())
+        if let Some(first) =
+            config.networks.first_mut().filter(|attachment| attachment.mac_address.is_empty())
             && (config.primary_network.is_empty() || config.primary_network == first.network)
         {
             first.mac_address = pending.mac_address;
@@ -222,7 +228,7 @@ impl CreateRequest {
 /// Adds an anonymous volume at each target that has no mount yet.
 fn add_anonymous_volumes(spec: &mut ContainerSpec, targets: impl Iterator<Item = String>) {
     let mut taken: BTreeSet<PathBuf> =
-        spec.mounts.iter().map(|one| PathBuf::from(&one.target)).collect();
+        spec.mounts.iter().map(|mount| PathBuf::from(&mount.target)).collect();
     let free = targets.filter(|target| taken.insert(PathBuf::from(target)));
     spec.mounts.extend(free.map(|target| Mount { target, ..Mount::default() }));
 }

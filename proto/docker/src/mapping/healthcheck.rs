@@ -34,9 +34,9 @@ pub(super) fn read(check: Option<Healthcheck>) -> Result<Option<HealthCheck>> {
 
 /// Validates and converts the health check of a standalone container.
 pub(super) fn read_checked(check: Option<Healthcheck>) -> Result<Option<HealthCheck>> {
-    let mut durations = check
-        .iter()
-        .flat_map(|one| [one.interval, one.timeout, one.start_period, one.start_interval]);
+    let mut durations = check.iter().flat_map(|check| {
+        [check.interval, check.timeout, check.start_period, check.start_interval]
+    });
     if durations.any(|nanos| (1..1_000_000).contains(&nanos)) {
         return Err(RequestError::invalid("durations in Healthcheck cannot be less than 1ms"));
     }
@@ -65,6 +65,7 @@ pub(crate) fn show_with_image(own: Option<&HealthCheck>, image: &Json) -> Value 
     if test.is_empty() {
         return Value::OMITTED;
     }
+
     let own = own.cloned().unwrap_or_default();
     let or_images = |own: i64, name: &str| match own {
         0 => Value::from(image[name].as_i64().unwrap_or(0)).or_omitted(),

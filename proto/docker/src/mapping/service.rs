@@ -192,6 +192,7 @@ pub(crate) fn show(spec: &v1::ServiceSpec) -> Value {
         },
         Some(Mode::GlobalJob(_)) => object! { "GlobalJob": Value::Struct(Vec::new()) },
     };
+
     let is_job = matches!(
         spec.mode.and_then(|mode| mode.mode),
         Some(Mode::ReplicatedJob(_) | Mode::GlobalJob(_))
@@ -199,6 +200,7 @@ pub(crate) fn show(spec: &v1::ServiceSpec) -> Value {
     let config = |config: Option<v1::UpdateConfig>| {
         if is_job { Value::OMITTED } else { show_rollout(&config.unwrap_or_default()) }
     };
+
     object! {
         "Name": &spec.name,
         "Labels": spec.labels.clone(),
@@ -245,7 +247,11 @@ pub(crate) fn show_endpoint(spec: &v1::ServiceSpec) -> Value {
 
 pub(crate) fn show_ports(ports: &[v1::PortSpec]) -> Value {
     Value::List(
-        ports.iter().flat_map(v1::PortSpec::individual_ports).map(|one| show_port(&one)).collect(),
+        ports
+            .iter()
+            .flat_map(v1::PortSpec::individual_ports)
+            .map(|port| show_port(&port))
+            .collect(),
     )
 }
 

@@ -65,7 +65,9 @@ fn problems(root: &str, specs: &[Json], listed: &[(&str, &str)]) -> Vec<String> 
             let name = format!("{}.{}", message.name(), field.name());
             let set = values.iter().filter_map(|value| value.get(field.json_name()));
             let set: Vec<&Json> = set
-                .flat_map(|one| one.as_array().map_or(std::slice::from_ref(one), Vec::as_slice))
+                .flat_map(|value| {
+                    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
+                })
                 .collect();
             if let Some(inner) = field.kind().as_message()
                 && inner.package_name() == message.package_name()

@@ -82,9 +82,13 @@ impl Principal {
         }
         head.headers.remove(AUTHORIZATION);
         head.headers.remove(COOKIE);
+
         let Some(user) = head.extensions.get::<Self>().and_then(Self::user) else { return };
-        let (author, access) = (&user.author, BASE64.encode(user.access.encode_to_vec()));
-        let session = user.session.as_ref().map(|one| BASE64.encode(&one.hash)).unwrap_or_default();
+        let author = &user.author;
+        let access = BASE64.encode(user.access.encode_to_vec());
+        let session =
+            user.session.as_ref().map(|session| BASE64.encode(&session.hash)).unwrap_or_default();
+
         for (name, value) in [
             (USER_HEADER, &author.user),
             (NODE_HEADER, &author.node),

@@ -92,9 +92,12 @@ impl Failover {
     async fn connection(&self, avoid: Option<usize>) -> Result<(Connection, usize), ConnectError> {
         let mut state = self.state.lock().await;
         let must_move = avoid == Some(state.index);
-        if let Some(open) = state.connection.as_ref().filter(|it| !it.is_closed() && !must_move) {
+        if let Some(open) =
+            state.connection.as_ref().filter(|connection| !connection.is_closed() && !must_move)
+        {
             return Ok((open.clone(), state.index));
         }
+
         let mut errors = Vec::new();
         for offset in 0..self.hosts.len() {
             let index = (state.index + usize::from(must_move) + offset) % self.hosts.len();
@@ -114,21 +117,27 @@ impl Failover {
     }
 
     pub(super) async fn send(&self, request: Request<Body>) -> Result<Response<Body>, Status> {
-        let method = Method::lookup(request.uri().path()).ok().filter(|it| is_replayable(it));
+        let method = Method::lookup(request.uri().path()).ok().filter(|known| is_replayable(known));
         let Some(method) = method.filter(|_| !self.is_local()) else {
             let (connection, _) = self.connection(None).await.map_err(unavailable)?;
             return connection.send(request).await;
         };
+
         let (head, body) = request.into_parts();
         let body = Full::new(body.collect().await?.to_bytes());
-        let (mut avoid, mut refusals, mut repeats) = (None, 0, 0);
+
+        let mut avoid = None;
+        let mut refusals = 0;
+        let mut repeats = 0;
         loop {
             let (connection, index) = self.connection(avoid).await.map_err(unavailable)?;
             let request = Request::from_parts(head.clone(), Body::new(body.clone()));
             let response = connection.send(request).await;
+
             match Outcome::of(&response, method.route) {
                 Outcome::Refused if refusals + 1 < self.hosts.len() => {
-                    (avoid, refusals) = (Some(index), refusals + 1);
+                    avoid = Some(index);
+                    refusals += 1;
                 }
                 Outcome::Interrupted if !method.is_idempotent => {
                     return response.map_err(|lost| {

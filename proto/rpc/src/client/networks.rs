@@ -42,7 +42,7 @@ impl Client {
     /// Fails if there is no such network or it is in use.
     pub async fn remove_network(&self, network: String) -> Result<String, Status> {
         let on_node = self.node_networks().await?;
-        if let Some(local) = Network::find(&on_node, &network).filter(|one| one.is_local()) {
+        if let Some(local) = Network::find(&on_node, &network).filter(|found| found.is_local()) {
             self.containers
                 .clone()
                 .remove_node_network(RemoveNodeNetworkRequest { network })

@@ -115,8 +115,10 @@ pub type Pace = Box<dyn Fn(u32) -> Duration + Send>;
 /// `reservation` covers.
 pub fn checked(body: Body, limits: DecodeLimits, reservation: Reservation, pace: Pace) -> Body {
     let messages = async_stream::try_stream! {
-        let (mut pieces, mut buffer) = (BodyStream::new(body), BytesMut::new());
+        let mut pieces = BodyStream::new(body);
+        let mut buffer = BytesMut::new();
         let mut is_admitted = false;
+
         loop {
             if let Some([_, length @ ..]) = buffer.first_chunk::<PREFIX_LEN>() {
                 let length = u32::from_be_bytes(*length);
@@ -125,11 +127,14 @@ pub fn checked(body: Body, limits: DecodeLimits, reservation: Reservation, pace:
                     pause(pace(length)).await;
                     reservation.grow_to(length).await?;
                 }
+
                 if let Some(first) = first_message(&buffer) {
                     let mut largest = limits.check(first)?;
+
                     // Batch the other buffered messages into this frame, because receivers close
                     // connections that send many small frames.
-                    let (mut whole, mut wait) = (PREFIX_LEN + first.len(), Duration::ZERO);
+                    let mut whole = PREFIX_LEN + first.len();
+                    let mut wait = Duration::ZERO;
                     while let Some(next) = first_message(&buffer[whole..])
                         && let Ok(size) = limits.check(next)
                     {
@@ -137,8 +142,10 @@ pub fn checked(body: Body, limits: DecodeLimits, reservation: Reservation, pace:
                         whole += PREFIX_LEN + next.len();
                         wait = wait.max(pace(next.len() as u32));
                     }
+
                     pause(wait).await;
                     reservation.grow_to(largest).await?;
+
                     let message = buffer.split_to(whole).freeze();
                     // Reallocate so that the buffer does not keep the capacity of the largest
                     // message.
@@ -148,6 +155,7 @@ pub fn checked(body: Body, limits: DecodeLimits, reservation: Reservation, pace:
                     continue;
                 }
             }
+
             match pieces.next().await {
                 Some(piece) => match piece?.into_data() {
                     Ok(data) => buffer.extend_from_slice(&data),
@@ -178,6 +186,7 @@ pub fn checked_response(path: &str, response: Body) -> Body {
     let budget = Arc::new(Semaphore::new(MAX_DECODED_RESPONSE_BYTES as usize));
     let response =
         checked(response, limits, Reservation::new(budget), Box::new(|_| Duration::ZERO));
+
     // Report the error in trailers; a body error would only look like a broken connection.
     Body::new(StreamBody::new(BodyStream::new(response).map(|frame| match frame {
         Err(refusal) if refusal.code() == Code::OutOfRange => {

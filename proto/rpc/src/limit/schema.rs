@@ -120,7 +120,7 @@ static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
     let set = FileSet::decode(shoal_proto::FILE_DESCRIPTOR_SET).expect("valid descriptors");
     let mut index = TypeIndex(Vec::new());
     set.files.iter().for_each(|file| index.add(&format!(".{}", file.package), &file.messages));
-    index.0.sort_by(|one, other| one.0.cmp(&other.0));
+    index.0.sort_by(|entry, other| entry.0.cmp(&other.0));
     let mut rpcs = BTreeMap::new();
     for file in &set.files {
         for service in &file.services {
@@ -222,7 +222,10 @@ impl MessageType {
 
     fn overhead(self, mut message: &[u8], depth: usize) -> Option<u64> {
         let Some(position) = self.0 else { return Some(0) };
-        let (fields, mut total, mut previous) = (&SCHEMA.layouts[position], 0, 0);
+        let fields = &SCHEMA.layouts[position];
+        let mut total = 0;
+        let mut previous = 0;
+
         while !message.is_empty() {
             let (number, content) = next_field(&mut message)?;
             let Some(field) = fields.iter().find(|field| field.number == number) else { continue };
@@ -233,6 +236,7 @@ impl MessageType {
                 // Lists and maps are at least half full.
                 (false, _) => 2,
             };
+
             total += capacity as u64 * u64::from(field.element_bytes);
             total += match field.message {
                 MessageType(Some(_)) => field.message.overhead(content, depth.checked_sub(1)?)?,

@@ -37,26 +37,18 @@ impl AddressPairs {
     /// Returns an error if an address is outside its subnet, appears in two pairs, or is the IPv6
     /// gateway.
     pub fn from_spec(spec: &NetworkSpec) -> Result<Self, DualStackError> {
-        let mut pairs = BTreeMap::<Ipv4Addr, Ipv6Addr>::new();
         let empty = Self { range: super::range(spec)?, ..Self::default() };
-        let Some(one) = spec.pairs.first() else { return Ok(empty) };
+        let Some(first) = spec.pairs.first() else { return Ok(empty) };
         let Some((subnet, subnet6)) =
             spec.subnet.parse::<Ipv4Net>().ok().zip(requested_subnet(spec)?)
         else {
-            return Err(pair_error(one, "the network's subnets are not specified".to_owned()));
+            return Err(pair_error(first, "the network's subnets are not specified".to_owned()));
         };
+
+        let mut pairs = BTreeMap::<Ipv4Addr, Ipv6Addr>::new();
         for pair in &spec.pairs {
+            let (ipv4, ipv6) = parse_pair(pair, subnet, subnet6)?;
             let invalid = |rule| pair_error(pair, rule);
-            let Some(ipv4) = pair.address.parse().ok().filter(|one| subnet.contains(one)) else {
-                return Err(invalid(format!("{} is not in {subnet}", pair.address)));
-            };
-            let is_host = |one: &Ipv6Addr| subnet6.contains(one) && *one != subnet6.network();
-            let Some(ipv6) = pair.address6.parse().ok().filter(is_host) else {
-                return Err(invalid(format!(
-                    "{} is not a host address in {subnet6}",
-                    pair.address6
-                )));
-            };
             let mut others = pairs.iter().filter(|(other, _)| **other != ipv4);
             if let Some((other, _)) = others.find(|(_, taken)| **taken == ipv6) {
                 return Err(invalid(format!("{ipv6} is already paired with {other}")));
@@ -65,6 +57,7 @@ impl AddressPairs {
                 return Err(invalid(format!("{ipv4} is already paired with {other}")));
             }
         }
+
         // The nodes use the gateway address, so no pair may displace it.
         let gateway = ip_range::gateway(spec, subnet).filter(|own| !pairs.contains_key(own));
         let gateway6 = gateway.and_then(|gateway| to_ipv6(subnet, subnet6, gateway));
@@ -79,7 +72,7 @@ impl AddressPairs {
     /// Returns the mapping of a network that the managers have validated.
     #[must_use]
     pub fn from_network(network: &Network) -> Self {
-        let parse = |one: &AddressPair| one.address.parse().ok().zip(one.address6.parse().ok());
+        let parse = |pair: &AddressPair| pair.address.parse().ok().zip(pair.address6.parse().ok());
         let leases = network.leases.iter().filter_map(parse).collect();
         Self::from_spec(network.spec()).unwrap_or_default().with_leases(leases)
     }
@@ -175,6 +168,25 @@ impl AddressPairs {
             .chain(displaced)
             .collect()
     }
+}
+
+/// Parses the addresses of `pair`, and checks that they are in their subnets.
+fn parse_pair(
+    pair: &AddressPair,
+    subnet: Ipv4Net,
+    subnet6: Ipv6Net,
+) -> Result<(Ipv4Addr, Ipv6Addr), DualStackError> {
+    let in_subnet = |address: &Ipv4Addr| subnet.contains(address);
+    let Some(ipv4) = pair.address.parse().ok().filter(in_subnet) else {
+        return Err(pair_error(pair, format!("{} is not in {subnet}", pair.address)));
+    };
+
+    let is_host = |address: &Ipv6Addr| subnet6.contains(address) && *address != subnet6.network();
+    let Some(ipv6) = pair.address6.parse().ok().filter(is_host) else {
+        let rule = format!("{} is not a host address in {subnet6}", pair.address6);
+        return Err(pair_error(pair, rule));
+    };
+    Ok((ipv4, ipv6))
 }
 
 fn pair_error(pair: &AddressPair, rule: String) -> DualStackError {

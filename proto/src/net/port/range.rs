@@ -64,6 +64,7 @@ pub fn coalesce(mut ports: &[PortSpec]) -> Vec<PortSpec> {
         let run = ports.iter().zip(0..);
         let len =
             run.take_while(|(port, offset)| **port == first.nth(*offset, single_target)).count();
+
         if first.published_port != 0 && len >= MIN_RANGE_LEN {
             coalesced.push(PortSpec {
                 extra_ports: len as u32 - 1,
@@ -102,8 +103,8 @@ mod tests {
             [(0, 1), (1, 2), (2, 3), (10, 20), (11, 21), (12, 22), (13, 8), (14, 8), (15, 8)];
         let ports = pairs.map(port);
         let ranges = coalesce(&ports);
-        let show = |one: &PortSpec| {
-            [one.published_ports(), one.target_ports()].map(format_range).join(":")
+        let show = |port: &PortSpec| {
+            [port.published_ports(), port.target_ports()].map(format_range).join(":")
         };
         let shown: Vec<String> = ranges.iter().map(show).collect();
         assert_eq!(shown, ["0:1", "1:2", "2:3", "10-12:20-22", "13-15:8"]);

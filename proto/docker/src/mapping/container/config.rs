@@ -66,6 +66,7 @@ pub(super) fn apply_defaults(Settings { spec, summary, image, .. }: &mut Setting
     if spec.hostname.is_empty() {
         spec.hostname = summary.id.chars().take(12).collect();
     }
+
     if !spec.overrides_command() {
         spec.command = strings(&image["Entrypoint"]);
         if !spec.overrides_args() {
@@ -73,6 +74,7 @@ pub(super) fn apply_defaults(Settings { spec, summary, image, .. }: &mut Setting
         }
     }
     spec.env = environment(&spec.env, strings(&image["Env"]));
+
     let of_image = image["Labels"].as_object().into_iter().flatten();
     let of_image =
         of_image.map(|(name, value)| (name.clone(), value.as_str().unwrap_or_default().to_owned()));
@@ -144,7 +146,8 @@ fn show_exposed(from: &Settings) -> Value {
 
 fn show_volumes(from: &Settings) -> Value {
     let mounts = from.spec.mounts.iter();
-    let anonymous = mounts.filter(|one| one.r#type() == MountType::Volume && one.source.is_empty());
+    let anonymous =
+        mounts.filter(|mount| mount.r#type() == MountType::Volume && mount.source.is_empty());
     show_set(&from.image["Volumes"], anonymous.map(|mount| mount.target.clone()).collect())
 }
 

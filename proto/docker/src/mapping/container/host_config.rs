@@ -95,9 +95,10 @@ pub(super) const FIELDS: &[Field] = &[
 pub(super) fn finish(Settings { spec, pending, .. }: &mut Settings) -> Result<()> {
     selinux::check(spec).map_err(RequestError::invalid)?;
     selinux::drop_unused_relabeling(spec);
-    for one in &spec.mounts {
-        let source = &one.source;
-        match one.r#type() {
+
+    for mount in &spec.mounts {
+        let source = &mount.source;
+        match mount.r#type() {
             MountType::Volume => {
                 short_mount::check_volume_name(source).map_err(RequestError::invalid)?;
             }
@@ -109,6 +110,7 @@ pub(super) fn finish(Settings { spec, pending, .. }: &mut Settings) -> Result<()
             _ => {}
         }
     }
+
     match (pending.masked_paths.as_deref(), pending.readonly_paths.as_deref()) {
         (None, None) => {}
         (Some(masked), Some(readonly)) if masked == MASKED_PATHS && readonly == READONLY_PATHS => {}
@@ -138,21 +140,21 @@ fn or(text: &str, fallback: &str) -> Value {
 }
 
 /// Returns a mount in the notation of `Binds`, unless that would lose options.
-fn short_notation(one: &v1::Mount) -> Option<String> {
-    let mode = match (one.read_only, one.relabel.as_str()) {
+fn short_notation(mount: &v1::Mount) -> Option<String> {
+    let mode = match (mount.read_only, mount.relabel.as_str()) {
         (false, "") => String::new(),
         (true, "") => ":ro".to_owned(),
         (false, relabel) => format!(":{relabel}"),
         (true, relabel) => format!(":ro,{relabel}"),
     };
-    let short = format!("{}:{}{mode}", one.source, one.target);
+    let short = format!("{}:{}{mode}", mount.source, mount.target);
     let parsed = short_mount::volume(&short).ok()?;
-    (mount::show(&parsed).to_json() == mount::show(one).to_json()).then_some(short)
+    (mount::show(&parsed).to_json() == mount::show(mount).to_json()).then_some(short)
 }
 
 fn show_binds(from: &Settings) -> Value {
     // Anonymous volumes are in `Config.Volumes`.
-    let named = from.spec.mounts.iter().filter(|one| !one.source.is_empty());
+    let named = from.spec.mounts.iter().filter(|mount| !mount.source.is_empty());
     Value::list_or_null(named.filter_map(short_notation).collect::<Vec<_>>())
 }
 
@@ -171,13 +173,13 @@ fn read_tmpfs(to: &mut Settings, json: &Json) -> Result<()> {
 }
 
 fn show_mounts(from: &Settings) -> Value {
-    let long = from.spec.mounts.iter().filter(|one| short_notation(one).is_none());
+    let long = from.spec.mounts.iter().filter(|mount| short_notation(mount).is_none());
     Value::list_or_null(long.map(mount::show).collect::<Vec<_>>())
 }
 
 fn read_mounts(to: &mut Settings, json: &Json) -> Result<()> {
-    for one in value::<Vec<Mount>>(json)? {
-        to.spec.mounts.push(one.into_proto()?);
+    for mount in value::<Vec<Mount>>(json)? {
+        to.spec.mounts.push(mount.into_proto()?);
     }
     Ok(())
 }
@@ -261,7 +263,9 @@ fn extra_host(text: &str) -> Result<String> {
 
 fn read_security(mut options: Vec<String>) -> Result<Vec<String>> {
     // These name Docker's default profiles, whose equivalents apply anyway.
-    options.retain(|one| !["seccomp=builtin", "apparmor=docker-default"].contains(&one.as_str()));
+    options.retain(|option| {
+        !["seccomp=builtin", "apparmor=docker-default"].contains(&option.as_str())
+    });
     Ok(options)
 }
 
@@ -323,10 +327,11 @@ fn show_cdi_devices(names: Vec<String>) -> Value {
 
 /// Returns the CDI names of the requested devices. The node determines the vendor of a GPU.
 fn read_cdi_devices(requests: Vec<DeviceRequest>) -> Result<Vec<String>> {
-    let (mut names, mut count) = (Vec::new(), 0);
+    let mut names = Vec::new();
+    let mut count = 0;
     for request in requests {
         let is_gpu = request.driver == "nvidia"
-            || request.capabilities.iter().flatten().any(|one| one == "gpu");
+            || request.capabilities.iter().flatten().any(|capability| capability == "gpu");
         if request.driver == "cdi" {
             names.extend(request.device_ids);
         } else if !is_gpu || request.count > MAX_GPUS {
@@ -341,13 +346,15 @@ fn read_cdi_devices(requests: Vec<DeviceRequest>) -> Result<Vec<String>> {
             count = request.count.max(count);
         }
     }
+
     names.extend((0..count).map(|index| format!("gpu={index}")));
     Ok(names)
 }
 
 fn show_ulimits(limits: Vec<v1::Ulimit>) -> Value {
-    let ulimit =
-        |one: &v1::Ulimit| object! { "Name": &one.name, "Hard": one.hard, "Soft": one.soft };
+    let ulimit = |limit: &v1::Ulimit| {
+        object! { "Name": &limit.name, "Hard": limit.hard, "Soft": limit.soft }
+    };
     Value::list_or_null(limits.iter().map(ulimit).collect())
 }
 

@@ -61,14 +61,20 @@ impl NetworkingConfig {
             "" | "default" => "bridge".to_owned(),
             text => Network::find(known, text).map_or(text, Network::name).to_owned(),
         };
-        let mut endpoints: BTreeMap<String, Endpoint> =
-            self.endpoints_config.into_iter().map(|(name, one)| (name_of(&name), one)).collect();
+        let mut endpoints: BTreeMap<String, Endpoint> = self
+            .endpoints_config
+            .into_iter()
+            .map(|(name, endpoint)| (name_of(&name), endpoint))
+            .collect();
+
         let first = name_of(mode);
         let is_exclusive = NamespaceMode::parse(&first).replaces_networks();
         if endpoints.is_empty() || is_exclusive {
             endpoints.entry(first.clone()).or_default();
         }
-        let (count, mut networks) = (endpoints.len(), Vec::new());
+
+        let count = endpoints.len();
+        let mut networks = Vec::new();
         for (name, endpoint) in endpoints {
             if !NamespaceMode::parse(&name).replaces_networks() {
                 networks.push(endpoint.into_proto(name)?);
@@ -79,6 +85,7 @@ impl NetworkingConfig {
                 return Err(RequestError::invalid(message));
             }
         }
+
         networks.sort_by_key(|network| network.network != first);
         config.networks = networks;
         if !is_exclusive && !matches!(mode, "" | "default") {
@@ -106,6 +113,7 @@ impl Endpoint {
         if is_derived_mac(&self.mac_address, &self.ip_address) {
             self.mac_address.clear();
         }
+
         let mut interface = InterfaceSpec {
             gateway_priority: self.gw_priority,
             link_local: self.ipam_config.link_local_ips,
@@ -120,6 +128,7 @@ impl Endpoint {
                 Err(error) => return Err(RequestError::invalid(format!("{name}: {error}"))),
             }
         }
+
         Ok(ContainerNetwork {
             links: self.links,
             unused_options,
@@ -144,6 +153,7 @@ pub(crate) fn show(
     let options = options.map(|(name, value)| (name.to_owned(), value));
     let options = options.chain(wanted.unused_options.clone());
     let options = options.map(|(name, value)| (name, Value::Text(value)));
+
     let is_dynamic =
         wanted.address.is_empty() && wanted.address6.is_empty() && interface.link_local.is_empty();
     let addresses = object! {
@@ -151,12 +161,14 @@ pub(crate) fn show(
         "IPv6Address": &wanted.address6,
         "LinkLocalIPs": interface.link_local,
     };
+
     let aliases = wanted.aliases.iter().filter(|alias| **alias != container.name);
     let names = [&container.name].into_iter().chain(aliases).map(String::as_str);
     let mut names: Vec<&str> = names.chain(container.id.get(..12)).collect();
     if !hostname.is_empty() && !names.contains(&hostname) {
         names.push(hostname);
     }
+
     [
         ("IPAMConfig", if is_dynamic { Value::NIL } else { addresses }),
         ("Links", Value::list_or_null(wanted.links.clone())),

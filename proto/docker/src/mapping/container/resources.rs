@@ -106,15 +106,18 @@ struct BlockDevice {
 }
 
 fn show_rates(devices: Vec<DeviceLimit>) -> Value {
-    list(devices.into_iter().map(|one| object! { "Path": one.path, "Rate": one.rate }))
+    list(devices.into_iter().map(|device| object! { "Path": device.path, "Rate": device.rate }))
 }
 
 fn show_weights(devices: Vec<DeviceLimit>) -> Value {
-    list(devices.into_iter().map(|one| object! { "Path": one.path, "Weight": one.rate }))
+    list(devices.into_iter().map(|device| object! { "Path": device.path, "Weight": device.rate }))
 }
 
 fn read_devices(devices: Vec<BlockDevice>) -> Result<Vec<DeviceLimit>> {
-    let limit = |one: BlockDevice| DeviceLimit { path: one.path, rate: one.rate.max(one.weight) };
+    let limit = |device: BlockDevice| DeviceLimit {
+        path: device.path,
+        rate: device.rate.max(device.weight),
+    };
     Ok(devices.into_iter().map(limit).collect())
 }
 

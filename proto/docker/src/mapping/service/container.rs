@@ -82,7 +82,7 @@ fn show_mounts(mounts: Vec<v1::Mount>) -> Value {
 }
 
 fn read_mounts(mounts: Vec<Mount>) -> Result<Vec<v1::Mount>> {
-    mounts.into_iter().map(|one| with_data_policy(one.into_proto()?)).collect()
+    mounts.into_iter().map(|mount| with_data_policy(mount.into_proto()?)).collect()
 }
 
 /// Applies the compose extensions for volumes. They are labels here, because Docker's CLI does not
@@ -115,7 +115,11 @@ fn read_grace_period(nanoseconds: Option<u64>) -> Result<Option<ProtoDuration>> 
 }
 
 fn show_ulimits(limits: Vec<v1::Ulimit>) -> Value {
-    list(limits.iter().map(|one| object! { "Name": &one.name, "Soft": one.soft, "Hard": one.hard }))
+    list(
+        limits
+            .iter()
+            .map(|limit| object! { "Name": &limit.name, "Soft": limit.soft, "Hard": limit.hard }),
+    )
 }
 
 fn show_hosts(hosts: Vec<String>) -> Value {
@@ -128,6 +132,7 @@ fn read_hosts(lines: Vec<String>) -> Result<Vec<String>> {
     /// The longest IPv6 address. The limit matters because each name gets a copy.
     const MAX_ADDRESS_LEN: usize = 45;
     const MAX_NAMES: usize = 10_000;
+
     let mut hosts = Vec::new();
     for line in lines {
         let parts = line.trim().split_once(char::is_whitespace);
@@ -193,9 +198,11 @@ struct Confinement {
 }
 
 fn show_privileges(spec: &ContainerSpec) -> Value {
-    let option = |prefix| spec.security.iter().find_map(|one| one.strip_prefix::<&str>(prefix));
+    let option =
+        |prefix| spec.security.iter().find_map(|option| option.strip_prefix::<&str>(prefix));
     let labels = LabelOptions::parse(&spec.security).unwrap_or_default();
     let part = |part: Option<&str>| Value::from(part.unwrap_or_default()).or_omitted();
+
     unless_empty(object! {
         "SELinuxContext": unless_empty(object! {
             "Disable": labels.disable,
@@ -230,6 +237,7 @@ fn security(privileges: &Privileges) -> Result<Vec<String>> {
         BASE64_STANDARD.decode(&seccomp.profile).ok().and_then(|raw| String::from_utf8(raw).ok());
     let profile = profile
         .ok_or_else(|| RequestError::invalid("invalid Seccomp.Profile: expected JSON in base64"))?;
+
     let seccomp_modes =
         [("default", None), ("unconfined", Some("unconfined")), ("custom", Some(&*profile))];
     let app_armor_modes = [("default", None), ("disabled", Some("unconfined"))];
@@ -240,6 +248,7 @@ fn security(privileges: &Privileges) -> Result<Vec<String>> {
     ];
     let options =
         options.into_iter().filter_map(|(name, value)| Some(format!("{name}={}", value?)));
+
     let SeLinux { user, role, r#type, level, .. } = selinux_context;
     let labels = [("user", user), ("role", role), ("type", r#type), ("level", level)];
     let labels = labels.into_iter().filter(|(_, value)| !value.is_empty());
@@ -303,6 +312,7 @@ fn reference(kind: PayloadKind, used: Reference) -> Result<v1::PayloadReference>
     if file.mode == Some(0) {
         return Err(invalid("Mode must not be 0"));
     }
+
     let owner = |id: &str| match id {
         "" => Ok(0),
         id => id.parse::<u32>().map_err(|_| invalid("UID and GID must be numbers")),

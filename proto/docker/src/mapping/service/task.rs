@@ -101,6 +101,7 @@ pub(super) fn read(task: TaskSpec, fallback_networks: Vec<Attachment>) -> Result
     if !matches!(&*task.runtime, "" | "container") {
         return Err(RequestError::unsupported("TaskTemplate.Runtime", "run a container instead"));
     }
+
     let mut container = container::read(&task.container_spec)?;
     let (limits, reservations) = match task.resources {
         None => (None, None),
@@ -114,6 +115,7 @@ pub(super) fn read(task: TaskSpec, fallback_networks: Vec<Attachment>) -> Result
         v1::ContainerLimits { nano_cpus, memory_bytes, pids, ..Default::default() }
     });
     container.log = task.log_driver.map(|Driver { name, options }| v1::LogDriver { name, options });
+
     let mut networks = Vec::new();
     let attached = if task.networks.is_empty() { fallback_networks } else { task.networks };
     for Attachment { target, aliases } in attached {
@@ -126,11 +128,13 @@ pub(super) fn read(task: TaskSpec, fallback_networks: Vec<Attachment>) -> Result
             }),
         }
     }
+
     let has_reservations = reservations.is_some();
     let Resources { nano_cpus, memory_bytes, generic_resources, .. } =
         reservations.unwrap_or_default();
-    let generic = generic_resources.into_iter().map(|one| one.discrete_resource_spec);
-    let generic = generic.map(|one| v1::GenericReservation { kind: one.kind, count: one.value });
+    let generic = generic_resources.into_iter().map(|resource| resource.discrete_resource_spec);
+    let generic = generic
+        .map(|resource| v1::GenericReservation { kind: resource.kind, count: resource.value });
     Ok(v1::TaskSpec {
         container: Some(container),
         reservations: has_reservations.then_some(v1::Resources {
@@ -179,7 +183,11 @@ fn placement(placement: Placement) -> v1::Placement {
     });
     v1::Placement {
         constraints: placement.constraints,
-        spread: placement.preferences.into_iter().map(|one| one.spread.spread_descriptor).collect(),
+        spread: placement
+            .preferences
+            .into_iter()
+            .map(|preference| preference.spread.spread_descriptor)
+            .collect(),
         max_replicas_per_node: placement.max_replicas,
         platforms: platforms.collect(),
         ..Default::default()
@@ -189,59 +197,14 @@ fn placement(placement: Placement) -> v1::Placement {
 /// Shows a task spec, adding `Semantics` and `OnUnhealthy`.
 pub(crate) fn show(spec: &v1::TaskSpec) -> Value {
     let container = spec.container();
-    let limits = container.limits();
-    let limits = v1::Resources {
-        nano_cpus: limits.nano_cpus,
-        memory_bytes: limits.memory_bytes,
-        pids: limits.pids,
-    };
-    let restart = spec.restart.unwrap_or_default();
-    let placement = spec.placement();
-    let spread = placement.spread.iter().map(|over| {
-        object! { "Spread": object! { "SpreadDescriptor": over } }
-    });
-    let network = |network: &v1::NetworkAttachmentSpec| {
-        object! { "Target": &network.network_id, "Aliases": network.aliases.clone() }
-    };
-    let reserved = spec.reservations.unwrap_or_default();
-    let generic = spec.generic_reservations.iter().map(|one| {
-        object! { "DiscreteResourceSpec": object! { "Kind": &one.kind, "Value": one.count } }
-    });
-    let platforms = placement.platforms.iter().map(|platform| {
-        object! { "Architecture": &platform.architecture, "OS": &platform.os }
-    });
     let log = container.log.clone();
+
     object! {
         "ContainerSpec": container::show(container),
-        "Resources": object! {
-            "Limits": resources(Some(&limits)),
-            "Reservations": object! {
-                "NanoCPUs": Value::from(reserved.nano_cpus).or_omitted(),
-                "MemoryBytes": Value::from(reserved.memory_bytes).or_omitted(),
-                "Pids": Value::from(reserved.pids).or_omitted(),
-                "GenericResources": Value::List(generic.collect()).or_omitted(),
-            },
-        },
-        "RestartPolicy": object! {
-            "Condition": match restart.condition() {
-                RestartCondition::Any => "any",
-                RestartCondition::OnFailure => "on-failure",
-                RestartCondition::None => "none",
-            },
-            "Delay": nanoseconds(restart.delay.as_ref()),
-            "MaxAttempts": restart.max_attempts,
-            "Window": nanoseconds(restart.window.as_ref()),
-        },
-        "Placement": object! {
-            "Constraints": placement.constraints.clone(),
-            "Preferences": Value::list_or_null(spread.collect::<Vec<_>>()),
-            "MaxReplicas": placement.max_replicas_per_node,
-            "Platforms": Value::List(platforms.collect()).or_omitted(),
-        },
-        "Networks": match container.network_mode.as_str() {
-            mode @ ("host" | "none") => vec![object! { "Target": mode }],
-            _ => spec.networks.iter().map(network).collect::<Vec<_>>(),
-        },
+        "Resources": show_resources(spec),
+        "RestartPolicy": show_restart_policy(&spec.restart.unwrap_or_default()),
+        "Placement": show_placement(spec),
+        "Networks": show_networks(spec),
         "LogDriver": log.map_or(Value::OMITTED, |log| {
             object! { "Name": log.name, "Options": log.options }
         }),
@@ -249,5 +212,69 @@ pub(crate) fn show(spec: &v1::TaskSpec) -> Value {
         "Runtime": "container",
         "Semantics": spec.semantics().to_string(),
         "OnUnhealthy": spec.on_unhealthy().to_string(),
+    }
+}
+
+fn show_resources(spec: &v1::TaskSpec) -> Value {
+    let limits = spec.container().limits();
+    let limits = v1::Resources {
+        nano_cpus: limits.nano_cpus,
+        memory_bytes: limits.memory_bytes,
+        pids: limits.pids,
+    };
+    let reserved = spec.reservations.unwrap_or_default();
+    let generic = spec.generic_reservations.iter().map(|reservation| {
+        let resource = object! { "Kind": &reservation.kind, "Value": reservation.count };
+        object! { "DiscreteResourceSpec": resource }
+    });
+
+    object! {
+        "Limits": resources(Some(&limits)),
+        "Reservations": object! {
+            "NanoCPUs": Value::from(reserved.nano_cpus).or_omitted(),
+            "MemoryBytes": Value::from(reserved.memory_bytes).or_omitted(),
+            "Pids": Value::from(reserved.pids).or_omitted(),
+            "GenericResources": Value::List(generic.collect()).or_omitted(),
+        },
+    }
+}
+
+fn show_restart_policy(restart: &v1::RestartPolicy) -> Value {
+    object! {
+        "Condition": match restart.condition() {
+            RestartCondition::Any => "any",
+            RestartCondition::OnFailure => "on-failure",
+            RestartCondition::None => "none",
+        },
+        "Delay": nanoseconds(restart.delay.as_ref()),
+        "MaxAttempts": restart.max_attempts,
+        "Window": nanoseconds(restart.window.as_ref()),
+    }
+}
+
+fn show_placement(spec: &v1::TaskSpec) -> Value {
+    let placement = spec.placement();
+    let spread = placement.spread.iter().map(|over| {
+        object! { "Spread": object! { "SpreadDescriptor": over } }
+    });
+    let platforms = placement.platforms.iter().map(|platform| {
+        object! { "Architecture": &platform.architecture, "OS": &platform.os }
+    });
+
+    object! {
+        "Constraints": placement.constraints.clone(),
+        "Preferences": Value::list_or_null(spread.collect::<Vec<_>>()),
+        "MaxReplicas": placement.max_replicas_per_node,
+        "Platforms": Value::List(platforms.collect()).or_omitted(),
+    }
+}
+
+fn show_networks(spec: &v1::TaskSpec) -> Vec<Value> {
+    let network = |network: &v1::NetworkAttachmentSpec| {
+        object! { "Target": &network.network_id, "Aliases": network.aliases.clone() }
+    };
+    match spec.container().network_mode.as_str() {
+        mode @ ("host" | "none") => vec![object! { "Target": mode }],
+        _ => spec.networks.iter().map(network).collect(),
     }
 }
