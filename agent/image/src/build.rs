@@ -139,53 +139,52 @@ impl Builder {
     ) -> Result<BuildDone, BuildError> {
         let BuildRequest { spec, contexts, credentials, ssh, client } = request;
         let mut credentials = credentials.for_reader(spec.reader.clone());
-        let (mut spec, report) = (Arc::new(spec), Reporter::new(progress));
+        let mut spec = Arc::new(spec);
+        let report = Reporter::new(progress);
         let names = names(&spec)?;
         let exchange = remote::RemoteCache::read(&spec)?;
         let on_demand = OnDemand::new(client, &contexts, &spec.secrets, &self.store.inner, &report);
+
         let commands = Arc::clone(&runner);
         let ssrf_guard =
             SsrfGuard::for_untrusted(Arc::new(move |address| commands.is_isolated(address)));
         let git_memory = runner.git_memory_limit();
         let (contexts, images) =
             self.open_contexts(&spec, contexts, &ssrf_guard, &git_memory, &report).await?;
+
         let (name, text) = load_dockerfile(&spec, &contexts[""])?;
         let file = Arc::new(run_blocking(|| Dockerfile::parse(&name, &text))?);
-        // Validate the platforms, because they are also used as directory names.
-        let platforms = spec.platforms.iter().map(|one| one.to_string().parse());
-        let platforms = platforms.collect::<Result<_, PlatformError>>();
-        let mut platforms: Vec<Platform> =
-            platforms.map_err(|error| BuildError::Request(error.to_string()))?;
-        if platforms.is_empty() {
-            platforms.push(Platform::host());
-        }
+        let platforms = target_platforms(&spec)?;
+
         for registry in exchange.registries() {
             credentials = on_demand.credentials(credentials, &registry).await;
         }
         let imported = Arc::new(exchange.import(&self.store, &credentials, &report).await);
+
         let (_alive, alive) = watch::channel(());
-        let (contexts, images) = (Arc::new(contexts), Arc::new(images));
+        let contexts = Arc::new(contexts);
+        let images = Arc::new(images);
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         // Even on a single core, one step can run while another waits for the network.
         let parallelism = cores.max(2);
         let permits = Arc::new(Semaphore::new(parallelism));
-        let (cache_records, cache_mounts) = (Arc::default(), Arc::default());
+        let cache_records = Arc::default();
+        let cache_mounts = Arc::default();
+
         let mut finished = Vec::new();
         let mut stages = Vec::new();
         for (number, platform) in platforms.into_iter().enumerate() {
             let options = options(&spec, &platform, contexts.keys().chain(images.keys()));
             let plan = run_blocking(|| file.plan(&options))?;
             builtin_args::apply_source_date_epoch(Arc::make_mut(&mut spec), &plan.globals)?;
+
             if number == 0 {
-                let bases = self.local_base_configs(&plan, &spec);
-                let ignore = Some(&*contexts[""].ignore);
-                for warning in run_blocking(|| file.check(&plan, &options, &bases, ignore))? {
-                    report.warn(to_build_warning(warning)).await;
-                }
+                self.lint(&file, &plan, &options, &spec, &contexts[""], &report).await?;
                 if spec.check {
                     return Ok(BuildDone::default());
                 }
             }
+
             on_demand.set_plan(&file, &plan);
             let (stage_requests, wanted) = mpsc::unbounded_channel();
             let solver = Arc::new(Solver {
@@ -219,27 +218,49 @@ impl Builder {
                 alive: alive.clone(),
                 now: SystemTime::now(),
             });
+
             let solved = solver.solve(wanted).await;
             // Cache the completed steps even if the build failed.
             solver.flush_cache_writes().await;
             if solved.is_err() {
                 report.cancel().await;
             }
+
             let stage = solved?;
             let mut image = BuiltImage::from_stage(&stage, &spec).await?;
             exchange.add_inline(&mut image, &cache_records);
             finished.push(image);
             stages.push(stage);
         }
+
         let owners = owners(&spec, &names);
         let done = self.export_result(&spec, finished, stages, names, &report).await?;
         exchange.export(&self.store, &credentials, &cache_records, &owners, &report).await?;
+
         let store = Arc::clone(&self.store.inner);
         shoal_spawn::blocking(move || {
             store.trim_steps();
             store.trim_caches(MAX_CACHE_IDLE_TIME);
         });
         Ok(done)
+    }
+
+    /// Runs the lint checks and reports their warnings.
+    async fn lint(
+        &self,
+        file: &Dockerfile,
+        plan: &shoal_dockerfile::Plan,
+        options: &PlanOptions,
+        spec: &BuildSpec,
+        context: &OpenContext,
+        report: &Reporter,
+    ) -> Result<(), BuildError> {
+        let bases = self.local_base_configs(plan, spec);
+        let ignore = Some(&*context.ignore);
+        for warning in run_blocking(|| file.check(plan, options, &bases, ignore))? {
+            report.warn(to_build_warning(warning)).await;
+        }
+        Ok(())
     }
 
     /// Opens all build contexts. Image contexts are returned by name and resolved on first use.
@@ -251,12 +272,14 @@ impl Builder {
         git_memory: &GitMemoryLimit,
         report: &Reporter,
     ) -> Result<(BTreeMap<String, OpenContext>, BTreeMap<String, String>), BuildError> {
-        let (mut dirs, mut images) = (BTreeMap::new(), BTreeMap::new());
+        let mut dirs = BTreeMap::new();
+        let mut images = BTreeMap::new();
         let store = &self.store.inner;
         let dockerfile = match spec.dockerfile_name.as_str() {
             "" => DEFAULT_DOCKERFILE_NAMES[0],
             name => name,
         };
+
         let open = contexts.into_iter().map(|(name, context)| async move {
             let opened = match context {
                 Context::Image(image) => Err(image),
@@ -267,6 +290,7 @@ impl Builder {
             };
             Ok::<_, BuildError>((name, opened))
         });
+
         for (name, opened) in try_join_all(open).await? {
             match opened {
                 Err(image) => drop(images.insert(name, image)),
@@ -279,6 +303,7 @@ impl Builder {
                 }
             }
         }
+
         dirs.entry(String::new()).or_insert_with(OpenContext::empty);
         Ok((dirs, images))
     }
@@ -299,10 +324,11 @@ impl Builder {
             if spec
                 .reader
                 .as_ref()
-                .is_some_and(|one| !self.store.inner.owners(&id).permit(one, &id))
+                .is_some_and(|reader| !self.store.inner.owners(&id).permit(reader, &id))
             {
                 return None;
             }
+
             let bytes = self.store.inner.content.read_blob(&id).ok()?;
             read += bytes.len();
             let mut whole = crate::oci::config_json::read(&bytes).ok()?;
@@ -311,6 +337,7 @@ impl Builder {
                 _ => Some((*number, RunConfig::new())),
             }
         };
+
         plan.order.iter().filter_map(config).collect()
     }
 
@@ -327,6 +354,7 @@ impl Builder {
         let epoch = spec.source_date_epoch;
         let output = report.archive();
         let tags: Vec<String> = names.iter().map(Reference::familiar).collect();
+
         let exported = match kind {
             Kind::None => return Ok(BuildDone::default()),
             Kind::Image => {
@@ -354,6 +382,7 @@ impl Builder {
                 return Ok(BuildDone::default());
             }
         };
+
         let (id, digest) = exported;
         tracing::info!(%id, tags = tags.join(", "), "image built");
         Ok(BuildDone { id: id.to_string(), digest: digest.to_string(), tags })
@@ -444,6 +473,19 @@ fn names(spec: &BuildSpec) -> Result<Vec<Reference>, BuildError> {
         }
     });
     names.collect()
+}
+
+/// Returns the platforms to build for. The default is the host's platform.
+fn target_platforms(spec: &BuildSpec) -> Result<Vec<Platform>, BuildError> {
+    // Validate the platforms, because they are also used as directory names.
+    let platforms = spec.platforms.iter().map(|platform| platform.to_string().parse());
+    let platforms = platforms.collect::<Result<_, PlatformError>>();
+    let mut platforms: Vec<Platform> =
+        platforms.map_err(|error| BuildError::Request(error.to_string()))?;
+    if platforms.is_empty() {
+        platforms.push(Platform::host());
+    }
+    Ok(platforms)
 }
 
 /// Returns the owners of the images that a build with the tags `names` creates.

@@ -94,7 +94,9 @@ impl ImageStore {
         if name.digest().is_some() {
             return Err(ImageError::TagRequired(name.clone()));
         }
-        let (image, name) = (image.to_owned(), name.clone());
+
+        let image = image.to_owned();
+        let name = name.clone();
         self.blocking(&image.clone(), move |store| {
             store.add(|index| {
                 let top = image.parse().ok().and_then(|image| index.top_digest(&image));
@@ -143,6 +145,7 @@ impl ImageStore {
         let query = Arc::clone(&options);
         let unused = self.blocking(PRUNE, move |store| store.unused(&query)).await?;
         let needed = self.inner.needed(unused.clone()).await.ok_or(ImageError::NoManager)?;
+
         self.blocking(PRUNE, move |store| {
             let (needed, removable): (Vec<_>, Vec<_>) =
                 unused.into_iter().partition(|id| needed.contains(id));
@@ -150,6 +153,7 @@ impl ImageStore {
             if options.until.is_none() && !options.has_labels() {
                 pruned.freed += store.evict_retained();
             }
+
             tracing::info!(
                 images = pruned.removed.deleted.len(),
                 bytes = pruned.freed,
@@ -219,6 +223,7 @@ impl Inner {
             }
             Ok(removals)
         })?;
+
         self.report_removed(removals.iter().map(|(id, gone)| Removal::new(id.clone(), gone, "")));
         let mut pruned = Pruned { freed, ..Pruned::default() };
         for (_, Removed { untagged, deleted }) in removals {

@@ -112,7 +112,7 @@ async fn fetch_descriptors(
 
 fn read(bytes: &[u8]) -> Vec<Layer> {
     let Ok(Manifest { layers, manifests }) = json::read(bytes) else { return Vec::new() };
-    let small = |one: &Layer| one.size <= MAX_SIGNATURE_BYTES;
+    let small = |layer: &Layer| layer.size <= MAX_SIGNATURE_BYTES;
     layers.into_iter().chain(manifests).filter(small).take(MAX_SIGNATURES).collect()
 }
 
@@ -144,6 +144,7 @@ async fn find_by_referrers(
         // Schema").
         None => fetch_descriptors(sources, Ok(&manifest.as_str().replace(':', "-"))).await?,
     };
+
     for referrer in referrers {
         for layer in fetch_descriptors(sources, Err(&referrer.digest)).await? {
             if layer.media_type.starts_with(BUNDLE) {
@@ -198,15 +199,19 @@ struct Subject {
 fn verify_bundle(bundle: &[u8], manifest: &Digest, keys: &[PublicKey]) -> bool {
     let Ok(Bundle { dsse_envelope: envelope }) = json::read(bundle) else { return false };
     let Ok(payload) = BASE64.decode(&envelope.payload) else { return false };
+
     // The signature covers the pre-authentication encoding (DSSE, protocol.md, "PAE").
     let kind = &envelope.payload_type;
     let head = format!("DSSEv1 {} {kind} {} ", kind.len(), payload.len());
     let signed = [head.as_bytes(), &payload].concat();
     let mut signatures = envelope.signatures.iter().take(MAX_SIGNATURES);
-    let is_signed = signatures.any(|one| keys.iter().any(|key| key.has_signed(&signed, &one.sig)));
+    let is_signed =
+        signatures.any(|signature| keys.iter().any(|key| key.has_signed(&signed, &signature.sig)));
+
     let Ok(statement) = json::read::<Statement>(&payload) else { return false };
     let algorithm = manifest.algorithm().name();
-    let names = |one: &Subject| one.digest.get(algorithm).is_some_and(|hex| hex == manifest.hex());
+    let names =
+        |subject: &Subject| subject.digest.get(algorithm).is_some_and(|hex| hex == manifest.hex());
     is_signed
         && kind == STATEMENT
         && statement.predicate_type == SIGN_PREDICATE

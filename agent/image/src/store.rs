@@ -125,6 +125,7 @@ impl ImageStore {
             let deleter = BackgroundDeleter::start(&layout)?;
             let catalog = Catalog::load(&layout)?;
             let content = Content::load(layout.clone(), deleter, &catalog.current())?;
+
             catalog.update(|index| {
                 index.retain(|id, record| {
                     let has_all = content.has_all(id, record);
@@ -136,6 +137,7 @@ impl ImageStore {
                 index.infer_owners();
                 Ok(())
             })?;
+
             let steps = BuildCache::load(&layout, &content)?;
             let inner = Inner {
                 content,
@@ -155,11 +157,13 @@ impl ImageStore {
                 peers: OnceLock::new(),
                 denylist: Denylist::default(),
             };
+
             inner.collect();
             let inner = Arc::new(inner);
             inner.flush_in_background();
             Ok(Self { inner })
         };
+
         let opened = shoal_spawn::blocking(work).await;
         opened.unwrap_or_else(|_| Err(ImageError::Interrupted(root.display().to_string())))
     }
@@ -216,7 +220,8 @@ impl ImageStore {
     /// Returns the ID of the local image of `name` for `platform`.
     #[must_use]
     pub fn variant_of(&self, name: &str, platform: &Platform) -> Option<Digest> {
-        let (index, reference) = (self.inner.catalog.current(), name.parse().ok()?);
+        let index = self.inner.catalog.current();
+        let reference = name.parse().ok()?;
         // A short image ID takes precedence over a tag of the same name.
         index
             .variant(&reference, platform)
@@ -312,7 +317,8 @@ impl ImageStore {
         id: &str,
         parents: impl Into<Parents>,
     ) -> Result<Snapshot, ImageError> {
-        let (id, parents) = (id.to_owned(), parents.into());
+        let id = id.to_owned();
+        let parents = parents.into();
         // A container survives a host crash, so its image must be durable first.
         if parents.image.as_ref().is_some_and(|image| self.inner.catalog.is_pending(image)) {
             self.inner.flush().await?;
@@ -349,7 +355,8 @@ impl ImageStore {
         let key = id.to_owned();
         let found = self.blocking(id, move |inner| match inner.content.snapshot(&key) {
             Some((snapshot, Parents { image: Some(content), .. })) => {
-                let (image, is_broken) = (inner.image(&content)?, inner.content.is_broken(&key));
+                let image = inner.image(&content)?;
+                let is_broken = inner.content.is_broken(&key);
                 match image {
                     None if is_broken => Err(ImageError::ContentMissing { content }),
                     image => Ok(Some((snapshot, image, is_broken))),
@@ -358,6 +365,7 @@ impl ImageStore {
             Some((snapshot, _)) => Ok(Some((snapshot, None, false))),
             None => Ok(None),
         });
+
         match found.await? {
             // The image was pulled again, so repair the snapshot.
             Some((_, Some(image), true)) => {
@@ -379,7 +387,9 @@ impl ImageStore {
         to: &str,
         image: &Image,
     ) -> Result<bool, ImageError> {
-        let (from, to, image) = (from.to_owned(), to.to_owned(), image.id.clone());
+        let from = from.to_owned();
+        let to = to.to_owned();
+        let image = image.id.clone();
         self.blocking(&to.clone(), move |inner| inner.content.rename_snapshot(&from, &to, &image))
             .await
     }
@@ -506,11 +516,13 @@ impl Inner {
         let Some(record) = index.images.get(id) else {
             return Ok(None);
         };
+
         let bytes = self.content.read_blob(id)?;
         let (config, layers) = manifest::read_config(&bytes).map_err(|source| {
             ImageError::Manifest { image: id.to_string(), what: "configuration", source }
         })?;
         let (tags, digests) = index.names_of(id);
+
         Ok(Some(Image {
             id: id.clone(),
             health_check: manifest::read_health_check(&bytes),

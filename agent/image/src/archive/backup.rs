@@ -44,7 +44,8 @@ impl ImageStore {
     ///
     /// Fails if the image is not stored here, or the disk is full.
     pub async fn back_up(&self, name: &str, top: &Digest, dir: &Path) -> Result<(), ImageError> {
-        let (reference, index) = (name.parse::<Reference>()?, self.inner.catalog.current());
+        let reference = name.parse::<Reference>()?;
+        let index = self.inner.catalog.current();
         let images = index.images.iter().filter(|(_, image)| image.documents.contains(top));
         let images: Vec<_> = images.map(|(id, image)| (id.clone(), image.clone())).collect();
         if images.is_empty() {
@@ -67,7 +68,8 @@ impl ImageStore {
     ///
     /// Fails if a file is missing or damaged, or the disk is full.
     pub async fn restore(&self, dir: &Path) -> Result<String, ImageError> {
-        let (dir, stop) = (dir.to_owned(), CancelToken::default());
+        let dir = dir.to_owned();
+        let stop = CancelToken::default();
         let _waiting = stop.drop_guard();
         self.blocking("the backup", move |store| read(store, &dir, &stop)).await
     }
@@ -78,7 +80,8 @@ impl ImageStore {
     ///
     /// Fails if this node does not have the blob, or the disk is full.
     pub async fn back_up_registry_blob(&self, blob: &Digest, dir: &Path) -> Result<(), ImageError> {
-        let (from, to) = (self.inner.content.layout().registry_blob(blob), blob_path(dir, blob));
+        let from = self.inner.content.layout().registry_blob(blob);
+        let to = blob_path(dir, blob);
         let open =
             |path: &Path| File::open(path).map_err(|error| ImageError::io("read", path, error));
         self.blocking(blob.as_str(), move |_| link_or_copy(&from, &to, || open(&from))).await
@@ -93,6 +96,7 @@ fn write(store: &Arc<Inner>, description: &Description, dir: &Path) -> Result<()
     let write = |path: PathBuf, bytes: Vec<u8>| {
         fs::write(&path, bytes).map_err(|error| ImageError::io("write", &path, error))
     };
+
     for (id, image) in &description.images {
         let bundle = store.bundle(id, None)?;
         for digest in image.documents.iter().chain([id]) {
@@ -107,6 +111,7 @@ fn write(store: &Arc<Inner>, description: &Description, dir: &Path) -> Result<()
             link_or_copy(&stored, &blob_path(dir, diff_id), || store.open_layer(diff_id, blob))?;
         }
     }
+
     write(dir.join(DESCRIPTION_FILE), to_json(description))
 }
 
@@ -127,7 +132,8 @@ fn link_or_copy(
 }
 
 fn copy(mut source: File, to: &Path) -> io::Result<()> {
-    let (mut target, mut space) = (File::create_new(to)?, FreeSpaceGuard::new());
+    let mut target = File::create_new(to)?;
+    let mut space = FreeSpaceGuard::new();
     let mut buffer = vec![0; BUFFER_SIZE];
     while let length @ 1.. = source.read(&mut buffer)? {
         space.charge(&target, length as u64)?;
@@ -143,6 +149,7 @@ fn read(store: &Arc<Inner>, dir: &Path, stop: &CancelToken) -> Result<String, Im
         parsed.map_err(|error| ImageError::io("read", &path, error))?;
     let reference = name.parse::<Reference>()?;
     let pinned = reference.with_digest(top.clone());
+
     for (id, image) in images {
         let _lease = Lease::new(store, image.layers.clone());
         for layer in image.layers.iter().filter(|layer| store.content.needs_layer(layer)) {
@@ -150,16 +157,20 @@ fn read(store: &Arc<Inner>, dir: &Path, stop: &CancelToken) -> Result<String, Im
                 Expected { blob: None, diff_id: Some(layer.clone()), stop: stop.clone() };
             store_layer(store, layer.as_str(), &blob_path(dir, layer), expected)?;
         }
+
         // The platform's manifest comes first, and the document that the name resolves to last.
         let manifests = [&image.manifest].into_iter().chain(&image.documents).chain([&top]);
         let documents = Documents {
             config: read_document(dir, &id)?,
-            manifests: manifests.map(|one| read_document(dir, one)).collect::<Result<_, _>>()?,
+            manifests: manifests
+                .map(|digest| read_document(dir, digest))
+                .collect::<Result<_, _>>()?,
             platform: image.platform,
         };
         let owners = image.owners.unwrap_or_default();
         store.register_image(documents, std::slice::from_ref(&pinned), owners, None)?;
     }
+
     store.add(|index| {
         let tag = reference.without_digest().filter(|tag| index.by_reference(tag).is_none());
         if let Some((tag, id)) = tag.filter(|_| has_local_tag).zip(index.by_reference(&pinned)) {

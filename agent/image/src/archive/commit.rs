@@ -62,12 +62,14 @@ impl ImageStore {
         let waiting = Arc::new(());
         let waits = Arc::downgrade(&waiting);
         let should_continue = move || waits.strong_count() > 0;
+
         let committed = self.blocking(snapshot, move |store| {
             if let Some(named) = options.reference.as_ref().filter(|name| name.digest().is_some()) {
                 return Err(ImageError::TagRequired(named.clone()));
             }
             let mut config = options.base()?;
             options.change(&mut config)?;
+
             let snapshot = store.content.snapshot(&id);
             let (snapshot, parents) = snapshot.ok_or_else(|| ImageError::NoSnapshot(id.clone()))?;
             let _parents = Lease::new(store, parents.layers.clone());
@@ -77,6 +79,7 @@ impl ImageStore {
             if store.content.snapshot(&id).is_none() {
                 return Err(ImageError::NoSnapshot(id));
             }
+
             let layers = [parents.layers, vec![layer.diff_id]].concat();
             let step = LayerHistory {
                 created_by: &options.created_by,
@@ -88,11 +91,13 @@ impl ImageStore {
                 manifests: Vec::new(),
                 platform: Platform::host(),
             };
+
             let names: Vec<Reference> = options.reference.into_iter().collect();
             let image = store.register_image(documents, &names, Owners::private(&names), None)?;
             tracing::info!(snapshot = id, id = %image, "snapshot committed");
             store.image(&image)?.ok_or_else(|| ImageError::NotFound(image.to_string()))
         });
+
         let committed = committed.await;
         drop(waiting);
         committed

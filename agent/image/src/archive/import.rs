@@ -95,12 +95,14 @@ impl ImportOptions {
         let text = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
         let port =
             |text: &String| exposed_ports(text).ok_or_else(|| ImageError::Port(text.clone()));
+
         // Repeated ranges must not multiply the memory use.
         let mut ports = std::collections::BTreeSet::new();
         for text in &self.expose {
             ports.extend(port(text)?);
         }
         let ports = Vec::from_iter(ports);
+
         let mut config = Config::default();
         config.set_cmd(some(&self.cmd));
         config.set_entrypoint(some(&self.entrypoint));
@@ -112,6 +114,7 @@ impl ImportOptions {
             let labels: HashMap<_, _> = self.labels.clone().into_iter().collect();
             config.set_labels(Some(labels));
         }
+
         let mut config = match serde_json::to_value(&config) {
             Ok(Value::Object(config)) => config,
             _ => RunConfig::new(),
@@ -141,6 +144,7 @@ impl ImageStore {
             let source = source.into();
             ImageError::ImportRead { image: name.clone(), source }
         };
+
         let mut start = Vec::new();
         let peeked = (&mut reader).take(PEEK_LEN as u64).read_to_end(&mut start).await;
         peeked.map_err(read_error)?;
@@ -148,12 +152,14 @@ impl ImageStore {
             None => import_layer,
             Some(_) => import_plain,
         };
+
         let (feed, source) = mpsc::channel(CHANNEL_CAPACITY);
         let stop = CancelToken::default();
         let _waiting = stop.drop_guard();
         let unpacking = self.inner.spawn(move |store| importer(store, source, stop));
         let read = send((&start[..]).chain(reader), &feed).await;
         drop(feed);
+
         let unpacked = unpacking
             .await
             .unwrap_or(Err(IngestError::Other(ImageError::Interrupted(name.clone()))));
@@ -162,6 +168,7 @@ impl ImageStore {
             IngestError::Content(source) => ImageError::Import { image: name.clone(), source },
             IngestError::Other(error) => error,
         })?;
+
         self.blocking(&name, move |store| {
             let mut document = assemble::base_config(&options.platform);
             document.insert("config".to_owned(), config.into());
@@ -171,6 +178,7 @@ impl ImageStore {
                 manifests: Vec::new(),
                 platform: options.platform.clone(),
             };
+
             let names: Vec<Reference> = options.reference.into_iter().collect();
             let id = store.register_image(documents, &names, Owners::shared(&names), None)?;
             drop(lease);
@@ -203,7 +211,8 @@ pub(crate) fn import_layer(
     stop: CancelToken,
 ) -> Result<(Unpacked, Lease), IngestError> {
     let received = receive(&store.content, source, Expected { stop, ..Expected::default() })?;
-    let (blob, diff_id) = (received.layer.blob.clone(), received.layer.diff_id.clone());
+    let blob = received.layer.blob.clone();
+    let diff_id = received.layer.diff_id.clone();
     let lease = Lease::new(store, vec![blob, diff_id]);
     Ok((received.commit(&store.content)?, lease))
 }

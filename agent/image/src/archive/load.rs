@@ -158,12 +158,15 @@ impl StagedArchive {
             Self { staging, entries: BTreeMap::new(), read: Cell::new(0), stop: stop.clone() };
         let plain = decompress(source).map_err(LoadError::from)?;
         let mut archive = Archive::new(BufReader::with_capacity(BUFFER_SIZE, stop.wrap(plain)));
-        let (mut space, mut names) = (FreeSpaceGuard::new(), 0);
+
+        let mut space = FreeSpaceGuard::new();
+        let mut names = 0;
         // If a path occurs twice, the last entry wins.
         let mut numbers = 0..MAX_FILES as u64;
         while let Some(entry) = archive.next().map_err(LoadError::from)? {
             let number = numbers.next().ok_or(LoadError::TooMany)?;
             let Some(path) = clean(&entry.path) else { continue };
+
             let staged = match entry.kind {
                 Kind::File => {
                     let path = files.staged_path(number);
@@ -171,6 +174,7 @@ impl StagedArchive {
                         true => ImageError::DiskFull { path: store.content.layout().root().into() },
                         false => ImageError::io("write", &path, error),
                     };
+
                     let mut file = File::create_new(&path).map_err(io)?;
                     space.charge(&file, FreeSpaceGuard::ENTRY_COST).map_err(io)?;
                     archive.data(|chunk| {
@@ -186,12 +190,14 @@ impl StagedArchive {
                 }
                 _ => continue,
             };
+
             names += path.len() + staged.length();
             if names > MAX_NAME_BYTES {
                 return Err(LoadError::TooMany.into());
             }
             files.entries.insert(path, staged);
         }
+
         archive.drain().map_err(LoadError::from)?;
         Ok(files)
     }
@@ -261,6 +267,7 @@ impl StagedArchive {
             }
             return docker.iter().map(|image| self.docker(image)).collect();
         };
+
         let mut images: Vec<ArchivedImage> = Vec::new();
         for entry in entries {
             let image = self.oci(&entry)?;
@@ -273,6 +280,7 @@ impl StagedArchive {
                 None => images.push(image),
             }
         }
+
         let listed: BTreeSet<String> =
             images.iter().flat_map(|image| &image.names).map(ToString::to_string).collect();
         for image in &docker {
@@ -310,6 +318,7 @@ impl StagedArchive {
             }
             Document::Index(index) => index,
         };
+
         let wanted = Platform::host();
         let chosen = index.choose_for_host();
         let mut variants = Vec::new();
@@ -326,6 +335,7 @@ impl StagedArchive {
                 Err(error) => return Err(error),
             }
         }
+
         let image = match chosen {
             Some(chosen) => self.listed_image(&chosen.digest, &top)?,
             None => variants.pop().ok_or(LoadError::Platform { wanted })?,
@@ -380,12 +390,15 @@ impl ArchivedImage {
         for variant in self.variants.drain(..) {
             variant.store(store, files)?;
         }
+
         let document = |source| LoadError::Document { what: "configuration".to_owned(), source };
         let (_, diff_ids) = manifest::read_config(&self.config.1).map_err(document)?;
         if self.layers.len() != diff_ids.len() {
-            let (layers, diff_ids) = (self.layers.len(), diff_ids.len());
+            let layers = self.layers.len();
+            let diff_ids = diff_ids.len();
             return Err(document(ManifestError::Layers { layers, diff_ids }).into());
         }
+
         let _lease = Lease::new(store, diff_ids.clone());
         for ((path, blob), diff_id) in self.layers.drain(..).zip(diff_ids) {
             if store.content.needs_layer(&diff_id) {
@@ -398,6 +411,7 @@ impl ArchivedImage {
                 )?;
             }
         }
+
         let mut names = self.names;
         names.sort_by_key(ToString::to_string);
         names.dedup();
@@ -406,6 +420,7 @@ impl ArchivedImage {
             manifests: self.manifests,
             platform: Platform::host(),
         };
+
         let before = store.catalog.current();
         let id = store.register_image(documents, &names, Owners::shared(&names), None)?;
         let holders =

@@ -29,7 +29,7 @@ pub(crate) fn updated_index(
 ) -> (Digest, Bytes) {
     let is_same = match manifest::read(None, &list.1) {
         Ok(Document::Index(old)) => {
-            distinct(old.digests()).eq(bundles.iter().map(|one| &one.manifest.0))
+            distinct(old.digests()).eq(bundles.iter().map(|bundle| &bundle.manifest.0))
         }
         _ => false,
     };
@@ -57,7 +57,7 @@ impl Inner {
         let Ok(Document::Index(list)) = manifest::read(None, &bytes) else { return alone };
         let image = |manifest: &Digest| {
             let mut all = index.images.iter();
-            all.find(|(_, one)| one.documents.contains(manifest)).map(|(id, _)| id.clone())
+            all.find(|(_, record)| record.documents.contains(manifest)).map(|(id, _)| id.clone())
         };
         match list.image_digests().map(image).collect::<Option<Vec<Digest>>>() {
             Some(all) if all.len() > 1 => {

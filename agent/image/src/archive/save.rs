@@ -64,7 +64,9 @@ impl Inner {
     fn manifest_in(&self, top: &Digest, documents: &BTreeSet<Digest>) -> Option<Digest> {
         match manifest::read(None, &self.content.read_blob(top).ok()?).ok()? {
             Document::Manifest(_) => documents.get(top).cloned(),
-            Document::Index(list) => list.digests().find(|one| documents.contains(one)).cloned(),
+            Document::Index(list) => {
+                list.digests().find(|digest| documents.contains(digest)).cloned()
+            }
         }
     }
 
@@ -78,10 +80,12 @@ impl Inner {
         let record = index.images.get(id).ok_or_else(|| ImageError::NotFound(id.to_string()))?;
         let own = top.and_then(|top| self.manifest_in(top, &record.documents));
         let own = own.unwrap_or_else(|| record.manifest.clone());
+
         let _lease = Lease::new(self, [&[id.clone(), own.clone()], &record.layers[..]].concat());
         let layers = self.blobs(&record.layers)?;
         let config = self.content.read_blob(id)?;
         let own = self.content.read_blob(&own)?;
+
         // A layer may have been pulled from another source with different compression.
         let matches_local = matches!(
             manifest::read(None, &own),
@@ -106,7 +110,7 @@ impl Inner {
         images: &[Bundle],
         list: Option<&(Digest, Bytes)>,
     ) -> Result<(), ImageError> {
-        let documents: Vec<_> = images.iter().map(|one| &one.manifest).chain(list).collect();
+        let documents: Vec<_> = images.iter().map(|image| &image.manifest).chain(list).collect();
         let _lease = Lease::new(self, documents.iter().map(|(digest, _)| digest.clone()).collect());
         self.store_documents(documents)?;
         self.add(|index| {
@@ -143,7 +147,9 @@ impl ImageStore {
                     tags.extend(tag.filter(|tag| !tags.contains(tag)));
                 }
             }
-            let (mut bundles, mut roots) = (Vec::new(), Vec::new());
+
+            let mut bundles = Vec::new();
+            let mut roots = Vec::new();
             for ((tagged, (list, ids)), tags) in selected {
                 let top = tags.first().and_then(|tag| index.top_digest(tag));
                 let own = ids.iter().map(|id| store.bundle(id, top.as_ref()));
@@ -155,6 +161,7 @@ impl ImageStore {
                     bundles.push((bundle, tags));
                 }
             }
+
             let output = BufWriter::with_capacity(256 << 10, output);
             let written = write_archive(store, &bundles, &roots, output);
             written.map_err(|source| ImageError::Save(source.into()))
@@ -180,12 +187,16 @@ pub(crate) fn write_archive(
         let bytes = document.to_string().into_bytes();
         add(&mut archive, name, bytes.len() as u64, &bytes[..])?;
     }
+
     let documents = images.iter().flat_map(|(image, _)| [&image.manifest, &image.config]);
-    let documents: BTreeMap<&Digest, &Bytes> =
-        documents.chain(roots.iter().map(|(root, _)| root)).map(|(name, it)| (name, it)).collect();
+    let documents: BTreeMap<&Digest, &Bytes> = documents
+        .chain(roots.iter().map(|(root, _)| root))
+        .map(|(name, bytes)| (name, bytes))
+        .collect();
     for (digest, bytes) in documents {
         add(&mut archive, &blob_path(digest), bytes.len() as u64, &bytes[..])?;
     }
+
     let layers = images.iter().flat_map(|(image, _)| &image.layers);
     let layers: BTreeMap<&Digest, (&Digest, &LayerBlob)> =
         layers.map(|(diff_id, blob)| (&blob.digest, (diff_id, blob))).collect();
@@ -219,13 +230,15 @@ fn blob_path(digest: &Digest) -> String {
 fn index(documents: &[Root]) -> Value {
     let mut entries = Vec::new();
     for ((digest, bytes), tags) in documents {
-        let kind =
-            serde_json::from_slice::<Value>(bytes).ok().and_then(|it| it.get("mediaType").cloned());
+        let kind = serde_json::from_slice::<Value>(bytes)
+            .ok()
+            .and_then(|document| document.get("mediaType").cloned());
         let entry = json!({
             "mediaType": kind.unwrap_or_else(|| MediaType::ImageManifest.to_string().into()),
             "digest": digest,
             "size": bytes.len(),
         });
+
         for tag in tags {
             let mut entry = entry.clone();
             entry["annotations"] = json!({FULL_NAME: tag.to_string(), REF_NAME: tag.tag()});

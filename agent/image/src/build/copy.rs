@@ -61,6 +61,7 @@ impl CopyPlan {
         let modified = modified(&found.stat);
         let dir_item = self.implicit_dir(options, modified);
         let (path, is_dir) = self.destination(destination, &dir_item)?;
+
         let Some(dir) = source.dir else {
             let path = if is_dir { path.join(name) } else { path };
             if let Some(parent) = path.parent() {
@@ -70,6 +71,7 @@ impl CopyPlan {
             let existing = self.existing_type(&path)?;
             return self.add_copy(path, item, &found, number, existing);
         };
+
         self.ensure_dir(&path, &dir_item)?;
         let level = self.level(dir, source.path, path, found, filter)?;
         self.walk(number, level, options)
@@ -90,12 +92,14 @@ impl CopyPlan {
         let dir_item = self.implicit_dir(options, modified(&found.stat));
         let (base, _) = self.destination(destination, &dir_item)?;
         self.ensure_dir(&base, &dir_item)?;
+
         let below = source.path.strip_prefix(pivot).unwrap_or(&source.path).to_owned();
         let root = origin.tree.root().map_err(CopyError::at(&source.path))?;
         let mut dir = root;
         for part in pivot {
             dir = dir.enter(part).map_err(CopyError::at(pivot))?;
         }
+
         let (mut from, mut to) = (pivot.to_owned(), base);
         for part in below.parent().into_iter().flatten() {
             (from, to) = (from.join(part), to.join(part));
@@ -106,12 +110,14 @@ impl CopyPlan {
             let existing = self.existing_type(&to)?;
             self.add_copy(to.clone(), item, &found, number, existing)?;
         }
+
         if let Some(name) = below.file_name() {
             to.push(name);
             let item = self.item(number, &found, &source.path, options);
             let existing = self.existing_type(&to)?;
             self.add_copy(to.clone(), item, &found, number, existing)?;
         }
+
         match source.dir {
             None => Ok(()),
             Some(dir) => {
@@ -187,6 +193,7 @@ impl CopyPlan {
             for path in [&from, &to] {
                 check_path_length(path).map_err(CopyError::at(path))?;
             }
+
             // Skip entries that were removed concurrently.
             let Some(found) = level.dir.lookup(&name).map_err(CopyError::at(&from))? else {
                 continue;
@@ -196,11 +203,13 @@ impl CopyPlan {
             if verdict == Verdict::Exclude {
                 continue;
             }
+
             let existing = match &level.lower {
                 Some(dir) => dir.lookup(&name).map_err(CopyError::at(&to))?,
                 None => None,
             };
             let existing = existing.map(|found| kind(&found.stat));
+
             let mut next = None;
             if is_dir {
                 let lower = match (&level.lower, existing) {
@@ -223,6 +232,7 @@ impl CopyPlan {
                     filter,
                 });
             }
+
             if verdict == Verdict::Include {
                 // Excluded directories are still needed as parents of included files.
                 for level in levels.iter_mut().filter(|level| !level.is_planned) {
@@ -251,7 +261,8 @@ pub(super) fn fill(
     let source = tree.root().map_err(at)?.resolve(Path::new(part), &tree, true).map_err(at)?;
     let mut plan = CopyPlan::new(None, stop, share, 0)?;
     let origin = Origin { tree, keeps_owners: true, replaces: false };
-    let (options, filter) = (CopyOptions::default(), Filter::default());
+    let options = CopyOptions::default();
+    let filter = Filter::default();
     plan.copy(&origin, source, OsStr::new("file"), Path::new("/"), &options, filter)?;
     plan.resolve_hard_links();
     plan.write(to, None, None)

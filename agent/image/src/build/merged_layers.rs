@@ -102,7 +102,8 @@ impl Tree {
     /// Opens the file at a symlink-free path in `layer`. Returns `None` if it is no longer a
     /// regular file.
     pub(super) fn file(&self, layer: usize, path: &Path) -> io::Result<Option<File>> {
-        let (dir, how) = (&self.layers[layer], ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS);
+        let dir = &self.layers[layer];
+        let how = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
         match self.is_context {
             // An attacker may have swapped in a device, and opening a device can have side effects.
             true => dir.resolve_file_checked(path, how),
@@ -184,6 +185,7 @@ impl Dir {
                 break;
             }
         }
+
         let open = self.open + parts.len();
         match parts.is_empty() {
             true => Err(io::ErrorKind::NotADirectory.into()),
@@ -205,6 +207,7 @@ impl Dir {
                 if name == "." || name == ".." || names.contains_key(name) {
                     continue;
                 }
+
                 let may_hide =
                     matches!(entry.file_type(), FileType::CharacterDevice | FileType::Unknown);
                 let hides = !self.is_context
@@ -215,6 +218,7 @@ impl Dir {
                 names.insert(name.to_owned(), !hides);
             }
         }
+
         Ok(names.into_iter().filter_map(|(name, is_visible)| is_visible.then_some(name)).collect())
     }
 
@@ -263,6 +267,7 @@ impl Dir {
                 }
                 continue;
             };
+
             let dir = at.last().map_or(self, |(_, dir)| dir);
             let mut path: PathBuf = at.iter().map(|(name, _)| name).chain([&name]).collect();
             check_path_length(&path)?;
@@ -278,6 +283,7 @@ impl Dir {
                 }
                 return Ok(ResolvedPath { path, found: None, dir: None });
             };
+
             match kind(&found.stat) {
                 FileType::Directory => {
                     let inner = dir.enter(&name)?;
@@ -299,6 +305,7 @@ impl Dir {
                 _ => return Err(io::ErrorKind::NotADirectory.into()),
             }
         }
+
         let path = at.iter().map(|(name, _)| name).collect();
         let dir = at.pop().map_or_else(|| self.clone(), |(_, dir)| dir);
         Ok(ResolvedPath { path, found: dir.stat()?, dir: Some(dir) })

@@ -70,11 +70,13 @@ fn configuration(
             own.into_iter().chain(labels).collect::<Map<_, _>>().into(),
         );
     }
+
     let epoch = epoch.and_then(|epoch| u64::try_from(epoch).ok());
     let epoch = epoch.map(|epoch| format_time(UNIX_EPOCH + Duration::from_secs(epoch)));
     let history = history(&stage.history, epoch.as_ref());
     let last = history.last().and_then(|entry| entry.get("created")).cloned();
     let created = epoch.or(last).unwrap_or_else(|| format_time(UNIX_EPOCH));
+
     let mut document = stage.document.clone();
     if let Some(author) = stage.state.author() {
         document.insert("author".to_owned(), author.into());
@@ -102,6 +104,7 @@ fn history(entries: &[HistoryEntry], epoch: Option<&Value>) -> Vec<Value> {
         entries.iter().find(|entry| matches!(entry, HistoryEntry::Built { created: Some(_), .. }));
     let first = own.or_else(|| entries.iter().rev().find(|entry| time(entry).is_some()));
     let mut last = first.and_then(time);
+
     let entry = |entry: &HistoryEntry| {
         let HistoryEntry::Built { created_by, has_layer, .. } = entry else {
             let HistoryEntry::Base(entry) = entry else { return Value::Null };
@@ -116,6 +119,7 @@ fn history(entries: &[HistoryEntry], epoch: Option<&Value>) -> Vec<Value> {
         }
         fields.into()
     };
+
     entries.iter().map(entry).collect()
 }
 
@@ -160,6 +164,7 @@ pub(super) fn store_images(
             Some(digest) => (digest.clone(), store.content.read_blob(&digest)?.into()),
             None => manifest,
         };
+
         let digest = all.as_ref().map_or(&manifest.0, |(digest, _)| digest).clone();
         let manifests = [manifest].into_iter().chain(all.clone()).collect();
         let documents = Documents { config: image.config, manifests, platform: image.platform };
@@ -169,6 +174,7 @@ pub(super) fn store_images(
             stored = Some((id, digest));
         }
     }
+
     stored.ok_or_else(|| ImageError::NotFound("the build result".to_owned()))
 }
 
@@ -188,7 +194,8 @@ pub(super) fn archive(
     let own = bundles.get(tagged).map(|(bundle, _)| (&bundle.config.0, &bundle.manifest));
     let (id, manifest) = own.ok_or_else(|| ImageError::NotFound("the build result".to_owned()))?;
     let root = index.unwrap_or_else(|| manifest.clone());
-    let (id, digest) = (id.clone(), root.0.clone());
+    let id = id.clone();
+    let digest = root.0.clone();
     let output = BufWriter::with_capacity(256 << 10, output);
     let written = write_archive(store, &bundles, &[(root, names.to_vec())], output);
     written.map_err(|source| ImageError::Save(source.into()))?;
@@ -233,11 +240,13 @@ fn add_files(
             levels.pop();
             continue;
         };
+
         let path = path.join(&name);
         let Some(mut found) = dir.lookup(&name)? else { continue };
         if let Some(epoch) = epoch {
             found.stat.st_mtime = found.stat.st_mtime.min(epoch as _);
         }
+
         let kind = shoal_files::kind(&found.stat);
         packer.add(&top.join(&path), &found.stat, tree.source(found.layer, &path, kind)?)?;
         if kind == FileType::Directory {

@@ -135,7 +135,8 @@ impl StepReporter {
 
     /// Returns a callback that reports the number of bytes transferred so far.
     pub(super) fn transfer_progress(&self) -> impl FnMut(u64) + Send + Unpin + use<> {
-        let (sender, mut step) = (self.report.sender.clone(), self.step.clone());
+        let sender = self.report.sender.clone();
+        let mut step = self.step.clone();
         move |bytes| {
             if bytes >= step.current_bytes + TRANSFER_REPORT_BYTES {
                 step.current_bytes = bytes;
@@ -146,7 +147,8 @@ impl StepReporter {
 
     /// Returns a callback that reports pull progress. Updates are dropped if the client is slow.
     pub(super) fn pull_progress(&self) -> impl FnMut(PullEvent) + Send + use<> {
-        let (sender, mut step) = (self.report.sender.clone(), self.step.clone());
+        let sender = self.report.sender.clone();
+        let mut step = self.step.clone();
         let mut layers = BTreeMap::new();
         move |event| {
             let PullEvent::Layer(layer) = event else { return };

@@ -266,13 +266,13 @@ async fn concurrent_builds_share_identical_steps() {
     let Some(fixture) = Fixture::new().await else { return };
     fixture.write("file", "text");
     let dockerfile = "FROM scratch\nRUN write a 1\nCOPY file /\nRUN append a 2\n";
-    let (one, other) = tokio::join!(fixture.build(dockerfile), fixture.build(dockerfile));
-    assert_eq!(one.0.unwrap().id, other.0.unwrap().id);
+    let (first, second) = tokio::join!(fixture.build(dockerfile), fixture.build(dockerfile));
+    assert_eq!(first.0.unwrap().id, second.0.unwrap().id);
     assert_eq!(fixture.runner.take_runs(), ["write a 1", "append a 2"]);
     // Builds with `no_cache` do not share steps.
     let fresh = BuildSpec { no_cache: true, ..spec(dockerfile) };
-    let (one, other) = tokio::join!(fixture.build_as(fresh.clone()), fixture.build_as(fresh));
-    assert!(one.0.is_ok() && other.0.is_ok());
+    let (first, second) = tokio::join!(fixture.build_as(fresh.clone()), fixture.build_as(fresh));
+    assert!(first.0.is_ok() && second.0.is_ok());
     assert_eq!(fixture.runner.take_runs().len(), 4);
 }
 
@@ -375,7 +375,8 @@ async fn waiting_steps_hold_no_descriptors() {
     let store = fixture.dir.path().join("store");
     let open = || {
         let all = fs::read_dir("/proc/self/fd").unwrap().flatten();
-        all.filter(|one| fs::read_link(one.path()).is_ok_and(|to| to.starts_with(&store))).count()
+        all.filter(|entry| fs::read_link(entry.path()).is_ok_and(|to| to.starts_with(&store)))
+            .count()
     };
     let watch = async {
         for _ in 0..40 {
@@ -556,8 +557,10 @@ async fn exports_files_and_oci_archives() {
     let (done, captured) = fixture.build_as(output(Kind::Files)).await;
     done.unwrap();
     let mut archive = tar::Archive::new(&captured.archive[..]);
-    let names =
-        archive.entries().unwrap().map(|one| one.unwrap().path().unwrap().display().to_string());
+    let names = archive
+        .entries()
+        .unwrap()
+        .map(|entry| entry.unwrap().path().unwrap().display().to_string());
     assert_eq!(names.collect::<Vec<_>>(), ["dir/", "dir/x"]);
     let (done, captured) = fixture.build_as(output(Kind::Oci)).await;
     let done = done.unwrap();
@@ -577,7 +580,7 @@ async fn export_contains_all_requested_platforms() {
     let output = |kind: Kind| BuildSpec {
         output: Some(BuildOutput { kind: kind.into() }),
         platforms: ["linux/arm/v6", "linux/amd64"]
-            .map(|one| one.parse::<Platform>().unwrap().into())
+            .map(|platform| platform.parse::<Platform>().unwrap().into())
             .to_vec(),
         ..spec(
             "FROM scratch\nARG TARGETARCH TARGETVARIANT\nCOPY <<x /\n$TARGETARCH$TARGETVARIANT\nx\n",
@@ -654,7 +657,7 @@ async fn step_use_count_survives_clean_shutdown() {
 async fn foreign_platform_allows_copy_but_not_run() {
     let Some(fixture) = Fixture::new().await else { return };
     let platforms: [shoal_proto::v1::Platform; 2] =
-        ["linux/amd64", "linux/s390x"].map(|one| one.parse::<Platform>().unwrap().into());
+        ["linux/amd64", "linux/s390x"].map(|platform| platform.parse::<Platform>().unwrap().into());
     let of = |dockerfile: &str| BuildSpec { platforms: platforms.to_vec(), ..spec(dockerfile) };
     let done = fixture.build_as(of("FROM scratch\nCOPY <<a /\n1\na\n")).await.0.unwrap();
     assert_ne!(done.digest, "");

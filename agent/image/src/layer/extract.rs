@@ -23,7 +23,7 @@ use super::FreeSpaceGuard;
 use super::attributes;
 use super::dir_handles::{self, Directories};
 use super::path::{self, Name};
-use shoal_files::archive::{Archive, Entry, Kind, TarError};
+use shoal_files::archive::{Archive, Entry, Kind, Segment, TarError};
 use shoal_files::truncate_text::excerpt_bytes;
 
 /// Maximum memory in bytes for deferred directory timestamps, enough for a few hundred thousand. A
@@ -85,6 +85,7 @@ fn extract_as<R: BufRead>(
         is_layer,
         reserved_dirs: BTreeSet::new(),
     };
+
     while let Some(entry) = archive.next()? {
         extractor.entry(archive, &entry)?;
     }
@@ -127,6 +128,7 @@ impl Extractor {
                 _ => Err(outside()),
             };
         }
+
         let (parent, name) = dir_handles::split(&path);
         let io = |source| failed(&path, source);
         // Each path component may require a new directory.
@@ -136,12 +138,14 @@ impl Extractor {
         self.space
             .charge(&*root, parts * FreeSpaceGuard::ENTRY_COST + attributes.sum::<u64>())
             .map_err(io)?;
+
         if let Some(reserved) = path::reserved_prefix(parent).filter(|_| self.is_layer) {
             self.reserved_dirs.insert(reserved.to_vec());
             if self.reserved_dirs.len() > MAX_RESERVED_DIRS {
                 return Err(ExtractError::Whiteout { path: excerpt_bytes(&path) });
             }
         }
+
         match path::classify(name) {
             _ if !self.is_layer => {}
             Name::Plain => {}
@@ -156,6 +160,7 @@ impl Extractor {
             }
             Name::Invalid => return Err(ExtractError::Whiteout { path: excerpt_bytes(&path) }),
         }
+
         let directory = self.directories.ensure(parent).map_err(io)?;
         if let Some(special) = SpecialFile::from_entry(entry) {
             return self.special(&directory, name, entry, special).map_err(io);
@@ -220,47 +225,71 @@ impl Extractor {
             })
             .map_err(io)?;
         self.remove_inherited_acls(directory, name).map_err(io)?;
+
         let file = File::from(handle);
         match &entry.sparse {
-            None => {
-                let (mut at, mut ends_in_hole) = (0, false);
-                archive.data(|chunk| {
-                    self.space.charge(&file, chunk.len() as u64).map_err(io)?;
-                    ends_in_hole = !write_sparse(&file, chunk, at).map_err(io)?;
-                    at += chunk.len() as u64;
-                    Ok::<_, ExtractError>(())
-                })?;
-                self.content += at;
-                if ends_in_hole {
-                    file.set_len(at).map_err(io)?;
-                }
-            }
+            None => self.write_contents(archive, &file, path)?,
             Some(segments) => {
                 file.set_len(entry.size).map_err(io)?;
-                let mut segments = segments.iter().copied();
-                let mut current = segments.next();
-                archive.data(|mut chunk| {
-                    self.content += chunk.len() as u64;
-                    while let Some(segment) = current.as_mut().filter(|_| !chunk.is_empty()) {
-                        let length =
-                            chunk.len().min(usize::try_from(segment.length).unwrap_or(usize::MAX));
-                        // Even a one-byte segment occupies a block.
-                        self.space
-                            .charge(&file, length as u64 + FreeSpaceGuard::ENTRY_COST)
-                            .map_err(io)?;
-                        file.write_all_at(&chunk[..length], segment.offset).map_err(io)?;
-                        chunk = &chunk[length..];
-                        segment.offset += length as u64;
-                        segment.length -= length as u64;
-                        if segment.length == 0 {
-                            current = segments.next();
-                        }
-                    }
-                    Ok::<_, ExtractError>(())
-                })?;
+                self.write_segments(archive, &file, path, segments)?;
             }
         }
         attributes::metadata(entry).apply(&file).map_err(io)
+    }
+
+    /// Writes the data of the current entry to `file`.
+    fn write_contents<R: BufRead>(
+        &mut self,
+        archive: &mut Archive<R>,
+        file: &File,
+        path: &[u8],
+    ) -> Result<(), ExtractError> {
+        let io = |source| failed(path, source);
+        let mut at = 0;
+        let mut ends_in_hole = false;
+        archive.data(|chunk| {
+            self.space.charge(file, chunk.len() as u64).map_err(io)?;
+            ends_in_hole = !write_sparse(file, chunk, at).map_err(io)?;
+            at += chunk.len() as u64;
+            Ok::<_, ExtractError>(())
+        })?;
+
+        self.content += at;
+        if ends_in_hole {
+            file.set_len(at).map_err(io)?;
+        }
+        Ok(())
+    }
+
+    /// Writes the data of a sparse entry to its `segments` of `file`.
+    fn write_segments<R: BufRead>(
+        &mut self,
+        archive: &mut Archive<R>,
+        file: &File,
+        path: &[u8],
+        segments: &[Segment],
+    ) -> Result<(), ExtractError> {
+        let io = |source| failed(path, source);
+        let mut segments = segments.iter().copied();
+        let mut current = segments.next();
+
+        archive.data(|mut chunk| {
+            self.content += chunk.len() as u64;
+            while let Some(segment) = current.as_mut().filter(|_| !chunk.is_empty()) {
+                let length = chunk.len().min(usize::try_from(segment.length).unwrap_or(usize::MAX));
+                // Even a one-byte segment occupies a block.
+                self.space.charge(file, length as u64 + FreeSpaceGuard::ENTRY_COST).map_err(io)?;
+                file.write_all_at(&chunk[..length], segment.offset).map_err(io)?;
+
+                chunk = &chunk[length..];
+                segment.offset += length as u64;
+                segment.length -= length as u64;
+                if segment.length == 0 {
+                    current = segments.next();
+                }
+            }
+            Ok::<_, ExtractError>(())
+        })
     }
 
     /// Creates a hard link. The target is relative to the layer root and must be in the same layer.
@@ -279,6 +308,7 @@ impl Extractor {
         if target == path {
             return Ok(());
         }
+
         let (target_parent, target_name) = dir_handles::split(&target);
         let absent = |error: io::Error| {
             if dir_handles::is_errno(&error, Errno::NOENT)
@@ -289,6 +319,7 @@ impl Extractor {
                 failed(path, error)
             }
         };
+
         let target_directory = self.directories.existing(target_parent).map_err(absent)?;
         let link = |directory: &OwnedFd| {
             rustix::fs::linkat(&target_directory, target_name, directory, name, AtFlags::empty())

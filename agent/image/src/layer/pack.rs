@@ -128,12 +128,14 @@ fn open_all(
     let io = PackError::at(Path::new("/"));
     let mut walk = Walk::new(top);
     let mut files = Vec::with_capacity(BATCH_SIZE);
+
     while let Some(entry) = walk.next().map_err(&io).transpose() {
         let item = match entry {
             Ok(entry) if excluded.iter().any(|path| entry.path == Path::new(path)) => continue,
             Ok(entry) => open_entry(&entry, open),
             Err(error) => Err(error),
         };
+
         let is_last = item.is_err();
         files.push(item);
         if is_last {
@@ -163,6 +165,7 @@ fn open_entry(
         let name = [path::WHITEOUT, entry.name.as_bytes()].concat();
         return Ok(OpenedEntry { path: sibling(&entry.path, name), file: None, is_opaque: false });
     }
+
     let source = open(entry).map_err(&io)?;
     let stat = source.stat(&entry.stat).map_err(&io)?;
     let (redirect, opaque) = match &source {
@@ -173,10 +176,12 @@ fn open_entry(
         ),
         _ => (None, None),
     };
+
     if redirect.is_some() {
         return Err(PackError::Redirected { path: display_path() });
     }
-    let (path, file) = (entry.path.clone(), Some((stat, source)));
+    let path = entry.path.clone();
+    let file = Some((stat, source));
     Ok(OpenedEntry { path, file, is_opaque: opaque == Some(b'y') })
 }
 

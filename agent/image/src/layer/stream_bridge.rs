@@ -58,8 +58,8 @@ impl<'scope> FeedReader<'scope> {
         want: Option<(Digest, u64)>,
     ) -> Self {
         let hasher = Hasher::for_digest(want.as_ref().map(|(digest, _)| digest));
-        let (space, (batch_sender, batches)) =
-            (FreeSpaceGuard::new(), sync_channel(MAX_QUEUED_BATCHES));
+        let space = FreeSpaceGuard::new();
+        let (batch_sender, batches) = sync_channel(MAX_QUEUED_BATCHES);
         let writer = scope.spawn(move || write_blob(&batches, blob, space, hasher));
         Self {
             source,
@@ -98,6 +98,7 @@ impl<'scope> FeedReader<'scope> {
             let _ = self.receive();
         }
         self.flush_batch();
+
         let Self { batch_sender, writer, error, count, want, .. } = self;
         drop(batch_sender);
         // Report a write error such as a full disk first, because it is the root cause.
@@ -105,6 +106,7 @@ impl<'scope> FeedReader<'scope> {
         if let Some(error) = error {
             return Err(error);
         }
+
         let count = count.load(Ordering::Relaxed);
         match want {
             Some((_, want)) if count < want => Err(LayerError::TooShort { want, got: count }),
@@ -118,6 +120,7 @@ impl<'scope> FeedReader<'scope> {
         if self.error.is_some() {
             return Err(io::Error::other("the layer stream has already failed"));
         }
+
         loop {
             match self.source.blocking_recv() {
                 Some(Feed::Data(bytes)) if bytes.is_empty() => {}

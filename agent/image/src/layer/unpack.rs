@@ -66,12 +66,16 @@ pub(crate) fn unpack(
     let (full, blocks) = sync_channel(BLOCKS);
     let (used, free) = channel();
     let diff_id = expected.diff_id;
+
     // A disk error aborts the transfer immediately unless a digest is expected. Corrupt data can
     // also cause disk errors, and the digest shows whether the sender is at fault.
     let disk_failed = AtomicBool::new(false);
     let has_digest = expected.blob.is_some();
-    let should_abort =
-        || !has_digest && disk_failed.load(Ordering::Acquire) || expected.stop.check().is_err();
+    let should_abort = || {
+        let is_disk_error_final = !has_digest && disk_failed.load(Ordering::Acquire);
+        is_disk_error_final || expected.stop.check().is_err()
+    };
+
     let (decoded, extracted) = std::thread::scope(|scope| {
         let reader = FeedReader::new(scope, feed, blob, expected.blob);
         let decoder = scope.spawn(|| {
@@ -83,6 +87,7 @@ pub(crate) fn unpack(
         let extracted = untar(blocks, root, &disk_failed);
         (decoder.join().unwrap_or(Err(LayerError::Stopped)), extracted)
     });
+
     let (decoded, extracted) = match (decoded, extracted) {
         // `Stopped` is usually a consequence, so prefer any other error.
         (
@@ -93,6 +98,7 @@ pub(crate) fn unpack(
         (Err(error), _) | (Ok(_), Err(error)) => return Err(error),
         (Ok(decoded), Ok(extracted)) => (decoded, extracted),
     };
+
     match diff_id {
         Some(want) if want != extracted.diff_id => {
             Err(LayerError::DiffId { want, got: extracted.diff_id })
@@ -156,8 +162,10 @@ fn pump(
     free: &Receiver<Vec<u8>>,
 ) -> Result<bool, LayerError> {
     let damaged = |source: io::Error| LayerError::Decode { compression, source: source.into() };
-    let (packed, mut total) = (feed.byte_counter(), 0u64);
+    let packed = feed.byte_counter();
+    let mut total = 0u64;
     let mut reader = compression.reader(feed).map_err(damaged)?;
+
     loop {
         let mut block = free.try_recv().unwrap_or_else(|_| vec![0; BLOCK]);
         let mut length = 0;
@@ -172,6 +180,7 @@ fn pump(
         if length == 0 {
             return Ok(true);
         }
+
         total += length as u64;
         decompression_limit::check(
             packed.load(Ordering::Relaxed),
@@ -234,15 +243,18 @@ impl BufRead for BlockReader {
         self.stop.check().map_err(io::Error::other)?;
         if self.position == self.length && !self.ended {
             let used = std::mem::take(&mut self.current);
-            (self.position, self.length) = (0, 0);
+            self.position = 0;
+            self.length = 0;
             if !used.is_empty() {
                 // The decoder may already have finished.
                 let _ = self.used.send(used);
             }
+
             match self.blocks.recv() {
                 Ok(Block::Data(block, length)) => {
                     self.hasher.update(&block[..length]);
-                    (self.current, self.length) = (block, length);
+                    self.current = block;
+                    self.length = length;
                 }
                 Ok(Block::End) => self.ended = true,
                 Err(_) => return Err(io::Error::other("the layer stream ended unexpectedly")),

@@ -44,6 +44,7 @@ impl Inner {
     pub(crate) async fn reclaim_space(self: &Arc<Self>) -> Result<Pruned, ImageError> {
         // Serialize evictions so that a second caller sees the space that the first freed.
         let _guard = self.evictions.lock().await;
+
         let inspect = move |store: &Arc<Self>| {
             if store.content.has_expired_layers() {
                 store.collect();
@@ -55,6 +56,7 @@ impl Inner {
             if target == 0 {
                 return Ok((0, 0, Vec::new()));
             }
+
             // The build cache can be regenerated, so evict it before images.
             let until = SystemTime::now().checked_sub(MIN_IDLE_TIME);
             let mut freed = store.content.evict_packed_blobs() + store.evict_retained();
@@ -66,6 +68,7 @@ impl Inner {
             }
             Ok((target, freed, if freed < target { store.idle() } else { Vec::new() }))
         };
+
         let (target, freed, mut idle) = self.blocking(SUBJECT, inspect).await?;
         if target == 0 {
             return Ok(Pruned::default());
@@ -86,7 +89,8 @@ impl Inner {
 
     /// Returns a function that evicts unused images, and reports whether that freed any space.
     fn reclaimer(self: &Arc<Self>) -> Reclaimer {
-        let (weak, runtime) = (Arc::downgrade(self), Handle::current());
+        let weak = Arc::downgrade(self);
+        let runtime = Handle::current();
         Arc::new(move || {
             let Some(store) = weak.upgrade() else { return false };
             let pruned = runtime.block_on(store.reclaim_space());
@@ -127,6 +131,7 @@ impl Inner {
                 let is_evictable = index.is_at_registry(&id) && self.content.users(&id).is_empty();
                 Ok(is_evictable.then(|| index.remove_image(&id)))
             })?;
+
             let Some(removed) = removed else { continue };
             let idle = used.elapsed().unwrap_or_default().as_secs();
             let names = removed.untagged.join(", ");
@@ -138,11 +143,13 @@ impl Inner {
                 fix = "free space in the data directory",
                 "image removed: the disk is nearly full"
             );
+
             self.report_removed([Removal::new(id, &removed, REASON)]);
             all.freed += freed;
             all.removed.untagged.extend(removed.untagged);
             all.removed.deleted.extend(removed.deleted);
         }
+
         if all.freed > 0 {
             self.content.deleter().finish();
         }

@@ -131,7 +131,8 @@ impl RegistryBlobs {
             let path = staging.path().join("blob");
             let file = File::options().read(true).write(true).create_new(true).open(&path);
             let file = file.map_err(|error| ImageError::io("create", &path, error))?;
-            let (hasher, space) = (Hasher::for_digest(None), FreeSpaceGuard::new());
+            let hasher = Hasher::for_digest(None);
+            let space = FreeSpaceGuard::new();
             Ok(BlobUpload { store: Arc::clone(store), staging, file, hasher, size: 0, space })
         };
         self.store.blocking("a registry blob", begin).await
@@ -165,6 +166,7 @@ impl RegistryBlobs {
             }
             Ok(removed)
         };
+
         self.store.blocking("a registry blob", sweep).await
     }
 }
@@ -205,7 +207,9 @@ impl BlobUpload {
     ///
     /// Fails if the blob cannot be written to disk.
     pub async fn commit(self, digest: &Digest) -> Result<bool, ImageError> {
-        let (store, digest) = (Arc::clone(&self.store), digest.clone());
+        let store = Arc::clone(&self.store);
+        let digest = digest.clone();
+
         let keep = move |store: &Arc<Inner>| {
             let path = store.content.layout().registry_blob(&digest);
             let failed = |error| ImageError::io("create", &path, error);
@@ -216,6 +220,7 @@ impl BlobUpload {
             if got != digest {
                 return Ok(false);
             }
+
             // Manifests are stored durably by the managers, so the blobs they refer to must be
             // durable too.
             self.file.sync_data().map_err(failed)?;
@@ -229,7 +234,8 @@ impl BlobUpload {
 /// Hashes a file from the start with the algorithm of `expected`.
 fn rehash(mut file: &File, expected: &Digest) -> io::Result<Digest> {
     file.rewind()?;
-    let (mut hasher, mut buffer) = (Hasher::for_digest(Some(expected)), vec![0; BUFFER_SIZE]);
+    let mut hasher = Hasher::for_digest(Some(expected));
+    let mut buffer = vec![0; BUFFER_SIZE];
     loop {
         match file.read(&mut buffer)? {
             0 => return Ok(hasher.finish()),

@@ -31,7 +31,9 @@ pub(crate) fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, JsonError> {
 /// Returns an upper bound on the number of values. Each value after the first follows a `,`, `:`,
 /// `[` or `{` outside a string.
 fn count_values(bytes: &[u8]) -> usize {
-    let (mut count, mut in_string, mut escaped) = (1, false, false);
+    let mut count = 1;
+    let mut in_string = false;
+    let mut escaped = false;
     for byte in bytes {
         match (in_string, byte) {
             _ if escaped => escaped = false,

@@ -97,10 +97,13 @@ pub(crate) fn read(content_type: Option<&str>, bytes: &[u8]) -> Result<Document,
         Some(2) | None => {}
         Some(other) => return Err(ManifestError::Schema(other)),
     }
-    let (index, manifest) = (value.get("manifests").is_some(), value.get("layers").is_some());
+
+    let index = value.get("manifests").is_some();
+    let manifest = value.get("layers").is_some();
     if index && (manifest || value.get("config").is_some()) {
         return Err(ManifestError::Ambiguous);
     }
+
     let own = value.get("mediaType").and_then(serde_json::Value::as_str);
     let sent = content_type.map(|text| text.split(';').next().unwrap_or_default().trim());
     let known = |text: &&str| ACCEPT.contains(text);
@@ -188,8 +191,8 @@ impl Index {
     pub(crate) fn choose_for_node(&self, host: &Platform) -> Option<&Blob> {
         self.choose(host).or_else(|| {
             let offered = self.platforms();
-            let level = offered.iter().find(|one| one.rank(host).is_some());
-            self.choose(level.or_else(|| offered.iter().find(|one| host.runs(one)))?)
+            let level = offered.iter().find(|platform| platform.rank(host).is_some());
+            self.choose(level.or_else(|| offered.iter().find(|platform| host.runs(platform)))?)
         })
     }
 
@@ -217,11 +220,13 @@ pub(crate) fn read_config(
     let mut config: ImageConfiguration = serde_json::from_value(document).map_err(json)?;
     check_lengths(&config)?;
     check_limit("layers", config.rootfs().diff_ids().len(), MAX_LAYERS)?;
+
     let volumes =
         config.config().as_ref().and_then(|run| run.volumes().as_ref()).map_or(0, Vec::len);
     check_limit("volumes", volumes, MAX_VOLUMES)?;
     let diff_ids =
         config.rootfs().diff_ids().iter().map(|id| id.parse()).collect::<Result<_, _>>()?;
+
     // oci-spec reads these JSON maps through a hash map, so their order is random.
     let sorted = |list: &Option<Vec<String>>| {
         let mut list = list.clone();
@@ -244,12 +249,14 @@ pub fn read_health_check(bytes: &[u8]) -> Option<HealthCheck> {
     struct Outer {
         config: Option<Inner>,
     }
+
     #[derive(serde::Deserialize)]
     #[serde(rename_all = "PascalCase")]
     struct Inner {
         healthcheck: Option<Check>,
         shell: Option<Vec<String>>,
     }
+
     // Times are in nanoseconds.
     #[derive(serde::Deserialize)]
     #[serde(rename_all = "PascalCase", default)]
@@ -262,15 +269,18 @@ pub fn read_health_check(bytes: &[u8]) -> Option<HealthCheck> {
         start_interval: u64,
         retries: u32,
     }
+
     let outer: Outer = serde_json::from_value(super::config_json::read(bytes).ok()?).ok()?;
     let config = outer.config?;
     let check = config.healthcheck.filter(|check| !check.test.is_empty())?;
+
     let mut test = check.test;
     // Run a shell-form check with the image's SHELL, if it sets one.
     let shell = config.shell.filter(|shell| !shell.is_empty() && test[0] == "CMD-SHELL");
     if let Some(shell) = shell {
         test.splice(..1, [vec!["CMD".to_owned()], shell].concat());
     }
+
     Some(HealthCheck {
         test,
         interval: Duration::from_nanos(check.interval),
@@ -283,7 +293,8 @@ pub fn read_health_check(bytes: &[u8]) -> Option<HealthCheck> {
 
 /// Returns the platform of an image config, if it specifies one.
 pub(crate) fn platform_of(config: &ImageConfiguration) -> Option<Platform> {
-    let (os, architecture) = (config.os().to_string(), config.architecture());
+    let os = config.os().to_string();
+    let architecture = config.architecture();
     let named = !os.is_empty() && !matches!(architecture, Arch::Other(name) if name.is_empty());
     named.then(|| Platform::new(&os, &architecture.to_string(), config.variant().as_deref()))
 }

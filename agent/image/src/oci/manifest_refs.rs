@@ -61,10 +61,12 @@ impl ManifestRefs {
         if let Some(other) = fields.schema_version.filter(|version| *version != 2) {
             return Err(ManifestError::Schema(other));
         }
+
         let is_index = fields.manifests.is_some();
         if is_index && (fields.layers.is_some() || fields.config.is_some()) {
             return Err(ManifestError::Ambiguous);
         }
+
         let sent = content_type.map(|text| text.split(';').next().unwrap_or_default().trim());
         let own = fields.media_type.filter(|own| !own.is_empty());
         if let (Some(own), Some(sent)) = (&own, sent)
@@ -75,23 +77,25 @@ impl ManifestRefs {
         if !is_index && fields.config.is_none() {
             return Err(ManifestError::Type(excerpt(sent.unwrap_or("unknown"))));
         }
+
         let fallback = if is_index { OCI_INDEX } else { OCI_MANIFEST };
         let media_type = own.or(sent.map(str::to_owned)).unwrap_or_else(|| fallback.to_owned());
         // Without `artifactType`, use the config's media type (distribution-spec, "Listing
         // Referrers").
         let kind = fields.config.as_ref().and_then(|config| config.media_type.clone());
         let artifact_type = fields.artifact_type.filter(|own| !own.is_empty()).or(kind);
+
         // Foreign layers, which have URLs, are not stored in the registry.
-        let is_local = |one: &Descriptor| one.urls.as_ref().is_none_or(Vec::is_empty);
+        let is_local = |descriptor: &Descriptor| descriptor.urls.as_ref().is_none_or(Vec::is_empty);
         let layers = fields.layers.into_iter().flatten();
         let blobs = fields.config.into_iter().chain(layers).filter(is_local);
         let manifests = fields.manifests.into_iter().flatten();
         Ok(Self {
             media_type,
             artifact_type,
-            blobs: blobs.map(|one| one.digest).collect(),
-            manifests: manifests.map(|one| one.digest).collect(),
-            subject: fields.subject.map(|one| one.digest),
+            blobs: blobs.map(|blob| blob.digest).collect(),
+            manifests: manifests.map(|manifest| manifest.digest).collect(),
+            subject: fields.subject.map(|subject| subject.digest),
             annotations: fields.annotations.unwrap_or_default(),
         })
     }

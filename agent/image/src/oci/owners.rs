@@ -54,7 +54,8 @@ impl Owners {
     }
 
     pub(crate) fn from_proto(owners: &[ImageOwner]) -> Self {
-        let fits = |one: &&ImageOwner| one.repository.len() + one.stack.len() <= MAX_OWNER_BYTES;
+        let fits =
+            |owner: &&ImageOwner| owner.repository.len() + owner.stack.len() <= MAX_OWNER_BYTES;
         let owners = owners.iter().filter(fits).take(MAX_OWNERS).cloned();
         let convert =
             |ImageOwner { repository, stack, shared }| Owner { repository, stack, shared };
@@ -78,13 +79,16 @@ impl Owners {
 
     /// Returns whether the image is known not to have come from an external registry.
     pub(crate) fn is_from_cluster(&self) -> bool {
-        !self.0.is_empty() && !self.0.iter().any(|one| one.shared && one.repository.is_empty())
+        !self.0.is_empty()
+            && !self.0.iter().any(|owner| owner.shared && owner.repository.is_empty())
     }
 
     /// Returns whether the image is public or was created in the repository of `name`.
     pub(crate) fn cover(&self, name: &Reference) -> bool {
         let wanted = repository(name);
-        self.0.iter().any(|one| one.repository == wanted || one.shared && one.repository.is_empty())
+        self.0
+            .iter()
+            .any(|owner| owner.repository == wanted || owner.shared && owner.repository.is_empty())
     }
 
     /// Returns whether `reader` may read the image `id`.
@@ -102,7 +106,8 @@ impl Owners {
 
 impl Owner {
     fn permits(&self, reader: &ImageReader) -> bool {
-        let any = |patterns: &[String], text: &str| patterns.iter().any(|one| matches(one, text));
+        let any =
+            |patterns: &[String], text: &str| patterns.iter().any(|pattern| matches(pattern, text));
         if any(&reader.grants, &self.repository) {
             return true;
         }
@@ -112,6 +117,7 @@ impl Owner {
         if reader.other_repositories.contains(&self.repository) {
             return false;
         }
+
         // The known stack with the longest name decides. A pattern counts only if there is none,
         // because `bank-*` also matches `bank-db`, which is an image of the stack `bank`.
         let path = local_path(&self.repository).unwrap_or_default();

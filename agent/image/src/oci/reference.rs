@@ -126,6 +126,7 @@ impl FromStr for Reference {
         if text.len() == 64 && text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f')) {
             return Err(ReferenceError::Id { text: excerpt(text) });
         }
+
         let invalid = |part, value: &str| ReferenceError::Part {
             text: excerpt(text),
             part,
@@ -140,6 +141,7 @@ impl FromStr for Reference {
                 (rest, Some(digest))
             }
         };
+
         // A colon after the last slash starts the tag. An earlier colon starts the port.
         let slash = rest.rfind('/').map_or(0, |at| at + 1);
         let (name, tag) = match rest[slash..].find(':') {
@@ -149,6 +151,7 @@ impl FromStr for Reference {
         if let Some(tag) = tag.filter(|tag| !is_tag(tag)) {
             return Err(invalid("tag", tag));
         }
+
         let (registry, repository) = split_registry(name);
         if !is_registry(registry) {
             return Err(invalid("registry", registry));
@@ -159,11 +162,13 @@ impl FromStr for Reference {
         if !repository.split('/').all(is_component) {
             return Err(invalid("repository", repository));
         }
+
         let official = registry == DOCKER_HUB && !repository.contains('/');
         let repository = format!("{}{repository}", if official { OFFICIAL } else { "" });
         if registry.len() + 1 + repository.len() > MAX_NAME {
             return Err(ReferenceError::TooLong { text: excerpt(text) });
         }
+
         let tag = match (tag, &digest) {
             (None, None) => Some(DEFAULT_TAG.to_owned()),
             (tag, _) => tag.map(str::to_owned),
@@ -192,6 +197,7 @@ fn is_registry(registry: &str) -> bool {
             None => (registry, None),
         },
     };
+
     let label = |label: &str| {
         let bytes = label.as_bytes();
         bytes.first().is_some_and(u8::is_ascii_alphanumeric)

@@ -94,7 +94,8 @@ impl PeerFetch {
     /// may have the blob by now.
     pub(crate) async fn restart(&self) {
         let mut state = self.state.lock().await;
-        (state.is_last_resort, state.searches) = (true, 0);
+        state.is_last_resort = true;
+        state.searches = 0;
         // This node may now wait for nodes that started later, so they must stop waiting for it.
         state.inflight = None;
     }
@@ -137,6 +138,7 @@ impl PeerFetch {
             let _ = feed.send(Feed::End).await;
             true
         };
+
         let limit = STALL_TIMEOUT + Duration::from_secs(size / MIN_BYTES_PER_SEC);
         timeout(limit, all).await.unwrap_or(false)
     }
@@ -235,6 +237,7 @@ impl PeerFetch {
                 state.searches = MAX_LOOKUPS;
             }
         }
+
         let index = if self.single_peer { 0 } else { usize::try_from(index).unwrap_or_default() };
         let index = index.checked_rem(state.active.len())?;
         Some(state.active[index].0.clone())
@@ -252,6 +255,7 @@ impl PeerFetch {
     async fn read(&self, peer: &Peer, at: u64, length: u64) -> Option<BlobPart> {
         let read = self.peers.read(peer, &self.request, at, length);
         let timed_out = || Err(PeerError::Failed("request timed out".to_owned()));
+
         let (reason, time) = match timeout(REQUEST_TIMEOUT, read)
             .await
             .unwrap_or_else(|_| timed_out())
@@ -270,6 +274,7 @@ impl PeerFetch {
             Err(error @ PeerError::Missing) => (error.to_string(), Duration::ZERO),
             Err(error) => (error.to_string(), UNRESPONSIVE_PENALTY),
         };
+
         self.drop_peer(peer, &reason, time).await;
         None
     }
@@ -281,7 +286,8 @@ impl PeerFetch {
         if got_data {
             state.contributors.insert(peer.node);
         }
-        let Some((_, last_data)) = state.active.iter_mut().find(|(one, _)| one == peer) else {
+
+        let Some((_, last_data)) = state.active.iter_mut().find(|(other, _)| other == peer) else {
             // Another request has dropped this peer, but the data it sent is still usable.
             return got_data;
         };
@@ -289,6 +295,7 @@ impl PeerFetch {
             *last_data = Instant::now();
             return true;
         }
+
         let is_stalled = last_data.elapsed() > STALL_TIMEOUT;
         drop(state);
         match is_stalled {
@@ -301,7 +308,7 @@ impl PeerFetch {
     /// Stops using `peer` for this blob and denylists it for `time`.
     async fn drop_peer(&self, peer: &Peer, reason: &str, time: Duration) {
         let mut state = self.state.lock().await;
-        state.active.retain(|(one, _)| one != peer);
+        state.active.retain(|(other, _)| other != peer);
         if state.avoid.insert(peer.node) {
             tracing::debug!(node.id = %peer.node, blob = %self.request.blob, reason, "dropping peer");
         }

@@ -65,15 +65,18 @@ impl ImageStore {
         let length = length.min(MAX_PART_BYTES);
         let deadline = Instant::now() + LONG_POLL_TIMEOUT;
         let content = &self.inner.content;
+
         if content.is_built_locally(blob) && !content.has_blob(blob) {
             // Packing a locally built layer is slow, so let it continue after this request times
             // out.
-            let (store, wanted) = (self.clone(), blob.clone());
+            let store = self.clone();
+            let wanted = blob.clone();
             let packing = shoal_spawn::task(async move { store.open_blob(&wanted).await });
             if timeout_at(deadline, packing).await.is_err() {
                 return Ok(Some(ServedPart::default()));
             }
         }
+
         let (open, size) = loop {
             // Check in-flight blobs first: a blob is stored before it stops being in flight, so
             // this order cannot miss it.
@@ -82,6 +85,7 @@ impl ImageStore {
                 let size = open.size();
                 break (open, Some(size));
             }
+
             let Some(file) = inflight else { return Ok(None) };
             let is_late = Instant::now() >= deadline;
             let min_bytes = if is_late { 1 } else { length.min(MIN_PART_BYTES) };
@@ -91,10 +95,12 @@ impl ImageStore {
                 _ => sleep(POLL_INTERVAL).await,
             }
         };
+
         let turn = timeout_at(deadline, permit).await.ok();
         if turn.is_none() {
             return Ok(Some(ServedPart::default()));
         }
+
         let chunks: Vec<_> = open
             .read(at, length)
             .try_collect()

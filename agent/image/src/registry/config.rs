@@ -88,7 +88,7 @@ impl RegistryConfig {
 
     /// Returns whether `host` is configured as a registry or a mirror.
     pub(super) fn is_configured(&self, host: &str) -> bool {
-        let mut mirrors = self.hosts.values().flat_map(|one| &one.mirrors);
+        let mut mirrors = self.hosts.values().flat_map(|config| &config.mirrors);
         self.hosts.contains_key(host) || mirrors.any(|mirror| mirror.host() == host)
     }
 

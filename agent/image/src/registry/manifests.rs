@@ -82,6 +82,7 @@ impl Session {
         let response = self
             .request(&path, &HttpRequest { headers: &headers, ..HttpRequest::default() })
             .await?;
+
         match response.status() {
             StatusCode::OK => {}
             StatusCode::NOT_FOUND => {
@@ -92,6 +93,7 @@ impl Session {
             }
             _ => return Err(self.status_error(response, &format!("the manifest {name}")).await),
         }
+
         let content_type = response.header(CONTENT_TYPE).map(str::to_owned);
         let bytes = self.body(response, "a manifest", MAX_DOCUMENT).await?;
         let mut hasher = Hasher::for_digest(version.err());
@@ -106,7 +108,8 @@ impl Session {
     async fn small_blob_once(&self, digest: &Digest, size: u64) -> Result<Bytes, RegistryError> {
         let what = "an image configuration";
         if size > MAX_DOCUMENT {
-            let (host, what) = (self.host.clone(), what.to_owned());
+            let host = self.host.clone();
+            let what = what.to_owned();
             return Err(RegistryError::TooLong { host, what, limit: MAX_DOCUMENT });
         }
         let response = self.request(&format!("blobs/{digest}"), &HttpRequest::default()).await?;
@@ -144,7 +147,8 @@ impl Session {
         let mut body = BytesMut::new();
         while let Some(chunk) = response.chunk().await? {
             if (body.len() + chunk.len()) as u64 > limit {
-                let (host, what) = (self.host.clone(), what.to_owned());
+                let host = self.host.clone();
+                let what = what.to_owned();
                 return Err(RegistryError::TooLong { host, what, limit });
             }
             body.extend_from_slice(&chunk);

@@ -50,14 +50,21 @@ impl Sources {
         reference: &Reference,
         credentials: &RegistryCredentials,
     ) -> Self {
-        let (host, repository) = (reference.registry(), reference.repository());
+        let host = reference.registry();
+        let repository = reference.repository();
         let mirrors = registries.mirrors(host).into_iter();
         Self {
             registries: Arc::clone(registries),
             reference: reference.clone(),
             credentials: credentials.clone(),
             mirrors: mirrors
-                .map(|one| Source::new(one.host(), one.repository(repository), one.resolves_tags()))
+                .map(|mirror| {
+                    Source::new(
+                        mirror.host(),
+                        mirror.repository(repository),
+                        mirror.resolves_tags(),
+                    )
+                })
                 .collect(),
             registry: Source::new(host, repository.to_owned(), true),
         }
@@ -70,7 +77,8 @@ impl Sources {
     ) -> Result<Arc<Session>, RegistryError> {
         let connect = || async {
             let scopes = vec![format!("repository:{}:pull", source.repository)];
-            let (host, repository) = (&source.host, &source.repository);
+            let host = &source.host;
+            let repository = &source.repository;
             // Do not retry a mirror, because there is a fallback.
             let retry = !is_mirror;
             let connected =
@@ -96,6 +104,7 @@ impl Sources {
                 Err(error) => Err(error),
             };
             let Err(error) = result else { return result };
+
             tracing::warn!(mirror = mirror.host, %error, "mirror failed, trying the next source");
             self.registries.note_failure(&mirror.host, &error);
             mirror.has_failed.store(true, Ordering::Relaxed);
@@ -105,6 +114,7 @@ impl Sources {
             );
             mirror.has_denied.store(has_denied, Ordering::Relaxed);
         }
+
         let session = self.session(&self.registry, false).await;
         request(session.map_err(|error| self.with_denials(error))?).await
     }

@@ -112,11 +112,13 @@ impl Registries {
             (false, true) => &["https", "http"],
             (false, false) => &["https"],
         };
+
         let base = |scheme: &str| {
             let url = Url::parse(&format!("{scheme}://{}/v2/", address(host)));
             url.map_err(|error| RegistryError::address(host, error))
         };
         let base_url = base(schemes[0])?;
+
         let is_trusted =
             !auth.untrusted_names || auth.get(host).is_some() || self.config.is_configured(host);
         let trust_level =
@@ -131,6 +133,7 @@ impl Registries {
             login: Mutex::default(),
             redirect_tokens: Mutex::default(),
         };
+
         let mut over_tls = None;
         for scheme in schemes {
             session.base = base(scheme)?;
@@ -161,11 +164,13 @@ impl Registries {
             Some((metadata.modified().ok()?, metadata.len()))
         };
         let files: FileStamps = trust.files().map(|path| (path.clone(), stat(path))).collect();
+
         let mut clients = self.clients.lock();
         let key = (host.to_owned(), trust_level);
         if let Some((_, client)) = clients.get(&key).filter(|(known, _)| *known == files) {
             return Ok(client.clone());
         }
+
         let address = base.host_str().unwrap_or_default();
         let known = Arc::clone(&self.is_isolated);
         let is_isolated =
@@ -181,6 +186,7 @@ impl Registries {
                 trust_level,
             )?,
         };
+
         if clients.len() >= MAX_CLIENTS {
             clients.clear();
         }

@@ -39,7 +39,8 @@ impl Session {
     /// Requests the API root and authenticates if challenged (distribution-spec, "Determining
     /// Support").
     pub(super) async fn ping(&self, plain: bool, retry: bool) -> Result<(), RegistryError> {
-        let (anonymous, request) = (Authorization::None, HttpRequest::default());
+        let anonymous = Authorization::None;
+        let request = HttpRequest::default();
         let response = match retry {
             true => {
                 self.send_with_retries(Referrer::Registry, &self.base, &anonymous, &request).await?
@@ -63,7 +64,8 @@ impl Session {
 
     /// Verifies the session's credentials by requesting the API root.
     pub(super) async fn check_login(&self) -> Result<(), RegistryError> {
-        let (sent, request) = (self.authorization(), HttpRequest::default());
+        let sent = self.authorization();
+        let request = HttpRequest::default();
         let response =
             self.send_with_retries(Referrer::Registry, &self.base, &sent, &request).await?;
 

@@ -149,20 +149,17 @@ impl SsrfGuard {
     fn choose(&self, name: &str, mut all: Vec<SocketAddr>) -> Result<Vec<SocketAddr>, BlockedHost> {
         // Use only IPv4 for `localhost`, because any local user could bind the loopback address
         // that the registry does not use.
-        if all.iter().any(|one| one.is_ipv4() && one.ip().is_loopback()) {
-            all.retain(|one| one.is_ipv4() || !one.ip().is_loopback());
+        if all.iter().any(|address| address.is_ipv4() && address.ip().is_loopback()) {
+            all.retain(|address| address.is_ipv4() || !address.ip().is_loopback());
         }
         if self.0.registry.as_deref() == Some(name) {
             let mut furthest = self.0.furthest.lock();
-            *furthest = all
-                .iter()
-                .map(SocketAddr::ip)
-                .chain(*furthest)
-                .min_by_key(|one| self.locality(*one));
+            *furthest =
+                all.iter().map(SocketAddr::ip).chain(*furthest).min_by_key(|ip| self.locality(*ip));
         }
         if !self.0.proxies.contains(name) {
             let max_locality = self.max_locality();
-            all.retain(|one| self.locality(one.ip()) <= max_locality);
+            all.retain(|address| self.locality(address.ip()) <= max_locality);
         }
         if all.is_empty() { Err(BlockedHost(name.to_owned())) } else { Ok(all) }
     }
@@ -271,7 +268,7 @@ mod tests {
         let guard =
             SsrfGuard::new("evil", Arc::new(|address| address == IpAddr::from([10, 208, 4, 2])));
         let choose = |name: &str, all: &[&str]| {
-            let all = all.iter().map(|one| SocketAddr::new(one.parse().unwrap(), 0)).collect();
+            let all = all.iter().map(|ip| SocketAddr::new(ip.parse().unwrap(), 0)).collect();
             guard.choose(name, all).unwrap_or_default().len()
         };
         assert_eq!(choose("evil", &["10.208.4.2"]), 1);

@@ -30,6 +30,39 @@ pub fn config(trust: &TlsFiles) -> Result<ClientConfig, RegistryError> {
         // A host without ca-certificates can still reach public registries.
         roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
     }
+    let pinned = add_authorities(&mut roots, trust)?;
+
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let verifier = Verifier::new(roots, pinned, &provider);
+    let builder = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .expect("ring's provider has the default versions")
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier));
+
+    let mut tls = match &trust.client_cert {
+        None => builder.with_no_client_auth(),
+        Some(ClientCertificate { certificate, key }) => {
+            let chain = CertificateDer::pem_file_iter(certificate)
+                .and_then(Iterator::collect::<Result<Vec<_>, _>>)
+                .map_err(|error| cert_file_error(certificate, error.to_string()))?;
+            let own = PrivateKeyDer::from_pem_file(key);
+            let own = own.map_err(|error| cert_file_error(key, error.to_string()))?;
+            let built = builder.with_client_auth_cert(chain, own);
+            built.map_err(|error| cert_file_error(certificate, error.to_string()))?
+        }
+    };
+
+    // Use HTTP/1.1 so that each layer has its own connection and flow control window.
+    tls.alpn_protocols = vec![b"http/1.1".to_vec()];
+    Ok(tls)
+}
+
+/// Adds the configured CA certificates to `roots` and returns them.
+fn add_authorities(
+    roots: &mut RootCertStore,
+    trust: &TlsFiles,
+) -> Result<Vec<CertificateDer<'static>>, RegistryError> {
     let mut pinned = Vec::new();
     for path in &trust.authorities {
         let invalid = |reason: String| cert_file_error(path, reason);
@@ -45,28 +78,7 @@ pub fn config(trust: &TlsFiles) -> Result<ClientConfig, RegistryError> {
             return Err(invalid("no PEM certificate found".to_owned()));
         }
     }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let verifier = Verifier::new(roots, pinned, &provider);
-    let builder = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .expect("ring's provider has the default versions")
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier));
-    let mut tls = match &trust.client_cert {
-        None => builder.with_no_client_auth(),
-        Some(ClientCertificate { certificate, key }) => {
-            let chain = CertificateDer::pem_file_iter(certificate)
-                .and_then(Iterator::collect::<Result<Vec<_>, _>>)
-                .map_err(|error| cert_file_error(certificate, error.to_string()))?;
-            let own = PrivateKeyDer::from_pem_file(key);
-            let own = own.map_err(|error| cert_file_error(key, error.to_string()))?;
-            let built = builder.with_client_auth_cert(chain, own);
-            built.map_err(|error| cert_file_error(certificate, error.to_string()))?
-        }
-    };
-    // Use HTTP/1.1 so that each layer has its own connection and flow control window.
-    tls.alpn_protocols = vec![b"http/1.1".to_vec()];
-    Ok(tls)
+    Ok(pinned)
 }
 
 fn cert_file_error(path: &Path, reason: String) -> RegistryError {
@@ -119,6 +131,7 @@ impl ServerCertVerifier for Verifier {
             ocsp_response,
             now,
         );
+
         let lacks_issuer = |error: &CertificateError| {
             matches!(error, CertificateError::UnknownIssuer) || is_authority(error)
         };

@@ -65,6 +65,7 @@ impl FileRange {
                         file.take(part.to - part.from)
                     }
                 };
+
                 let mut chunk = BytesMut::with_capacity(BUFFER_SIZE);
                 let length = file.read_buf(&mut chunk).await?;
                 part.sent.add(length as u64);
@@ -88,9 +89,11 @@ impl Session {
         if let Some(state) = self.find_or_mount(&blob.digest, others).await? {
             return Ok(state);
         }
+
         sent.set(LayerState::Uploading);
         let mut backoff = Backoff::default();
-        let (mut resumed, mut size) = (None, u64::MAX);
+        let mut resumed = None;
+        let mut size = u64::MAX;
         loop {
             let mut upload = match resumed.take() {
                 Some(upload) => upload,
@@ -101,6 +104,7 @@ impl Session {
             let Err(error) = self.send_blob(&mut upload, blob, &path, size, sent).await else {
                 return Ok(LayerState::Done);
             };
+
             if error.is_too_large() && size > upload.min_chunk.max(MIN_CHUNK_SIZE) {
                 size =
                     if size == u64::MAX { INITIAL_CHUNK_SIZE.min(blob.size / 2) } else { size / 2 };
@@ -108,15 +112,18 @@ impl Session {
                 tracing::debug!(blob = %blob.digest, size, "upload too large, retrying with smaller chunks");
                 continue;
             }
+
             if sent.current() >= from + MIN_BYTES_PER_PERIOD {
                 backoff.reset();
             }
             // A resumed upload is rejected if the registry has received more than it reported.
             // Start again.
             let is_stale = from > 0 && !error.is_transient();
-            if !(error.is_transient() || is_stale) || !backoff.wait(error.retry_after()).await {
+            let can_retry = error.is_transient() || is_stale;
+            if !can_retry || !backoff.wait(error.retry_after()).await {
                 return Err(error);
             }
+
             if !is_stale {
                 resumed = self.upload_status(&upload).await;
             }
@@ -164,6 +171,7 @@ impl Session {
         sent: &Arc<Counter>,
     ) -> Result<(), RegistryError> {
         let part = |from, to| FileRange { path: path.to_owned(), from, to, sent: Arc::clone(sent) };
+
         // The registry may report an offset past the end. Its digest check catches any real
         // mismatch.
         upload.from = upload.from.min(blob.size);
@@ -174,8 +182,10 @@ impl Session {
             if !response.status().is_success() {
                 return Err(self.status_error(response, "a blob chunk").await);
             }
-            (upload.url, upload.from) = (self.upload_url(&response)?, to);
+            upload.url = self.upload_url(&response)?;
+            upload.from = to;
         }
+
         let mut url = upload.url.clone();
         url.query_pairs_mut().append_pair("digest", blob.digest.as_str());
         let response = self.send_part(Method::PUT, &url, part(upload.from, blob.size)).await?;

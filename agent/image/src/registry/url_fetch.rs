@@ -61,12 +61,14 @@ async fn follow(
     url: &Url,
     ssrf_guard: &SsrfGuard,
 ) -> Result<Response, FetchError> {
-    let (mut at, mut left_origin) = (url.clone(), false);
+    let mut at = url.clone();
+    let mut left_origin = false;
     for _ in 0..=MAX_REDIRECTS {
         ssrf_guard.check(at.host_str().unwrap_or_default())?;
         let response = client.get(at.clone()).send().await;
         let response = response.map_err(|error| FetchError::Request(error.without_url()))?;
         ssrf_guard.check_peer(response.remote_addr())?;
+
         let location = response.headers().get(LOCATION).filter(|_| is_redirect(&response));
         let Some(location) = location else { return Ok(response) };
         let next = at.join(&String::from_utf8_lossy(location.as_bytes()));
@@ -74,6 +76,7 @@ async fn follow(
         if at.scheme() == "https" && next.scheme() != "https" {
             return Err(FetchError::InsecureRedirect);
         }
+
         left_origin |= next.origin() != url.origin();
         if !left_origin && next.username().is_empty() {
             // These calls fail only for a URL without a host.
@@ -119,7 +122,7 @@ mod tests {
     #[tokio::test]
     async fn redirects_do_not_leak_credentials_or_url() {
         let [named, other] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-        let [here, there] = [&named, &other].map(|one| one.local_addr().unwrap());
+        let [here, there] = [&named, &other].map(|listener| listener.local_addr().unwrap());
         let named = serve(named, [format!("http://{here}/1"), format!("//{there}/2"), "".into()]);
         let other = serve(other, ["/3".into(), format!("http://{here}/4")]);
         let url = format!("http://ann:p%40ss@{here}/?token=secret").parse().unwrap();

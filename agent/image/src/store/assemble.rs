@@ -57,6 +57,7 @@ pub(crate) fn finalize_config(
     for old in ["container", "container_config", "docker_version", "id", "parent"] {
         config.remove(old);
     }
+
     let fields = [
         ("created", created.as_str()),
         ("created_by", step.created_by),
@@ -68,11 +69,13 @@ pub(crate) fn finalize_config(
     if !step.author.is_empty() {
         config.insert("author".to_owned(), step.author.into());
     }
+
     let mut history = match config.remove("history") {
         Some(Value::Array(history)) => history,
         _ => Vec::new(),
     };
     history.push(fields.into());
+
     config.insert("history".to_owned(), history.into());
     config.insert("created".to_owned(), created.into());
     let diff_ids: Vec<&str> = layers.iter().map(Digest::as_str).collect();
@@ -99,10 +102,12 @@ impl Inner {
             what: "configuration",
             source,
         })?;
+
         if documents.manifests.is_empty() {
             let manifest = self.generate_manifest(&id, config_bytes.len() as u64, &layers)?;
             documents.manifests.push((Digest::of(&manifest), manifest.into()));
         }
+
         let size = layers.iter().filter_map(|layer| self.content.layer_size(layer)).sum();
         let record = Record {
             manifest: documents.manifests[0].0.clone(),
@@ -114,11 +119,13 @@ impl Inner {
             platform: manifest::platform_of(&config).unwrap_or(documents.platform),
             owners: Some(owners),
         };
+
         let mut all = documents.manifests;
         let top = all[all.len() - 1].0.clone();
         all.push((id.clone(), config_bytes));
         let _lease = Lease::new(self, all.iter().map(|(digest, _)| digest.clone()).collect());
         self.store_documents(&all)?;
+
         self.content.mark_used(&id);
         self.add(|index| {
             index.insert(id.clone(), record, names, &top);

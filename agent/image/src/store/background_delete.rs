@@ -37,7 +37,8 @@ impl BackgroundDeleter {
     /// Starts the thread and queues the trash left by a previous run.
     pub(crate) fn start(layout: &Layout) -> Result<Self, ImageError> {
         let trash = layout.trash();
-        let ((jobs, queue), gc_queued) = (channel(), Arc::<AtomicBool>::default());
+        let (jobs, queue) = channel();
+        let gc_queued = Arc::<AtomicBool>::default();
         let gc_requested = Arc::clone(&gc_queued);
         std::thread::Builder::new()
             .name("image-deleter".to_owned())
@@ -93,6 +94,7 @@ fn work(queue: &Receiver<Job>, gc_requested: &AtomicBool) {
     // descriptor.
     let mut failed: Vec<PathBuf> = Vec::new();
     let mut next_retry = Instant::now();
+
     loop {
         let job = match failed.is_empty() {
             true => queue.recv().map_err(RecvTimeoutError::from),
@@ -102,6 +104,7 @@ fn work(queue: &Receiver<Job>, gc_requested: &AtomicBool) {
             failed.retain(|path| delete(path).is_err());
             next_retry = Instant::now() + RETRY_INTERVAL;
         }
+
         let job = match job {
             Ok(job) => job,
             Err(RecvTimeoutError::Timeout) => continue,

@@ -42,7 +42,9 @@ impl ImageStore {
     async fn pack(&self, layer: &Digest) -> Result<(), ImageError> {
         let name = layer.to_string();
         let (flight, _) = self.inner.packs.join(layer.clone(), |_| {
-            let (store, layer, name) = (Arc::clone(&self.inner), layer.clone(), name.clone());
+            let store = Arc::clone(&self.inner);
+            let layer = layer.clone();
+            let name = name.clone();
             async move { store.blocking(&name, move |store| store.store_uncompressed(&layer)).await }
         });
         flight.wait().await.ok_or(ImageError::Interrupted(name))??;

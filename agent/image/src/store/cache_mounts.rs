@@ -181,6 +181,7 @@ impl Inner {
         // The first user of a shared cache creates it while the others wait.
         let creating = self.caches.lock((format!("{id}/new"), number)).write_owned().await;
         let name = name.to_owned();
+
         self.blocking("a cache mount", move |inner| {
             let _creating = creating;
             let dir = root(inner.content.layout()).join(id);
@@ -224,12 +225,14 @@ impl Inner {
         if !root.is_dir() {
             return Ok(Vec::new());
         }
+
         let mut found = Vec::new();
         for id in names(&root)? {
             let dir = root.join(&id);
             let numbers = names(&dir)?.into_iter().filter_map(|name| name.parse::<usize>().ok());
             let time = |path: &Path| fs::metadata(path).and_then(|found| found.modified()).ok();
             let name = fs::read_to_string(dir.join(NAME)).unwrap_or_default();
+
             for number in numbers {
                 let path = dir.join(number.to_string());
                 let used = time(&use_mark(&path)).unwrap_or(SystemTime::UNIX_EPOCH);
@@ -244,6 +247,7 @@ impl Inner {
                 });
             }
         }
+
         found.sort_by_key(|dir| dir.used);
         Ok(found)
     }
@@ -272,22 +276,27 @@ impl Inner {
         keep_bytes: u64,
     ) -> Result<(Vec<String>, u64), ImageError> {
         let mut total: u64 = dirs.iter().map(|dir| dir.size).sum();
-        let (mut removed, mut freed) = (Vec::new(), 0);
+        let mut removed = Vec::new();
+        let mut freed = 0;
+
         for dir in dirs {
             let is_spared = until.is_some_and(|until| dir.used >= until);
             if is_spared || (keep_bytes > 0 && total <= keep_bytes) {
                 continue;
             }
+
             let (id, number) = dir.id.split_once('-').unwrap_or((&dir.id, "0"));
             let key = (id.to_owned(), number.parse().unwrap_or(0));
             let lock = self.caches.lock(key);
             let Ok(_exclusive) = lock.try_write() else { continue };
+
             let _changing = self.caches.changing.lock();
             let parent = root(self.content.layout()).join(id);
             self.content.deleter().discard(&parent.join(number))?;
             if names(&parent)?.iter().all(|name| name.parse::<usize>().is_err()) {
                 self.content.deleter().discard(&parent)?;
             }
+
             total -= dir.size;
             freed += dir.size;
             removed.push(dir.id);

@@ -106,42 +106,22 @@ impl Content {
         for name in names(&layout.tmp())? {
             deleter.discard(&layout.tmp().join(name))?;
         }
+
         let mut state = State::default();
         let links = snapshot::read_all(&layout, &deleter)?;
         let referenced: BTreeSet<u64> =
-            links.values().flat_map(|one| &one.numbers).copied().collect();
-        // Never reuse a layer number that a snapshot still refers to.
-        let mut next = referenced.last().map_or(1, |last| last.saturating_add(1));
-        let (mut diff_ids, mut damaged) = (BTreeMap::new(), Vec::new());
-        for name in names(&layout.layers())? {
-            let path = layout.layers().join(&name);
-            let number = u64::from_str_radix(&name, 16).ok();
-            let Some(number) = number.filter(|number| layout.layer(*number) == path) else {
-                deleter.discard(&path)?;
-                continue;
-            };
-            next = next.max(number.saturating_add(1));
-            match load_layer(&layout, number)? {
-                None => damaged.push(number),
-                Some((diff_id, layer))
-                    if (state.layers.contains_key(&diff_id) || layer.is_unhashed())
-                        && !referenced.contains(&number) =>
-                {
-                    deleter.discard(&path)?;
-                }
-                Some((diff_id, layer)) => {
-                    diff_ids.insert(number, diff_id.clone());
-                    state.layers.entry(diff_id).or_insert(layer);
-                }
-            }
-        }
+            links.values().flat_map(|snapshot| &snapshot.numbers).copied().collect();
+        let LayerScan { diff_ids, damaged, next } =
+            scan_layers(&layout, &deleter, &referenced, &mut state)?;
+
         for diff_id in index.images.values().flat_map(|image| &image.layers) {
             if let Some(layer) = state.layers.get_mut(diff_id) {
                 layer.retain_until = None;
             }
         }
+
         let has_layers =
-            |image: &Record| image.layers.iter().all(|one| state.layers.contains_key(one));
+            |image: &Record| image.layers.iter().all(|layer| state.layers.contains_key(layer));
         let is_whole = index.images.values().all(has_layers);
         for number in damaged {
             let path = layout.layer(number);
@@ -151,24 +131,9 @@ impl Content {
             // A power failure interrupted this layer before anything referred to it.
             deleter.discard(&path)?;
         }
-        for algorithm in ["sha256", "sha512"] {
-            let dir = layout.blobs().join(algorithm);
-            for name in names(&dir)? {
-                match format!("{algorithm}:{name}").parse() {
-                    Ok(digest) => {
-                        state.blobs.insert(digest);
-                    }
-                    Err(_) => deleter.discard(&dir.join(name))?,
-                }
-            }
-        }
-        // Discard the blobs packed for peers (see `built_layers`), which a power failure may have
-        // truncated.
-        for (diff_id, _) in state.layers.iter().filter(|(_, layer)| layer.is_built) {
-            if state.blobs.remove(diff_id) {
-                deleter.discard(&layout.blob(diff_id))?;
-            }
-        }
+
+        scan_blobs(&layout, &deleter, &mut state)?;
+
         let entry = |(id, links): (String, snapshot::Links)| {
             let entry = SnapshotRecord::from_links(links, &diff_ids);
             if !entry.is_complete {
@@ -180,7 +145,9 @@ impl Content {
             (id, entry)
         };
         state.snapshots = links.into_iter().map(entry).collect();
-        let (inflight, next) = (InflightBlobs::default(), AtomicU64::new(next));
+
+        let inflight = InflightBlobs::default();
+        let next = AtomicU64::new(next);
         Ok(Self { layout, deleter, inflight, next, state: Mutex::new(state) })
     }
 
@@ -278,7 +245,7 @@ impl Content {
     /// Returns the parent layers of all snapshots.
     pub(crate) fn used_layers(&self) -> BTreeSet<Digest> {
         let state = self.state();
-        state.snapshots.values().flat_map(|one| &one.parents.layers).cloned().collect()
+        state.snapshots.values().flat_map(|snapshot| &snapshot.parents.layers).cloned().collect()
     }
 
     /// Returns a layer's blob, or `None` if the layer or blob is missing. The blob of a locally
@@ -370,13 +337,15 @@ impl Content {
         unpacked: &Unpacked,
         staging: &Staging,
     ) -> Result<(), ImageError> {
-        let (diff_id, size) = (unpacked.diff_id.clone(), unpacked.content);
+        let diff_id = unpacked.diff_id.clone();
+        let size = unpacked.content;
         let blob = LayerBlob::from(unpacked);
         let path = staging.path().join("layer.json");
         let description =
             Description { diff_id: diff_id.clone(), size, blob: blob.clone(), is_built: false };
         let bytes = serde_json::to_vec(&description).unwrap_or_default();
         fs::write(&path, bytes).map_err(|error| ImageError::io("write", &path, error))?;
+
         let mut state = self.state();
         let State { layers, blobs, .. } = &mut *state;
         if let Some(known) = layers.get_mut(&diff_id) {
@@ -384,10 +353,12 @@ impl Content {
             if !blobs.contains(&known.blob.digest) {
                 let target = self.layout.layer(known.number).join("layer.json");
                 fs::rename(&path, &target).map_err(|e| ImageError::io("replace", &target, e))?;
-                (known.blob, known.is_built) = (blob, false);
+                known.blob = blob;
+                known.is_built = false;
             }
             return Ok(());
         }
+
         let number = self.number();
         let target = self.layout.layer(number);
         fs::rename(staging.path(), &target).map_err(|e| ImageError::io("create", &target, e))?;
@@ -423,9 +394,10 @@ impl Content {
             needed.extend(&record.layers);
             needed.extend(record.signatures.values());
         }
-        needed.extend(state.snapshots.values().flat_map(|one| &one.parents.layers));
+        needed.extend(state.snapshots.values().flat_map(|snapshot| &snapshot.parents.layers));
         let spared = retained_layers::select_retained(&mut state.layers, &state.blobs, &needed);
         needed.extend(&spared);
+
         let discard = |path: &Path| match self.deleter.discard(path) {
             Ok(()) => false,
             Err(error) => {
@@ -433,6 +405,7 @@ impl Content {
                 true
             }
         };
+
         let State { layers, blobs, collected, .. } = state;
         // A locally built layer temporarily has two digests for one directory.
         let is_needed = |(diff_id, _): &(&Digest, &Layer)| needed.contains(diff_id);
@@ -446,6 +419,7 @@ impl Content {
             *collected += if stays { 0 } else { layer.disk_usage(blobs) };
             stays
         });
+
         needed.extend(layers.values().map(|layer| &layer.blob.digest));
         blobs.retain(|digest| needed.contains(digest) || discard(&self.layout.blob(digest)));
     }
@@ -484,4 +458,79 @@ fn load_layer(layout: &Layout, number: u64) -> Result<Option<(Digest, Layer)>, I
         let retain_until = retained_layers::load_deadline(&layout.layer(number));
         (diff_id, Layer { number, size, blob, is_built, is_damaged: false, retain_until })
     }))
+}
+
+/// The result of [`scan_layers`].
+struct LayerScan {
+    /// The diff IDs of the readable layers, by number.
+    diff_ids: BTreeMap<u64, Digest>,
+    /// The numbers of the damaged layers.
+    damaged: Vec<u64>,
+    /// The next unused number.
+    next: u64,
+}
+
+/// Adds the layers on disk to `state`. Discards stray files, and duplicate or unhashed layers whose
+/// numbers are not `referenced` by a snapshot.
+fn scan_layers(
+    layout: &Layout,
+    deleter: &BackgroundDeleter,
+    referenced: &BTreeSet<u64>,
+    state: &mut State,
+) -> Result<LayerScan, ImageError> {
+    // Never reuse a layer number that a snapshot still refers to.
+    let mut next = referenced.last().map_or(1, |last| last.saturating_add(1));
+    let mut diff_ids = BTreeMap::new();
+    let mut damaged = Vec::new();
+
+    for name in names(&layout.layers())? {
+        let path = layout.layers().join(&name);
+        let number = u64::from_str_radix(&name, 16).ok();
+        let Some(number) = number.filter(|number| layout.layer(*number) == path) else {
+            deleter.discard(&path)?;
+            continue;
+        };
+        next = next.max(number.saturating_add(1));
+
+        let Some((diff_id, layer)) = load_layer(layout, number)? else {
+            damaged.push(number);
+            continue;
+        };
+        let is_redundant = state.layers.contains_key(&diff_id) || layer.is_unhashed();
+        if is_redundant && !referenced.contains(&number) {
+            deleter.discard(&path)?;
+        } else {
+            diff_ids.insert(number, diff_id.clone());
+            state.layers.entry(diff_id).or_insert(layer);
+        }
+    }
+    Ok(LayerScan { diff_ids, damaged, next })
+}
+
+/// Adds the blobs on disk to `state`, which must already contain the layers.
+fn scan_blobs(
+    layout: &Layout,
+    deleter: &BackgroundDeleter,
+    state: &mut State,
+) -> Result<(), ImageError> {
+    for algorithm in ["sha256", "sha512"] {
+        let dir = layout.blobs().join(algorithm);
+        for name in names(&dir)? {
+            match format!("{algorithm}:{name}").parse() {
+                Ok(digest) => {
+                    state.blobs.insert(digest);
+                }
+                Err(_) => deleter.discard(&dir.join(name))?,
+            }
+        }
+    }
+
+    // Discard the blobs packed for peers (see `built_layers`), which a power failure may have
+    // truncated.
+    for (diff_id, _) in state.layers.iter().filter(|(_, layer)| layer.is_built) {
+        if state.blobs.remove(diff_id) {
+            deleter.discard(&layout.blob(diff_id))?;
+        }
+    }
+    Ok(())
 }

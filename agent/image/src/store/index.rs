@@ -144,7 +144,8 @@ impl Index {
 
     /// Makes the repository of `name` an owner of its image, on all platforms.
     pub(crate) fn hand_over(&mut self, name: &Reference) {
-        let (named, top) = (self.by_reference(name), self.top_digest(name));
+        let named = self.by_reference(name);
+        let top = self.top_digest(name);
         for (id, image) in &mut self.images {
             let is_listed = top.as_ref().is_some_and(|top| image.documents.contains(top));
             let owners = image.owners.get_or_insert_default();
@@ -173,6 +174,7 @@ impl Index {
                     && (name.registry() != DOCKER_HUB || name.digest().is_none());
                 owners.add(if is_pulled { Owners::public() } else { Owners::shared(&[name]) });
             }
+
             self.add_owners(&id, owners);
         }
     }
@@ -216,7 +218,8 @@ impl Index {
     /// Returns the local image of `name` for `platform`: the named image, or another image of the
     /// same multi-platform index.
     pub(crate) fn variant(&self, name: &Reference, platform: &Platform) -> Option<Digest> {
-        let (named, top) = (self.by_reference(name)?, self.top_digest(name));
+        let named = self.by_reference(name)?;
+        let top = self.top_digest(name);
         let is_listed =
             |image: &Record| top.as_ref().is_some_and(|top| image.documents.contains(top));
         let all = self.images.iter().filter(|(id, image)| **id == named || is_listed(image));
@@ -265,6 +268,7 @@ impl Index {
                 return Ok(tags);
             }
         }
+
         let id = self.find(name)?.ok_or_else(|| ImageError::NotFound(name.to_owned()))?;
         let tag = reference
             .filter(|tag| tag.digest().is_none() && self.by_reference(tag).as_ref() == Some(&id));
@@ -319,9 +323,10 @@ impl Index {
         let is_of = |id: &Digest| self.images[id].layers.contains(layer);
         let known = self.names.iter().filter(|(text, id)| text.contains('@') && is_of(id));
         let known = known.filter_map(|(text, _)| text.parse::<Reference>().ok());
-        let others = known.filter(|one| one.registry() == name.registry());
-        let others = others.map(|one| one.repository().to_owned());
-        let others: BTreeSet<String> = others.filter(|one| one != name.repository()).collect();
+        let others = known.filter(|other| other.registry() == name.registry());
+        let others = others.map(|other| other.repository().to_owned());
+        let others: BTreeSet<String> =
+            others.filter(|repository| repository != name.repository()).collect();
         others.into_iter().take(MAX_MOUNT_CANDIDATES).collect()
     }
 
@@ -376,6 +381,7 @@ impl Index {
                 false => by_manifest().map(|(id, _)| id.clone()),
             });
         }
+
         let prefix = name.strip_prefix("sha256:").unwrap_or(name);
         // A short ID takes precedence, so that a tag from an archive cannot impersonate it.
         let matches_short_id =
@@ -386,6 +392,7 @@ impl Index {
         {
             return Ok(Some(id));
         }
+
         if !prefix.is_empty() && prefix.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f')) {
             let found: Vec<&Digest> =
                 self.images.keys().filter(|id| id.hex().starts_with(prefix)).collect();
@@ -486,20 +493,12 @@ impl Index {
             .filter(|(_, image)| **image == id)
             .map(|(name, _)| name.clone())
             .collect();
+
         let requested = name.parse::<Reference>().ok().filter(|requested| {
             self.by_reference(requested).as_ref() == Some(&id) && name.parse::<Digest>().is_err()
         });
         let to_remove: Vec<String> = match &requested {
-            // Removing the last tag in a repository also removes the digest references in it.
-            Some(requested) => {
-                let (tag, name) = (requested.to_string(), requested.name());
-                let last = !own.iter().any(|other| {
-                    *other != tag && repository(other) == name && !other.contains('@')
-                });
-                let is_removed =
-                    |other: &&String| **other == tag || (last && repository(other) == name);
-                own.iter().filter(is_removed).cloned().collect()
-            }
+            Some(requested) => names_removed_with(requested, &own),
             None => {
                 let repositories: BTreeSet<&str> =
                     own.iter().map(|name| repository(name)).collect();
@@ -510,12 +509,15 @@ impl Index {
                 own.clone()
             }
         };
+
         let is_last = to_remove.len() == own.len();
         let users = if is_last { users(&id) } else { Vec::new() };
         let deletes_image = is_last && users.is_empty();
-        if !users.is_empty() && (!force || to_remove.is_empty()) {
+        let can_untag = force && !to_remove.is_empty();
+        if !users.is_empty() && !can_untag {
             return Err(ImageError::InUse { image: name.to_owned(), users });
         }
+
         let mut removed = Removed::default();
         for name in to_remove {
             self.names.remove(&name);
@@ -535,6 +537,22 @@ fn repository(name: &str) -> &str {
     let name = name.split('@').next().unwrap_or(name);
     let slash = name.rfind('/').map_or(0, |at| at + 1);
     name[slash..].find(':').map_or(name, |colon| &name[..slash + colon])
+}
+
+/// Returns which of an image's names, `own`, are removed with `requested`. Removing the last tag in
+/// a repository also removes the digest references in it.
+fn names_removed_with(requested: &Reference, own: &[String]) -> Vec<String> {
+    let tag = requested.to_string();
+    let name = requested.name();
+    let is_other_tag =
+        |other: &String| *other != tag && repository(other) == name && !other.contains('@');
+    let is_last_tag = !own.iter().any(is_other_tag);
+
+    let is_removed = |other: &&String| {
+        let goes_with_tag = is_last_tag && repository(other) == name;
+        **other == tag || goes_with_tag
+    };
+    own.iter().filter(is_removed).cloned().collect()
 }
 
 fn familiar(name: &str) -> String {

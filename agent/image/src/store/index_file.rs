@@ -51,7 +51,8 @@ impl PendingSync {
 
 impl Catalog {
     pub(crate) fn load(layout: &Layout) -> Result<Self, ImageError> {
-        let (path, recent) = (layout.index(), layout.recent());
+        let path = layout.index();
+        let recent = layout.recent();
         let durable = match fs::read(&path) {
             Ok(bytes) => Index::read(&bytes)
                 .map_err(|reason| ImageError::Index { path: path.clone(), reason })?,
@@ -61,8 +62,10 @@ impl Catalog {
         let durable = Arc::new(durable);
         let current =
             load_unsynced(&recent, &durable).map_or_else(|| Arc::clone(&durable), Arc::new);
-        let (current, durable) = (watch::Sender::new(current), Mutex::new(durable));
-        let (writer, disk) = (Mutex::default(), Mutex::default());
+        let current = watch::Sender::new(current);
+        let durable = Mutex::new(durable);
+        let writer = Mutex::default();
+        let disk = Mutex::default();
         Ok(Self { path, recent, writer, current, durable, disk })
     }
 
@@ -172,7 +175,8 @@ impl Catalog {
 
 /// Loads the unsynced index of a previous agent, if it is from this boot and newer than `durable`.
 fn load_unsynced(recent: &Path, durable: &Index) -> Option<Index> {
-    let (bytes, boot) = (fs::read(recent).ok()?, boot_id());
+    let bytes = fs::read(recent).ok()?;
+    let boot = boot_id();
     let index = bytes.strip_prefix(boot.as_bytes()).filter(|_| !boot.is_empty())?;
     Index::read(index).ok().filter(|index| index.is_after(durable))
 }

@@ -40,18 +40,22 @@ pub(crate) fn receive(
     source: mpsc::Receiver<Feed>,
     expected: Expected,
 ) -> Result<StagedLayer, IngestError> {
-    let (files, blob) = (content.staging()?, content.staging()?);
-    let (root, file) = (files.path().join("fs"), blob.path().join("blob"));
+    let files = content.staging()?;
+    let blob = content.staging()?;
+    let root = files.path().join("fs");
+    let file = blob.path().join("blob");
     // Set the mode regardless of the umask, because the archive may have no entry for its root.
     DirBuilder::new()
         .create(&root)
         .and_then(|()| fs::set_permissions(&root, fs::Permissions::from_mode(0o755)))
         .map_err(|error| ImageError::io("create", &root, error))?;
+
     let compressed = File::options().read(true).write(true).create_new(true).open(&file);
     let compressed = compressed.map_err(|error| ImageError::io("create", &file, error))?;
     if let Some((blob, _)) = &expected.blob {
         content.inflight().set_file(blob, &compressed);
     }
+
     let layer = unpack(source, compressed, &root, expected).map_err(|error| {
         match error.local_io_error().is_some_and(is_full) {
             true => ImageError::DiskFull { path: content.layout().root().to_owned() }.into(),

@@ -69,7 +69,8 @@ pub struct Removal {
 
 impl Removal {
     pub(crate) fn new(id: Digest, removed: &Removed, reason: &'static str) -> Self {
-        let (untagged, is_deleted) = (removed.untagged.clone(), !removed.deleted.is_empty());
+        let untagged = removed.untagged.clone();
+        let is_deleted = !removed.deleted.is_empty();
         Self { id, untagged, is_deleted, reason }
     }
 }

@@ -28,8 +28,10 @@ impl ImageStore {
         let Some(record) = index.by_reference(image).and_then(|id| index.images.get(&id)) else {
             return;
         };
-        let (name, layers, stop) =
-            (image.familiar(), record.layers.clone(), CancelToken::default());
+
+        let name = image.familiar();
+        let layers = record.layers.clone();
+        let stop = CancelToken::default();
         let _waiting = stop.drop_guard();
         let checked = self.blocking(&name, move |store| {
             let _lease = Lease::new(store, layers.clone());
@@ -40,6 +42,7 @@ impl ImageStore {
             }
             Ok(())
         });
+
         if let Err(error) = checked.await {
             tracing::warn!(image = name, %error, "cannot check the image for damaged layers");
         }
@@ -54,12 +57,14 @@ impl Content {
         let intact = (intact.mtime(), i128::from(intact.mtime_nsec()));
         let root = self.layout().layer_files(layer.number);
         let blob = &layer.blob.digest;
+
         for path in self.has_blob(blob).then(|| self.layout().blob(blob)).iter().chain([&root]) {
             let file = fs::metadata(path)?;
             if (file.ctime(), i128::from(file.ctime_nsec())) > intact {
                 return Ok(true);
             }
         }
+
         let root = SafeDir::from_path(&root)?;
         let mut walk = Walk::new(&root);
         while let Some(entry) = walk.next()? {
@@ -103,7 +108,8 @@ impl Content {
         staging: &Path,
         archive: &Path,
     ) -> io::Result<()> {
-        let (diff_id, size) = (&new.diff_id, new.content);
+        let diff_id = &new.diff_id;
+        let size = new.content;
         let blob = LayerBlob::from(new);
         let description =
             Description { diff_id: diff_id.clone(), size, blob: blob.clone(), is_built: false };
@@ -124,7 +130,8 @@ impl Content {
         fs::rename(archive, self.layout().blob(&blob.digest))?;
         state.blobs.insert(blob.digest.clone());
 
-        let (dir, files) = (self.layout().layer(old.number), self.layout().layer_files(old.number));
+        let dir = self.layout().layer(old.number);
+        let files = self.layout().layer_files(old.number);
         fs::create_dir_all(&files)?;
         let mut spare = staging.join("fs");
         if state.snapshots.values().any(|snapshot| snapshot.parents.layers.contains(diff_id)) {
@@ -132,6 +139,7 @@ impl Content {
             spare = dir.join(format!("damaged-{}", jiff::Timestamp::now().as_nanosecond()));
             fs::rename(staging.join("fs"), &spare)?;
         }
+
         renameat_with(CWD, &spare, CWD, &files, RenameFlags::EXCHANGE)?;
         fs::rename(staging.join("layer.json"), dir.join("layer.json"))?;
         let layer = Layer { size, blob, is_built: false, is_damaged: false, ..old };

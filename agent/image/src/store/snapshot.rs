@@ -110,6 +110,7 @@ impl Content {
         if !is_id(id) {
             return Err(ImageError::SnapshotName(id.to_owned()));
         }
+
         // Hold the lock throughout so that no layer is collected while its number is recorded.
         let mut state = self.state();
         let known = state.snapshots.get(id);
@@ -125,6 +126,7 @@ impl Content {
                 return Ok(snapshot(self.layout(), id, record));
             }
         }
+
         let is_broken = known.is_some();
         let number = |diff_id| match state.layers.get(diff_id) {
             Some(layer) => Ok(layer.number),
@@ -136,6 +138,7 @@ impl Content {
         let numbers = parents.layers.iter().rev().map(number).collect::<Result<Vec<_>, _>>()?;
         let record = SnapshotRecord { parents: parents.clone(), numbers, is_complete: true };
         let snapshot = snapshot(self.layout(), id, &record);
+
         if is_broken {
             // The image was pulled again, so its layers have new numbers.
             let dir = self.layout().snapshot(id);
@@ -144,6 +147,7 @@ impl Content {
             state.snapshots.insert(id.to_owned(), record);
             return Ok(snapshot);
         }
+
         let staging = self.staging()?;
         let image = parents.image.as_ref();
         let created = create(staging.path(), &snapshot.lower[0], image, &record.numbers);
@@ -233,6 +237,7 @@ pub(super) fn read_all(
             deleter.discard(&dir)?;
             continue;
         }
+
         match read(&dir)? {
             Some(links) if is_id(&id) => drop(snapshots.insert(id, links)),
             _ => match fs::symlink_metadata(dir.join("upper")) {

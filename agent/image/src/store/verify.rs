@@ -37,6 +37,7 @@ impl ImageStore {
                 let id = index.find(&name)?.ok_or(ImageError::NotFound(name))?;
                 images.retain(|image, _| *image == id);
             }
+
             let mut damages = Vec::new();
             let mut seen = std::collections::BTreeSet::new();
             for (id, record) in images {
@@ -46,6 +47,7 @@ impl ImageStore {
                 if !store.catalog.current().images.contains_key(&id) {
                     continue;
                 }
+
                 let mut found = Vec::new();
                 for document in record.documents.iter().chain([&id]) {
                     let bytes = store.content.read_blob(document);
@@ -56,6 +58,7 @@ impl ImageStore {
                 for layer in record.layers.iter().filter(|layer| seen.insert((*layer).clone())) {
                     found.extend(store.verify_layer(layer, &stop)?);
                 }
+
                 let damage = |reason| Damage { image: id.clone(), reason };
                 damages.extend(found.into_iter().map(damage));
             }
@@ -89,6 +92,7 @@ impl Inner {
         else {
             return Ok(Some(format!("layer {diff_id} is missing")));
         };
+
         if !self.content.has_blob(&blob.digest) {
             // A locally built layer has no blob, so verify it by packing its files.
             let same = self.open_layer(diff_id, &blob).map(drop);
@@ -99,6 +103,7 @@ impl Inner {
                 same => same.map(|()| None),
             };
         }
+
         let expected = Expected {
             blob: Some((blob.digest.clone(), blob.size)),
             diff_id: Some(diff_id.clone()),
@@ -115,6 +120,7 @@ impl Inner {
                 return Ok(Some(format!("the archive of layer {diff_id}: {error}")));
             }
         };
+
         let digest = |root| {
             let packed =
                 pack_without_dir_times(root, HashingWriter(Hasher::new(Algorithm::Sha256), stop));

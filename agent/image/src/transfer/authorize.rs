@@ -44,11 +44,14 @@ impl ImageStore {
         if credentials.reader.as_ref().is_none_or(|reader| known.permit(reader, id)) {
             return Ok(());
         }
+
         let index = self.inner.catalog.current();
         let image = index.images.get(id).ok_or_else(|| ImageError::NotFound(name.to_owned()))?;
-        let reference = name.parse::<Reference>().ok().filter(|one| !index.is_created_locally(one));
+        let reference =
+            name.parse::<Reference>().ok().filter(|reference| !index.is_created_locally(reference));
         let top = reference.as_ref().and_then(|reference| index.top_digest(reference));
         let top = top.filter(|top| image.documents.contains(top));
+
         let search = OwnerSearch {
             store: &self.inner,
             id,
@@ -56,7 +59,9 @@ impl ImageStore {
             reference: reference.as_ref().filter(|_| top.is_some()),
             credentials,
         };
-        let (id, owners) = (id.clone(), search.authorize(name, known).await?);
+        let id = id.clone();
+        let owners = search.authorize(name, known).await?;
+
         let add = move |store: &Arc<Inner>| {
             store.add(|index| {
                 index.add_owners(&id, owners);
@@ -86,7 +91,8 @@ impl OwnerSearch<'_> {
         if owners.permit(reader, self.id) {
             return Ok(owners);
         }
-        let (grant, user) = (owners.grant(self.id), reader.user.clone());
+        let grant = owners.grant(self.id);
+        let user = reader.user.clone();
         Err(ImageError::OtherStack { image: name.to_owned(), grant, user })
     }
 
@@ -101,6 +107,7 @@ impl OwnerSearch<'_> {
         if owners.is_from_cluster() || index.images.contains_key(self.id) {
             return BTreeSet::new();
         }
+
         // A pull without a reader may still be for a deployer's service, as before a volume move.
         let is_open = |id: &Digest| {
             index.owners(id).is_some_and(|owners| match &self.credentials.reader {
@@ -113,6 +120,7 @@ impl OwnerSearch<'_> {
             let mut holders = holders.map(|(id, _)| id).peekable();
             holders.peek().is_some() && !holders.any(is_open)
         };
+
         let mut unproven: BTreeSet<_> = layers.iter().filter(is_restricted).collect();
         // A node that cannot reach the registry relies on a peer's completed pull.
         if !unproven.is_empty() && self.is_complete_on_a_peer().await {
@@ -151,12 +159,15 @@ impl OwnerSearch<'_> {
 
     async fn ask_peers(&self, owners: &mut Owners, is_enough: &(impl Fn(&Owners) -> bool + Sync)) {
         let Some(peers) = self.store.peers.get() else { return };
-        let (blob, manifest) = (self.id.clone(), Some(self.manifest.clone()));
+        let blob = self.id.clone();
+        let manifest = Some(self.manifest.clone());
         let request = BlobRequest { blob, manifest, is_last_resort: true, any_form: false };
+
         let mut asked = BTreeSet::new();
         for _ in 0..MAX_LOOKUPS {
             let mut found = peers.find(&request, &asked).await;
             found.retain(|peer| asked.insert(peer.node));
+
             let mut reads = Vec::new();
             for peer in &found {
                 reads.push(timeout(REQUEST_TIMEOUT, peers.read(peer, &request, 0, 1)));

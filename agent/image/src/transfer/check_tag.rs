@@ -64,7 +64,7 @@ impl Reader<'_> {
 
     /// Returns the paths that an image declares with `VOLUME`, for the first platform that it has.
     async fn volumes(&self, top: &Top) -> Result<Vec<String>, ImageError> {
-        let Some(digest) = self.platforms.iter().find_map(|one| top.manifest(one)) else {
+        let Some(digest) = self.platforms.iter().find_map(|platform| top.manifest(platform)) else {
             return Ok(Vec::new());
         };
         let document = match *digest == top.digest {
@@ -84,8 +84,9 @@ impl Reader<'_> {
     /// Describes what `old` has and `new` lacks. A database whose `VOLUME` has moved would start
     /// healthy on an empty directory.
     async fn hazard(&self, old: &Top, new: &Top) -> Result<Option<String>, ImageError> {
-        let is_dropped =
-            |one: &&Platform| old.manifest(one).is_some() && new.manifest(one).is_none();
+        let is_dropped = |platform: &&Platform| {
+            old.manifest(platform).is_some() && new.manifest(platform).is_none()
+        };
         if let (Document::Index(_), Some(platform)) =
             (&old.document, self.platforms.iter().find(is_dropped))
         {
@@ -103,7 +104,7 @@ impl Reader<'_> {
 
     async fn earlier(&self, request: &CheckImageTagRequest) -> Vec<Top> {
         let known = request.running.iter().chain(&request.others);
-        let digests: Vec<Digest> = known.filter_map(|one| one.parse().ok()).collect();
+        let digests: Vec<Digest> = known.filter_map(|digest| digest.parse().ok()).collect();
         let reads = stream::iter(digests).map(|digest| async move { self.top(&digest).await.ok() });
         let reads = reads.buffer_unordered(MAX_CONCURRENT_READS);
         let all: Vec<_> = reads.take_until(tokio::time::sleep(COMPARE_TIMEOUT)).collect().await;
@@ -147,18 +148,21 @@ impl ImageStore {
         if request.vetted.contains(&found.digest) {
             return Ok(found);
         }
+
         // The registry must supply the document itself. It could name any image that a node has.
         let sources = Sources::new(&self.inner.registries, reference, credentials);
         let new = Top::parse(reference, sources.document(Err(&digest)).await?)?;
         let platforms: Vec<Platform> = request.platforms.iter().map(Platform::from).collect();
         let manifests: Vec<&Digest> =
-            platforms.iter().filter_map(|one| new.manifest(one)).collect();
+            platforms.iter().filter_map(|platform| new.manifest(platform)).collect();
         if let (Document::Index(index), Some(wanted)) = (&new.document, platforms.first())
             && manifests.is_empty()
         {
-            let (image, wanted) = (reference.familiar(), wanted.clone());
+            let image = reference.familiar();
+            let wanted = wanted.clone();
             return Err(ImageError::NoPlatform { image, wanted, available: index.platforms() });
         }
+
         let signers = self.inner.registries.signers(reference);
         if !signers.is_empty() {
             for manifest in manifests {
@@ -167,12 +171,15 @@ impl ImageStore {
                 signature::check(&self.inner, &sources, reference, &signed, signers).await?;
             }
         }
+
         let reader = Reader { store: &self.inner, reference, credentials, platforms: &platforms };
         for old in reader.earlier(request).await {
             let name = old.digest.to_string();
-            if !platforms.is_empty()
-                && platforms.iter().all(|one| old.manifest(one) == new.manifest(one))
-            {
+            let is_same = !platforms.is_empty()
+                && platforms
+                    .iter()
+                    .all(|platform| old.manifest(platform) == new.manifest(platform));
+            if is_same {
                 found.same_as.push(name);
             } else if request.running.contains(&name) {
                 let hazard = reader.hazard(&old, &new).await?;

@@ -28,28 +28,34 @@ impl ImageStore {
         if name.digest().is_some() {
             return Err(ImageError::TagRequired(name.clone()));
         }
+
         let mut images = Vec::new();
         for source in sources {
             let image = self.index_source(source, credentials).await?;
             self.authorize(&image.id, &source.familiar(), credentials).await?;
             images.push(image);
         }
+
         let platforms: Vec<Platform> = images.iter().map(|image| image.platform.clone()).collect();
         if BTreeSet::from_iter(&platforms).len() < platforms.len().max(2) {
             return Err(ImageError::IndexPlatforms(platforms));
         }
-        let native = platforms.iter().position(|one| Platform::host().rank(one).is_some());
-        let (tag, tagged) = (name.clone(), images[native.unwrap_or(0)].id.clone());
+
+        let native =
+            platforms.iter().position(|platform| Platform::host().rank(platform).is_some());
+        let tag = name.clone();
+        let tagged = images[native.unwrap_or(0)].id.clone();
         let is_admin = credentials.reader.is_none();
+
         let create = move |store: &Arc<Inner>| {
             let bundles = images.iter().map(|image| store.bundle(&image.id, None));
             let bundles = bundles.collect::<Result<Vec<_>, _>>()?;
-            let entries = bundles
-                .iter()
-                .zip(platforms)
-                .map(|(one, platform)| (one.manifest.0.clone(), one.manifest.1.clone(), platform));
+            let entries = bundles.iter().zip(platforms).map(|(bundle, platform)| {
+                (bundle.manifest.0.clone(), bundle.manifest.1.clone(), platform)
+            });
             let list = assemble::index(&entries.collect::<Vec<_>>());
             store.store_manifests(&bundles, Some(&list))?;
+
             store.add(|index| {
                 if !index.images.contains_key(&tagged) {
                     return Err(ImageError::NotFound(tagged.to_string()));

@@ -23,7 +23,8 @@ impl ImageStore {
         credentials: &RegistryCredentials,
     ) -> Result<InspectRemoteImageResponse, ImageError> {
         if self.shadows_official_image(reference) {
-            let (reference, host) = (reference.clone(), DOCKER_HUB.to_owned());
+            let reference = reference.clone();
+            let host = DOCKER_HUB.to_owned();
             return Err(RegistryError::NotFound { reference, host }.into());
         }
         let digest = self.resolve_remote(reference, credentials).await?;
@@ -47,6 +48,7 @@ impl ImageStore {
         let top = chain.document(Err(digest)).await?;
         let invalid = |what, source| ImageError::Manifest { image: image.clone(), what, source };
         let document = manifest::read(top.content_type.as_deref(), &top.bytes);
+
         let platforms = match document.map_err(|error| invalid("manifest", error))? {
             Document::Index(index) => index.platforms(),
             Document::Manifest(own) => {
@@ -56,6 +58,7 @@ impl ImageStore {
                 manifest::platform_of(&config).into_iter().collect()
             }
         };
+
         Ok(InspectRemoteImageResponse {
             digest: digest.to_string(),
             media_type: manifest::media_type(&top.bytes).to_owned(),

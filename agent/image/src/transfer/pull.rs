@@ -57,7 +57,8 @@ impl ImageStore {
         let name = reference.familiar();
         let key = (reference.to_string(), platform.clone(), credentials.clone());
         let (flight, _) = self.inner.pulls.join(key, |tracker| {
-            let (reference, platform) = (reference.clone(), platform.clone());
+            let reference = reference.clone();
+            let platform = platform.clone();
             pull_with_retries(
                 Arc::clone(&self.inner),
                 reference,
@@ -66,6 +67,7 @@ impl ImageStore {
                 tracker,
             )
         });
+
         let result = follow(&flight.progress, flight.wait(), progress).await;
         let id = result.unwrap_or_else(|| Err(ImageError::Interrupted(name.clone())))?;
         let image = self.blocking(&name, move |inner| inner.image(&id)).await?;
@@ -132,9 +134,11 @@ async fn pull_with_retries(
     tracker: Arc<PullTracker>,
 ) -> Result<Digest, ImageError> {
     let once = || {
-        let (reference, platform) = (reference.clone(), platform.clone());
+        let reference = reference.clone();
+        let platform = platform.clone();
         pull(Arc::clone(&store), reference, platform, credentials.clone(), Arc::clone(&tracker))
     };
+
     let is_present = find_local_by_digest(&store, &reference, &platform).is_some();
     let started = Instant::now();
     let mut pulled = once().await;
@@ -145,6 +149,7 @@ async fn pull_with_retries(
         tokio::time::sleep(RETRY_INTERVAL).await;
         pulled = once().await;
     }
+
     if matches!(pulled, Err(ImageError::DiskFull { .. })) && store.reclaim_space().await?.freed > 0
     {
         pulled = once().await;
@@ -171,18 +176,12 @@ async fn pull(
         store.content.mark_used(&id);
         return Ok(id);
     }
+
     let chain = Arc::new(SourceChain::new(&store, &reference, &credentials));
     let plan = plan(&chain, &reference, &platform).await?;
     chain.set_manifest(&plan.documents[0].0);
     let _ = tracker.resolved.set(plan.top.clone());
-    let signers = store.registries.signers(&reference);
-    let mut signed = None;
-    if !signers.is_empty() {
-        let sources = Sources::new(&store.registries, &reference, &credentials);
-        let manifests: Vec<&Digest> = plan.documents.iter().rev().map(|(own, _)| own).collect();
-        let checked = signature::check(&store, &sources, &reference, &manifests, signers);
-        signed = Some(checked.await?);
-    }
+    let signed = check_signatures(&store, &reference, &credentials, &plan).await?;
     let id = plan.manifest.config.digest.clone();
 
     let documents = plan.documents.iter().map(|(digest, _)| digest);
@@ -201,21 +200,8 @@ async fn pull(
     }
     // Nothing has revealed the digests of the layers yet, which are enough to read them.
     let owners = search.authorize(&name, owners).await?;
-    let broken = |what, source| ImageError::Manifest { image: name.clone(), what, source };
-    let (config_read, diff_ids) =
-        manifest::read_config(&config).map_err(|source| broken("configuration", source))?;
-    let (layers, count) = (plan.manifest.layers.len(), diff_ids.len());
-    if layers != count {
-        return Err(broken("manifest", ManifestError::Layers { layers, diff_ids: count }));
-    }
-    let own_platform = manifest::platform_of(&config_read).unwrap_or_else(|| platform.clone());
-    // As in Docker, the default platform accepts any architecture, because the image may be
-    // mislabeled or run under emulation.
-    let is_default = platform == Platform::host() && platform.os == own_platform.os;
-    if !is_default && platform.rank(&own_platform).is_none() {
-        let (wanted, available) = (platform, vec![own_platform]);
-        return Err(ImageError::NoPlatform { image: name, wanted, available });
-    }
+
+    let diff_ids = check_config(&name, &config, &plan.manifest, &platform)?;
     let layer_lease = Lease::new(&store, diff_ids.clone());
 
     let rows: Vec<LayerTracker> =
@@ -232,6 +218,7 @@ async fn pull(
         }
     }))
     .await;
+
     if matches!(fetched, Err(ImageError::DiskFull { .. })) {
         // Release the downloaded layers, because their space is needed.
         store.content.release_retained(&diff_ids);
@@ -242,6 +229,7 @@ async fn pull(
     if reference.digest().is_none() {
         names.push(reference.clone());
     }
+
     let documents = Documents { config: (id.clone(), config), manifests: plan.documents, platform };
     store
         .blocking(&name, move |store| {
@@ -254,8 +242,57 @@ async fn pull(
             Ok(())
         })
         .await?;
+
     tracing::info!(image = name, id = %id, "image pulled");
     Ok(id)
+}
+
+/// Verifies the image's signature if the policy requires one.
+async fn check_signatures(
+    store: &Inner,
+    reference: &Reference,
+    credentials: &RegistryCredentials,
+    plan: &Plan,
+) -> Result<Option<signature::Signed>, ImageError> {
+    let signers = store.registries.signers(reference);
+    if signers.is_empty() {
+        return Ok(None);
+    }
+
+    let sources = Sources::new(&store.registries, reference, credentials);
+    let manifests: Vec<&Digest> = plan.documents.iter().rev().map(|(own, _)| own).collect();
+    let checked = signature::check(store, &sources, reference, &manifests, signers);
+    checked.await.map(Some)
+}
+
+/// Checks that the image's config matches its manifest and `platform`, and returns its diff IDs.
+fn check_config(
+    name: &str,
+    config: &[u8],
+    manifest: &Manifest,
+    platform: &Platform,
+) -> Result<Vec<Digest>, ImageError> {
+    let broken = |what, source| ImageError::Manifest { image: name.to_owned(), what, source };
+    let (config_read, diff_ids) =
+        manifest::read_config(config).map_err(|source| broken("configuration", source))?;
+    let layers = manifest.layers.len();
+    let count = diff_ids.len();
+    if layers != count {
+        return Err(broken("manifest", ManifestError::Layers { layers, diff_ids: count }));
+    }
+
+    let own_platform = manifest::platform_of(&config_read).unwrap_or_else(|| platform.clone());
+    // As in Docker, the default platform accepts any architecture, because the image may be
+    // mislabeled or run under emulation.
+    let is_default = *platform == Platform::host() && platform.os == own_platform.os;
+    if !is_default && platform.rank(&own_platform).is_none() {
+        return Err(ImageError::NoPlatform {
+            image: name.to_owned(),
+            wanted: platform.clone(),
+            available: vec![own_platform],
+        });
+    }
+    Ok(diff_ids)
 }
 
 /// Returns the intact local image for a digest reference, which needs no registry request.
@@ -267,7 +304,8 @@ fn find_local_by_digest(
     let digest = reference.digest()?;
     let index = store.catalog.current();
     let id = index.variant(reference, platform)?;
-    let is_damaged = index.images.get(&id)?.layers.iter().any(|one| store.content.is_damaged(one));
+    let is_damaged =
+        index.images.get(&id)?.layers.iter().any(|layer| store.content.is_damaged(layer));
     (!is_damaged).then(|| (id, digest.clone()))
 }
 
@@ -283,6 +321,7 @@ async fn plan(
         (Some(digest), _) => Err(digest),
         (None, tag) => Ok(tag.unwrap_or("latest")),
     };
+
     let top = chain.document(version).await?;
     let document = manifest::read(top.content_type.as_deref(), &top.bytes).map_err(broken)?;
     let index = match document {
@@ -295,6 +334,7 @@ async fn plan(
         }
         Document::Index(index) => index,
     };
+
     let chosen = if *platform == Platform::host() {
         index.choose_for_host()
     } else {
@@ -305,6 +345,7 @@ async fn plan(
         wanted: platform.clone(),
         available: index.platforms(),
     })?;
+
     let own = chain.document(Err(&chosen.digest)).await?;
     match manifest::read(own.content_type.as_deref(), &own.bytes).map_err(broken)? {
         Document::Manifest(manifest) => Ok(Plan {

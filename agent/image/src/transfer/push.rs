@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use bytes::Bytes;
 use futures_util::future::try_join_all;
 use tokio::sync::Semaphore;
 
@@ -79,7 +80,10 @@ async fn push(
     };
     let index = store.catalog.current();
     let id = index.by_reference(reference).ok_or_else(|| ImageError::NotFound(name.clone()))?;
-    let (known, wanted, top) = (Arc::clone(&index), id.clone(), index.top_digest(reference));
+
+    let known = Arc::clone(&index);
+    let wanted = id.clone();
+    let top = index.top_digest(reference);
     let listed = store.blocking(&name, move |store| {
         let (list, ids) = store.platform_set(&known, &wanted, top.clone())?;
         let published = top.filter(|top| known.is_published(top));
@@ -87,10 +91,12 @@ async fn push(
         Ok((list, ids, preserved.unwrap_or_default()))
     });
     let (list, ids, preserved) = listed.await?;
+
     let images = ImageStore { inner: Arc::clone(store) };
     for id in &ids {
         images.authorize(id, &name, credentials).await?;
     }
+
     let layers = layers(&index, &ids);
     let _lease = Lease::new(store, ids.iter().chain(&layers).cloned().collect());
     let size = |layer: &Digest| store.content.layer_blob(layer).map_or(0, |blob| blob.size);
@@ -102,6 +108,7 @@ async fn push(
     let readable: BTreeSet<&String> = others.iter().flatten().collect();
     let session = store.registries.session_to_push(reference, credentials).await?;
     let transfer = Transfer::new(store, &session, preserved);
+
     // Upload the small configs first, so that a permission error is reported before any layer is
     // compressed.
     for id in &ids {
@@ -117,13 +124,7 @@ async fn push(
         let top = index.top_digest(reference);
         let mut bundle =
             store.blocking(&name, move |store| store.bundle(&id, top.as_ref())).await?;
-        if bundle.layers.iter().any(|(layer, blob)| sent[layer] != *blob) {
-            let blobs: Vec<_> =
-                bundle.layers.iter().map(|(layer, _)| sent[layer].clone()).collect();
-            let (id, config) = &bundle.config;
-            let bytes = assemble::to_json(&assemble::manifest(id, config.len() as u64, &blobs));
-            bundle.manifest = (Digest::of(&bytes), bytes.into());
-        }
+        use_sent_blobs(&mut bundle, &sent);
         // Reuse the original manifest if possible, which preserves its digest and signatures.
         if let Some(original) = bundle.original.take()
             && transfer.has_all_layers(&original, &readable).await?
@@ -132,16 +133,9 @@ async fn push(
         }
         bundles.push(bundle);
     }
+
     let list = list.map(|list| updated_index(list, &bundles, &index));
-    if list.is_some() {
-        for Bundle { manifest: (digest, own), .. } in &bundles {
-            let kind = manifest::media_type(own);
-            session.put_manifest(digest.as_str(), kind, own.clone()).await?;
-        }
-    }
-    let (digest, manifest) = list.as_ref().unwrap_or(&bundles[0].manifest).clone();
-    let version = if mode == PushMode::Tagged { tag } else { digest.as_str() };
-    session.put_manifest(version, manifest::media_type(&manifest), manifest.clone()).await?;
+    let digest = put_manifests(&session, tag, mode, &bundles, list.as_ref()).await?;
     let _ = tracker.resolved.set(digest.clone());
 
     let names = [reference.with_digest(digest.clone()), reference.clone()];
@@ -159,6 +153,38 @@ async fn push(
     };
     store.blocking(&name, keep).await?;
     tracing::info!(image = name, %digest, "image pushed");
+    Ok(digest)
+}
+
+/// Regenerates the bundle's manifest if a layer was uploaded with another compression.
+fn use_sent_blobs(bundle: &mut Bundle, sent: &BTreeMap<&Digest, LayerBlob>) {
+    if bundle.layers.iter().any(|(layer, blob)| sent[layer] != *blob) {
+        let blobs: Vec<_> = bundle.layers.iter().map(|(layer, _)| sent[layer].clone()).collect();
+        let (id, config) = &bundle.config;
+        let bytes = assemble::to_json(&assemble::manifest(id, config.len() as u64, &blobs));
+        bundle.manifest = (Digest::of(&bytes), bytes.into());
+    }
+}
+
+/// Uploads the manifests, and then the index `list` if there is one. Returns the digest of the last
+/// document.
+async fn put_manifests(
+    session: &Session,
+    tag: &str,
+    mode: PushMode,
+    bundles: &[Bundle],
+    list: Option<&(Digest, Bytes)>,
+) -> Result<Digest, ImageError> {
+    if list.is_some() {
+        for Bundle { manifest: (digest, own), .. } in bundles {
+            let kind = manifest::media_type(own);
+            session.put_manifest(digest.as_str(), kind, own.clone()).await?;
+        }
+    }
+
+    let (digest, manifest) = list.unwrap_or(&bundles[0].manifest).clone();
+    let version = if mode == PushMode::Tagged { tag } else { digest.as_str() };
+    session.put_manifest(version, manifest::media_type(&manifest), manifest.clone()).await?;
     Ok(digest)
 }
 
@@ -182,7 +208,8 @@ struct Transfer<'a> {
 impl<'a> Transfer<'a> {
     fn new(store: &'a Arc<Inner>, session: &'a Session, preserved: BTreeSet<Digest>) -> Self {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let (packing, sending) = (Semaphore::new(cores), Semaphore::new(MAX_CONCURRENT_UPLOADS));
+        let packing = Semaphore::new(cores);
+        let sending = Semaphore::new(MAX_CONCURRENT_UPLOADS);
         Self { store, session, packing, sending, preserved }
     }
 
@@ -226,12 +253,14 @@ impl<'a> Transfer<'a> {
             let _permit = self.packing.acquire().await;
             row.set_total(length);
             counter.set(LayerState::Packing);
-            let (wanted, packed) = (layer.clone(), Arc::clone(&counter));
+            let wanted = layer.clone();
+            let packed = Arc::clone(&counter);
             let pack = move |store: &Arc<Inner>| store.compress_layer(&wanted, &packed);
             self.store.blocking(layer.as_str(), pack).await?;
             counter.set(LayerState::Waiting);
             counter.rewind(0);
         }
+
         let blob = self.store.content.layer_blob(layer);
         let gone = || ImageError::ContentMissing { content: layer.clone() };
         let blob = blob.ok_or_else(gone)?;
@@ -259,9 +288,11 @@ impl<'a> Transfer<'a> {
             counter.set(state);
             return Ok(blob);
         }
+
         let permit = self.packing.acquire().await;
         counter.set(LayerState::Packing);
-        let (wanted, packed) = (layer.clone(), Arc::clone(&counter));
+        let wanted = layer.clone();
+        let packed = Arc::clone(&counter);
         let pack = move |store: &Arc<Inner>| {
             let staging = store.content.staging()?;
             let path = staging.path().join("archive");
@@ -269,6 +300,7 @@ impl<'a> Transfer<'a> {
         };
         let (blob, path, _staging) = self.store.blocking(layer.as_str(), pack).await?;
         drop(permit);
+
         counter.set(LayerState::Waiting);
         counter.rewind(0);
         pushed().insert(layer.clone(), blob.clone());
@@ -284,8 +316,8 @@ impl<'a> Transfer<'a> {
     ) -> Result<LayerBlob, ImageError> {
         row.set_total(blob.size);
         let _permit = self.sending.acquire().await;
-        let (counter, sent) =
-            (row.counter(), Blob { digest: blob.digest.clone(), size: blob.size });
+        let counter = row.counter();
+        let sent = Blob { digest: blob.digest.clone(), size: blob.size };
         counter.set(self.session.upload(&sent, path, others, &counter).await?);
         Ok(blob)
     }

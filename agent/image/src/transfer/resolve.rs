@@ -44,9 +44,11 @@ impl ImageStore {
         if let Some(digest) = reference.digest() {
             return Ok(known(digest.clone()));
         }
+
         let pulled = index.pulled(reference);
         if let Some(id) = index.by_reference(reference).filter(|_| is_local) {
-            let (name, reference) = (reference.familiar(), reference.clone());
+            let name = reference.familiar();
+            let reference = reference.clone();
             let find = move |store: &Arc<Inner>| match store.pinned_before(&reference, &id) {
                 Some(digest) => Ok(digest),
                 None => match store.platform_set(&index, &id, index.top_digest(&reference))? {
@@ -56,6 +58,7 @@ impl ImageStore {
             };
             return self.blocking(&name, find).await.map(known);
         }
+
         let resolved = self.resolve_remote(reference, credentials).await;
         resolved.map(known).or_else(|error| {
             // The image may have been built on another node and never pushed.
@@ -105,7 +108,8 @@ impl ImageStore {
         let Some((top, tag)) = pinned.digest().cloned().zip(pinned.without_digest()) else {
             return Ok(());
         };
-        let (name, pinned) = (pinned.familiar(), pinned.clone());
+        let name = pinned.familiar();
+        let pinned = pinned.clone();
         let adopt = move |store: &Arc<Inner>| {
             store.add(|index| {
                 if let Some(id) = index.by_reference(&pinned) {
@@ -127,7 +131,8 @@ impl ImageStore {
         let version = reference.digest().map(Digest::as_str).or(reference.tag());
         let lookup = sources.digest(version.unwrap_or("latest"));
         tokio::time::timeout(RESOLVE_TIMEOUT, lookup).await.unwrap_or_else(|_| {
-            let (host, seconds) = (reference.registry().to_owned(), RESOLVE_TIMEOUT.as_secs());
+            let host = reference.registry().to_owned();
+            let seconds = RESOLVE_TIMEOUT.as_secs();
             Err(RegistryError::Timeout { host, seconds })
         })
     }

@@ -128,7 +128,8 @@ impl SourceChain {
 
     /// Fetches and verifies an image config. Also returns the owners that its source knows.
     pub(crate) async fn config(&self, config: &Blob) -> Result<(Bytes, Owners), ImageError> {
-        let (digest, max_len) = (&config.digest, config.size.min(MAX_DOCUMENT));
+        let digest = &config.digest;
+        let max_len = config.size.min(MAX_DOCUMENT);
         let at_registry = async {
             let bytes = self.registry.small_blob(digest, config.size).await?;
             Ok(Fetched { digest: digest.clone(), content_type: None, bytes })
@@ -166,6 +167,7 @@ impl SourceChain {
             found(Owners::default());
             return Ok(to_fetched(bytes));
         }
+
         // The cluster registry serves any blob under any repository's name.
         let is_external = self.reference.registry() != CLUSTER;
         let pulled = if is_external { Owners::public() } else { Owners::default() };
@@ -174,6 +176,7 @@ impl SourceChain {
             found(pulled);
             return Ok(fetched);
         };
+
         let (fetched, owners) = match search.document(max_len, PEER_TIMEOUT).await {
             Some(bytes) => (to_fetched(bytes), self.owners_from(&search).await),
             None => match self.fall_back(at_registry).await {
@@ -185,6 +188,7 @@ impl SourceChain {
                 }
             },
         };
+
         found(owners);
         self.share(search, digest, &fetched.bytes).await;
         Ok(fetched)
@@ -212,7 +216,8 @@ impl SourceChain {
     /// Stores a document early so that peers can fetch it during the pull.
     async fn share(&self, search: PeerFetch, digest: &Digest, bytes: &Bytes) {
         let lease = Lease::new(&self.store, vec![digest.clone()]);
-        let (name, bytes) = (digest.clone(), bytes.clone());
+        let name = digest.clone();
+        let bytes = bytes.clone();
         let write = move |store: &Arc<Inner>| store.content.write_blob(&name, &bytes);
         // A disk error is reported later, when the image is registered.
         if self.store.blocking(digest.as_str(), write).await.is_ok() {

@@ -52,9 +52,9 @@ async fn save_and_load_round_trips() {
         return;
     }
     let (server, store) = (Server::start().await, Store::new().await);
-    let [one, two] = two_images();
-    server.push("one", "1", &one);
-    server.push("two", "1", &two);
+    let [first, second] = two_images();
+    server.push("one", "1", &first);
+    server.push("two", "1", &second);
     for (from, to) in [("one:1", "app:1"), ("two:1", "app:2"), ("one:1", "other")] {
         store.pull(&server.name(from)).await.unwrap();
         store.store.tag(&server.name(from), &reference(to)).await.unwrap();
@@ -65,22 +65,25 @@ async fn save_and_load_round_trips() {
     for archive in [gzip(&archive), zstd::encode_all(&archive[..], 1).unwrap(), archive] {
         let other = Store::new().await;
         let mut loaded = load(&other, &archive).await.unwrap();
-        loaded.sort_by_key(|one| one.names.clone());
-        let want = [("app:1", &one), ("app:2", &two)].map(|(name, built)| Loaded {
+        loaded.sort_by_key(|image| image.names.clone());
+        let want = [("app:1", &first), ("app:2", &second)].map(|(name, built)| Loaded {
             id: built.id(),
             names: vec![name.to_owned()],
             taken_from: [].into(),
         });
         assert_eq!(loaded, want);
         let found = other.store.resolve("app:1").await.unwrap().unwrap();
-        assert_eq!(found.manifest_digest, one.digest(), "the manifest digest changed");
+        assert_eq!(found.manifest_digest, first.digest(), "the manifest digest changed");
         assert_eq!(read(other.layers(&found).await[0].join("one")), "1");
         other.wait_for_cleanup(3, 7).await;
         assert_eq!(other.store.verify(None).await.unwrap(), []);
         assert_eq!(save(&other, &["app"]).await, save(&store, &["app"]).await);
     }
-    let nameless = load(&Store::new().await, &save(&store, &[one.id().short()]).await).await;
-    assert_eq!(nameless.unwrap(), [Loaded { id: one.id(), names: vec![], taken_from: [].into() }]);
+    let nameless = load(&Store::new().await, &save(&store, &[first.id().short()]).await).await;
+    assert_eq!(
+        nameless.unwrap(),
+        [Loaded { id: first.id(), names: vec![], taken_from: [].into() }]
+    );
 }
 
 #[tokio::test]

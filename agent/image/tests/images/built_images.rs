@@ -248,14 +248,14 @@ async fn push_reports_compression_and_upload_progress() {
         }
     };
     store.store.push(&reference(&name), &RegistryCredentials::default(), on_event).await.unwrap();
-    let is_packing = |one: &LayerProgress| {
-        one.state == LayerState::Packing && one.total > 24 << 20 && one.current <= one.total
+    let is_packing = |event: &LayerProgress| {
+        event.state == LayerState::Packing && event.total > 24 << 20 && event.current <= event.total
     };
-    assert!(events.iter().any(|one| is_packing(one) && one.current > 0), "{events:?}");
+    assert!(events.iter().any(|event| is_packing(event) && event.current > 0), "{events:?}");
     let last = events.last().unwrap();
     assert_eq!((last.state, last.current), (LayerState::Done, last.total));
     assert!(
-        last.total < 24 << 20 && events.iter().all(|one| one.digest == last.digest),
+        last.total < 24 << 20 && events.iter().all(|event| event.digest == last.digest),
         "{events:?}"
     );
 }

@@ -99,7 +99,7 @@ impl Network {
 
     /// Reports to the managers that the node has these manifests.
     pub(crate) fn announce(&self, node: &Node, documents: &[Digest]) {
-        let keys = documents.iter().filter_map(|one| ContentKey::from_digest(one.as_str()));
+        let keys = documents.iter().filter_map(|digest| ContentKey::from_digest(digest.as_str()));
         let mut state = self.state.lock();
         state.holders.record_images(node.id, node.registration, keys, std::iter::empty());
     }
@@ -123,14 +123,15 @@ impl Network {
     /// Returns the nodes that have looked up a blob.
     pub(crate) fn requesters(&self, blob: &Digest) -> BTreeSet<NodeId> {
         let state = self.state.lock();
-        let matching = state.searches.iter().filter(|(one, ..)| one == blob);
+        let matching = state.searches.iter().filter(|(searched, ..)| searched == blob);
         matching.map(|(_, node, _)| *node).collect()
     }
 
     /// Returns the nodes that found no peer for a blob and fell back to the registry.
     pub(crate) fn registry_fallbacks(&self, blob: &Digest) -> Vec<NodeId> {
         let state = self.state.lock();
-        let matching = state.searches.iter().filter(|(one, _, found)| one == blob && !found);
+        let matching =
+            state.searches.iter().filter(|(searched, _, found)| searched == blob && !found);
         matching.map(|(_, node, _)| *node).collect()
     }
 
@@ -173,7 +174,7 @@ impl Peers for FakePeers {
             state.searches.push((wanted.blob.clone(), self.node_id, !found.is_empty()));
             found
         });
-        let peer = |one: locations::Source| Peer { node: one.node, address: one.address };
+        let peer = |source: locations::Source| Peer { node: source.node, address: source.address };
         let found = found.unwrap_or_default().into_iter().map(peer).collect();
         std::future::ready(found).boxed()
     }

@@ -106,7 +106,7 @@ async fn prune_keeps_service_images_and_reports_removals() {
     );
     let reported = network.removed();
     let reported: Vec<_> =
-        reported.iter().map(|one| (&one.id, &one.untagged[..], one.is_deleted)).collect();
+        reported.iter().map(|image| (&image.id, &image.untagged[..], image.is_deleted)).collect();
     let names = ["other:1".to_owned(), "spare:1".to_owned()];
     assert_eq!(reported, [(&other, &names[..1], true), (&spare, &names[1..], true)]);
 

@@ -207,9 +207,9 @@ async fn tag_resolves_via_registry_or_cached_digest() {
     let digest = async |name| {
         store.store.pin(name, &RegistryCredentials::default()).await.map(|pinned| pinned.digest)
     };
-    for one in &built {
-        server.push("app", "1", one);
-        assert_eq!(digest(&name).await.unwrap(), one.digest());
+    for version in &built {
+        server.push("app", "1", version);
+        assert_eq!(digest(&name).await.unwrap(), version.digest());
     }
     assert!(digest(&other).await.unwrap_err().to_string().contains("other:1"));
     store.pull(&server.name("app:1")).await.unwrap();

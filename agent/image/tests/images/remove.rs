@@ -15,11 +15,11 @@ async fn layers_are_removed_with_their_last_image() {
     let base = layer(&[("base", "x")], LayerCompression::Gzip);
     server.push("one", "1", &image(&[base.clone(), layer(&[("a", "1")], LayerCompression::Gzip)]));
     server.push("two", "1", &image(&[base, layer(&[("a", "2")], LayerCompression::Gzip)]));
-    let one = store.pull(&server.name("one:1")).await.unwrap();
+    let first = store.pull(&server.name("one:1")).await.unwrap();
     store.pull(&server.name("two:1")).await.unwrap();
     store.wait_for_cleanup(3, 7).await;
     let removed = store.store.remove(&server.name("one:1"), false).await.unwrap();
-    assert_eq!((removed.untagged.len(), removed.deleted), (2, vec![one.id]));
+    assert_eq!((removed.untagged.len(), removed.deleted), (2, vec![first.id]));
     store.wait_for_cleanup(2, 4).await;
     store.store.remove(&server.name("two:1"), false).await.unwrap();
     store.wait_for_cleanup(0, 0).await;

@@ -110,6 +110,7 @@ impl RemoteCache {
                 }
             }
         }
+
         for text in &spec.cache_to {
             match Entry::read(text)? {
                 Entry { kind: "inline", name: None, .. } => cache.inline = true,
@@ -147,12 +148,14 @@ impl RemoteCache {
                 }
                 None => store.pull(name, &Platform::host(), credentials, |_| ()).await,
             };
+
             let loaded = match pulled {
                 Ok(image) => {
                     store.blocking("the build cache", move |store| read(store, &image)).await
                 }
                 Err(error) => Err(error),
             };
+
             match loaded {
                 Ok(steps) => imported.add(steps),
                 Err(error) => {
@@ -190,12 +193,15 @@ impl RemoteCache {
         report: &Reporter,
     ) -> Result<(), BuildError> {
         for Target { name, is_optional } in &self.to {
-            let (steps, own, owners) = (sorted_records(records), name.clone(), owners.clone());
+            let steps = sorted_records(records);
+            let own = name.clone();
+            let owners = owners.clone();
             let keep = move |store: &Arc<Inner>| store_cache_image(store, steps, &own, owners);
             let sent = async {
                 store.blocking("the build cache", keep).await?;
                 store.push(name, credentials, |_| ()).await
             };
+
             let Err(source) = sent.await else { continue };
             let error = BuildError::Cache { name: name.familiar(), source: Box::new(source) };
             if !is_optional {
@@ -225,10 +231,13 @@ struct Entry<'a> {
 
 impl<'a> Entry<'a> {
     fn read(text: &'a str) -> Result<Self, BuildError> {
-        let (mut kind, mut name, mut is_optional) = ("registry", None, false);
+        let mut kind = "registry";
+        let mut name = None;
+        let mut is_optional = false;
         if !text.contains('=') {
             name = Some(text);
         }
+
         for (key, value) in text.split(',').filter_map(|field| field.split_once('=')) {
             match key {
                 "type" => kind = value,
@@ -244,6 +253,7 @@ impl<'a> Entry<'a> {
                 }
             }
         }
+
         let name = name.map(str::parse).transpose().map_err(ImageError::from)?;
         Ok(Self { kind, name, is_optional })
     }
@@ -283,12 +293,14 @@ fn store_cache_image(
         Some(_) => false,
         None => true,
     });
+
     let platform = Platform::host();
     let mut config = base_config(&platform);
     config.insert("rootfs".to_owned(), json!({"type": "layers", "diff_ids": layers}));
     config.insert(CONFIG_KEY.to_owned(), json!(steps));
     let bytes: Bytes = Value::from(config).to_string().into();
     let config = (Digest::of(&bytes), bytes);
+
     let _lease = Lease::new(store, layers);
     let documents = Documents { config, manifests: Vec::new(), platform };
     store.register_image(documents, std::slice::from_ref(name), owners, None).map(drop)

@@ -43,13 +43,14 @@ impl FromStr for Chmod {
             let mode = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o7777);
             return mode.map(Self::Octal).ok_or_else(invalid);
         }
+
         let mut changes = Vec::new();
         for clause in text.split(',') {
             let start = clause.find(['=', '+', '-']).ok_or_else(invalid)?;
             let (classes, mut rest) = clause.split_at(start);
             let mut who = if classes.is_empty() { 0o7777 } else { 0 };
-            for one in classes.chars() {
-                who |= match one {
+            for class in classes.chars() {
+                who |= match class {
                     'u' => 0o4700,
                     'g' => 0o2070,
                     'o' => 0o1007,
@@ -57,6 +58,7 @@ impl FromStr for Chmod {
                     _ => return Err(invalid()),
                 };
             }
+
             while let Some(operator) = rest.chars().next() {
                 let end = rest[1..].find(['=', '+', '-']).map_or(rest.len(), |end| end + 1);
                 let permissions = &rest[1..end];
@@ -78,6 +80,7 @@ impl Chmod {
             Self::Octal(mode) => return *mode,
             Self::Symbolic(changes) => changes,
         };
+
         changes.iter().fold(mode & 0o7777, |mode, change| {
             let bits = change.permissions.chars().fold(0, |bits, permission| {
                 bits | match permission {

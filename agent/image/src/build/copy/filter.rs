@@ -79,7 +79,7 @@ impl Filter {
             let relative = path.strip_prefix(&rules.top).unwrap_or(path).to_string_lossy();
             judge(&rules.ignore, &relative, &rules.matches, is_dir)
         });
-        verdicts.fold(Verdict::Include, |all, one| match (all, one) {
+        verdicts.fold(Verdict::Include, |all, verdict| match (all, verdict) {
             (Verdict::Exclude, _) | (_, Verdict::Exclude) => Verdict::Exclude,
             (Verdict::Descend, _) | (_, Verdict::Descend) => Verdict::Descend,
             _ => Verdict::Include,

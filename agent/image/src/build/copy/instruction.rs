@@ -1,5 +1,6 @@
 //! Turns a COPY or ADD instruction into a layer plan.
 
+use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek};
 use std::path::{Path, PathBuf};
@@ -15,7 +16,7 @@ use super::memory_pool::PoolShare;
 use super::plan::{CopyOptions, CopyPlan, Origin};
 use super::source_match::{Source, find, is_pattern};
 use crate::build::error::CopyError;
-use crate::build::merged_layers::{Tree, TreeEntry};
+use crate::build::merged_layers::{ResolvedPath, Tree, TreeEntry};
 use crate::build::source::context::{OpenContext, extract};
 use crate::concurrency::cancel::CancelToken;
 use crate::layer::{Archive, decompress};
@@ -97,36 +98,29 @@ impl CopyRequest {
         let mut plan = CopyPlan::new(self.image.clone(), stop.clone(), share, self.now)?;
         let destination = Path::new(&self.destination);
         let mut extracted = Vec::new();
+
         for input in &self.sources {
             let tree = &input.from.tree;
             for (pivot, source) in self.sources(input, stop)? {
-                let stopped = |_| CopyError::Stopped;
-                stop.check().map_err(stopped)?;
-                let (resolved, name) = (source.open(tree)?, source.name);
-                let is_dir = resolved.dir.is_some();
-                let mut filter = Filter::default();
-                filter.add(&input.ignore, Path::new(""), &resolved.path, stop).map_err(stopped)?;
-                if filter.verdict(&resolved.path, is_dir) == Verdict::Exclude {
-                    let is_named = clean(&input.path) == resolved.path;
-                    if is_named {
-                        return Err(CopyError::Ignored(resolved.path));
-                    }
+                stop.check().map_err(|_| CopyError::Stopped)?;
+                let resolved = source.open(tree)?;
+                let name = source.name;
+                let Some(filter) = self.filter_for(input, &pivot, &resolved, &name, stop)? else {
                     continue;
-                }
-                // `--exclude` can match a source file itself, but only the contents of a source
-                // directory.
-                if !is_dir && self.exclude.ignores(&name.to_string_lossy()) {
-                    continue;
-                }
-                if is_dir {
-                    let below = if self.parents { &pivot } else { &resolved.path };
-                    filter.add(&self.exclude, below, &resolved.path, stop).map_err(stopped)?;
-                }
+                };
+
                 if self.parents {
-                    let (from, options) = (&input.from, &self.options);
-                    plan.copy_with_parents(from, resolved, &pivot, destination, options, filter)?;
+                    plan.copy_with_parents(
+                        &input.from,
+                        resolved,
+                        &pivot,
+                        destination,
+                        &self.options,
+                        filter,
+                    )?;
                     continue;
                 }
+
                 // Only probe regular files, because opening a device can have side effects.
                 let is_regular = |found: &&TreeEntry| kind(&found.stat) == FileType::RegularFile;
                 let file = match resolved.found.as_ref().filter(is_regular) {
@@ -139,23 +133,17 @@ impl CopyRequest {
                     plan.copy(&input.from, resolved, &name, destination, &self.options, filter)?;
                     continue;
                 };
+
                 if extracted.len() == MAX_OPEN_SOURCES {
                     let message = format!("ADD can extract at most {MAX_OPEN_SOURCES} archives");
                     return Err(CopyError::at(&resolved.path)(io::Error::other(message)));
                 }
                 let archive = unpack_file(store, stop, file, &resolved.path)?;
-                let root = archive.origin.tree.root().map_err(CopyError::at(&resolved.path))?;
-                let all = root.resolve(Path::new(""), &archive.origin.tree, true);
-                let all = all.map_err(CopyError::at(&resolved.path))?;
-                // The destination of an archive is always a directory, even without a trailing
-                // slash.
-                let dir = PathBuf::from(format!("{}/", self.destination));
-                // `--chmod` does not apply to extracted files.
-                let options = CopyOptions { chmod: None, ..self.options.clone() };
-                plan.copy(&archive.origin, all, &name, &dir, &options, Filter::default())?;
+                self.copy_archive(&mut plan, &archive, &resolved.path, &name)?;
                 extracted.push(archive);
             }
         }
+
         // With `--parents`, the destination is created even if no source matched.
         if self.parents && plan.items.is_empty() && self.heredocs.is_empty() {
             plan.create_dir(destination, self.options.owner)?;
@@ -167,6 +155,58 @@ impl CopyRequest {
         Ok(PlannedLayer { plan, extracted })
     }
 
+    /// Returns the filter for the contents of a matched source, or `None` if it is excluded.
+    fn filter_for(
+        &self,
+        input: &CopySource,
+        pivot: &Path,
+        resolved: &ResolvedPath,
+        name: &OsStr,
+        stop: &CancelToken,
+    ) -> Result<Option<Filter>, CopyError> {
+        let stopped = |_| CopyError::Stopped;
+        let is_dir = resolved.dir.is_some();
+
+        let mut filter = Filter::default();
+        filter.add(&input.ignore, Path::new(""), &resolved.path, stop).map_err(stopped)?;
+        if filter.verdict(&resolved.path, is_dir) == Verdict::Exclude {
+            let is_named = clean(&input.path) == resolved.path;
+            if is_named {
+                return Err(CopyError::Ignored(resolved.path.clone()));
+            }
+            return Ok(None);
+        }
+
+        // `--exclude` can match a source file itself, but only the contents of a source directory.
+        if !is_dir && self.exclude.ignores(&name.to_string_lossy()) {
+            return Ok(None);
+        }
+        if is_dir {
+            let below = if self.parents { pivot } else { resolved.path.as_path() };
+            filter.add(&self.exclude, below, &resolved.path, stop).map_err(stopped)?;
+        }
+        Ok(Some(filter))
+    }
+
+    /// Adds the files that were extracted from the archive at `path` to the plan.
+    fn copy_archive(
+        &self,
+        plan: &mut CopyPlan,
+        archive: &OpenContext,
+        path: &Path,
+        name: &OsStr,
+    ) -> Result<(), CopyError> {
+        let root = archive.origin.tree.root().map_err(CopyError::at(path))?;
+        let all = root.resolve(Path::new(""), &archive.origin.tree, true);
+        let all = all.map_err(CopyError::at(path))?;
+
+        // The destination of an archive is always a directory, even without a trailing slash.
+        let dir = PathBuf::from(format!("{}/", self.destination));
+        // `--chmod` does not apply to extracted files.
+        let options = CopyOptions { chmod: None, ..self.options.clone() };
+        plan.copy(&archive.origin, all, name, &dir, &options, Filter::default())
+    }
+
     /// Returns the matches of a source, each with its `--parents` pivot: the directory before
     /// `/./`.
     fn sources(
@@ -174,7 +214,8 @@ impl CopyRequest {
         input: &CopySource,
         stop: &CancelToken,
     ) -> Result<Vec<(PathBuf, Source)>, CopyError> {
-        let (tree, root) = (&input.from.tree, Path::new(""));
+        let tree = &input.from.tree;
+        let root = Path::new("");
         let memory = &mut MemoryBudget::new(MAX_MATCH_BYTES);
         let Some((pivot, rest)) = input.path.split_once("/./").filter(|_| self.parents) else {
             let mut find = |path| find(tree, root, path, self.parents, memory, stop);
@@ -187,21 +228,24 @@ impl CopyRequest {
             let found = found.into_iter();
             return Ok(found.map(|source| (PathBuf::new(), source)).collect());
         };
-        let (rest, is_pattern) = (rest.trim_start_matches('/'), is_pattern(pivot));
+
+        let rest = rest.trim_start_matches('/');
+        let is_pattern = is_pattern(pivot);
         let mut all = Vec::new();
         for source in find(tree, root, pivot, false, memory, stop)? {
             stop.check().map_err(|_| CopyError::Stopped)?;
             let resolved = source.open(tree)?;
+
             // With a wildcard pivot, not every match has to contain the rest of the path.
             match find(tree, &resolved.path, rest, true, memory, stop) {
                 _ if is_pattern && resolved.dir.is_none() => {}
                 Err(CopyError::Missing(_)) if is_pattern => {}
                 found => {
-                    for one in found? {
+                    for matched in found? {
                         memory
                             .reserve::<PathBuf>(&resolved.path)
                             .map_err(CopyError::at(&resolved.path))?;
-                        all.push((resolved.path.clone(), one));
+                        all.push((resolved.path.clone(), matched));
                     }
                 }
             }

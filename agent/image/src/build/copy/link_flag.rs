@@ -27,20 +27,23 @@ impl<'a> StageBuilder<'a> {
         BTreeMap<usize, PendingStep>,
         Vec<impl Future<Output = Result<(), BuildError>> + use<'a, 'i>>,
     ) {
-        let (mut pending, mut work) = (BTreeMap::new(), Vec::new());
-        let Some(last) = all.iter().rposition(|one| linked(one).is_some()) else {
+        let mut pending = BTreeMap::new();
+        let mut work = Vec::new();
+        let Some(last) = all.iter().rposition(|instruction| linked(instruction).is_some()) else {
             return (pending, work);
         };
         if self.state.count(0, &all[last].location).is_err() {
             return (pending, work);
         }
 
-        let (mut state, mut names) = (self.state.clone(), self.names.clone());
+        let mut state = self.state.clone();
+        let mut names = self.names.clone();
         for (number, &instruction) in all[..=last].iter().enumerate() {
             // Errors are reported when the instruction is reached in order.
             if state.apply(instruction).is_err() || pending.len() >= MAX_LAYERS {
                 break;
             }
+
             if !is_step(instruction) {
                 continue;
             }
@@ -48,11 +51,13 @@ impl<'a> StageBuilder<'a> {
             if !is_independent(instruction, &state) {
                 continue;
             }
+
             // Each step copies the stage state. Once the memory budget is exhausted, the remaining
             // steps run in order.
             if state.count(STEP_OVERHEAD, &instruction.location).is_err() {
                 break;
             }
+
             let (sender, done) = oneshot::channel();
             pending.insert(number, done);
             let detached = self.detached(state.clone());

@@ -202,6 +202,7 @@ impl CopyPlan {
                 None => missing.push(dir.to_owned()),
             }
         }
+
         for dir in missing.into_iter().rev() {
             self.stop.check().map_err(|_| CopyError::Stopped)?;
             let entry = self.lookup_lower(&dir)?;
@@ -263,6 +264,7 @@ impl CopyPlan {
             true => (stat.st_uid, stat.st_gid),
             false => (0, 0),
         };
+
         Item {
             kind: if is_socket { FileType::RegularFile } else { kind(stat) },
             mode: options.chmod.as_ref().map_or(mode, |chmod| chmod.apply(mode, is_dir)),
@@ -292,7 +294,8 @@ impl CopyPlan {
         origin: usize,
         existing: Option<FileType>,
     ) -> Result<(), CopyError> {
-        let (is_dir, replaces) = (item.kind == FileType::Directory, self.origins[origin].replaces);
+        let is_dir = item.kind == FileType::Directory;
+        let replaces = self.origins[origin].replaces;
         if replaces && !is_dir {
             self.clear(&path);
         }
@@ -301,6 +304,7 @@ impl CopyPlan {
             self.reserve(&path)?;
             self.linked.insert((origin, FileVersion::from_stat(&found.stat).file()));
         }
+
         self.reserve_item(&path, &item)?;
         // Use the entry API: a lookup among thousands of paths costs about as much as a stat call.
         let entry = self.items.entry(path);
@@ -311,6 +315,7 @@ impl CopyPlan {
             };
             check_kind(entry.key(), is_dir, existing)?;
         }
+
         match entry {
             btree_map::Entry::Occupied(mut own) => {
                 own.insert(item);

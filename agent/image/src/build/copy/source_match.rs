@@ -48,6 +48,7 @@ pub(in crate::build) fn find(
     let path = &directory.join(text);
     let at = |error| CopyError::at(path)(error);
     let root = tree.root().map_err(at)?;
+
     let (literal, pattern) = split(text);
     // Follow symlinks in the literal prefix, including its last component.
     let base = root.resolve(&directory.join(&literal), tree, true).map_err(at)?;
@@ -58,9 +59,11 @@ pub(in crate::build) fn find(
         let name = Path::new(&literal).file_name().map(ToOwned::to_owned).unwrap_or_default();
         return Ok(vec![Source { path: base.path, name }]);
     };
+
     let read = if deep { Pattern::recursive(&pattern) } else { Pattern::for_source(&pattern) };
     let pattern = read.map_err(|error| at(io::Error::other(error)))?;
     let Some(dir) = base.dir else { return Ok(Vec::new()) };
+
     let mut found = Vec::new();
     let mut levels = vec![(PathBuf::new(), dir.names().map_err(at)?.into_iter(), dir)];
     while let Some((directory, names, dir)) = levels.last_mut() {
@@ -69,12 +72,14 @@ pub(in crate::build) fn find(
             continue;
         };
         stop.check().map_err(|_| CopyError::Stopped)?;
+
         let relative = directory.join(&name);
         let text = relative.to_string_lossy();
         let matches = pattern.matches(&text);
         if !matches && !pattern.can_match_under(&text) {
             continue;
         }
+
         let path = base.path.join(&relative);
         check_path_length(&path).map_err(at)?;
         let Some(entry) = dir.lookup(&name).map_err(at)? else { continue };

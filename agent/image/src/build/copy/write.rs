@@ -43,7 +43,10 @@ impl CopyPlan {
     ) -> Result<(), CopyError> {
         DirBuilder::new().mode(0o700).create(at).map_err(CopyError::at(at))?;
         let root = SafeDir::from_path(at).map_err(CopyError::at(at))?;
-        let (mut dirs, mut files, mut hard_links) = (Vec::new(), Vec::new(), Vec::new());
+
+        let mut dirs = Vec::new();
+        let mut files = Vec::new();
+        let mut hard_links = Vec::new();
         for (number, (path, item)) in self.items.iter().enumerate() {
             let list = match (item.kind, &item.content) {
                 (FileType::Directory, _) => &mut dirs,
@@ -52,6 +55,7 @@ impl CopyPlan {
             };
             list.push((number, path, item));
         }
+
         let cores = thread::available_parallelism().map_or(1, usize::from);
         let parts = if files.len() < MIN_PARALLEL_FILES { 1 } else { cores };
         let writer = || Writer {
@@ -65,6 +69,7 @@ impl CopyPlan {
             attributes: XattrReader::new(),
             space: FreeSpaceGuard::new(),
         };
+
         let mut own = writer();
         own.write(&dirs)?;
         if parts == 1 {
@@ -80,6 +85,7 @@ impl CopyPlan {
             })?;
         }
         own.write(&hard_links)?;
+
         // Set directory metadata last: creating entries changes the mtime, and the final mode may
         // deny access to non-root users.
         for (_, path, item) in dirs.iter().rev() {
@@ -143,10 +149,12 @@ impl Writer<'_> {
         if self.plan.origins[*origin].keeps_owners || item.kind != FileType::RegularFile {
             return false;
         }
+
         let times = self.time(item);
         let Ok((dir, name)) = self.open_parent(path) else { return false };
         let (Some(previous), Some(sum)) = (self.previous, sum) else { return false };
         let Some((own, stat)) = self.lookup_previous(path) else { return false };
+
         let before = FileVersion::from_stat(&stat);
         let is_same = (stat.st_mode & 0o7777, stat.st_uid, stat.st_gid)
             == (item.mode, item.owner.0, item.owner.1)
@@ -156,6 +164,7 @@ impl Writer<'_> {
         if !is_same || linkat(&own, name, &dir, name, AtFlags::empty()).is_err() {
             return false;
         }
+
         self.links_left -= 1;
         if let Ok(stat) = own.lstat(name) {
             previous.hashes.rekey(&before, FileVersion::from_stat(&stat), sum);
@@ -168,10 +177,12 @@ impl Writer<'_> {
         if path.as_os_str().is_empty() {
             return Ok(());
         }
+
         let io = |error| CopyError::at(path)(error);
         let os = |error: Errno| io(error.into());
         let (dir, name) = self.open_parent(path).map_err(io)?;
         self.space.charge(&dir, FreeSpaceGuard::ENTRY_COST).map_err(io)?;
+
         match (&item.content, item.kind) {
             (_, FileType::Directory) => mkdirat(&dir, name, Mode::RWXU).map_err(os),
             (Content::HardLink(first), _) => {
@@ -188,10 +199,12 @@ impl Writer<'_> {
                 let origin = &self.plan.origins[*origin];
                 let changed = || CopyError::Changed(from.clone());
                 let source = origin.tree.source(*layer, from, item.kind).map_err(io)?;
+
                 match source {
                     Source::File(file) => {
                         let copied = self.copy(&file, &dir, name, item).map_err(io)?;
                         let attributes = origin.keeps_owners.then_some(file.as_fd());
+
                         // Image files are immutable, but context files may have changed since they
                         // were hashed.
                         if let (Some(sum), None) = (sum, attributes)
@@ -202,11 +215,13 @@ impl Writer<'_> {
                             }
                             return Err(changed());
                         }
+
                         self.set_metadata(copied.as_fd(), item, attributes).map_err(io)?;
                         let now = fstat(&file).map_err(os)?;
                         if FileVersion::from_stat(&now) != *identity {
                             return Err(changed());
                         }
+
                         if let (Some(previous), Some(sum), None) = (self.previous, sum, attributes)
                         {
                             let own = fstat(&copied).map_err(os)?;
@@ -269,6 +284,7 @@ impl Writer<'_> {
         let mut file = dir.create(name)?;
         let is_sparse = has_holes(&fstat(from)?);
         let mut at = 0;
+
         while at < item.size {
             let mut end = item.size;
             if is_sparse {
@@ -277,6 +293,7 @@ impl Writer<'_> {
                 from.seek(SeekFrom::Start(at))?;
                 file.seek(SeekFrom::Start(at))?;
             }
+
             while at < end {
                 self.plan.stop().check().map_err(io::Error::other)?;
                 let copied = io::copy(&mut from.take(CHUNK_SIZE.min(end - at)), &mut file)?;
@@ -288,6 +305,7 @@ impl Writer<'_> {
                 at += copied;
             }
         }
+
         if is_sparse {
             file.set_len(item.size)?;
         }
@@ -329,7 +347,8 @@ impl Writer<'_> {
         special: SpecialFile<'_>,
     ) -> io::Result<()> {
         special.create(dir, name, Mode::RUSR | Mode::WUSR)?;
-        let ((uid, gid), nofollow) = (owner(item), AtFlags::SYMLINK_NOFOLLOW);
+        let (uid, gid) = owner(item);
+        let nofollow = AtFlags::SYMLINK_NOFOLLOW;
         chownat(dir, name, Some(uid), Some(gid), nofollow)?;
         if item.kind != FileType::Symlink {
             // Go through a descriptor, because chmod by name would follow a symlink (fchmodat(2)).

@@ -7,13 +7,15 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use shoal_dockerfile::{
-    Instruction, Mount, Network, Owner, Run, Sharing as Shared, SourceLocation,
+    Instruction, Mount, Network, Owner, Process, Run, Sharing as Shared, SourceLocation,
 };
 use tokio::sync::mpsc;
 
 use super::isolate_layer::{IsolatedLayer, exposure};
 use super::mount_stubs::{clamp_timestamps, remove_mount_stubs};
-use super::{Command, CommandMount, MountSource, NetworkMode, ResourceGuard, SnapshotGuard};
+use super::{
+    Command, CommandMount, MountSource, NetworkMode, ResourceGuard, SnapshotGuard, SshAgent,
+};
 use crate::build::cache::step_dedup::InflightStep;
 use crate::build::copy;
 use crate::build::copy::instruction::CopyRequest;
@@ -106,6 +108,57 @@ async fn cache_key(
     Ok(vec![hasher.finish()])
 }
 
+/// Returns the secret `id` as the value of an environment variable.
+fn secret_as_text<'a>(
+    id: &str,
+    data: &'a [u8],
+    location: &SourceLocation,
+) -> Result<&'a str, BuildError> {
+    let value = std::str::from_utf8(data).ok().filter(|text| !text.contains('\0'));
+    value.ok_or_else(|| {
+        at(location)(format!(
+            "cannot use secret {id:?} as an environment variable: it must be \
+             UTF-8 without NUL bytes"
+        ))
+    })
+}
+
+/// Converts the inputs to mounts. Adds the temporary directories that they need to `held`.
+fn command_mounts(
+    store: &Inner,
+    inputs: Vec<Input>,
+    caches: &BTreeMap<String, CacheGuard>,
+    held: &mut Vec<ResourceGuard>,
+) -> Result<Vec<CommandMount>, ImageError> {
+    let mut mounts = Vec::new();
+    for input in inputs {
+        match input {
+            Input::Files { files, part, target, writable } => {
+                let mut dirs = files.dirs(store)?;
+                let mut writes = None;
+                // A read-only overlay needs at least two lower directories.
+                if writable || dirs.len() == 1 {
+                    let (upper, work) = scratch(store, held)?;
+                    match writable {
+                        true => writes = Some((upper, work)),
+                        false => dirs.push(upper),
+                    }
+                }
+
+                let source = MountSource::Layers { dirs, part, writes };
+                mounts.push(CommandMount { target, source });
+            }
+            Input::Cache { name, target, writable, .. } => {
+                let path = caches[&name].path.clone();
+                let source = MountSource::Dir { path, is_writable: writable };
+                mounts.push(CommandMount { target, source });
+            }
+            Input::Other(mount) => mounts.push(mount),
+        }
+    }
+    Ok(mounts)
+}
+
 impl StageBuilder<'_> {
     pub(in crate::build) async fn run(
         &self,
@@ -116,26 +169,10 @@ impl StageBuilder<'_> {
         let location = &instruction.location;
         let network = self.network(run, location)?;
         let process = self.state.process(run);
-        let mut inputs = Inputs::default();
-        if let Some(script) = &process.script {
-            let owner = Owner { uid: 0, gid: 0, mode: SCRIPT_MODE };
-            inputs.file(script.content.as_bytes().into(), script.path.clone(), owner);
-        }
-        for mount in self.state.mounts(run)? {
-            self.resolve_mount(mount, &mut inputs, location).await?;
-        }
-        let scope = self.state.scope();
-        let operation = json!({
-            "args": process.args, "script": process.script.map(|script| script.content),
-            "env": scope.used(instruction), "in": self.state.working_dir(), "as": self.user(),
-            "mounts": inputs.key_parts, "network": format!("{network:?}"), "insecure": run.insecure,
-            "hosts": self.solver.spec.extra_hosts, "platform": self.platform.to_string(),
-            "epoch": self.solver.spec.source_date_epoch,
-            "hostname": builtin_args::hostname(&self.solver.spec),
-        });
-        let operation =
-            Digest::of(format!("{}{operation}", self.solver.spec.cache_scope).as_bytes());
+        let mut inputs = self.resolve_inputs(run, &process, location).await?;
+        let operation = self.operation_digest(instruction, run, &process, &inputs, &network);
         let files: Vec<StageRootfs> = inputs.files().cloned().collect();
+
         // Wait for pending layer digests only if this command has run before, so that a cache hit
         // is possible.
         let is_settled = self.files.is_hashed() && files.iter().all(StageRootfs::is_hashed);
@@ -146,19 +183,15 @@ impl StageBuilder<'_> {
         if let Some(found) = self.find_cached(keys.clone()).await? {
             return Ok(found);
         }
+
         let inflight = self.dedup_entry(&operation, &files).map_err(at(location))?;
         // Check the cache again while holding the dedup entry, so that a step that just finished is
         // not missed.
         if let Some(found) = self.find_cached(keys).await? {
             return Ok(found);
         }
-        if !self.solver.runner.supports_platform(&self.platform) {
-            return Err(at(location)(format!(
-                "cannot run commands for {} on this host; build on a matching host or enable \
-                 emulation (on Debian: apt install qemu-user-static)",
-                self.platform
-            )));
-        }
+
+        self.require_platform(location)?;
         let mut first = match inflight.try_lock() {
             Ok(first) => first,
             Err(_) => {
@@ -170,48 +203,118 @@ impl StageBuilder<'_> {
                 inflight.lock().await
             }
         };
+
         if let Some(done) = first.clone() {
             let keys = cache_key(operation.clone(), self.files.clone(), files);
             self.cache_result(instruction, operation, &done, keys);
             return Ok(StepOutcome { is_cached: true, ..done });
         }
+
         let _permit = self.solver.work_permits.acquire().await;
         step.start().await;
+        let scope = self.state.scope();
         let mut env = scope.environment();
         env.extend(scope.proxies());
         let secrets = std::mem::take(&mut inputs.secrets);
         env.append(&mut inputs.env);
         let command = self.command(process.args, env, inputs, network, run.insecure).await;
         let command = command.map_err(at(location))?;
-        let (sender, output) = mpsc::channel(OUTPUT_CHANNEL_CAPACITY);
-        let running = self.solver.runner.run(command, sender);
-        let (exited, tail) = tokio::join!(running, step.forward_output(output, &secrets));
-        let (command, code) = exited.map_err(at(location))?;
-        match code {
-            Ok(0) => {}
-            Ok(code) => {
-                let mut message = format!("the command failed with exit code {code}");
-                if tail.contains("mknod") {
-                    message += MKNOD_HINT;
-                }
-                let diagnostic = location.error(message);
-                return Err(BuildError::Command { diagnostic, output: tail });
-            }
-            Err(error) => {
-                let diagnostic = location.error(format!("cannot run the command: {error}"));
-                return Err(BuildError::Command { diagnostic, output: tail });
-            }
-        }
+        let command = self.run_to_completion(command, &secrets, step, location).await?;
+
         let layer = self.commit_layer(command).await.map_err(at(location))?;
         let created = self.created();
         // The time distinguishes two executions of one step, which can have different effects.
         let lineages: Vec<_> = files.iter().map(StageRootfs::lineage).collect();
         let id = Digest::of(json!([operation, lineages, created]).to_string().as_bytes());
         let done = StepOutcome { id, layer, created, is_cached: false, is_recorded: false };
+
         let keys = cache_key(operation.clone(), self.files.clone(), files);
         self.cache_result(instruction, operation, &done, keys);
         *first = Some(done.clone());
         Ok(done)
+    }
+
+    /// Resolves the command's script and mounts.
+    async fn resolve_inputs(
+        &self,
+        run: &Run,
+        process: &Process,
+        location: &SourceLocation,
+    ) -> Result<Inputs, BuildError> {
+        let mut inputs = Inputs::default();
+        if let Some(script) = &process.script {
+            let owner = Owner { uid: 0, gid: 0, mode: SCRIPT_MODE };
+            inputs.file(script.content.as_bytes().into(), script.path.clone(), owner);
+        }
+        for mount in self.state.mounts(run)? {
+            self.resolve_mount(mount, &mut inputs, location).await?;
+        }
+        Ok(inputs)
+    }
+
+    /// Hashes everything that affects the command's result, except for the contents of files.
+    fn operation_digest(
+        &self,
+        instruction: &Instruction,
+        run: &Run,
+        process: &Process,
+        inputs: &Inputs,
+        network: &NetworkMode,
+    ) -> Digest {
+        let scope = self.state.scope();
+        let script = process.script.as_ref().map(|script| &script.content);
+        let operation = json!({
+            "args": process.args, "script": script,
+            "env": scope.used(instruction), "in": self.state.working_dir(), "as": self.user(),
+            "mounts": inputs.key_parts, "network": format!("{network:?}"), "insecure": run.insecure,
+            "hosts": self.solver.spec.extra_hosts, "platform": self.platform.to_string(),
+            "epoch": self.solver.spec.source_date_epoch,
+            "hostname": builtin_args::hostname(&self.solver.spec),
+        });
+        Digest::of(format!("{}{operation}", self.solver.spec.cache_scope).as_bytes())
+    }
+
+    /// Fails if this host cannot run commands for the stage's platform.
+    fn require_platform(&self, location: &SourceLocation) -> Result<(), BuildError> {
+        if !self.solver.runner.supports_platform(&self.platform) {
+            return Err(at(location)(format!(
+                "cannot run commands for {} on this host; build on a matching host or enable \
+                 emulation (on Debian: apt install qemu-user-static)",
+                self.platform
+            )));
+        }
+        Ok(())
+    }
+
+    /// Runs the command and reports its output with `secrets` masked. Fails unless it exits with
+    /// code 0.
+    async fn run_to_completion(
+        &self,
+        command: Command,
+        secrets: &[Arc<[u8]>],
+        step: &StepReporter,
+        location: &SourceLocation,
+    ) -> Result<Command, BuildError> {
+        let (sender, output) = mpsc::channel(OUTPUT_CHANNEL_CAPACITY);
+        let running = self.solver.runner.run(command, sender);
+        let (exited, tail) = tokio::join!(running, step.forward_output(output, secrets));
+        let (command, code) = exited.map_err(at(location))?;
+
+        match code {
+            Ok(0) => Ok(command),
+            Ok(code) => {
+                let mut message = format!("the command failed with exit code {code}");
+                if tail.contains("mknod") {
+                    message += MKNOD_HINT;
+                }
+                let diagnostic = location.error(message);
+                Err(BuildError::Command { diagnostic, output: tail })
+            }
+            Err(error) => {
+                let diagnostic = location.error(format!("cannot run the command: {error}"));
+                Err(BuildError::Command { diagnostic, output: tail })
+            }
+        }
     }
 
     /// Returns the dedup entry for this command and its inputs, shared across builds. Layers are
@@ -251,6 +354,7 @@ impl StageBuilder<'_> {
         if run.insecure && !allowed("security.insecure") {
             return Err(refuse("--security=insecure", "security.insecure"));
         }
+
         Ok(match (run.network, self.solver.spec.network.as_str()) {
             (Network::None, _) | (Network::Default, "none") => NetworkMode::None,
             (Network::Default, "host") => NetworkMode::Host,
@@ -278,6 +382,7 @@ impl StageBuilder<'_> {
             *from = None;
         }
         inputs.key_parts.push(format!("{keyed:?}").into());
+
         match mount {
             Mount::Bind { from, source, target, writable } => {
                 let named = source.trim_matches('/').to_owned();
@@ -289,23 +394,14 @@ impl StageBuilder<'_> {
                 inputs.all.push(Input::Files { files, part, target, writable });
             }
             Mount::Cache { id, sharing, from, source, target, writable, owner } => {
-                let mut id = builtin_args::cache_name(&self.solver.spec, id);
-                // Like BuildKit, use a separate cache per owner and mode, because another owner's
-                // directory may be inaccessible.
-                if (owner.uid, owner.gid, owner.mode) != (0, 0, 0o755) {
-                    id += &format!(" of {}:{}, mode {:o}", owner.uid, owner.gid, owner.mode);
-                }
                 let from = match from {
                     Some(from) => Some(self.mount_source(Some(&from), source, location).await?),
                     None => None,
                 };
-                // A cache is seeded only once, so different files need a different cache.
-                if let Some((files, part)) = &from {
-                    let seed = Digest::of(json!([files.key().await?, part]).to_string().as_bytes());
-                    id += &format!(" from {seed}");
-                }
+                let id = self.cache_name(id, owner, from.as_ref()).await?;
                 let seed_path = from.as_ref().map(|(_, part)| part);
                 inputs.key_parts.push(json!([id, seed_path]));
+
                 let sharing = match sharing {
                     Shared::Shared => Sharing::Shared,
                     Shared::Private => Sharing::Private,
@@ -319,34 +415,11 @@ impl StageBuilder<'_> {
                 inputs.all.push(Input::Other(CommandMount { target, source }));
             }
             Mount::Secret { id, required, target, variable, owner } => {
-                let copies = inputs.mounted.entry(id.clone()).or_default();
-                *copies += 1;
-                if *copies > MAX_SECRET_MOUNTS {
-                    return Err(at(location)(format!(
-                        "secret {id:?} is mounted more than {MAX_SECRET_MOUNTS} times"
-                    )));
-                }
-                let own = self.solver.on_demand.secret(&id).await?;
-                // A build without the secret must not reuse a result that was built with it.
-                inputs.key_parts.push(own.is_some().into());
-                let Some(secret) = own else {
-                    return match required {
-                        true => Err(at(location)(format!(
-                            "secret {id:?} is required; pass it with --secret id={id},src=FILE"
-                        ))),
-                        false => Ok(()),
-                    };
+                let Some(data) = self.resolve_secret(&id, required, inputs, location).await? else {
+                    return Ok(());
                 };
-                let data: Arc<[u8]> = secret.data.as_slice().into();
-                inputs.secrets.push(Arc::clone(&data));
                 if let Some(name) = variable {
-                    let value = std::str::from_utf8(&data).ok().filter(|text| !text.contains('\0'));
-                    let value = value.ok_or_else(|| {
-                        at(location)(format!(
-                            "cannot use secret {id:?} as an environment variable: it must be \
-                             UTF-8 without NUL bytes"
-                        ))
-                    })?;
+                    let value = secret_as_text(&id, &data, location)?;
                     inputs.env.push(format!("{name}={value}"));
                 }
                 if let Some(target) = target {
@@ -354,18 +427,9 @@ impl StageBuilder<'_> {
                 }
             }
             Mount::Ssh { id, required, target, owner } => {
-                let socket = match self.solver.ssh.get(&id) {
-                    Some(socket) => Some(socket.clone()),
-                    None => self.solver.on_demand.ssh_agent(&id).await?,
-                };
-                inputs.key_parts.push(socket.is_some().into());
-                let Some(socket) = socket else {
-                    return match required {
-                        true => Err(at(location)(format!(
-                            "an SSH agent is required; pass it with --ssh {id}"
-                        ))),
-                        false => Ok(()),
-                    };
+                let Some(socket) = self.resolve_ssh_agent(&id, required, inputs, location).await?
+                else {
+                    return Ok(());
                 };
                 let target = target.unwrap_or_else(|| format!("{SSH_AGENT}.{}", inputs.all.len()));
                 inputs.env.push(format!("SSH_AUTH_SOCK={target}"));
@@ -375,6 +439,82 @@ impl StageBuilder<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Returns the name under which a cache mount is stored. `from` seeds a new cache.
+    async fn cache_name(
+        &self,
+        id: String,
+        owner: Owner,
+        from: Option<&(StageRootfs, String)>,
+    ) -> Result<String, BuildError> {
+        let mut id = builtin_args::cache_name(&self.solver.spec, id);
+        // Like BuildKit, use a separate cache per owner and mode, because another owner's
+        // directory may be inaccessible.
+        if (owner.uid, owner.gid, owner.mode) != (0, 0, 0o755) {
+            id += &format!(" of {}:{}, mode {:o}", owner.uid, owner.gid, owner.mode);
+        }
+
+        // A cache is seeded only once, so different files need a different cache.
+        if let Some((files, part)) = from {
+            let seed = Digest::of(json!([files.key().await?, part]).to_string().as_bytes());
+            id += &format!(" from {seed}");
+        }
+        Ok(id)
+    }
+
+    /// Fetches a secret and adds it to those that are masked. Returns `None` if an optional secret
+    /// is missing.
+    async fn resolve_secret(
+        &self,
+        id: &str,
+        required: bool,
+        inputs: &mut Inputs,
+        location: &SourceLocation,
+    ) -> Result<Option<Arc<[u8]>>, BuildError> {
+        let copies = inputs.mounted.entry(id.to_owned()).or_default();
+        *copies += 1;
+        if *copies > MAX_SECRET_MOUNTS {
+            return Err(at(location)(format!(
+                "secret {id:?} is mounted more than {MAX_SECRET_MOUNTS} times"
+            )));
+        }
+
+        let own = self.solver.on_demand.secret(id).await?;
+        // A build without the secret must not reuse a result that was built with it.
+        inputs.key_parts.push(own.is_some().into());
+        let Some(secret) = own else {
+            return match required {
+                true => Err(at(location)(format!(
+                    "secret {id:?} is required; pass it with --secret id={id},src=FILE"
+                ))),
+                false => Ok(None),
+            };
+        };
+
+        let data: Arc<[u8]> = secret.data.as_slice().into();
+        inputs.secrets.push(Arc::clone(&data));
+        Ok(Some(data))
+    }
+
+    /// Looks up a forwarded SSH agent. Returns `None` if an optional agent is missing.
+    async fn resolve_ssh_agent(
+        &self,
+        id: &str,
+        required: bool,
+        inputs: &mut Inputs,
+        location: &SourceLocation,
+    ) -> Result<Option<SshAgent>, BuildError> {
+        let socket = match self.solver.ssh.get(id) {
+            Some(socket) => Some(socket.clone()),
+            None => self.solver.on_demand.ssh_agent(id).await?,
+        };
+        inputs.key_parts.push(socket.is_some().into());
+
+        if required && socket.is_none() {
+            return Err(at(location)(format!("an SSH agent is required; pass it with --ssh {id}")));
+        }
+        Ok(socket)
     }
 
     /// Resolves a mount source to layers and a subpath. For a context, only the requested path is
@@ -395,21 +535,26 @@ impl StageBuilder<'_> {
             FileSource::Files(files) => return Ok((files, source.trim_matches('/').to_owned())),
             FileSource::Context(context) => context,
         };
+
         // The layer has the files at their real path, without the symlinks that lead there.
-        let (tree, path) = (context.origin.tree.clone(), PathBuf::from(&source));
+        let tree = context.origin.tree.clone();
+        let path = PathBuf::from(&source);
         let real = self.solver.store.spawn(move |_| {
             let found = tree.root().and_then(|root| root.resolve(&path, &tree, true));
             found.ok().and_then(|found| found.path.to_str().map(str::to_owned))
         });
         let part = real.await.map_err(|_| BuildError::Stopped)?;
+
         let mut put = CopyRequest::whole_context(context, self.solver.now);
         put.parents = true;
         put.sources[0].path.clone_from(&source);
         let description = format!("mounted from the context: {source}");
+
         // Bypass the remote cache in both directions. Mounted files are meant to stay out of
         // images, and an imported layer could poison the local cache, where the result is keyed by
         // the context's contents.
-        let (cache_records, imported) = (Arc::default(), Arc::default());
+        let cache_records = Arc::default();
+        let imported = Arc::default();
         let builder = CopyLayerBuilder {
             cache_records,
             imported,
@@ -418,6 +563,7 @@ impl StageBuilder<'_> {
             epoch: None,
             ..self.layer_builder(Vec::new(), &description)
         };
+
         let _permit = self.solver.work_permits.acquire().await;
         let built = self.solver.store.spawn(move |_| builder.copy(&put)).await;
         let (done, builder) = built.map_err(|_| BuildError::Stopped)?.map_err(at(location))?;
@@ -439,41 +585,23 @@ impl StageBuilder<'_> {
         network: NetworkMode,
         is_insecure: bool,
     ) -> Result<Command, ImageError> {
-        let (solver, store) = (self.solver, &self.solver.store);
+        let solver = self.solver;
+        let store = &self.solver.store;
         let id = solver.runner.new_id();
         let id = id.map_err(|error| {
             ImageError::io("generate a command ID in", store.content.layout().root(), error)
         })?;
+
         let caches = self.acquire_caches(&inputs.all).await?;
-        let (mut mounts, mut held) = (Vec::new(), Vec::new());
-        for input in inputs.all {
-            match input {
-                Input::Files { files, part, target, writable } => {
-                    let mut dirs = files.dirs(store)?;
-                    let mut writes = None;
-                    // A read-only overlay needs at least two lower directories.
-                    if writable || dirs.len() == 1 {
-                        let (upper, work) = scratch(store, &mut held)?;
-                        match writable {
-                            true => writes = Some((upper, work)),
-                            false => dirs.push(upper),
-                        }
-                    }
-                    let source = MountSource::Layers { dirs, part, writes };
-                    mounts.push(CommandMount { target, source });
-                }
-                Input::Cache { name, target, writable, .. } => {
-                    let path = caches[&name].path.clone();
-                    let source = MountSource::Dir { path, is_writable: writable };
-                    mounts.push(CommandMount { target, source });
-                }
-                Input::Other(mount) => mounts.push(mount),
-            }
-        }
+        let mut held = Vec::new();
+        let mounts = command_mounts(store, inputs.all, &caches, &mut held)?;
         held.extend(caches.into_values().map(ResourceGuard::Cache));
-        let (names, own) = (self.files.names(), id.clone());
+
+        let names = self.files.names();
+        let own = id.clone();
         let files =
             store.blocking(&id, move |store| SnapshotGuard::new(store, &own, names)).await?;
+
         let spec = &solver.spec;
         Ok(Command {
             id,
@@ -507,6 +635,7 @@ impl StageBuilder<'_> {
                 wanted.entry(name.clone()).or_insert((*sharing, *attrs, from.clone()));
             }
         }
+
         // With `SOURCE_DATE_EPOCH`, a changed source file looks older than the output of the
         // previous build, so incremental compilers would skip it.
         let starts_empty = self.no_cache || self.solver.spec.source_date_epoch.is_some();
@@ -517,6 +646,7 @@ impl StageBuilder<'_> {
                 || async { if starts_empty { store.clear_cache(name).await } else { Ok(()) } };
             first_use.get_or_try_init(prepare).await?;
         }
+
         let mut held = BTreeMap::new();
         for (name, (sharing, attrs, from)) in wanted {
             let share = PoolShare::new(self.solver.runner.copy_memory_pool());
@@ -529,9 +659,12 @@ impl StageBuilder<'_> {
 
     /// Commits the command's changes as a layer. Returns `None` if nothing changed.
     async fn commit_layer(&self, command: Command) -> Result<Option<Arc<Layer>>, ImageError> {
-        let (files, epoch) = (self.files.clone(), self.solver.spec.source_date_epoch);
-        let (stop, default_mounts) = (self.solver.stop.clone(), self.solver.runner.mount_points());
+        let files = self.files.clone();
+        let epoch = self.solver.spec.source_date_epoch;
+        let stop = self.solver.stop.clone();
+        let default_mounts = self.solver.runner.mount_points();
         let hashing = Arc::clone(&self.solver.hashing);
+
         self.solver
             .store
             .blocking(&command.id.clone(), move |store| {
@@ -543,6 +676,7 @@ impl StageBuilder<'_> {
                 if !remove_mount_stubs(upper, &files.tree(store)?, targets).map_err(io)? {
                     return Ok(None);
                 }
+
                 if let Some(epoch) = epoch {
                     clamp_timestamps(upper, epoch).map_err(io)?;
                 }

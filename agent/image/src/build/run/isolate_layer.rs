@@ -70,6 +70,7 @@ impl IsolatedLayer {
         } else {
             return Ok(Self { path: snapshot.upper.clone(), _copy: None });
         };
+
         tracing::info!(path = %snapshot.upper.display(), reason, "copying layer to isolate it");
         let staging = store.content.staging()?;
         let path = staging.path().join("fs");
@@ -111,7 +112,9 @@ fn is_unreferenced(snapshot: &Snapshot, empty: &Path) -> bool {
         tracing::warn!(path = %other.display(), %error, "cannot determine whether the layer is still in use");
         return false;
     }
-    let (deadline, mut pause) = (Instant::now() + UNMOUNT_TIMEOUT, Duration::from_millis(1));
+
+    let deadline = Instant::now() + UNMOUNT_TIMEOUT;
+    let mut pause = Duration::from_millis(1);
     loop {
         match probe_overlay(&snapshot.work, &other, empty) {
             Ok(()) => return true,
@@ -154,6 +157,7 @@ fn copy(from: &Path, to: &Path, stop: &CancelToken) -> Result<(), ImageError> {
     let io = |error| ImageError::io("copy", from, error);
     DirBuilder::new().mode(0o755).create(to).map_err(io)?;
     let (reader, writer) = io::pipe().map_err(io)?;
+
     let (packed, extracted) = thread::scope(|scope| {
         let packing = scope.spawn(move || {
             let bound = PackLimit::new(from, || stop.check().is_ok());
@@ -168,6 +172,7 @@ fn copy(from: &Path, to: &Path, stop: &CancelToken) -> Result<(), ImageError> {
         drop(archive);
         (packing.join(), extracted)
     });
+
     match (packed, extracted) {
         (Ok(Ok(())), Ok(_)) => Ok(()),
         (_, Err(source)) if source.local_io_error().is_some() => {

@@ -28,7 +28,9 @@ pub(in crate::build) fn remove_mount_stubs<'a>(
     image: &Tree,
     targets: impl IntoIterator<Item = &'a str>,
 ) -> io::Result<bool> {
-    let (top, root) = (SafeDir::from_path(upper)?, image.root()?);
+    let top = SafeDir::from_path(upper)?;
+    let root = image.root()?;
+
     for target in targets {
         let target = Path::new(target.trim_start_matches('/'));
         // Do not follow a final symlink, because no stub is created at its target.
@@ -46,6 +48,7 @@ pub(in crate::build) fn remove_mount_stubs<'a>(
             }
         }
     }
+
     let (own, below) = (top.stat()?, root.stat()?);
     let permissions = |stat: &Stat| (stat.st_mode, stat.st_uid, stat.st_gid);
     let root_changed = below.is_some_and(|below| permissions(&below.stat) != permissions(&own));
@@ -84,6 +87,7 @@ fn remove_if_unchanged(top: &SafeDir, path: &Path, image: &Tree) -> io::Result<b
     let mut attributes = XattrReader::new();
     let own_attributes = attributes.read(&dir)?;
     let resolved = image.root()?.resolve(path, image, false)?;
+
     let is_untouched = match resolved.found {
         Some(found) => {
             let is_same = (found.stat.st_mode, found.stat.st_uid, found.stat.st_gid)
@@ -107,6 +111,7 @@ fn remove_if_unchanged(top: &SafeDir, path: &Path, image: &Tree) -> io::Result<b
                 && own_attributes.keys().all(is_inherited)
         }
     };
+
     if !is_untouched {
         return Ok(false);
     }
@@ -207,7 +212,7 @@ mod tests {
         let targets = ["dev", "etc/hosts", "etc/mtab", "/cache/a", "/kept/file"];
         assert!(remove_mount_stubs(&upper, &tree, targets.into_iter().take(4)).unwrap());
         let left: Vec<_> =
-            fs::read_dir(&upper).unwrap().map(|one| one.unwrap().file_name()).collect();
+            fs::read_dir(&upper).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         assert_eq!(left, ["kept"]);
         assert!(!remove_mount_stubs(&upper, &tree, targets).unwrap());
     }

@@ -144,6 +144,7 @@ impl Solver {
         for &number in &self.plan.order {
             work.spawn(catch_future(Arc::clone(self).stage(number)));
         }
+
         for (name, platform) in self.referenced_images() {
             let solver = Arc::clone(self);
             // This is only a prefetch. The step that needs the image reports any error.
@@ -152,11 +153,13 @@ impl Solver {
                 Ok(())
             }));
         }
+
         let on_demand = Arc::clone(&self.on_demand);
         work.spawn(catch_future(async move {
             on_demand.prefetch().await;
             Ok(())
         }));
+
         let mut started: BTreeSet<usize> = self.plan.order.iter().copied().collect();
         loop {
             let done = tokio::select! {
@@ -169,6 +172,7 @@ impl Solver {
                 }
                 done = work.join_next() => done,
             };
+
             match done {
                 None => break,
                 Some(Ok(Ok(result))) => result?,
@@ -176,6 +180,7 @@ impl Solver {
                 Some(Err(_)) => return Err(BuildError::Stopped),
             }
         }
+
         let target = self.stages[self.plan.target].borrow().clone();
         target.ok_or(BuildError::Stopped)
     }
@@ -189,9 +194,9 @@ impl Solver {
     /// Waits for pending cache writes so that the next build can use them.
     pub(in crate::build) async fn flush_cache_writes(&self) {
         let writes = std::mem::take(&mut *self.cache_writes.lock());
-        for one in writes {
+        for write in writes {
             // The task logs its own errors.
-            let _ = one.await;
+            let _ = write.await;
         }
     }
 
@@ -260,77 +265,98 @@ impl Solver {
         progress: impl FnMut(crate::progress::PullEvent) + Send,
     ) -> Result<Base, ImageError> {
         if name == SCRATCH {
-            let (config, document) = (RunConfig::new(), base_config(platform));
             return Ok(Base {
-                config,
-                document,
+                config: RunConfig::new(),
+                document: base_config(platform),
                 files: StageRootfs::default(),
                 history: Vec::new(),
             });
         }
+
         let repository = shoal_proto::spec::image_name::repository(name);
         if self.spec.denied_images.contains(&repository) {
-            let user = self.credentials.reader.iter().map(|one| one.user.as_str()).collect();
+            let user = self.credentials.reader.iter().map(|reader| reader.user.as_str()).collect();
             return Err(ImageError::OtherStack { image: name.to_owned(), grant: repository, user });
         }
-        let (store, _permit) = (&self.store, self.fetches.acquire().await);
+
+        let store = &self.store;
+        let _permit = self.fetches.acquire().await;
+        let id = match self.local_image(name, platform) {
+            (Some(id), Some(own)) if platform.rank(&own).is_some() => id,
+            (_, own) => self.pull_image(name, platform, own, progress).await?,
+        };
+
+        ImageStore { inner: Arc::clone(store) }.authorize(&id, name, &self.credentials).await?;
+        let layers = Arc::clone(&self.layers);
+        store.blocking(name, move |store| load_base(store, &id, &layers)).await
+    }
+
+    /// Returns the ID and the platform of the local image `name`, unless the build must pull it.
+    fn local_image(&self, name: &str, platform: &Platform) -> (Option<Digest>, Option<Platform>) {
+        let store = &self.store;
         // A bare digest names a local image, such as the result of another bake target.
         let digest = name.parse::<Digest>().ok();
         let must_pull = self.spec.pull && digest.is_none();
         let known = if must_pull { None } else { store.catalog.current().find_exact(name) };
+
         let variant = || match &digest {
             Some(index) => store.catalog.current().variant_in_index(index, platform),
             None => store.catalog.current().variant(&name.parse().ok()?, platform),
         };
         let known = known.map(|id| variant().unwrap_or(id));
+
         let platform_of = |id| Some(store.catalog.current().images.get(id)?.platform.clone());
         let own = known.as_ref().and_then(platform_of);
-        let id = match (known, own) {
-            (Some(id), Some(own)) if platform.rank(&own).is_some() => id,
-            (_, own) => {
-                let reference: Reference = name.parse()?;
-                let images = ImageStore { inner: Arc::clone(store) };
-                let is_pulled = store.catalog.current().pulled(&reference).is_some();
-                // Pull by digest so that the tag is neither moved to another platform's image nor
-                // taken from a locally built image.
-                let is_other = own.is_some() || Platform::host().rank(platform).is_none();
-                let is_local_build =
-                    !is_pulled && store.catalog.current().by_reference(&reference).is_some();
-                let credentials = self.credentials.clone();
-                let credentials =
-                    self.on_demand.credentials(credentials, reference.registry()).await;
-                let pull = async {
-                    let reference = match (is_other || is_local_build)
-                        && reference.digest().is_none()
-                    {
-                        true if is_pulled => reference
-                            .with_digest(images.pin(&reference, &credentials).await?.digest),
-                        true => reference
-                            .with_digest(images.resolve_remote(&reference, &credentials).await?),
-                        false => reference.clone(),
-                    };
-                    images.pull(&reference, platform, &credentials, progress).await
-                };
-                let pulled = pull.await;
-                let described = |source| match own {
-                    Some(own) => {
-                        let (image, own, requested) =
-                            (name.to_owned(), own.to_string(), platform.to_string());
-                        ImageError::OtherPlatform {
-                            image,
-                            own,
-                            wanted: requested,
-                            source: Box::new(source),
-                        }
-                    }
-                    None => source,
-                };
-                pulled.map_err(described)?.id
-            }
+        (known, own)
+    }
+
+    /// Pulls an image for `platform` and returns its ID. `own` is the platform of the local image
+    /// with that name, if there is one.
+    async fn pull_image(
+        &self,
+        name: &str,
+        platform: &Platform,
+        own: Option<Platform>,
+        progress: impl FnMut(crate::progress::PullEvent) + Send,
+    ) -> Result<Digest, ImageError> {
+        let store = &self.store;
+        let reference: Reference = name.parse()?;
+        let images = ImageStore { inner: Arc::clone(store) };
+        let is_pulled = store.catalog.current().pulled(&reference).is_some();
+
+        // Pull by digest so that the tag is neither moved to another platform's image nor
+        // taken from a locally built image.
+        let is_other = own.is_some() || Platform::host().rank(platform).is_none();
+        let is_local_build =
+            !is_pulled && store.catalog.current().by_reference(&reference).is_some();
+        let must_keep_tag = is_other || is_local_build;
+
+        let credentials = self.credentials.clone();
+        let credentials = self.on_demand.credentials(credentials, reference.registry()).await;
+        let pull = async {
+            let reference = match must_keep_tag && reference.digest().is_none() {
+                true if is_pulled => {
+                    reference.with_digest(images.pin(&reference, &credentials).await?.digest)
+                }
+                true => {
+                    reference.with_digest(images.resolve_remote(&reference, &credentials).await?)
+                }
+                false => reference.clone(),
+            };
+            images.pull(&reference, platform, &credentials, progress).await
         };
-        ImageStore { inner: Arc::clone(store) }.authorize(&id, name, &self.credentials).await?;
-        let layers = Arc::clone(&self.layers);
-        store.blocking(name, move |store| load_base(store, &id, &layers)).await
+        let pulled = pull.await;
+
+        let described = |source| match own {
+            Some(own) => ImageError::OtherPlatform {
+                image: name.to_owned(),
+                own: own.to_string(),
+                wanted: platform.to_string(),
+                source: Box::new(source),
+            },
+            None => source,
+        };
+        Ok(pulled.map_err(described)?.id)
     }
 
     /// Resolves a `--from` or mount `from=` value to its files, of which the step reads `paths`.
@@ -387,7 +413,7 @@ impl Solver {
 fn referenced_sources(instruction: &Instruction) -> Vec<&String> {
     match &instruction.kind {
         Kind::Copy(copy) => copy.from.iter().collect(),
-        Kind::Run(run) => run.mounts.iter().filter_map(|one| one.from.as_ref()).collect(),
+        Kind::Run(run) => run.mounts.iter().filter_map(|mount| mount.from.as_ref()).collect(),
         _ => Vec::new(),
     }
 }
@@ -409,6 +435,7 @@ fn load_base(store: &Arc<Inner>, id: &Digest, known: &LayerCache) -> Result<Base
     let files = known.files(store, &layers);
     let files = files.ok_or_else(|| ImageError::ContentMissing { content: id.clone() })?;
     store.content.mark_used(id);
+
     let Value::Object(mut document) = whole else {
         return Err(ImageError::ContentMissing { content: id.clone() });
     };
@@ -420,6 +447,7 @@ fn load_base(store: &Arc<Inner>, id: &Digest, known: &LayerCache) -> Result<Base
         Some(Value::Array(history)) => history,
         _ => Vec::new(),
     };
+
     let created = document.get("created").cloned();
     document.retain(|name, _| {
         matches!(name.as_str(), "os" | "architecture" | "variant" | "os.version" | "os.features")

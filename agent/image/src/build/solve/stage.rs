@@ -73,6 +73,77 @@ pub(in crate::build) fn is_step(instruction: &Instruction) -> bool {
     matches!(instruction.kind, Kind::Run(_) | Kind::Copy(_) | Kind::Add(_) | Kind::Workdir(_))
 }
 
+fn count_steps(instructions: &[Instruction]) -> usize {
+    instructions.iter().filter(|instruction| is_step(instruction)).count()
+}
+
+/// Returns whether `--no-cache` or `--no-cache-filter` applies to the stage `number`.
+fn ignores_cache(solver: &Solver, number: usize) -> bool {
+    let stage = &solver.file.stages[number];
+    solver.spec.no_cache
+        || solver.spec.no_cache_filter.iter().any(|filter| {
+            stage.name.as_ref().is_some_and(|name| name.eq_ignore_ascii_case(filter))
+                || filter.parse() == Ok(number)
+        })
+}
+
+/// Resolves the base of the stage `number`. Loading an image or a context is reported as a step.
+async fn initial_state(
+    solver: &Arc<Solver>,
+    number: usize,
+    platform: &Platform,
+    names: &mut StepNamer,
+) -> Result<InitialState, BuildError> {
+    let stage = &solver.file.stages[number];
+    let location = &stage.location;
+    let globals = &solver.plan.globals;
+
+    let initial: InitialState = match &solver.plan.stages[number].base {
+        Origin::Scratch => {
+            let state = StageState::new(globals, RunConfig::new());
+            (state, StageRootfs::default(), base_config(platform), Vec::new())
+        }
+        Origin::Stage(base) => {
+            let base = solver.wait_for_stage(*base).await?;
+            base.state.reserve(image_bytes(&base.document, &base.history), location)?;
+            let state = base.state.inherit(stage)?;
+            (state, base.files.clone(), base.document.clone(), base.history.clone())
+        }
+        Origin::Image(name) => {
+            let mut step = solver.report.step(names.next(&stage.original));
+            step.start().await;
+            let image = solver.image(name, platform, step.pull_progress()).await;
+            let base = match image {
+                Ok(base) => base,
+                Err(error) => {
+                    let similar = solver.plan.similar_stage(name);
+                    let error = BuildError::of_image(location, &error, similar);
+                    step.fail(&error.reason()).await;
+                    return Err(error);
+                }
+            };
+
+            step.finish(false).await;
+            (StageState::new(globals, base.config), base.files, base.document, base.history)
+        }
+        Origin::Context(name) => {
+            let step = solver.report.step(names.next(&stage.original));
+            let begun = begin_with_context(solver, name, platform, location).await;
+            match begun {
+                Ok(begun) => {
+                    step.finish(false).await;
+                    begun
+                }
+                Err(error) => {
+                    step.fail(&error.reason()).await;
+                    return Err(error);
+                }
+            }
+        }
+    };
+    Ok(initial)
+}
+
 /// Estimates the memory of the parts of an image config that [`StageState`] does not hold.
 fn image_bytes(document: &Map<String, Value>, history: &[HistoryEntry]) -> usize {
     let history_bytes: usize = history.iter().map(HistoryEntry::size).sum();
@@ -85,80 +156,38 @@ impl<'a> StageBuilder<'a> {
         solver: &'a Arc<Solver>,
         number: usize,
     ) -> Result<Self, BuildError> {
-        let (stage, planned) = (&solver.file.stages[number], &solver.plan.stages[number]);
+        let stage = &solver.file.stages[number];
+        let planned = &solver.plan.stages[number];
         let location = &stage.location;
         let platform = match &planned.platform {
             Some(platform) => platform.parse().map_err(at(location))?,
             None => solver.platform.clone(),
         };
-        let own =
-            |instructions: &[Instruction]| instructions.iter().filter(|one| is_step(one)).count();
+
         let has_image = matches!(planned.base, Origin::Image(_) | Origin::Context(_));
         let name = match (&stage.name, solver.file.stages.len()) {
             (Some(name), _) => format!("{name} "),
             (None, 1) => String::new(),
             (None, _) => format!("stage-{number} "),
         };
-        let total = own(&stage.instructions) + usize::from(has_image);
+        let total = count_steps(&stage.instructions) + usize::from(has_image);
         let mut names = StepNamer { stage: name, next: 0, total };
-        let no_cache = solver.spec.no_cache
-            || solver.spec.no_cache_filter.iter().any(|one| {
-                stage.name.as_ref().is_some_and(|name| name.eq_ignore_ascii_case(one))
-                    || one.parse() == Ok(number)
-            });
-        let globals = &solver.plan.globals;
-        let (mut state, files, document, history) = match &planned.base {
-            Origin::Scratch => {
-                let state = StageState::new(globals, RunConfig::new());
-                (state, StageRootfs::default(), base_config(&platform), Vec::new())
-            }
-            Origin::Stage(base) => {
-                let base = solver.wait_for_stage(*base).await?;
-                base.state.reserve(image_bytes(&base.document, &base.history), location)?;
-                let state = base.state.inherit(stage)?;
-                (state, base.files.clone(), base.document.clone(), base.history.clone())
-            }
-            Origin::Image(name) => {
-                let mut step = solver.report.step(names.next(&stage.original));
-                step.start().await;
-                let image = solver.image(name, &platform, step.pull_progress()).await;
-                let base = match image {
-                    Ok(base) => base,
-                    Err(error) => {
-                        let similar = solver.plan.similar_stage(name);
-                        let error = BuildError::of_image(location, &error, similar);
-                        step.fail(&error.reason()).await;
-                        return Err(error);
-                    }
-                };
-                step.finish(false).await;
-                (StageState::new(globals, base.config), base.files, base.document, base.history)
-            }
-            Origin::Context(name) => {
-                let step = solver.report.step(names.next(&stage.original));
-                let begun = begin_with_context(solver, name, &platform, location).await;
-                match begun {
-                    Ok(begun) => {
-                        step.finish(false).await;
-                        begun
-                    }
-                    Err(error) => {
-                        step.fail(&error.reason()).await;
-                        return Err(error);
-                    }
-                }
-            }
-        };
+        let no_cache = ignores_cache(solver, number);
+
+        let (mut state, files, document, history) =
+            initial_state(solver, number, &platform, &mut names).await?;
         // The copy of a stage was charged before it was created.
         if !matches!(planned.base, Origin::Stage(_)) {
             state.count(image_bytes(&document, &history), location)?;
         }
+
         let triggers = if planned.is_replaced {
             Vec::new()
         } else {
             run_blocking(|| state.take_triggers(stage))?
         };
-        names.total += own(&triggers);
+        names.total += count_steps(&triggers);
+
         Ok(Self {
             solver,
             number,
@@ -183,6 +212,7 @@ impl<'a> StageBuilder<'a> {
         };
         let all: Vec<&Instruction> = triggers.iter().chain(own).collect();
         let (mut early, work) = run_blocking(|| self.start_linked_steps(&all));
+
         let execute = async {
             for (number, instruction) in all.iter().enumerate() {
                 self.execute(instruction, early.remove(&number)).await?;
@@ -190,6 +220,7 @@ impl<'a> StageBuilder<'a> {
             Ok::<_, BuildError>(())
         };
         tokio::try_join!(execute, try_join_all(work))?;
+
         let Self { state, files, document, history, platform, .. } = self;
         Ok(Stage { state, files, document, history, platform })
     }
@@ -224,11 +255,13 @@ impl<'a> StageBuilder<'a> {
             self.history.push(HistoryEntry::Built { created_by, created: None, has_layer: false });
             return Ok(());
         }
+
         let name = self.names.next(&instruction.original);
         let done = match early {
             Some(done) => done.await.map_err(|_| BuildError::Stopped)?,
             None => self.step(instruction, name).await?,
         };
+
         let has_layer = done.layer.is_some();
         if has_layer && self.files.is_full() {
             let message = format!(
@@ -237,6 +270,7 @@ impl<'a> StageBuilder<'a> {
             );
             return Err(instruction.location.error(message).into());
         }
+
         self.files = self.files.after(&done.id, done.layer);
         // Except for RUN, a step without changes may not be cached, so a timestamp would give every
         // build a different image ID.
@@ -284,11 +318,15 @@ impl<'a> StageBuilder<'a> {
             Some(from) => self.solver.resolve_from(self.number, from, &paths, location).await?,
         };
         let (from, ignore, storage, content) = self.origin(resolved, location).await?;
+
         let mut sources = Vec::new();
         for path in paths {
-            let (from, ignore, storage) = (from.clone(), Arc::clone(&ignore), storage.clone());
+            let from = from.clone();
+            let ignore = Arc::clone(&ignore);
+            let storage = storage.clone();
             sources.push(CopySource { from, ignore, path, unpacks: false, _storage: storage });
         }
+
         let request = self.copy_request(&copy.files, sources, copy.parents, location).await?;
         self.copy_files(instruction, request, content, step).await
     }
@@ -299,11 +337,12 @@ impl<'a> StageBuilder<'a> {
         add: &Add,
         step: &mut StepReporter,
     ) -> Result<StepOutcome, BuildError> {
-        let (location, scope, store) =
-            (&instruction.location, self.state.scope(), &self.solver.store);
-        let ssrf_guard = &self.solver.ssrf_guard;
+        let location = &instruction.location;
+        let scope = self.state.scope();
         let checksum = add.checksum.as_ref().map(|text| text.expand(scope)).transpose()?;
-        let (mut sources, mut fetched) = (Vec::new(), 0);
+
+        let mut sources = Vec::new();
+        let mut fetched = 0;
         for text in &add.files.sources {
             if fetched == MAX_OPEN_SOURCES {
                 let message = format!(
@@ -313,6 +352,7 @@ impl<'a> StageBuilder<'a> {
             }
             let path = text.expand(scope)?;
             let failed = |error: std::io::Error| text.location().error(format!("{path}: {error}"));
+
             if let Some(mut repository) = Repository::parse(&path) {
                 // SSH would authenticate with the keys of the node's root user.
                 if !self.solver.spec.cache_scope.is_empty() && !path.starts_with("http") {
@@ -324,29 +364,25 @@ impl<'a> StageBuilder<'a> {
                     repository.commit.clone_from(commit);
                 }
                 let keep_git = add.keep_git_dir.unwrap_or(false);
-                let _permit = self.solver.fetches.acquire().await;
-                let memory = self.solver.runner.git_memory_limit();
-                let cloned = git::clone(store, &repository, keep_git, ssrf_guard, &memory).await;
-                sources.push(whole_source(cloned.map_err(failed)?));
+                let cloned = self.clone_source(&repository, keep_git).await;
+                sources.push(cloned.map_err(failed)?);
                 fetched += 1;
                 continue;
             }
+
             if fetch::is_remote(&path) {
                 step.start().await;
                 let checksum: Option<Digest> = match &checksum {
                     Some(text) => Some(text.parse().map_err(at(location))?),
                     None => None,
                 };
-                let _permit = self.solver.fetches.acquire().await;
-                let got = fetch::download(store, &path, None, checksum.as_ref(), ssrf_guard).await;
-                let (opened, name) = got.map_err(failed)?;
-                // Neutralize glob characters in the file name.
-                let path = name.replace(['*', '?', '[', '\\'], "?");
                 let unpacks = add.unpack.unwrap_or(false);
-                sources.push(CopySource { path, unpacks, ..whole_source(opened) });
+                let downloaded = self.download_source(&path, checksum.as_ref(), unpacks).await;
+                sources.push(downloaded.map_err(failed)?);
                 fetched += 1;
                 continue;
             }
+
             if checksum.is_some() {
                 let message = "--checksum is only supported for URL and Git sources";
                 return Err(at(text.location())(message));
@@ -356,8 +392,40 @@ impl<'a> StageBuilder<'a> {
             let unpacks = add.unpack.unwrap_or(true);
             sources.push(CopySource { from, ignore, path, unpacks, _storage: storage });
         }
+
         let request = self.copy_request(&add.files, sources, false, location).await?;
         self.copy_files(instruction, request, None, step).await
+    }
+
+    /// Clones a Git repository as a source of ADD.
+    async fn clone_source(
+        &self,
+        repository: &Repository,
+        keep_git: bool,
+    ) -> std::io::Result<CopySource> {
+        let store = &self.solver.store;
+        let ssrf_guard = &self.solver.ssrf_guard;
+        let _permit = self.solver.fetches.acquire().await;
+        let memory = self.solver.runner.git_memory_limit();
+        let cloned = git::clone(store, repository, keep_git, ssrf_guard, &memory).await;
+        cloned.map(whole_source)
+    }
+
+    /// Downloads a file as a source of ADD.
+    async fn download_source(
+        &self,
+        url: &str,
+        checksum: Option<&Digest>,
+        unpacks: bool,
+    ) -> std::io::Result<CopySource> {
+        let store = &self.solver.store;
+        let ssrf_guard = &self.solver.ssrf_guard;
+        let _permit = self.solver.fetches.acquire().await;
+        let (opened, name) = fetch::download(store, url, None, checksum, ssrf_guard).await?;
+
+        // Neutralize glob characters in the file name.
+        let path = name.replace(['*', '?', '[', '\\'], "?");
+        Ok(CopySource { path, unpacks, ..whole_source(opened) })
     }
 
     /// Creates the WORKDIR directory, owned by the current user.
@@ -368,7 +436,9 @@ impl<'a> StageBuilder<'a> {
     ) -> Result<StepOutcome, BuildError> {
         let path = self.state.working_dir().to_owned();
         let user = self.state.config().get("User").and_then(Value::as_str).unwrap_or_default();
-        let (user, files, now) = (user.to_owned(), self.files.clone(), self.seconds());
+        let user = user.to_owned();
+        let files = self.files.clone();
+        let now = self.seconds();
         let work = move |builder: CopyLayerBuilder| {
             builder.create_dir(&files, Path::new(&path), &user, now)
         };
@@ -384,7 +454,8 @@ impl<'a> StageBuilder<'a> {
     {
         match resolved {
             FileSource::Context(context) => {
-                let (from, ignore) = (context.origin.clone(), Arc::clone(&context.ignore));
+                let from = context.origin.clone();
+                let ignore = Arc::clone(&context.ignore);
                 Ok((from, ignore, Some(context), None))
             }
             FileSource::Files(files) => {
@@ -409,6 +480,7 @@ impl<'a> StageBuilder<'a> {
         if matches!(written.rsplit('/').next(), Some("" | "." | "..")) && destination != "/" {
             destination.push('/');
         }
+
         let tree = self.files.tree(&self.solver.store).map_err(at(location))?;
         let owner = match &files.chown {
             None => None,
@@ -422,11 +494,14 @@ impl<'a> StageBuilder<'a> {
                 Some(found.ids)
             }
         };
+
         let chmod = match &files.chmod {
             None => None,
             Some(text) => Some(text.expand(scope)?.parse::<Chmod>().map_err(at(text.location()))?),
         };
-        let texts = files.heredocs.iter().map(|one| Ok((one.name.clone(), one.expand(scope)?)));
+
+        let texts =
+            files.heredocs.iter().map(|heredoc| Ok((heredoc.name.clone(), heredoc.expand(scope)?)));
         Ok(CopyRequest {
             image: (!files.link).then_some(tree),
             sources,
@@ -450,6 +525,7 @@ impl<'a> StageBuilder<'a> {
     ) -> Result<StepOutcome, BuildError> {
         // Keep the source layers leased in case their image is removed.
         let _held = content.clone();
+
         // If the source and destination digests are known, the cache can be checked without reading
         // any files.
         let mut keys = Vec::new();
@@ -467,6 +543,7 @@ impl<'a> StageBuilder<'a> {
             });
             keys.push(Digest::of(format!("{}{key}", self.solver.spec.cache_scope).as_bytes()));
         }
+
         if let Some(found) = self.find_cached(keys.clone()).await? {
             return Ok(found);
         }
@@ -502,7 +579,8 @@ impl<'a> StageBuilder<'a> {
         &self,
         keys: Vec<Digest>,
     ) -> Result<Option<StepOutcome>, BuildError> {
-        let (builder, store) = (self.layer_builder(keys, ""), &self.solver.store);
+        let builder = self.layer_builder(keys, "");
+        let store = &self.solver.store;
         // The lookup is cheaper than a thread handoff unless a cache write is in progress.
         if !store.is_build_cache_busy() {
             return Ok(builder.find_cached());
@@ -527,7 +605,8 @@ impl<'a> StageBuilder<'a> {
         let built = built.map_err(|_| BuildError::Stopped)?;
         let (done, builder) = built.map_err(at(&instruction.location))?;
         if done.layer.is_some() && !done.is_recorded {
-            let (operation, keys) = (builder.operation, builder.keys);
+            let operation = builder.operation;
+            let keys = builder.keys;
             let keys = async move { Ok(keys) };
             self.cache_result(instruction, operation, &done, keys);
         }
@@ -564,12 +643,13 @@ impl<'a> StageBuilder<'a> {
                 Some(layer) => Some(layer.diff_id().await?),
                 None => None,
             };
-            let (keys, result) =
-                (keys.await?, StepResult { id, description, layer, created, about: operation });
-            let one = CacheRecord { keys: keys.clone(), result: result.clone() };
-            cache_records.lock().push(one);
+            let keys = keys.await?;
+            let result = StepResult { id, description, layer, created, about: operation };
+            let record = CacheRecord { keys: keys.clone(), result: result.clone() };
+            cache_records.lock().push(record);
             store.blocking("the build cache", move |store| store.cache_step(&keys, result)).await
         };
+
         let mut alive = self.solver.alive.clone();
         // Nothing is sent on this channel. It closes when the build ends.
         let deadline = async move {
@@ -620,11 +700,14 @@ async fn begin_with_context(
         let state = StageState::new(globals, base.config);
         return Ok((state, base.files, base.document, base.history));
     }
+
     let FileSource::Context(context) = solver.context(name, &[String::new()], location).await?
     else {
         return Err(BuildError::Stopped);
     };
-    let (store, stop) = (Arc::clone(&solver.store), solver.stop.clone());
+
+    let store = Arc::clone(&solver.store);
+    let stop = solver.stop.clone();
     let request = CopyRequest::whole_context(context, solver.now);
     let builder = CopyLayerBuilder {
         store,
@@ -643,9 +726,11 @@ async fn begin_with_context(
         memory_pool: solver.runner.copy_memory_pool(),
         operation: Digest::of(name.as_bytes()),
     };
+
     let _permit = solver.work_permits.acquire().await;
     let built = solver.store.spawn(move |_| builder.copy(&request)).await;
     let (done, _) = built.map_err(|_| BuildError::Stopped)?.map_err(at(location))?;
+
     let has_layer = done.layer.is_some();
     let files = StageRootfs::default().after(&done.id, done.layer);
     let state = StageState::new(globals, RunConfig::new());

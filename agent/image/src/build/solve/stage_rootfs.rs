@@ -56,7 +56,8 @@ impl Layer {
         hashing: Arc<Semaphore>,
     ) -> Arc<Self> {
         let (sender, hashed) = watch::channel(None);
-        let (store, own) = (Arc::clone(store), name.clone());
+        let store = Arc::clone(store);
+        let own = name.clone();
         let settle = move || {
             let result = store.hash_layer(&own, || !sender.is_closed());
             sender

@@ -113,8 +113,10 @@ impl List {
         let root = mirror.join(FILES);
         fs::create_dir_all(&root)?;
         let top = SafeDir::from_path(&root)?;
-        let (mut walk, mut attributes) = (Walk::new(&top), XattrReader::new());
+        let mut walk = Walk::new(&top);
+        let mut attributes = XattrReader::new();
         let mut kept = vec![0; self.length.div_ceil(8)];
+
         while let Some(entry) = walk.next()? {
             let path = short_hash(entry.path.as_os_str().as_bytes());
             match (kind(&entry.stat), self.by_path.get(&path)) {
@@ -157,7 +159,8 @@ fn proc_path(entry: &Entry) -> PathBuf {
 
 /// Finds up to [`MAX_SECRET_FILES`] files under `top` whose contents equal a secret.
 fn find_secret_files(top: &SafeDir, secrets: &[BuildSecret]) -> io::Result<Vec<PathBuf>> {
-    let (mut walk, mut found) = (Walk::new(top), Vec::new());
+    let mut walk = Walk::new(top);
+    let mut found = Vec::new();
     while found.len() < MAX_SECRET_FILES
         && let Some(entry) = walk.next()?
     {
@@ -202,6 +205,7 @@ pub(in crate::build) async fn open(
     }
     let cache = store.acquire_context(&remote.name).await.map_err(io::Error::other)?;
     let mirror = Mirror { cache, store: Arc::clone(store), secrets };
+
     // Move the mirror into the blocking tasks, because they may outlive a cancelled build.
     let compare =
         store.spawn(move |_| list.compare(&mirror.cache.path).map(|kept| (list, mirror, kept)));

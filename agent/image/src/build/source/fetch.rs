@@ -96,17 +96,21 @@ pub(in crate::build) async fn download(
 ) -> io::Result<(OpenContext, String)> {
     let response = url_fetch::get(url, ssrf_guard).await.map_err(io::Error::other)?;
     let name = name.map_or_else(|| name_of(url), str::to_owned);
+
     let modified = response.headers().get("last-modified").and_then(|time| time.to_str().ok());
     let modified = modified.and_then(|time| {
         jiff::fmt::rfc2822::parse(time).ok().map(|time| SystemTime::from(time.timestamp()))
     });
     let modified = modified.unwrap_or(UNIX_EPOCH + Duration::from_secs(1));
-    let (own, checksum) = (name.clone(), checksum.cloned());
+
+    let own = name.clone();
+    let checksum = checksum.cloned();
     let stored = receive(store, body(response), move |store, source, _| {
         let staging = store.content.staging().map_err(io::Error::other)?;
         let dir = staging.path().join("files");
         fs::create_dir(&dir)?;
         let file = File::create_new(dir.join(own))?;
+
         let got =
             copy(source, &file, checksum.as_ref()).map_err(|error| match is_full(&error) {
                 true => io::Error::other(ImageError::io(
@@ -121,6 +125,7 @@ pub(in crate::build) async fn download(
                 "--checksum mismatch: expected {expected}, got {got}"
             )));
         }
+
         file.set_permissions(fs::Permissions::from_mode(DOWNLOAD_MODE))?;
         file.set_modified(modified)?;
         staged(staging, &dir)
@@ -130,7 +135,8 @@ pub(in crate::build) async fn download(
 
 /// Copies `source` to `file` and returns its digest, using the algorithm of `reference`.
 fn copy(mut source: impl Read, mut file: &File, reference: Option<&Digest>) -> io::Result<Digest> {
-    let (mut hasher, mut space) = (Hasher::for_digest(reference), FreeSpaceGuard::new());
+    let mut hasher = Hasher::for_digest(reference);
+    let mut space = FreeSpaceGuard::new();
     let mut buffer = vec![0; BUFFER_SIZE];
     loop {
         let length = source.read(&mut buffer)?;

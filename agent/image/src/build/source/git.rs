@@ -122,6 +122,7 @@ impl Repository {
             submodules: true,
             query_error: None,
         };
+
         for part in query.split('&').filter(|part| !part.is_empty()) {
             let (name, value) = part.split_once('=').unwrap_or((part, "true"));
             let value = percent_decode_str(value).decode_utf8_lossy().into_owned();
@@ -129,6 +130,7 @@ impl Repository {
                 own.query_error = Some(query_error);
             }
         }
+
         if own.reference.is_empty() {
             own.reference.clone_from(&own.commit);
         }
@@ -154,6 +156,7 @@ impl Repository {
             }
             _ => return Err(QueryError::UnknownParameter(name.to_owned())),
         };
+
         let old = std::mem::replace(field, value);
         if old.is_empty() || old == *field {
             return Ok(());
@@ -177,12 +180,14 @@ impl Repository {
                      allowed",
                 ));
             }
+
             let credentials = GitCredentials::take(&mut url);
             return Ok((
                 if credentials.is_some() { url.into() } else { self.remote.clone() },
                 credentials,
             ));
         }
+
         Ok((self.checked_direct_remote(ssrf_guard).await?, None))
     }
 
@@ -191,6 +196,7 @@ impl Repository {
         if self.remote.contains('%') {
             return Err(io::Error::other("a git:// or SSH URL must not contain %"));
         }
+
         let url = match self.remote.strip_prefix("git@") {
             Some(rest) => format!("ssh://git@{}", rest.replacen(':', "/", 1)),
             None => self.remote.clone(),
@@ -201,6 +207,7 @@ impl Repository {
         if self.remote.matches('[').count() > own {
             return Err(io::Error::other("a Git URL may contain [ only at the start of the host"));
         }
+
         let found = ssrf_guard.lookup(url.host_str().unwrap_or_default()).await?;
         match found.first() {
             Some(address) if self.remote.starts_with("git://") => {
@@ -248,7 +255,8 @@ struct Git {
 }
 
 impl Git {
-    async fn run(&self, args: &[&str]) -> io::Result<()> {
+    /// Builds a Git command with a memory limit and without the host's configuration.
+    fn command(&self, args: &[&str]) -> Command {
         let mut command = Command::new("/bin/sh");
         command.args(["-c", GIT_WRAPPER, "git"]).arg((self.memory.bytes >> 10).to_string());
         if self.memory.bytes < GitMemoryLimit::default().bytes {
@@ -256,6 +264,7 @@ impl Git {
         }
         command.args(["-c", "core.hooksPath=/dev/null", "-c", "core.fsmonitor=false"]);
         command.args(["-c", "protocol.allow=never"]);
+
         // Only the main remote has been checked, so submodules must use HTTP and go through the
         // proxy.
         let protocols: &[&str] = match args {
@@ -268,6 +277,7 @@ impl Git {
         if let Some(GitCredentials { server, .. }) = &self.credentials {
             command.arg("-c").arg(format!("credential.{server}.helper={}", GitCredentials::HELPER));
         }
+
         command.args(args).env_clear();
         command.envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
         command.env("ALL_PROXY", self.proxy.url());
@@ -280,10 +290,16 @@ impl Git {
         command.env("GIT_CONFIG_NOSYSTEM", "1").env("GIT_CONFIG_GLOBAL", "/dev/null");
         command.env("GIT_SSH_COMMAND", "ssh -o BatchMode=yes -o StrictHostKeyChecking=yes");
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
+        command
+    }
+
+    async fn run(&self, args: &[&str]) -> io::Result<()> {
+        let mut command = self.command(args);
         let mut git = self.workdir.spawn(command.kill_on_drop(true))?;
         // Make Git the first OOM victim instead of inheriting the agent's protection. It may
         // already have exited.
         let _ = git.id().map(|pid| fs::write(format!("/proc/{pid}/oom_score_adj"), "1000"));
+
         let exited = async {
             let output = match git.stderr.take() {
                 Some(stderr) => read_truncated(stderr).await?,
@@ -308,6 +324,22 @@ impl Git {
                 Some(reason) => excerpt(&reason),
                 None => excerpt(String::from_utf8_lossy(&output).trim()),
             })),
+        }
+    }
+
+    /// Fetches `revision` from `remote` and checks it out.
+    async fn check_out(&self, remote: &str, revision: &str) -> io::Result<()> {
+        let is_hash = revision.len() >= 7 && revision.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let fetched = self.run_shallow(&["fetch", "-q"], &["--", remote, revision]).await;
+        match fetched {
+            Ok(()) => self.run(&["checkout", "-q", "FETCH_HEAD"]).await,
+            // Some servers do not allow fetching a commit by hash.
+            Err(_) if is_hash => {
+                let all = "+refs/*:refs/remotes/origin/*";
+                self.run(&["fetch", "-q", "--", remote, all]).await?;
+                self.run(&["checkout", "-q", revision, "--"]).await
+            }
+            Err(error) => Err(error),
         }
     }
 
@@ -363,24 +395,16 @@ pub(in crate::build) async fn clone(
     if let Some(query_error) = &repository.query_error {
         return Err(io::Error::other(query_error.clone()));
     }
+
     let (remote, credentials) = repository.remote(ssrf_guard).await?;
     let workdir = GitWorkdir::new(&store.content.git_workdirs())?;
     let proxy = GitProxy::open(ssrf_guard.clone()).await?;
     let git = Git { workdir, proxy, credentials, memory: memory.clone() };
+
     let Repository { reference, dir, commit, .. } = repository;
     let revision = if reference.is_empty() { "HEAD" } else { reference };
     git.run(&["init", "-q", "."]).await?;
-    let fetched = git.run_shallow(&["fetch", "-q"], &["--", &remote, revision]).await;
-    match fetched {
-        Ok(()) => git.run(&["checkout", "-q", "FETCH_HEAD"]).await?,
-        // Some servers do not allow fetching a commit by hash.
-        Err(_) if revision.len() >= 7 && revision.bytes().all(|byte| byte.is_ascii_hexdigit()) => {
-            let all = "+refs/*:refs/remotes/origin/*";
-            git.run(&["fetch", "-q", "--", &remote, all]).await?;
-            git.run(&["checkout", "-q", revision, "--"]).await?
-        }
-        Err(error) => return Err(error),
-    };
+    git.check_out(&remote, revision).await?;
     if !commit.is_empty() {
         let own = head(git.workdir.path())?;
         if !own.starts_with(&commit.to_ascii_lowercase()) {
@@ -388,16 +412,19 @@ pub(in crate::build) async fn clone(
             return Err(io::Error::other(format!("commit mismatch: expected {commit}, got {own}")));
         }
     }
+
     if repository.submodules && git.workdir.path().join(".gitmodules").exists() {
         // Submodule URLs may be relative to the origin.
         git.run(&["config", "remote.origin.url", &remote]).await?;
         git.run_shallow(&["submodule", "-q", "update", "--checkout", "--init", "--recursive"], &[])
             .await?;
     }
+
     let Git { workdir, .. } = git;
     if !keep_git && !repository.keeps_git {
         remove_tree(&workdir.path().join(".git"))?;
     }
+
     let top = SafeDir::from_path(workdir.path())?;
     let dir = match dir.trim_matches('/') {
         "" => top,

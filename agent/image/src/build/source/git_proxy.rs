@@ -138,8 +138,10 @@ fn random_token() -> io::Result<String> {
 }
 
 async fn serve(listener: TcpListener, state: Arc<ProxyState>) {
-    let (mut handshakes, mut connections) = (JoinSet::new(), JoinSet::new());
+    let mut handshakes = JoinSet::new();
+    let mut connections = JoinSet::new();
     let mut unauthenticated: VecDeque<AbortHandle> = VecDeque::new();
+
     loop {
         tokio::select! {
             biased;
@@ -213,9 +215,11 @@ impl ProxyState {
         let scheme = if port == 80 { "http" } else { "https" };
         let url = Uri::builder().scheme(scheme).authority(target.as_str()).path_and_query("/");
         let url = url.build().map_err(|_| ConnectError::InvalidHost { host: host.to_owned() })?;
+
         if let Some(proxy) = self.proxies.intercept(&url) {
             return tunnel(&proxy, &target).await;
         }
+
         let describe = |source| ConnectError::Server { host: host.to_owned(), source };
         let found = self.ssrf_guard.lookup(host).await.map_err(describe)?;
         let addresses: Vec<SocketAddr> =
@@ -241,6 +245,7 @@ async fn read_request(client: &mut TcpStream) -> io::Result<(String, u16)> {
     let [VERSION, CONNECT, _, kind] = request else {
         return Err(io::ErrorKind::InvalidData.into());
     };
+
     let host = match kind {
         1 => {
             let mut address = [0; 4];
@@ -269,9 +274,11 @@ async fn tunnel(proxy: &Intercept, target: &str) -> Result<TcpStream, ConnectErr
     let (Some("http"), Some(host)) = (uri.scheme_str(), uri.host()) else {
         return Err(ConnectError::UnsupportedProxy);
     };
+
     let describe = |source| ConnectError::Proxy { host: host.to_owned(), source };
     let address = (host.trim_matches(['[', ']']), uri.port_u16().unwrap_or(80));
     let mut server = TcpStream::connect(address).await.map_err(describe)?;
+
     let mut request = format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n").into_bytes();
     if let Some(credentials) = proxy.basic_auth() {
         request.extend_from_slice(b"Proxy-Authorization: ");
@@ -280,10 +287,12 @@ async fn tunnel(proxy: &Intercept, target: &str) -> Result<TcpStream, ConnectErr
     }
     request.extend_from_slice(b"\r\n");
     server.write_all(&request).await.map_err(describe)?;
+
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") && head.len() < MAX_HEADER_BYTES {
         head.push(server.read_u8().await.map_err(describe)?);
     }
+
     // The status code follows `HTTP/1.1 `.
     let status = String::from_utf8_lossy(head.get(9..12).unwrap_or_default()).into_owned();
     match status.as_str() {
@@ -306,12 +315,12 @@ mod tests {
         let port = listener.local_addr().unwrap().port();
         tokio::spawn(async move {
             while let Ok((mut client, _)) = listener.accept().await {
-                for one in responses {
+                for response in responses {
                     let mut received = Vec::new();
                     while !received.ends_with(b"\r\n\r\n") {
                         received.push(client.read_u8().await.unwrap());
                     }
-                    client.write_all(one.as_bytes()).await.unwrap();
+                    client.write_all(response.as_bytes()).await.unwrap();
                 }
             }
         });

@@ -144,7 +144,8 @@ impl OnDemand {
         paths: &[String],
         line: usize,
     ) -> Option<Result<OpenContext, BuildError>> {
-        let (client, mirror) = (self.client.as_deref()?, self.mirrors.get(name)?);
+        let client = self.client.as_deref()?;
+        let mirror = self.mirrors.get(name)?;
         let paths: Paths = paths.iter().map(|path| normalize(path)).collect();
         // A planned directory does not cover a path inside it, which may be a symlink.
         let (paths, mirror) = match self.planned.get().and_then(|planned| planned.get(name)) {
@@ -172,12 +173,15 @@ impl OnDemand {
             name => format!("[context {name}] load from client"),
         });
         step.start().await;
+
         let (transfer, mut remote) = client.context(selection, mirror).await?;
         let total = Arc::new(AtomicU64::new(0));
-        let (counter, mut progress) = (Arc::clone(&total), step.transfer_progress());
+        let counter = Arc::clone(&total);
+        let mut progress = step.transfer_progress();
         remote.archive = Box::new(InspectReader::new(remote.archive, move |data: &[u8]| {
             progress(counter.fetch_add(data.len() as u64, Ordering::Relaxed));
         }));
+
         let secrets = Arc::clone(&self.secrets);
         let synced =
             context_sync::open(&self.store, &transfer, remote, secrets, &self.report).await;
@@ -210,6 +214,7 @@ fn planned_paths(file: &Dockerfile, plan: &Plan) -> BTreeMap<String, Paths> {
                 Some(Ok(Origin::Context(name))) => name,
                 Some(_) => continue,
             };
+
             let literal = files.sources.iter().filter(|source| !source.raw().contains('$'));
             for path in literal.filter_map(|source| source.expand(&plan.globals).ok()) {
                 if !fetch::is_remote(&path) && Repository::parse(&path).is_none() {

@@ -39,12 +39,15 @@ pub(super) async fn fetch(
             row.counter().set(LayerState::Exists);
             return Ok(());
         }
+
         let key = (image.registry().to_owned(), diff_id.clone(), blob.digest.clone());
         let (flight, started) = store.layers.join(key, |counter| {
-            let (store, chain) = (Arc::clone(store), Arc::clone(chain));
+            let store = Arc::clone(store);
+            let chain = Arc::clone(chain);
             transfer(store, chain, Arc::clone(queue), blob.clone(), diff_id.clone(), counter)
         });
         row.follow(Arc::clone(&flight.progress));
+
         let result = flight.wait().await;
         match result {
             Some(Ok(())) => return Ok(()),
@@ -61,7 +64,8 @@ pub(super) async fn fetch(
             }
             Some(Err(IngestError::Other(error))) => return Err(error),
             Some(Err(IngestError::Content(source))) => {
-                let (image, digest) = (image.familiar(), blob.digest.clone());
+                let image = image.familiar();
+                let digest = blob.digest.clone();
                 return Err(ImageError::Layer { image, digest, source });
             }
             None => return Err(ImageError::Interrupted(image.familiar())),
@@ -78,9 +82,11 @@ pub(super) async fn prove(
     diff_id: &Digest,
     row: &LayerTracker,
 ) -> Result<(), ImageError> {
-    let (_permit, counter) = (store.downloads.acquire().await, row.counter());
+    let _permit = store.downloads.acquire().await;
+    let counter = row.counter();
     counter.rewind(0);
     counter.set(LayerState::Downloading);
+
     let (feed, source) = mpsc::channel(CHANNEL_CAPACITY);
     let lease = Lease::new(store, vec![blob.digest.clone(), diff_id.clone()]);
     let expected = Expected {
@@ -89,6 +95,7 @@ pub(super) async fn prove(
         ..Expected::default()
     };
     let unpacking = unpack(store, source, expected, lease);
+
     let downloaded = chain.external_blob(blob, &feed, &counter).await;
     drop(feed);
     let unpacked = unpacking.await.map_err(|_| ImageError::Interrupted(image.familiar()))?;
@@ -114,6 +121,7 @@ async fn transfer(
     let _permit = store.downloads.acquire().await;
     drop(first);
     counter.set(LayerState::Downloading);
+
     let search = chain.search(&blob.digest);
     let (feed, source) = mpsc::channel(CHANNEL_CAPACITY);
     // Take a separate lease, because unpacking can briefly outlive the pull and must then clean up.
@@ -123,11 +131,13 @@ async fn transfer(
         diff_id: Some(diff_id),
         ..Expected::default()
     };
+
     let unpacking = unpack(&store, source, expected, lease);
     let downloaded = chain.blob(search.as_ref(), &blob, &feed, &counter).await;
     // If `Feed::End` was not sent, this makes the unpacker abort and clean up.
     drop(feed);
     let unpacked = unpacking.await;
+
     let outcome = match (downloaded, unpacked) {
         (Ok(()), Ok(Ok(()))) => {
             counter.set(LayerState::Done);
@@ -140,6 +150,7 @@ async fn transfer(
         (_, Ok(Err(error))) => Err(error),
         (_, Err(_)) => Err(ImageError::Interrupted(blob.digest.to_string()).into()),
     };
+
     if let Some(search) = search {
         chain.record_outcome(&search, &blob.digest, &outcome).await;
     }
@@ -158,12 +169,14 @@ async fn fetch_by_diff_id(
         let Some(search) = chain.search_layer(diff_id).await else { break };
         let Some(size) = search.size().await else { break };
         counter.rewind(0);
+
         let (feed, source) = mpsc::channel(CHANNEL_CAPACITY);
         let lease = Lease::new(store, vec![diff_id.clone()]);
         let expected = Expected { diff_id: Some(diff_id.clone()), ..Expected::default() };
         let unpacking = unpack(store, source, expected, lease);
         search.blob(size, &feed, counter).await;
         drop(feed);
+
         match unpacking.await {
             Ok(Ok(())) => {
                 counter.set(LayerState::Done);
