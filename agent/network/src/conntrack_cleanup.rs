@@ -177,7 +177,8 @@ impl State {
 impl FlowCleaner {
     /// Creates a cleaner that also finishes the cleanups that a previous run has left in `file`.
     pub(crate) fn open(file: PathBuf) -> Self {
-        let (cleaner, saved) = (Self::default(), Journal::<IpAddr>::open(file));
+        let cleaner = Self::default();
+        let saved = Journal::<IpAddr>::open(file);
         cleaner.state().exited = saved.get().iter().copied().collect();
         cleaner.state().saved_exits = Some(saved);
         cleaner
@@ -190,7 +191,9 @@ impl FlowCleaner {
             while let Some(deadline) = self.deadline().filter(|time| *time > Instant::now()) {
                 let _ = tokio::time::timeout_at(deadline.into(), self.shared.wake.notified()).await;
             }
-            let (flows, started) = (self.clone(), Instant::now());
+
+            let flows = self.clone();
+            let started = Instant::now();
             // On failure, the entries eventually expire.
             match shoal_spawn::blocking(move || flows.clean_up()).await {
                 Ok(Ok(count)) => tracing::debug!(count, "deleted stale conntrack entries"),
@@ -212,12 +215,14 @@ impl FlowCleaner {
         let state = &mut *state;
         state.unreachable.retain(|container| destinations.unresponsive.contains(container));
         state.removed_subnets.retain(|subnet| !destinations.subnets.contains(subnet));
+
         let before = std::mem::replace(&mut state.destinations, destinations);
         let mut lost = state.destinations.stale_since(&before);
         state.unpublished.retain(|mapping| !state.destinations.streams.contains(mapping));
         state.unpublished.extend(state.destinations.unpublished_since(&before));
         state.exited.extend(state.destinations.exited_since(&before));
         state.save_exits();
+
         state.is_urgent |= !state.unpublished.is_empty()
             || only_in(&before.udp_mappings, &state.destinations.udp_mappings).next().is_some();
         if let ScanScope::Addresses(destinations) = &mut lost {
@@ -245,7 +250,8 @@ impl FlowCleaner {
         let mut state = self.state();
         let State { destinations, exited, is_recovered, .. } = &mut *state;
         exited.extend(
-            addresses.filter(|one| *is_recovered && !destinations.containers.contains(*one)),
+            addresses
+                .filter(|address| *is_recovered && !destinations.containers.contains(*address)),
         );
         if !exited.is_empty() {
             state.save_exits();
@@ -309,6 +315,7 @@ impl FlowCleaner {
             !destinations.gateways.contains(address)
                 && destinations.subnets.iter().any(|subnet| subnet.contains(address))
         };
+
         let conntrack = Conntrack::open()?;
         for family in [Family::V4, Family::V6] {
             if !destinations.subnets.iter().any(|subnet| family.has(subnet.addr())) {
@@ -341,6 +348,7 @@ impl FlowCleaner {
                 state.unpublished.clone(),
             )
         };
+
         let deleted = self.sweep(&scan);
         let mut state = self.state();
         match &deleted {
@@ -382,6 +390,7 @@ impl FlowCleaner {
                 tracing::warn!(%error, "cannot abort the host's connections to exited containers");
             });
         }
+
         let deleted = socket.take().map_or_else(Conntrack::open, Ok).and_then(|conntrack| {
             if *scan == ScanScope::All {
                 let addresses =
@@ -394,6 +403,7 @@ impl FlowCleaner {
             *socket = Some(conntrack);
             Ok(count)
         });
+
         // Do not retry after a failure, because the addresses may have new owners by then.
         let mut state = self.state();
         state.exited.retain(|address| !exited.contains(address));
@@ -414,36 +424,43 @@ impl FlowCleaner {
             subnets.any(|subnet| family.has(subnet.addr()))
         };
         let scan = if has_subnets { scan } else { &ScanScope::default() };
+
         let has_exited = |flow: &Flow| {
-            exited.contains(&flow.from) && !flow.is_foreign || exited.contains(&flow.to)
+            let is_from_exited = exited.contains(&flow.from) && !flow.is_foreign;
+            is_from_exited || exited.contains(&flow.to)
         };
-        let is_stale = |flow: &Flow| {
-            has_exited(flow) || scan.includes(flow) && !self.state().should_keep(flow)
-        };
+        let is_unwanted = |flow: &Flow| scan.includes(flow) && !self.state().should_keep(flow);
+        let is_stale = |flow: &Flow| has_exited(flow) || is_unwanted(flow);
+
         let containers = self.state().destinations.containers.clone();
-        let (mut found, mut has_movable) = (Vec::new(), false);
+        let mut found = Vec::new();
+        let mut has_movable = false;
+
         for which in dump_filters(family, exited, scan) {
-            let (started, mut with_flows) = (Instant::now(), BTreeSet::new());
+            let started = Instant::now();
+            let mut with_flows = BTreeSet::new();
             conntrack.for_each(family, which, |flow, name| {
                 with_flows.extend(
-                    [flow.from, flow.to].into_iter().filter(|one| containers.contains(one)),
+                    [flow.from, flow.to].into_iter().filter(|address| containers.contains(address)),
                 );
                 has_movable |= flow.is_dnat && flow.is_udp && containers.contains(&flow.to);
                 if is_stale(&flow) {
-                    has_movable |= flow.is_dnat
-                        && (flow.is_udp || !flow.seen_reply)
-                        && !exited.contains(&flow.from);
+                    let can_move = flow.is_udp || !flow.seen_reply;
+                    has_movable |= flow.is_dnat && can_move && !exited.contains(&flow.from);
                     found.push((flow, name));
                 }
             })?;
+
             if which.is_none() {
                 self.state().census.record(family, with_flows, started, started.elapsed());
             }
         }
+
         // These flows may select any endpoint next, such as the next task that an update stops.
         if has_movable {
             self.state().census = Census::default();
         }
+
         // Check again, because the state may have changed during the dump.
         found.retain(|(flow, _)| is_stale(flow));
         found.iter().try_for_each(|(_, name)| conntrack.delete(family, name))?;
@@ -453,7 +470,8 @@ impl FlowCleaner {
 
 /// Returns the host ports that masqueraded UDP flows use as their source.
 pub(crate) fn udp_source_ports() -> io::Result<BTreeSet<u16>> {
-    let (conntrack, mut ports) = (Conntrack::open()?, BTreeSet::new());
+    let conntrack = Conntrack::open()?;
+    let mut ports = BTreeSet::new();
     for family in [Family::V4, Family::V6] {
         conntrack.for_each(family, None, |flow, _| {
             ports.extend(flow.snat_ports.filter(|_| flow.is_udp).map(|(_, port)| port));
@@ -474,6 +492,7 @@ fn dump_filters(
         ScanScope::All => return vec![None],
         ScanScope::Addresses(addresses) => addresses,
     };
+
     let mut filters = Vec::new();
     for address in exited.union(scanned).filter(|address| family.has(**address)) {
         let IpAddr::V4(ipv4) = *address else { return vec![None] };
@@ -482,6 +501,7 @@ fn dump_filters(
             filters.push(Some(FlowFilter::From(ipv4)));
         }
     }
+
     let is_cheaper =
         filters.len() <= MAX_FILTERED_DUMPS && entries > filters.len() * ENTRIES_PER_DUMP;
     if is_cheaper { filters } else { vec![None] }

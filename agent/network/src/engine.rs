@@ -197,6 +197,86 @@ struct Applied {
     are_veths_guarded: Persisted<bool>,
 }
 
+impl Applied {
+    /// Loads the state that a previous run has saved, and subscribes to kernel events.
+    fn open(
+        config: &EngineConfig,
+        firewall: Firewall,
+        previous_backend: Option<PreviousBackend>,
+        overlay: Overlay,
+        tunnel: Tunnel,
+    ) -> Result<Self, NetworkError> {
+        Ok(Self {
+            firewall,
+            previous_backend,
+            overlay,
+            tunnel,
+            host: HostState::default(),
+            forwarded_ports: ForwardedPorts::open(&config.state_dir),
+            address_owners: AddressOwners::open(config.state_dir.join("holders")),
+            history: EndpointHistory::open(&config.state_dir),
+            effective: EffectiveState::default(),
+            models: FirewallModels::default(),
+            destinations: DestinationIndex::default(),
+            next_retry: None,
+            desired: None,
+            next_check: None,
+            route_events: RouteEvents::subscribe().map_err(NetworkError::io("netlink".as_ref()))?,
+            are_routes_verified: false,
+            sysctls: SysctlSchedule::new().map_err(NetworkError::io("netlink".as_ref()))?,
+            is_in_use: false,
+            has_rules: true,
+            is_forwarding: false,
+            invalid_peers: BTreeSet::new(),
+            has_guard_rule: None,
+            has_mirrors: false,
+            has_blackhole: None,
+            guarded_overlay: None,
+            are_veths_guarded: Persisted::open(config.state_dir.join("guarded")),
+        })
+    }
+
+    /// Returns `desired` without the peers whose addresses cannot belong to another host, and
+    /// reports those peers.
+    fn without_invalid_peers(&mut self, desired: &Desired) -> Result<Desired, NetworkError> {
+        // Peer addresses are self-reported, so an invalid one must affect only that peer. Gateway
+        // addresses count as local even while they are missing from the interface.
+        let peers = desired.overlay.iter().flat_map(|overlay| overlay.peers.keys().copied());
+        let mut invalid_peers = self.overlay.own_addresses.invalid_peers(peers)?;
+        let mut valid = desired.clone();
+        if let Some(overlay) = &mut valid.overlay {
+            let gateways = desired
+                .networks
+                .iter()
+                .filter(|network| network.lan.is_none())
+                .map(|network| network.gateway);
+            invalid_peers.extend(gateways.filter(|gateway| overlay.peers.contains_key(gateway)));
+            overlay.peers.retain(|peer, _| !invalid_peers.contains(peer));
+        }
+
+        if self.invalid_peers != invalid_peers {
+            let finding = |peer| {
+                shoal_findings::HostCheck::Network.warning(
+                    format!("ignoring the node at {peer}, which cannot be another host's address"),
+                    "set advertise in that node's agent.toml to an address of its own",
+                )
+            };
+            shoal_findings::set("peer-addresses", invalid_peers.iter().map(finding));
+            self.invalid_peers = invalid_peers;
+        }
+        Ok(valid)
+    }
+
+    /// Reads the host's private address and port settings, on which the rules depend.
+    fn read_host_state(&mut self, valid: &Desired) {
+        self.host.private_addr = valid.overlay.as_ref().and_then(|overlay| {
+            self.overlay.own_addresses.behind_nat(overlay.local_addr, *overlay.peers.keys().next()?)
+        });
+        self.host.reserved = sysctl::reserved_ports();
+        self.host.first_local_port = sysctl::first_local_port();
+    }
+}
+
 impl Engine {
     /// Opens the engine and adopts the state of a previous run. Rules and interfaces are unchanged
     /// until [`Self::apply`].
@@ -210,11 +290,13 @@ impl Engine {
         fs::create_dir_all(&dir).map_err(NetworkError::io(&dir))?;
         let (firewall, previous_backend) =
             Firewall::find(&names, config.firewall, &config.state_dir).await?;
+
         let netlink = link::connect()?;
         let antispoof = Antispoof::new(config.load_classifier)?;
         let switch = Switch::new(netlink.clone(), config.load_classifier)?;
         let events = AddressEvents::subscribe().map_err(NetworkError::io("netlink".as_ref()))?;
         sysctl_repair::raise_neighbor_limits();
+
         let proxy = Proxy::open(proxy::ProxyOptions {
             program: config.program.clone(),
             dir: config.state_dir.join("proxy"),
@@ -222,9 +304,11 @@ impl Engine {
             veth_prefix: names.veths().trim_end_matches('*').to_owned(),
         });
         let proxy = proxy.await?;
+
         let (peers, known) = watch::channel(BTreeMap::new());
         let tunnel = Tunnel::new(netlink.clone(), &config.state_dir, config.key_file.clone());
         let overlay = Overlay::new(&config.state_dir, names.anchor());
+
         let shared = Shared {
             driver: firewall.kind(),
             has_ipv6_firewall: firewall.has_ipv6(),
@@ -239,35 +323,13 @@ impl Engine {
             dns_clients: Mutex::new(DnsClients::open(config.state_dir.join("dns-clients"))),
             switch,
             switch_state: Mutex::new(Persisted::open(config.state_dir.join("switch"))),
-            applied: Mutex::new(Applied {
+            applied: Mutex::new(Applied::open(
+                &config,
                 firewall,
                 previous_backend,
                 overlay,
                 tunnel,
-                host: HostState::default(),
-                forwarded_ports: ForwardedPorts::open(&config.state_dir),
-                address_owners: AddressOwners::open(config.state_dir.join("holders")),
-                history: EndpointHistory::open(&config.state_dir),
-                effective: EffectiveState::default(),
-                models: FirewallModels::default(),
-                destinations: DestinationIndex::default(),
-                next_retry: None,
-                desired: None,
-                next_check: None,
-                route_events: RouteEvents::subscribe()
-                    .map_err(NetworkError::io("netlink".as_ref()))?,
-                are_routes_verified: false,
-                sysctls: SysctlSchedule::new().map_err(NetworkError::io("netlink".as_ref()))?,
-                is_in_use: false,
-                has_rules: true,
-                is_forwarding: false,
-                invalid_peers: BTreeSet::new(),
-                has_guard_rule: None,
-                has_mirrors: false,
-                has_blackhole: None,
-                guarded_overlay: None,
-                are_veths_guarded: Persisted::open(config.state_dir.join("guarded")),
-            }),
+            )?),
             proxy: Mutex::new(proxy),
             attaching: parking_lot::Mutex::default(),
             detaching: Mutex::default(),
@@ -283,18 +345,28 @@ impl Engine {
             peers,
             config,
         };
+
         let engine = Self { shared: Arc::new(shared) };
         for container in engine.dns_clients().await {
             engine.update_dns_client(&container).await?;
         }
-        shoal_spawn::task(drift_monitor::run(engine.clone()));
-        host_addresses::watch(&engine)?;
-        shoal_spawn::task(engine.shared.flows.clone().run());
-        shoal_spawn::task(reachability::run(engine.clone(), known.clone()));
-        shoal_spawn::task(reachability::path_mtu::run(engine.clone(), known));
-        shoal_spawn::task(conntrack_limit::run(engine.clone()));
-        shoal_spawn::task(switch_ports::run(engine.clone(), events));
+        engine.start_background_tasks(known, events)?;
         Ok(engine)
+    }
+
+    fn start_background_tasks(
+        &self,
+        peers: watch::Receiver<BTreeMap<Ipv4Addr, Peer>>,
+        events: AddressEvents,
+    ) -> Result<(), NetworkError> {
+        shoal_spawn::task(drift_monitor::run(self.clone()));
+        host_addresses::watch(self)?;
+        shoal_spawn::task(self.shared.flows.clone().run());
+        shoal_spawn::task(reachability::run(self.clone(), peers.clone()));
+        shoal_spawn::task(reachability::path_mtu::run(self.clone(), peers));
+        shoal_spawn::task(conntrack_limit::run(self.clone()));
+        shoal_spawn::task(switch_ports::run(self.clone(), events));
+        Ok(())
     }
 
     /// Returns the firewall backend in use.
@@ -344,45 +416,18 @@ impl Engine {
     ) -> Result<ApplyReport, NetworkError> {
         let applied = &mut *lock;
         let networks: BTreeSet<String> =
-            desired.networks.iter().map(|one| one.id.clone()).collect();
+            desired.networks.iter().map(|network| network.id.clone()).collect();
         self.shared.applied_networks.modify(|ids| ids.retain(|id| networks.contains(id)));
-        let before = applied.desired.as_ref().map(|before| &before.networks);
-        // A removed subnet keeps its route until its rules are gone. Packets that peers still send to
-        // it would otherwise follow the default route, unencrypted.
-        let removed = before.into_iter().flatten().filter(|old| !networks.contains(&old.id));
-        let removed: Vec<Network> = removed.cloned().collect();
-        if before != Some(&desired.networks) {
-            self.detach_from(&removed.iter().map(|old| old.id.as_str()).collect::<Vec<_>>())
-                .await?;
-            self.ensure_gateways(&[&desired.networks[..], &removed].concat()).await?;
-            applied.host.restricted_devices = self.restricted_devices().await?;
-        }
-        // Peer addresses are self-reported, so an invalid one must affect only that peer. Gateway
-        // addresses count as local even while they are missing from the interface.
-        let peers = desired.overlay.iter().flat_map(|overlay| overlay.peers.keys().copied());
-        let mut invalid_peers = applied.overlay.own_addresses.invalid_peers(peers)?;
-        let mut valid = Desired::clone(&desired);
-        if let Some(overlay) = &mut valid.overlay {
-            let gateways =
-                desired.networks.iter().filter(|one| one.lan.is_none()).map(|one| one.gateway);
-            invalid_peers.extend(gateways.filter(|gateway| overlay.peers.contains_key(gateway)));
-            overlay.peers.retain(|peer, _| !invalid_peers.contains(peer));
-        }
-        if applied.invalid_peers != invalid_peers {
-            let finding = |peer| {
-                shoal_findings::HostCheck::Network.warning(
-                    format!("ignoring the node at {peer}, which cannot be another host's address"),
-                    "set advertise in that node's agent.toml to an address of its own",
-                )
-            };
-            shoal_findings::set("peer-addresses", invalid_peers.iter().map(finding));
-            applied.invalid_peers = invalid_peers;
-        }
+        let removed = self.prepare_networks(applied, &desired, &networks).await?;
+        let valid = applied.without_invalid_peers(&desired)?;
+
         let marks = applied.overlay.assign_marks(valid.overlay.as_ref())?.clone();
         let unreachable = &applied.host.unreachable | &valid.peers_without_key();
         let reachable = applied.effective.update(&valid, &applied.invalid_peers, &unreachable);
+
         // The tunnel binds its port first, so that no service can take it by publishing it.
         let tunnel_error = self.apply_encryption(applied, &valid).await?;
+
         // Bind ports before applying rules, so that the rules do not hijack a port that another
         // process uses.
         let mut proxy = self.shared.proxy.lock().await;
@@ -391,63 +436,107 @@ impl Engine {
         applied.host.dns.clone_from(proxy.dns_fallback_ports());
         drop(proxy);
         let ports = self.record_ports(applied, outcome);
-        applied.host.private_addr = valid.overlay.as_ref().and_then(|overlay| {
-            applied
-                .overlay
-                .own_addresses
-                .behind_nat(overlay.local_addr, *overlay.peers.keys().next()?)
-        });
-        applied.host.reserved = sysctl::reserved_ports();
-        applied.host.first_local_port = sysctl::first_local_port();
+        applied.read_host_state(&valid);
+
         let lacks_port = !ports.is_empty() || applied.host.dns.values().any(Option::is_none);
         applied.next_retry = lacks_port.then(|| Instant::now() + PORT_RETRY_INTERVAL);
         let reassigned = applied.address_owners.update(&valid);
         self.shared.flows.mark_exited(reassigned);
         applied.history.update(&valid, SystemTime::now());
         applied.host.stale_endpoints = applied.history.stale_endpoints(&valid);
+
         let mut views = applied.models.update(&reachable, &marks, &applied.host);
-        // A node without networks has an overlay too, so that its paths can be checked.
-        let others = valid.overlay.as_ref();
-        let Shared { netlink, names, .. } = &*self.shared;
         // Set up the overlay first, so that no rule forwards to an address without a route. A
         // failure does not affect local containers.
-        let (path_mtus, device) = (applied.host.path_mtus.clone(), names.overlay());
-        let overlay =
-            applied.overlay.apply(netlink, &device, others, &views, &path_mtus).await.err();
-        if applied.overlay.lacks_device() || valid.is_encrypted() {
-            let all = views.iter_mut().filter_map(|view| view.peers.as_mut());
-            all.for_each(|others| others.accept_vxlan = false);
-        }
+        let overlay = self.apply_overlay(applied, &valid, &mut views).await;
         if applied.overlay.lacks_device() || tunnel_error.is_some() {
             applied.next_retry = Some(Instant::now() + PORT_RETRY_INTERVAL);
         }
+
         self.shared.traffic.lock().proxied.update(ServiceSnapshot::new(&reachable, &applied.host));
         let traffic = host_firewall::traffic_of(&reachable, &views);
         self.apply_rules(applied, &views, traffic).await?;
-        let mirrors = others.map(|overlay| overlay.mirrors.clone()).unwrap_or_default();
+
+        let mirrors =
+            valid.overlay.as_ref().map(|overlay| overlay.mirrors.clone()).unwrap_or_default();
         applied.has_mirrors = !mirrors.is_empty();
         self.ensure_guard(applied).await?;
         *self.shared.guarded_mirrors.lock() = mirrors;
         if !removed.is_empty() {
             self.ensure_gateways(&desired.networks).await?;
         }
+
         applied.desired = Some(Arc::clone(&desired));
         applied.are_routes_verified = false;
         self.report_encryption(applied);
         self.shared.applied_networks.send_replace(networks);
+
         applied.is_forwarding =
             views.iter().any(|view| !view.balancers.is_empty() || view.http_backends.is_some());
         self.shared.flows.update(applied.destinations.update(&reachable, &views));
         self.shared.flows.flush_reassigned().await;
-        let peers = others
-            .filter(|_| !desired.networks.is_empty())
+        self.announce_peers(&valid);
+
+        drop(lock);
+        acknowledgement.received().await;
+        Ok(ApplyReport { ports, overlay })
+    }
+
+    /// Detaches containers from removed networks and adds the gateways of new networks. Returns the
+    /// removed networks. `networks` holds the IDs of the desired networks.
+    async fn prepare_networks(
+        &self,
+        applied: &mut Applied,
+        desired: &Desired,
+        networks: &BTreeSet<String>,
+    ) -> Result<Vec<Network>, NetworkError> {
+        let before = applied.desired.as_ref().map(|before| &before.networks);
+        // A removed subnet keeps its route until its rules are gone. Packets that peers still send
+        // to it would otherwise follow the default route, unencrypted.
+        let removed = before.into_iter().flatten().filter(|old| !networks.contains(&old.id));
+        let removed: Vec<Network> = removed.cloned().collect();
+
+        if before != Some(&desired.networks) {
+            self.detach_from(&removed.iter().map(|old| old.id.as_str()).collect::<Vec<_>>())
+                .await?;
+            self.ensure_gateways(&[&desired.networks[..], &removed].concat()).await?;
+            applied.host.restricted_devices = self.restricted_devices().await?;
+        }
+        Ok(removed)
+    }
+
+    /// Sets up the overlay, and makes `views` reject plain VXLAN packets if none are expected.
+    /// Returns the error if the setup failed.
+    async fn apply_overlay(
+        &self,
+        applied: &mut Applied,
+        valid: &Desired,
+        views: &mut [FirewallModel],
+    ) -> Option<NetworkError> {
+        // A node without networks has an overlay too, so that its paths can be checked.
+        let others = valid.overlay.as_ref();
+        let Shared { netlink, names, .. } = &*self.shared;
+        let path_mtus = applied.host.path_mtus.clone();
+        let device = names.overlay();
+        let error = applied.overlay.apply(netlink, &device, others, views, &path_mtus).await.err();
+
+        if applied.overlay.lacks_device() || valid.is_encrypted() {
+            let all = views.iter_mut().filter_map(|view| view.peers.as_mut());
+            all.for_each(|others| others.accept_vxlan = false);
+        }
+        error
+    }
+
+    /// Passes the overlay peers to the tasks that probe them.
+    fn announce_peers(&self, valid: &Desired) {
+        let peers = valid
+            .overlay
+            .as_ref()
+            .filter(|_| !valid.networks.is_empty())
             .map(|others| others.peers.clone())
             .unwrap_or_default();
         let changed = |known: &mut _| std::mem::replace(known, peers.clone()) != peers;
         self.shared.peers.modify_if(changed);
-        drop(lock);
-        acknowledgement.received().await;
-        Ok(ApplyReport { ports, overlay })
     }
 
     /// Enables conntrack cleanup. Call this once the applied state includes all containers from the
@@ -466,6 +555,7 @@ impl Engine {
             self.admit(traffic).await;
             return if applied.has_rules { self.clear_rules(applied).await } else { Ok(()) };
         }
+
         applied.has_rules = true;
         // Apply the new backend's rules first. The coexistence check would otherwise remove the
         // previous iptables rules as its own leftovers.
@@ -475,6 +565,7 @@ impl Engine {
         if let Some(previous_backend) = applied.previous_backend.take() {
             previous_backend.clear().await;
         }
+
         self.admit(traffic).await;
         applied.firewall.apply(views).await?;
         applied.is_in_use = views.iter().any(FirewallModel::is_in_use);
@@ -514,6 +605,7 @@ impl Engine {
         if networks.is_empty() && link::index(&anchor).is_err() {
             return Ok(false);
         }
+
         let mut repaired = false;
         if !networks.is_empty() {
             repaired = sysctl::enable_forwarding(&config.state_dir, Family::V4)?;
@@ -523,12 +615,14 @@ impl Engine {
             repaired |= sysctl::enable_forwarding(&config.state_dir, Family::V6)?;
             sysctl::enable_ipv6(&anchor)?;
         }
+
         let wanted: BTreeSet<IpNet> = networks.iter().flat_map(Network::gateways).collect();
         let present = BTreeSet::from_iter(link::addresses(netlink, index).await?);
         for address in wanted.difference(&present) {
             link::add_address(netlink, index, *address).await?;
             repaired = true;
         }
+
         // The overlay manages the node's own address.
         let is_obsolete = |address: &IpNet| {
             !wanted.contains(address) && address.trunc() != IpNet::V4(NODE_SUBNET)

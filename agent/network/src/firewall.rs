@@ -106,6 +106,7 @@ pub async fn check_firewall(
         listeners: listeners.collect(),
         ..Traffic::default()
     };
+
     let mut findings = coexist::preview(&names, &traffic).await;
     if let Err(error) = Firewall::choose(&names, choice).await {
         let fix = match choice {
@@ -132,9 +133,11 @@ impl Firewall {
         state_dir: &Path,
     ) -> Result<(Self, Option<PreviousBackend>), NetworkError> {
         let found = Self::choose(names, wanted).await?;
-        let (file, now) = (state_dir.join("firewall"), found.kind());
+        let file = state_dir.join("firewall");
+        let now = found.kind();
         let known = fs::read_to_string(&file).unwrap_or_default();
         let mut kinds = known.split_whitespace().filter_map(|kind| kind.parse().ok());
+
         let mut previous = None;
         if let Some(before) = kinds.find(|kind: &FirewallKind| *kind != now) {
             match Self::open(names, before).await {
@@ -144,6 +147,7 @@ impl Firewall {
                 Err(error) => report_old_rules(before, &error),
             }
         }
+
         let other = previous.as_ref().map(|previous| format!(" {}", previous.firewall.kind()));
         let kinds = format!("{now}{}", other.unwrap_or_default());
         fs::write(&file, kinds).map_err(NetworkError::io(&file))?;
@@ -168,6 +172,7 @@ impl Firewall {
             version.and(opened)
         };
         let iptables = || Self::open(names, FirewallKind::Iptables);
+
         match wanted {
             Some(FirewallKind::Nftables) => nft().await,
             Some(FirewallKind::Iptables) => iptables().await,

@@ -67,7 +67,7 @@ impl AddressKeeper {
             self.release_all().await;
             return Ok(Vec::new());
         }
-        for other in assignments.iter_mut().filter(|one| one.node_id != node_id) {
+        for other in assignments.iter_mut().filter(|assignment| assignment.node_id != node_id) {
             other.node_id.clear();
         }
         let request = IngressSettings { address_assignments: assignments, ..Default::default() };

@@ -50,7 +50,9 @@ impl<T: Ord + Clone + Serialize + DeserializeOwned> Journal<T> {
 
     fn save(&mut self, before: &OrdSet<T>) -> io::Result<()> {
         let kept = self.lines.take().filter(|lines| *lines < 2 * self.items.len() + SPARE_LINES);
-        let (mut text, mut lines, empty) = (Vec::new(), kept.unwrap_or(0), OrdSet::new());
+        let mut text = Vec::new();
+        let mut lines = kept.unwrap_or(0);
+        let empty = OrdSet::new();
         for change in set_changes(if kept.is_some() { before } else { &empty }, &self.items) {
             serde_json::to_writer(&mut text, &change)?;
             text.push(b'\n');

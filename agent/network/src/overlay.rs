@@ -243,6 +243,7 @@ impl Overlay {
             remove_return_route(netlink, *mark).await?;
             self.dropped.pop();
         }
+
         let Some(wanted) = wanted.filter(|wanted| !wanted.peers.is_empty()) else {
             if std::mem::take(&mut self.has_rules) {
                 remove_rules(netlink).await?;
@@ -253,21 +254,35 @@ impl Overlay {
             // This also removes an interface left by a previous run.
             return link::delete(netlink, device).await;
         };
+
         self.has_rules = true;
         if self.address != wanted.address || self.incomplete {
             self.set_address(netlink, wanted.address).await?;
         }
+
         // Behind NAT the advertised address is not local, so let the kernel choose the source
         // address.
         let local_addr = wanted.local_addr;
         let source = self.own_addresses.contains(local_addr)?.then_some(local_addr);
         let index = self.ensure_device(netlink, device, local_addr, source).await?;
+        self.sync_peers(netlink, index, wanted).await?;
+        self.sync_routes(netlink, index, wanted, source).await
+    }
+
+    /// Adds and removes peers on the VXLAN interface `index`, with their return routes.
+    async fn sync_peers(
+        &mut self,
+        netlink: &Handle,
+        index: u32,
+        wanted: &TargetState,
+    ) -> Result<(), NetworkError> {
         if self.peers.is_empty() {
             add_skip_rules(netlink, &IpVersion::V4).await?;
         }
         for peer in wanted.peers.difference(&self.peers) {
             add_peer(netlink, index, *peer).await?;
         }
+
         let path_mtu = |peer: &Ipv4Addr| wanted.path_mtus.get(peer).copied();
         let has_changed = |peer: &Ipv4Addr| {
             !self.peers.contains(peer) || path_mtu(peer) != self.path_mtus.get(peer).copied()
@@ -275,6 +290,7 @@ impl Overlay {
         for (peer, mark) in self.marks.iter().filter(|(peer, _)| has_changed(peer)) {
             add_return_route(netlink, index, peer.into(), mark, path_mtu(&peer)).await?;
         }
+
         let is_new = |peer: &Ipv4Addr| !self.has_ipv6 || has_changed(peer);
         if wanted.has_ipv6 {
             if !self.has_ipv6 {
@@ -289,11 +305,23 @@ impl Overlay {
             }
         }
         self.has_ipv6 |= wanted.has_ipv6;
+
         for peer in self.peers.difference(&wanted.peers) {
             remove_peer(netlink, index, *peer).await?;
         }
         self.peers.clone_from(&wanted.peers);
         self.path_mtus.clone_from(&wanted.path_mtus);
+        Ok(())
+    }
+
+    /// Updates the routes to the containers on other nodes.
+    async fn sync_routes(
+        &mut self,
+        netlink: &Handle,
+        index: u32,
+        wanted: &TargetState,
+        source: Option<Ipv4Addr>,
+    ) -> Result<(), NetworkError> {
         let changes = map_changes(&self.routes, &wanted.routes);
         let changes = Vec::from_iter(changes.map(|(address, _, new)| (*address, new.copied())));
         for (address, next_hop) in changes {
@@ -315,8 +343,7 @@ impl Overlay {
         netlink: &Handle,
         address: Option<Ipv4Addr>,
     ) -> Result<(), NetworkError> {
-        let wanted =
-            address.map(|one| IpNet::V4(Ipv4Net::new_assert(one, NODE_SUBNET.prefix_len())));
+        let wanted = address.map(|ip| IpNet::V4(Ipv4Net::new_assert(ip, NODE_SUBNET.prefix_len())));
         if wanted.is_some() || link::index(&self.anchor).is_ok() {
             let anchor = link::ensure_anchor(netlink, &self.anchor).await?;
             for old in link::addresses(netlink, anchor).await? {
@@ -343,6 +370,7 @@ impl Overlay {
         if self.local_addr.is_none() && !self.incomplete {
             return Ok(false);
         }
+
         if let Ok(index) = link::index(device)
             && !self.incomplete
         {
@@ -355,6 +383,7 @@ impl Overlay {
                 }
                 return Ok(false);
             }
+
             bring_up(netlink, index, device).await?;
             self.clear_cached();
             self.address = None;
@@ -417,6 +446,7 @@ impl Overlay {
     ) -> Result<u32, NetworkError> {
         // In the tunnel's namespace, the advertised address is local even behind NAT.
         let source = if self.is_encrypted() { Some(local_addr) } else { source };
+
         let existing = link::index(device).ok();
         if let Some(index) = existing {
             if self.local_addr == Some(local_addr) {
@@ -435,8 +465,21 @@ impl Overlay {
             }
             link::delete(netlink, device).await?;
         }
+
+        self.create_device(netlink, device, local_addr, source).await
+    }
+
+    /// Creates the VXLAN interface and returns its index.
+    async fn create_device(
+        &mut self,
+        netlink: &Handle,
+        device: &str,
+        local_addr: Ipv4Addr,
+        source: Option<Ipv4Addr>,
+    ) -> Result<u32, NetworkError> {
         self.local_addr = None;
         self.clear_cached();
+
         let what = format!("create the VXLAN device {device} (requires kernel VXLAN support)");
         let mtu = mtu(link::mtu_of(netlink, local_addr).await?, self.is_encrypted());
         let mut message = LinkVxlan::new(device, VNI)
@@ -447,6 +490,7 @@ impl Overlay {
         if let Some(source) = source {
             message = message.local(source);
         }
+
         // The socket stays in the namespace from which the interface is created.
         let creator = match &self.underlay {
             Underlay::Host => netlink,
@@ -456,6 +500,7 @@ impl Overlay {
             }
         };
         creator.link().add(message.build()).execute().await.map_err(NetworkError::netlink(what))?;
+
         let index = link::index(device)?;
         bring_up(netlink, index, device).await?;
         self.local_addr = Some(local_addr);
@@ -504,7 +549,7 @@ async fn source_address(netlink: &Handle, index: u32) -> Result<Option<Ipv4Addr>
         LinkInfo::Data(InfoData::Vxlan(data)) => Some(data),
         _ => None,
     });
-    Ok(data.into_iter().flatten().find_map(|one| match one {
+    Ok(data.into_iter().flatten().find_map(|attribute| match attribute {
         InfoVxlan::Local(address) => Some(address),
         _ => None,
     }))

@@ -214,6 +214,7 @@ impl Proxy {
         {
             self.open_gateways(desired);
         }
+
         self.requests.update(&desired.services);
         self.reserve_mirror_ports(desired.overlay.as_ref());
         self.prune_claims();
@@ -224,9 +225,11 @@ impl Proxy {
             self.publish_config().received().await;
             outcome = self.open_ports();
         }
+
         let here = desired.containers.iter().flat_map(|container| &container.attachments);
         let here: BTreeSet<IpAddr> = here.map(|attachment| attachment.address.into()).collect();
-        self.has_remote_backends = self.backend_addresses.iter().any(|one| !here.contains(one));
+        self.has_remote_backends =
+            self.backend_addresses.iter().any(|address| !here.contains(address));
         (outcome, self.publish_config())
     }
 
@@ -239,7 +242,9 @@ impl Proxy {
         let before = std::mem::take(&mut self.gateways);
         self.dns_fallback_ports.clear();
         let mut findings = Vec::new();
-        for gateway in desired.networks.iter().flat_map(|one| one.gateways().map(|own| own.addr()))
+
+        for gateway in
+            desired.networks.iter().flat_map(|network| network.gateways().map(|own| own.addr()))
         {
             let port = match self.sockets.listen_dns(gateway) {
                 Ok(port) => {
@@ -258,6 +263,7 @@ impl Proxy {
                 self.dns_fallback_ports.insert(gateway, port);
             }
         }
+
         shoal_findings::set("dns-sockets", findings);
         self.sockets.unsettled.extend(before.symmetric_difference(&self.gateways));
     }
@@ -322,6 +328,7 @@ impl Proxy {
                     (socket, Role::Port(Arc::default()))
                 }
             });
+
             let is_idle = matches!(&listener, Some((_, Role::Port(to))) if to.endpoints.is_empty());
             match (self.idle_ports.contains(&listen_addr.port()), is_idle) {
                 (false, true) => _ = self.idle_ports.insert(listen_addr.port()),
@@ -345,6 +352,7 @@ impl Proxy {
                 devices: self.setup.veth_prefix.clone(),
                 dns_clients: dns_clients.collect(),
             };
+
             self.config.modify_if(|config| {
                 let is_new = !Arc::ptr_eq(&config.desired, &desired)
                     || config.listeners != self.listeners
@@ -362,6 +370,7 @@ impl Proxy {
                 is_new
             });
         }
+
         Acknowledgement { number: self.config.borrow().generation, done: self.done.clone() }
     }
 }

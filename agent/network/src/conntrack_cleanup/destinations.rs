@@ -104,7 +104,7 @@ impl Destinations {
     /// VIP.
     pub(super) fn published_port(&self, flow: &Flow) -> Option<u16> {
         let is_vip = !self.gateways.contains(&flow.original_dst)
-            && self.subnets.iter().any(|one| one.contains(&flow.original_dst));
+            && self.subnets.iter().any(|subnet| subnet.contains(&flow.original_dst));
         flow.ports.filter(|_| !is_vip).map(|(port, _)| port)
     }
 
@@ -126,6 +126,7 @@ impl Destinations {
         if !is_container(&flow.from) || is_container(&flow.to) || !flow.is_udp && flow.seen_reply {
             return false;
         }
+
         // The container exited while the agent was stopped.
         if flow.is_udp
             && !self.containers.contains(&flow.from)
@@ -133,6 +134,7 @@ impl Destinations {
         {
             return true;
         }
+
         let protocols: &[Protocol] =
             if flow.is_udp { &[Protocol::Udp] } else { &[Protocol::Tcp, Protocol::Sctp] };
         let is_published = |protocol: &Protocol| {

@@ -37,12 +37,15 @@ pub(super) fn abort(peers: &BTreeSet<IpAddr>) -> io::Result<()> {
     if peers.is_empty() {
         return Ok(());
     }
+
     let socket = Socket::new(NETLINK_SOCK_DIAG)?;
     for family in [Family::V4, Family::V6] {
         let mut found = Vec::new();
         dump_table(&socket, &message(GET, NLM_F_DUMP, family, &[0; 48]), |frame| {
             let id = frame.payload().get(ID).and_then(|id| SocketId::try_from(id).ok());
-            found.extend(id.filter(|id| peer(family, id).is_some_and(|one| peers.contains(&one))));
+            found.extend(
+                id.filter(|id| peer(family, id).is_some_and(|address| peers.contains(&address))),
+            );
         })?;
         for id in found {
             delete_entry(&socket, &message(DESTROY, NLM_F_ACK, family, &id))?;

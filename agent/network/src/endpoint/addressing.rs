@@ -45,6 +45,7 @@ pub(crate) async fn set_up_inside(
         // The caller may have been canceled.
         let _ = done.send(result);
     };
+
     std::thread::Builder::new()
         .name("netns".to_owned())
         .spawn(work)
@@ -78,6 +79,7 @@ async fn configure(interfaces: &[Interface]) -> Result<(), NetworkError> {
     let handle = connect_in_thread()?;
     let up = LinkUnspec::new_with_index(index("lo")?).up().build();
     handle.link().set(up).execute().await.map_err(NetworkError::netlink("bring lo up"))?;
+
     for interface in interfaces {
         if interface.network.lan.is_some() {
             lan::prepare_inside(&handle, interface).await?;
@@ -88,6 +90,7 @@ async fn configure(interfaces: &[Interface]) -> Result<(), NetworkError> {
         if interface.ipv6.is_some() {
             sysctl::enable_ipv6(&interface.inner)?;
         }
+
         for address in &interface.link_local {
             if address.is_ipv6() {
                 sysctl::enable_ipv6(&interface.inner)?;
@@ -97,6 +100,7 @@ async fn configure(interfaces: &[Interface]) -> Result<(), NetworkError> {
         for (name, value) in &interface.sysctls {
             sysctl::set_for_interface(name, &interface.inner, value)?;
         }
+
         // A veth cannot be brought up at creation, before it is linked to its peer.
         let up = LinkUnspec::new_with_index(device).up().build();
         let what = format!("bring {} up", interface.inner);
@@ -106,7 +110,8 @@ async fn configure(interfaces: &[Interface]) -> Result<(), NetworkError> {
         }
         add_default_routes(&handle, interface, device).await?;
     }
-    if let Some(first) = interfaces.iter().find(|one| one.network.lan.is_none()) {
+
+    if let Some(first) = interfaces.iter().find(|interface| interface.network.lan.is_none()) {
         super::resolver::add(&handle, &first.inner, first.network.gateway).await?;
     }
     add_reply_routes(&handle, interfaces).await
@@ -139,10 +144,13 @@ async fn add_default_routes(
 /// Adds source-based routes for replies from the address that published ports forward to. The
 /// container's other interfaces would drop those replies as spoofed, or send them to the LAN.
 async fn add_reply_routes(handle: &Handle, interfaces: &[Interface]) -> Result<(), NetworkError> {
-    let Some(primary) = interfaces.iter().find(|one| one.is_published) else { return Ok(()) };
+    let Some(primary) = interfaces.iter().find(|interface| interface.is_published) else {
+        return Ok(());
+    };
     let what = || NetworkError::netlink(format!("add reply routes for {}", primary.inner));
     let device = index(&primary.inner)?;
     let table = FIRST_TABLE + device;
+
     for other in interfaces.iter().filter(|other| other.inner != primary.inner) {
         let subnet = if other.is_default { Ipv4Net::default() } else { other.network.subnet };
         let route = via_gateway(device, primary)
@@ -173,6 +181,7 @@ async fn add_rules(
         rules.push((RULE_PRIORITY - 2, table, Some(RuleAttribute::SuppressPrefixLen(0))));
         rules.push((RULE_PRIORITY - 1, main, Some(RuleAttribute::SuppressIfGroup(lan::GROUP))));
     }
+
     for (priority, table, exception) in rules {
         let mut rule =
             handle.rule().add().table_id(table).priority(priority).action(RuleAction::ToTable);

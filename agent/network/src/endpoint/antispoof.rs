@@ -83,6 +83,7 @@ fn program(address: Ipv4Addr, ipv6: &[Ipv6Addr]) -> Vec<Instruction> {
     let plain = [(LOAD_BYTE, PAYLOAD), (JUMP_EQ, PLAIN_IPV4)];
     let own = [of_type(IPV4, &[(LOAD_WORD, IPV4_SOURCE), (JUMP_EQ, address.into())]), plain.into()]
         .concat();
+
     // Match an IP protocol and two bytes of its header.
     let match_header = |protocol, at, value| {
         let first = [
@@ -96,6 +97,7 @@ fn program(address: Ipv4Addr, ipv6: &[Ipv6Addr]) -> Vec<Instruction> {
             [(LOAD_HEADER_LENGTH, PAYLOAD), (LOAD_HALF_INDIRECT, PAYLOAD + at), (JUMP_EQ, value)];
         [&own[..], &first, &header].concat()
     };
+
     let mut cases = vec![
         // Containers are not routers. The recipient would attribute the ICMP error to the node and
         // lower its path MTU for all traffic to the node.
@@ -104,6 +106,7 @@ fn program(address: Ipv4Addr, ipv6: &[Ipv6Addr]) -> Vec<Instruction> {
         (own.clone(), NEXT),
         (of_type(ARP, &[(LOAD_WORD, ARP_SENDER), (JUMP_EQ, address.into())]), NEXT),
     ];
+
     for ipv6 in ipv6 {
         let octets = ipv6.octets();
         let parts = octets.as_chunks().0.iter().zip((IPV6_SOURCE..).step_by(4));
@@ -111,6 +114,7 @@ fn program(address: Ipv4Addr, ipv6: &[Ipv6Addr]) -> Vec<Instruction> {
             parts.flat_map(|(word, at)| [(LOAD_WORD, at), (JUMP_EQ, u32::from_be_bytes(*word))]);
         cases.push((of_type(IPV6, &own.collect::<Vec<_>>()), NEXT));
     }
+
     for kind in
         [NEIGHBOR_SOLICITATION, NEIGHBOR_ADVERTISEMENT].into_iter().filter(|_| !ipv6.is_empty())
     {
@@ -124,5 +128,6 @@ fn program(address: Ipv4Addr, ipv6: &[Ipv6Addr]) -> Vec<Instruction> {
         ];
         cases.push((of_type(IPV6, &[&link_local[..], &control].concat()), NEXT));
     }
+
     bpf::first_match(&cases, DROP)
 }

@@ -30,10 +30,11 @@ pub(crate) fn parse(text: &str) -> Vec<InterfaceRecord> {
 }
 
 pub(crate) fn serialize(interfaces: &[InterfaceRecord]) -> String {
-    let line = |one: &InterfaceRecord| {
-        let addresses: String = one.addresses.iter().map(|address| format!(" {address}")).collect();
-        let kind = if one.is_lan { "lan" } else { "routed" };
-        format!("{} {} {} {kind}{addresses}\n", one.outer, one.inner, one.network)
+    let line = |record: &InterfaceRecord| {
+        let addresses: String =
+            record.addresses.iter().map(|address| format!(" {address}")).collect();
+        let kind = if record.is_lan { "lan" } else { "routed" };
+        format!("{} {} {} {kind}{addresses}\n", record.outer, record.inner, record.network)
     };
     interfaces.iter().map(line).collect()
 }
@@ -44,7 +45,7 @@ pub(crate) fn free_name<'a>(
     requested: &[&str],
 ) -> String {
     let is_free = |name: &String| {
-        taken.clone().all(|one| one.inner != *name) && !requested.contains(&name.as_str())
+        taken.clone().all(|record| record.inner != *name) && !requested.contains(&name.as_str())
     };
     let mut names = (0..=u16::MAX).map(|number| format!("eth{number}"));
     // The range is never exhausted in practice.
@@ -57,14 +58,14 @@ mod tests {
 
     #[test]
     fn round_trips_and_finds_free_name() {
-        let one = |outer: &str, inner: &str| InterfaceRecord {
+        let record = |outer: &str, inner: &str| InterfaceRecord {
             outer: outer.to_owned(),
             inner: inner.to_owned(),
             network: "n".to_owned(),
             is_lan: outer == "b",
             addresses: ["10.0.0.2", "fd00::2"].map(|text| text.parse().unwrap()).into(),
         };
-        let all = [one("a", "eth0"), one("b", "eth2")];
+        let all = [record("a", "eth0"), record("b", "eth2")];
         assert_eq!(parse(&serialize(&all)), all);
         assert_eq!(free_name(all.iter(), &[]), "eth1");
         assert_eq!(free_name(all[1..].iter(), &["eth0"]), "eth1");

@@ -25,7 +25,8 @@ impl AddressOwners {
 
     /// Records the current owners. Returns the addresses whose owner differs from the previous run.
     pub(super) fn update(&mut self, desired: &Desired) -> BTreeSet<IpAddr> {
-        let (mut now, mut reassigned) = (OwnerMap::new(), BTreeSet::new());
+        let mut now = OwnerMap::new();
+        let mut reassigned = BTreeSet::new();
         for (container, _, address) in desired.local_addresses() {
             let before = self.inherited.remove(&address);
             reassigned.extend(before.filter(|id| *id != container.id).map(|_| address));

@@ -61,7 +61,7 @@ fn default_route_index(
 ) -> Option<usize> {
     let fit = requests.iter().enumerate();
     let fit = fit.filter(|(_, request)| !request.network.internal && fits(request));
-    fit.max_by_key(|(index, one)| (one.settings.gateway_priority, Reverse(*index)))
+    fit.max_by_key(|(index, request)| (request.settings.gateway_priority, Reverse(*index)))
         .map(|(index, _)| index)
 }
 
@@ -72,6 +72,34 @@ struct InterfacePlan {
     new: Vec<InterfaceRecord>,
     /// All interfaces that the container will have. A LAN interface is followed by its DNS veth.
     interfaces: Vec<Interface>,
+}
+
+impl InterfacePlan {
+    /// Adds and returns the record of a new interface. `dns` is the DNS veth of a LAN interface.
+    fn add_record(
+        &mut self,
+        request: &AttachRequest,
+        outer: String,
+        dns: Option<&Interface>,
+        requested_names: &[&str],
+    ) -> InterfaceRecord {
+        let inner = request.settings.name.clone().unwrap_or_else(|| {
+            interface_state::free_name(self.kept.iter().chain(&self.new), requested_names)
+        });
+        let created = InterfaceRecord {
+            outer,
+            inner,
+            network: request.network.id.clone(),
+            is_lan: dns.is_some(),
+            addresses: match dns {
+                Some(dns) => vec![dns.address.into()],
+                None => request.network.dual_stack(request.address).collect(),
+            },
+        };
+
+        self.new.push(created.clone());
+        created
+    }
 }
 
 /// Keeps route repair away from a container's interfaces until it is dropped.
@@ -114,6 +142,7 @@ impl Engine {
             self.require_rules().await?;
         }
         self.require_networks(requests, NETWORK_WAIT_TIMEOUT).await?;
+
         self.wait_for_detach(container).await;
         let namespace: OwnedFd = fs::File::open(netns).map_err(NetworkError::io(netns))?.into();
         let path = self.state_file(container);
@@ -122,14 +151,17 @@ impl Engine {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             Err(source) => return Err(NetworkError::Io { path, source }),
         };
+
         let plan = self.plan(container, &before, requests)?;
         let all = [plan.removed.as_slice(), plan.kept.as_slice(), plan.new.as_slice()].concat();
         let _attaching = Attaching::begin(&self.shared, container);
         // Record the interfaces before creating them, so that a restarted agent can find them.
         fs::write(&path, interface_state::serialize(&all)).map_err(NetworkError::io(&path))?;
+
         let attached = self.attach_all(container, namespace, &plan).await;
         // A concurrent network removal would have missed the new interfaces.
         let attached = attached.and(self.require_networks(requests, Duration::ZERO).await);
+
         match &attached {
             Ok(()) if plan.removed.is_empty() => {}
             Ok(()) => {
@@ -152,6 +184,7 @@ impl Engine {
                     .map_err(NetworkError::io(&path))?;
             }
         }
+
         attached.and(self.update_dns_client(container).await)
     }
 
@@ -178,46 +211,39 @@ impl Engine {
         before: &[InterfaceRecord],
         requests: &[AttachRequest],
     ) -> Result<InterfacePlan, NetworkError> {
-        let wanted = |one: &InterfaceRecord| requests.iter().any(|r| r.network.id == one.network);
+        let wanted = |interface: &InterfaceRecord| {
+            requests.iter().any(|r| r.network.id == interface.network)
+        };
         let (kept, removed): (Vec<InterfaceRecord>, Vec<InterfaceRecord>) =
             before.iter().cloned().partition(wanted);
+
         let default_route = default_route_index(requests, |_| true);
         let default_route6 =
             self::default_route_index(requests, |request| request.network.subnet6.is_some());
         let published = default_route_index(requests, |request| request.network.lan.is_none());
         let requested_names: Vec<&str> =
             requests.iter().filter_map(|request| request.settings.name.as_deref()).collect();
+
         // The names go into the state file, whose lines name host interfaces to delete.
         for name in &requested_names {
             shoal_proto::net::interface::device_name(name)?;
         }
+
         let mut plan = InterfacePlan { removed, kept, new: Vec::new(), interfaces: Vec::new() };
         for (number, request) in requests.iter().enumerate() {
             let AttachRequest { network, settings, .. } = request;
-            let known = plan.kept.iter().find(|one| one.network == network.id).cloned();
-            let (is_new, outer) = (known.is_none(), self.shared.names.veth(container, &network.id));
+            let known = plan.kept.iter().find(|interface| interface.network == network.id).cloned();
+            let is_new = known.is_none();
+            let outer = self.shared.names.veth(container, &network.id);
             let outer = known.as_ref().map_or(outer, |known| known.outer.clone());
             let dns =
                 network.lan.as_ref().map(|_| self.dns_veth(request, &outer, is_new)).transpose()?;
-            let own = known.unwrap_or_else(|| {
-                let created = InterfaceRecord {
-                    outer,
-                    inner: request.settings.name.clone().unwrap_or_else(|| {
-                        interface_state::free_name(
-                            plan.kept.iter().chain(&plan.new),
-                            &requested_names,
-                        )
-                    }),
-                    network: network.id.clone(),
-                    is_lan: dns.is_some(),
-                    addresses: match &dns {
-                        Some(dns) => vec![dns.address.into()],
-                        None => network.dual_stack(request.address).collect(),
-                    },
-                };
-                plan.new.push(created.clone());
-                created
-            });
+
+            let own = match known {
+                Some(known) => known,
+                None => plan.add_record(request, outer, dns.as_ref(), &requested_names),
+            };
+
             plan.interfaces.push(Interface {
                 inner: own.inner,
                 outer: own.outer,
@@ -249,6 +275,7 @@ impl Engine {
         let address = self.with_dns_leases(|leases| leases.lease(request.address));
         let address = address
             .ok_or_else(|| NetworkError::TooManyLanInterfaces(request.network.name.clone()))?;
+
         Ok(Interface {
             inner: format!("dns{}", address.to_bits() & dns_network().subnet.hostmask().to_bits()),
             outer: outer.to_owned(),
@@ -340,6 +367,7 @@ impl Engine {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             Err(source) => return Err(NetworkError::Io { path, source }),
         };
+
         let interfaces = interface_state::parse(&record);
         for device in &interfaces {
             self.disconnect_port(&device.outer).await;
@@ -350,12 +378,14 @@ impl Engine {
                 tracing::warn!(container.id = container, %error, "cannot set the interface down before deleting it");
             }
         }
-        self.shared.flows.detached(interfaces.iter().flat_map(|one| &one.addresses));
+        self.shared.flows.detached(interfaces.iter().flat_map(|interface| &interface.addresses));
+
         let mut detaching = self.shared.detaching.lock().await;
         detaching.retain(|_, work| !work.is_finished());
         if detaching.contains_key(container) {
             return Ok(());
         }
+
         let netlink = self.shared.deletions.clone();
         let id = container.to_owned();
         let work = shoal_spawn::task(async move {
@@ -401,7 +431,7 @@ impl Engine {
         // The container may have been detached concurrently.
         let all = interface_state::parse(&fs::read_to_string(&path).unwrap_or_default());
         let (kept, removed): (Vec<_>, Vec<_>) =
-            all.into_iter().partition(|one| wanted(&one.network));
+            all.into_iter().partition(|interface| wanted(&interface.network));
         if removed.is_empty() {
             return Ok(());
         }

@@ -31,6 +31,7 @@ pub(crate) async fn run(engine: Engine) {
         }
         sleep(POLL_INTERVAL).await;
         let Some(TableUsage { used, size }) = TableUsage::read() else { continue };
+
         // Hysteresis: start limiting at 75% usage and stop at 50%.
         let was_under_pressure = under_pressure;
         under_pressure = used > size / 4 * if was_under_pressure { 2 } else { 3 };
@@ -40,10 +41,12 @@ pub(crate) async fn run(engine: Engine) {
             }
             continue;
         }
+
         let begin = Instant::now();
         if begin < next_count {
             continue;
         }
+
         let usage = engine.flow_counts().await;
         let throttled = over_fair_share(&usage, size);
         if engine.set_throttled(throttled.clone()).await {
@@ -60,6 +63,7 @@ pub(crate) async fn run(engine: Engine) {
                 );
             }
         }
+
         // The table may have grown during counting.
         let used = TableUsage::read().map_or(used, |table| table.used);
         engine.evict_flows(used.saturating_sub(size / 8 * 7)).await;
@@ -71,14 +75,16 @@ pub(crate) async fn run(engine: Engine) {
 fn over_fair_share(usage: &BTreeMap<IpAddr, usize>, size: usize) -> BTreeSet<IpAddr> {
     let mut counts: Vec<usize> = usage.values().copied().collect();
     counts.sort_unstable();
-    let (mut capacity, mut left) = (size / 2, counts.len());
+    let mut capacity = size / 2;
+    let mut left = counts.len();
     let mut level = usize::MAX;
     for count in counts {
         if count > capacity / left {
             level = capacity / left;
             break;
         }
-        (capacity, left) = (capacity - count, left - 1);
+        capacity -= count;
+        left -= 1;
     }
     let level = level.max(size / MIN_SHARE_DIVISOR);
     usage.iter().filter(|(_, count)| **count > level).map(|(address, _)| *address).collect()

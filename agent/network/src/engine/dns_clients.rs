@@ -91,7 +91,8 @@ impl Engine {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             Err(source) => return Err(NetworkError::Io { path, source }),
         };
-        let addresses: Vec<_> = interfaces.into_iter().flat_map(|one| one.addresses).collect();
+        let addresses: Vec<_> =
+            interfaces.into_iter().flat_map(|interface| interface.addresses).collect();
         let sockets = clients.sockets.get(container).cloned().unwrap_or_default();
         let client = (!addresses.is_empty()).then_some((addresses, sockets));
         Ok(self.shared.proxy.lock().await.set_dns_client(container, client))

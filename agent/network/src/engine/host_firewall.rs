@@ -34,7 +34,8 @@ impl Engine {
     /// Declares the agent's TCP listeners, so that a firewall that blocks them is reported.
     pub fn set_agent_ports(&self, cluster: SocketAddr, optional: &[Option<SocketAddr>]) {
         let optional = optional.iter().flatten().map(|address| (Purpose::Agent, *address));
-        let all = optional.chain([(Purpose::Cluster, cluster)]).filter(|(_, one)| one.port() != 0);
+        let all =
+            optional.chain([(Purpose::Cluster, cluster)]).filter(|(_, socket)| socket.port() != 0);
         let listeners = all.map(|(purpose, socket)| Listener {
             address: Some(socket.ip()).filter(|address| !address.is_unspecified()),
             ..Listener::new(purpose, Protocol::Tcp, socket.port())
@@ -89,7 +90,7 @@ impl Engine {
     }
 
     fn traffic(&self) -> Option<Traffic> {
-        let has_ipv6 = self.shared.host_addresses.borrow().iter().any(|one| one.is_ipv6());
+        let has_ipv6 = self.shared.host_addresses.borrow().iter().any(|address| address.is_ipv6());
         let sources = self.shared.traffic.lock();
         let traffic = sources.applied.as_ref()?;
         let http = sources.http_ports.get().iter();
@@ -97,9 +98,9 @@ impl Engine {
         let own = traffic.listeners.iter().chain(&sources.agent).copied().chain(http);
         let has_peers = !traffic.peers.is_empty();
         let mut listeners = sources.proxied.listeners(has_ipv6);
-        listeners.extend(
-            own.filter(|one| (has_peers || !one.is_for_peers()) && one.is_external(has_ipv6)),
-        );
+        listeners.extend(own.filter(|listener| {
+            (has_peers || !listener.is_for_peers()) && listener.is_external(has_ipv6)
+        }));
         Some(Traffic { listeners, ..traffic.clone() })
     }
 }

@@ -48,8 +48,10 @@ impl Engine {
         outcome: PortOutcome,
     ) -> Vec<NetworkError> {
         let PortOutcome { mut forwarded, refusals } = outcome;
-        let (mut errors, mut conflicts) = (Vec::new(), Vec::new());
+        let mut errors = Vec::new();
+        let mut conflicts = Vec::new();
         applied.host.unheld_ports.clear();
+
         for refusal in refusals {
             let port = refusal.port.slice(refusal.part);
             let loopback = affects_only_loopback(&port, &refusal.cause, &applied.forwarded_ports);
@@ -59,16 +61,20 @@ impl Engine {
                 let unheld = applied.host.unheld_ports.entry(refusal.service.clone()).or_default();
                 unheld.push((refusal.port.clone(), refusal.part));
             }
+
             let requester = refusal.requester.clone();
             let error = refusal.into_error();
             if let Some(NetworkError::PortInUse { port, protocol, owner, .. }) = &error
                 && let PortHolder::Service { id: service_id, .. } = requester
             {
-                let (port, protocol, holder) = (*port, *protocol, owner.clone());
+                let port = *port;
+                let protocol = *protocol;
+                let holder = owner.clone();
                 conflicts.push(PortConflict { port, protocol, holder, loopback, service_id });
             }
             errors.extend(error);
         }
+
         applied.forwarded_ports.update(forwarded);
         self.shared
             .port_conflicts

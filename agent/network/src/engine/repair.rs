@@ -75,10 +75,12 @@ impl Engine {
     async fn repair_routes(&self, applied: &mut Applied) {
         let Shared { netlink, names, .. } = &*self.shared;
         if applied.route_events.take() {
-            (applied.are_routes_verified, applied.overlay.is_verified) = (false, false);
+            applied.are_routes_verified = false;
+            applied.overlay.is_verified = false;
             applied.has_blackhole.take_if(|is_installed| *is_installed);
             applied.has_guard_rule.take_if(|is_installed| *is_installed);
         }
+
         let already_reported = applied.overlay.is_incomplete();
         let restored = applied.overlay.restore(netlink, &names.overlay()).await;
         match restored {
@@ -93,21 +95,26 @@ impl Engine {
         if restored.is_ok() || !already_reported {
             report(HostCheck::Network, "the routes to other nodes", restored.err());
         }
+
         if applied.desired.is_some() {
             let error = self.ensure_guard(applied).await.err();
             report(HostCheck::Firewall, "the protection against a firewall flush", error);
         }
-        let Some(desired) = applied.desired.clone().filter(|one| !one.networks.is_empty()) else {
+
+        let Some(desired) = applied.desired.clone().filter(|desired| !desired.networks.is_empty())
+        else {
             return report(HostCheck::Network, CONTAINER_ROUTES, None);
         };
         if applied.are_routes_verified {
             return;
         }
+
         // Determine the routes before listing the existing ones, so that an attach that finishes in
         // between does not look like a removal.
         let switch = self.shared.switch_state.lock().await;
         let (routes, is_complete) = self.container_routes(&desired, &switch.get().ports);
         drop(switch);
+
         let repaired = self.repair_container_routes(&desired, &routes).await;
         applied.are_routes_verified = is_complete && repaired.is_ok();
         if matches!(repaired, Ok(true)) {
@@ -119,7 +126,9 @@ impl Engine {
     /// Returns the routes that containers should have, and whether that covers all containers. A
     /// container that is being attached is left out, because its interfaces are not ready.
     fn container_routes(&self, desired: &Desired, ports: &Ports) -> (Vec<Route>, bool) {
-        let (mut routes, mut is_complete) = (Vec::new(), true);
+        let mut routes = Vec::new();
+        let mut is_complete = true;
+
         for container in &desired.containers {
             // The lock keeps an attach from recording new interfaces before they are looked up.
             let attaching = self.shared.attaching.lock();
@@ -127,11 +136,13 @@ impl Engine {
                 is_complete = false;
                 continue;
             }
+
             // Containers that are not currently attached have no state file.
             let Ok(record) = fs::read_to_string(self.state_file(&container.id)) else { continue };
             let interfaces = interface_state::parse(&record);
             for attachment in &container.attachments {
-                let interface = interfaces.iter().find(|one| one.network == attachment.network);
+                let interface =
+                    interfaces.iter().find(|interface| interface.network == attachment.network);
                 let Some(interface) = interface else { continue };
                 let Ok(device) = link::index(&interface.outer) else { continue };
                 let port = ports.get(&interface.outer);
@@ -161,6 +172,7 @@ impl Engine {
             link::add_subnet(netlink, anchor, gateway).await?;
             repaired = true;
         }
+
         let missing = missing(routes, &existing);
         let devices = if missing.is_empty() { Vec::new() } else { link::devices(netlink).await? };
         for Route { destination, device, source } in missing {

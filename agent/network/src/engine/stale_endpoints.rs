@@ -86,24 +86,31 @@ impl EndpointHistory {
         let unresponsive: BTreeMap<_, _> = unresponsive
             .map(|(node, _)| (*node, known.get(node).copied().unwrap_or(now)))
             .collect();
-        let (mut periods, mut was_active) = (self.periods.get().clone(), self.active.snapshot());
+
+        let mut periods = self.periods.get().clone();
+        let mut was_active = self.active.snapshot();
         if self.services.is_none() || unresponsive != *known {
             // The clock may have been set back.
-            let clamped =
-                |one: &EndpointPeriod| EndpointPeriod { since: one.since.min(now), ..one.clone() };
+            let clamped = |period: &EndpointPeriod| EndpointPeriod {
+                since: period.since.min(now),
+                ..period.clone()
+            };
             periods = self.periods.get().iter().map(clamped).collect();
             self.expiring = periods.iter().filter_map(EndpointPeriod::with_expiry).collect();
-            let open = periods.iter().filter(|one| one.until.is_none());
-            was_active = open.map(|one| (one.address, one.service.clone())).collect();
+            let open = periods.iter().filter(|period| period.until.is_none());
+            was_active = open.map(|period| (period.address, period.service.clone())).collect();
         }
+
         let before = self.services.replace(desired.services.clone()).unwrap_or_default();
         for (_, service, is_added) in entry_changes(&before, &desired.services) {
             backends(service).for_each(|backend| self.active.count(backend, is_added));
         }
+
         for ((address, service), is_added) in set_changes(&was_active, &self.active) {
-            let (address, service) = (*address, service.clone());
+            let address = *address;
+            let service = service.clone();
             let open = periods_of(&periods, address)
-                .find(|one| one.service == service && one.until.is_none())
+                .find(|period| period.service == service && period.until.is_none())
                 .cloned();
             if is_added {
                 periods.insert(EndpointPeriod { address, service, since: now, until: None });
@@ -114,6 +121,19 @@ impl EndpointHistory {
                 periods.insert(ended);
             }
         }
+
+        self.remove_expired(&mut periods, &unresponsive, now);
+        self.periods.set(periods);
+        self.summary.set(Summary { periods: Vec::new(), unresponsive });
+    }
+
+    /// Removes the expired periods that no unresponsive node may know.
+    fn remove_expired(
+        &mut self,
+        periods: &mut OrdSet<EndpointPeriod>,
+        unresponsive: &BTreeMap<Ipv4Addr, SystemTime>,
+        now: SystemTime,
+    ) {
         while self.expiring.first().is_some_and(|(expiry, _)| *expiry < now)
             && let Some((_, period)) = self.expiring.pop_first()
         {
@@ -121,17 +141,17 @@ impl EndpointHistory {
                 periods.remove(&period);
             }
         }
-        self.periods.set(periods);
-        self.summary.set(Summary { periods: Vec::new(), unresponsive });
     }
 
     /// Returns pairs of an unresponsive node and a local address that it may still associate with
     /// another service.
     pub(super) fn stale_endpoints(&self, desired: &Desired) -> BTreeSet<(Ipv4Addr, IpAddr)> {
-        let (mut stale, unresponsive) = (BTreeSet::new(), &self.summary.get().unresponsive);
+        let mut stale = BTreeSet::new();
+        let unresponsive = &self.summary.get().unresponsive;
         for (container, ipv4, address) in desired.local_addresses() {
-            let ended = periods_of(self.periods.get(), ipv4).filter(|one| one.until.is_some());
-            for period in ended.filter(|one| one.service != container.service) {
+            let ended =
+                periods_of(self.periods.get(), ipv4).filter(|period| period.until.is_some());
+            for period in ended.filter(|period| period.service != container.service) {
                 let nodes = unresponsive.iter().filter(|(_, since)| period.may_be_known(**since));
                 stale.extend(nodes.map(|(node, _)| (*node, address)));
             }
@@ -157,8 +177,8 @@ fn periods_of(
 fn backends(service: &Service) -> impl Iterator<Item = (Ipv4Addr, String)> {
     let is_published = service.ingress_ports().next().is_some();
     let tasks = service.endpoints.iter().chain(&service.unready);
-    let tasks = tasks.filter(move |one| is_published && one.exposure == Exposure::Published);
-    tasks.flat_map(|one| one.addresses.values()).map(|address| (*address, service.name.clone()))
+    let tasks = tasks.filter(move |task| is_published && task.exposure == Exposure::Published);
+    tasks.flat_map(|task| task.addresses.values()).map(|address| (*address, service.name.clone()))
 }
 
 #[cfg(test)]
@@ -230,7 +250,7 @@ mod tests {
         let (mut history, mut all) =
             (EndpointHistory::open(dir.path()), Vec::<EndpointPeriod>::new());
         for (number, step) in
-            (0_u64..).zip(random_steps().filter(|one| one.desired.overlay.is_some()))
+            (0_u64..).zip(random_steps().filter(|step| step.desired.overlay.is_some()))
         {
             let now = SystemTime::UNIX_EPOCH + Duration::from_secs(number * 20);
             if number == 100 {
@@ -244,8 +264,9 @@ mod tests {
             }
             history.update(&step.desired, now);
 
-            let mut new =
-                BTreeSet::from_iter(step.desired.services.values().flat_map(|one| backends(one)));
+            let mut new = BTreeSet::from_iter(
+                step.desired.services.values().flat_map(|service| backends(service)),
+            );
             for period in all.iter_mut().filter(|period| period.until.is_none()) {
                 period.until =
                     (!new.remove(&(period.address, period.service.clone()))).then_some(now);

@@ -57,6 +57,7 @@ impl Engine {
             floating: BTreeSet::new(),
             vips: BTreeSet::new(),
         };
+
         let mut saved = self.shared.switch_state.lock().await;
         let mut state = saved.get().clone();
         let anchor = self.follow_anchor(&mut state).await?;
@@ -126,12 +127,14 @@ impl Engine {
         {
             return Ok(());
         }
+
         let strict = match strict {
             Some(strict) => &*strict,
             None => &*strict.insert(link::connect_strict()?),
         };
         let mut state = saved.get().clone();
         let anchor = self.follow_anchor(&mut state).await?;
+
         let mut configured = BTreeMap::new();
         for (name, port) in &state.ports {
             if port.is_router
@@ -140,6 +143,7 @@ impl Engine {
                 configured.insert(name.clone(), addresses);
             }
         }
+
         let mut result = Ok(());
         for (name, port) in switch_port::assign_addresses(&state.ports, &configured, &desired, vips)
         {
@@ -158,7 +162,7 @@ impl Engine {
     ) -> Result<(), NetworkError> {
         let Shared { switch, netlink, .. } = &*self.shared;
         let is_routed =
-            |one: &&IpAddr| !matches!(one, IpAddr::V6(v6) if v6.is_unicast_link_local());
+            |address: &&IpAddr| !matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local());
         if *installed != port {
             switch.connect(anchor, &port).await?;
         }

@@ -40,12 +40,14 @@ impl SysctlSchedule {
 impl Engine {
     /// Repairs the sysctls if a check is due.
     pub(super) async fn repair_sysctls(&self, applied: &mut Applied) {
-        let (schedule, begin) = (&mut applied.sysctls, Instant::now());
+        let schedule = &mut applied.sysctls;
+        let begin = Instant::now();
         let is_due =
             schedule.earliest <= begin && (schedule.events.take() || schedule.latest <= begin);
         if !is_due || applied.desired.is_none() {
             return;
         }
+
         raise_neighbor_limits();
         let ports = self.shared.switch_state.lock().await.get().ports.clone();
         let finding = self.repair_interfaces(&ports).err().map(|error| {
@@ -53,6 +55,7 @@ impl Engine {
             HostCheck::Network.error(problem, "make /proc/sys/net writable for the agent")
         });
         shoal_findings::set("interface-sysctls", finding);
+
         let pause = (begin.elapsed() * PAUSE_FACTOR).min(MAX_PAUSE);
         schedule.earliest = begin + pause;
         schedule.latest = begin + POLL_INTERVAL.max(pause * POLL_FACTOR);

@@ -111,6 +111,7 @@ impl Coexist {
             _ => Survey::take().await,
         };
         let pause = (begin.elapsed() * PAUSE_FACTOR).min(MAX_PAUSE);
+
         let results = [
             (self.sync_iptables(&survey, traffic).await, "iptables", "iptables-save"),
             (self.sync_firewalld(&survey, traffic).await, "firewalld", "firewall-cmd --state"),
@@ -118,20 +119,24 @@ impl Coexist {
         if results.iter().any(|(result, ..)| matches!(result, Ok(true))) {
             survey = Survey::take().await;
         }
+
         let mut findings = diagnose(&self.names, traffic, &self.zones, &survey);
         let has_failed = results.iter().any(|(result, ..)| result.is_err());
         findings.extend(results.into_iter().filter_map(|(result, name, command)| {
             let problem = format!("cannot update Shoal's rules in {name}: {}", result.err()?);
             Some(HostCheck::Firewall.warning(problem, format!("check that `{command}` works")))
         }));
+
         let is_stable = findings.iter().all(|finding| self.findings.contains(finding));
         if is_stable {
             shoal_findings::set("host-firewall", findings.clone());
         }
         self.findings = findings;
-        self.survey = generation.filter(|_| !has_failed).map(|one| (one, survey));
-        self.verified =
-            generation.filter(|_| is_stable && !has_failed).map(|one| (one, traffic.clone()));
+
+        self.survey = generation.filter(|_| !has_failed).map(|generation| (generation, survey));
+        self.verified = generation
+            .filter(|_| is_stable && !has_failed)
+            .map(|generation| (generation, traffic.clone()));
         self.next_check =
             if has_failed && is_stable { Instant::now() + MAX_PAUSE } else { begin + pause };
         is_stable
@@ -148,6 +153,7 @@ impl Coexist {
         if matches!(self.backend, FirewallKind::Iptables) {
             return result;
         }
+
         for table in &survey.iptables {
             let family = table.variant.family;
             let is_wanted = traffic.families.contains(&family);
@@ -174,6 +180,7 @@ impl Coexist {
         if state.is_none() || state == self.registered {
             return Ok(false);
         }
+
         self.registered = None;
         self.zones = Zones::list().await?;
         let calls = self.zones.changes(&self.names, traffic);
@@ -181,6 +188,7 @@ impl Coexist {
             firewalld::run(&Vec::from_iter(call.iter().map(String::as_str))).await?;
             tracing::info!("ran firewall-cmd {}", call.join(" "));
         }
+
         // New entries are saved by the next check, for which no container start waits.
         if (calls.is_empty() || traffic.families.is_empty())
             && let Err(error) = firewalld::save(&self.names, traffic).await

@@ -144,7 +144,9 @@ impl Iptables {
     /// Returns an error if the kernel rejects the change. Both address families are always
     /// attempted.
     pub(crate) async fn clear(&mut self) -> Result<(), NetworkError> {
-        (self.rules, self.baseline, self.is_dirty) = (None, None, false);
+        self.rules = None;
+        self.baseline = None;
+        self.is_dirty = false;
         let v6 = self.rewrite(&Rules::empty(Family::V6)).await;
         self.rewrite(&Rules::empty(Family::V4)).await.and(v6)
     }

@@ -95,7 +95,8 @@ impl Claim {
                 false if must_probe => Phase::Probing(0),
                 false => Phase::Holding,
             };
-            (self.conflict, self.next_frame) = (None, Instant::now());
+            self.conflict = None;
+            self.next_frame = Instant::now();
         }
         self.assignment = new;
     }
@@ -117,11 +118,14 @@ impl Claim {
     }
 
     fn try_advance(&mut self, host: &Interfaces) -> Result<(), PlacementError> {
-        let (link, now) = (host.choose(self.address, self.assignment.routed)?, Instant::now());
+        let link = host.choose(self.address, self.assignment.routed)?;
+        let now = Instant::now();
         let AddressAssignment { routed, unverified, .. } = self.assignment;
-        if self.is_active() || (routed && unverified) {
+        let is_unverified_route = routed && unverified;
+        if self.is_active() || is_unverified_route {
             self.last_needed = now;
         }
+
         if !self.is_active() {
             let period = if routed { ROUTED_DRAIN_PERIOD } else { DRAIN_PERIOD };
             match self.placed.filter(|_| now < self.last_needed + period) {
@@ -130,6 +134,7 @@ impl Claim {
             }
             return Ok(());
         }
+
         if self.placed.is_some_and(|old| old.ifindex() != link.ifindex()) {
             self.release();
         }
@@ -138,17 +143,21 @@ impl Claim {
         if self.socket.is_none() && interfaces::is_ethernet(&link) {
             self.socket = Some((link, Neighbors::open(self.address, &link)?));
         }
+
         if let Phase::Probing(sent) = self.phase
             && now >= self.next_frame
         {
             // A cloud's network may answer for every address.
             if sent < PROBES && !self.assignment.routed {
                 self.send(|mac| vec![frame::probe(self.address, mac)]);
-                (self.phase, self.next_frame) = (Phase::Probing(sent + 1), now + PROBE_INTERVAL);
+                self.phase = Phase::Probing(sent + 1);
+                self.next_frame = now + PROBE_INTERVAL;
             } else {
-                (self.phase, self.conflict) = (Phase::Holding, None);
+                self.phase = Phase::Holding;
+                self.conflict = None;
             }
         }
+
         if self.phase != Phase::Holding {
             return Ok(());
         }
@@ -165,8 +174,9 @@ impl Claim {
         // Network managers remove foreign addresses when they reconfigure an interface.
         if now >= self.next_renewal || self.placed.is_none() || host.find(self.address).is_none() {
             interfaces::add(self.address, &link)?;
-            (self.placed, self.next_renewal, self.failure) =
-                (Some(link), now + RENEW_INTERVAL, None);
+            self.placed = Some(link);
+            self.next_renewal = now + RENEW_INTERVAL;
+            self.failure = None;
         }
         Ok(())
     }
@@ -209,10 +219,11 @@ impl Claim {
         has_agent: bool,
     ) {
         while let Some(Poll::Ready(bytes)) =
-            self.socket.as_ref().map(|(_, one)| one.poll_frame(context))
+            self.socket.as_ref().map(|(_, socket)| socket.poll_frame(context))
         {
             let seen = frame::parse(self.address, &self.assignment.key, &bytes);
             let Some(seen) = seen.filter(|seen| !host.has_mac(seen.mac)) else { continue };
+
             // A cloud's network may announce a routed address on behalf of its holder.
             let is_foreign = seen.is_announcement && !self.assignment.routed;
             let own = self.assignment.generation;
@@ -246,6 +257,7 @@ impl Claim {
             (.., Phase::Holding) => (AddressState::Held, String::new()),
             _ => (AddressState::Standby, String::new()),
         };
+
         AddressReport {
             address: self.address.to_string(),
             state: state.into(),

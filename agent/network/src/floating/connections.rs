@@ -36,7 +36,9 @@ fn reset_family(address: IpAddr) -> io::Result<()> {
     let request = |kind: u16, flags: u16, id: &[u8]| {
         netlink::request(kind, flags, &[head.as_slice(), id].concat())
     };
-    let (socket, local) = (Socket::new(NETLINK_SOCK_DIAG)?, frame::octets(address));
+
+    let socket = Socket::new(NETLINK_SOCK_DIAG)?;
+    let local = frame::octets(address);
     let mut resets: Vec<Vec<u8>> = Vec::new();
     netlink::dump_table(
         &socket,

@@ -141,7 +141,9 @@ fn arp(operation: u8, mac: Mac, sender: Ipv4Addr, target: Ipv4Addr) -> Vec<u8> {
 
 /// Wraps an ICMPv6 message to a multicast group, and fills in its checksum (RFC 4443, section 2.3).
 fn icmp(mac: Mac, source: Ipv6Addr, group: Ipv6Addr, mut message: Vec<u8>) -> Vec<u8> {
-    let (source, group, length) = (source.octets(), group.octets(), message.len() as u8);
+    let source = source.octets();
+    let group = group.octets();
+    let length = message.len() as u8;
     let summed = join(&[&source, &group, &[0, length, 0, ICMPV6], &message]);
     let sum = summed.chunks(2).fold(0_u16, |sum, pair| {
         let (sum, carry) = sum.overflowing_add(u16::from_be_bytes([pair[0], pair[1]]));
@@ -167,7 +169,7 @@ mod tests {
                 assert_eq!(parse(address, "other", &frame), seen(None));
                 for length in 0..frame.len() {
                     let short = parse(address, "key", &frame[..length]);
-                    assert_eq!(short.and_then(|one| one.generation), None);
+                    assert_eq!(short.and_then(|seen| seen.generation), None);
                 }
             }
         }

@@ -63,10 +63,12 @@ impl Interfaces {
         address: IpAddr,
         is_routed: bool,
     ) -> Result<LinkAddr, PlacementError> {
-        let running = self.all.iter().filter(|one| one.flags.contains(InterfaceFlags::IFF_RUNNING));
-        let on_subnet = running.filter_map(|one| {
-            let net = subnet(one).filter(|net| net.addr() != address && net.contains(&address))?;
-            Some((net, self.link(&one.interface_name).filter(is_ethernet)?))
+        let running =
+            self.all.iter().filter(|entry| entry.flags.contains(InterfaceFlags::IFF_RUNNING));
+        let on_subnet = running.filter_map(|entry| {
+            let net =
+                subnet(entry).filter(|net| net.addr() != address && net.contains(&address))?;
+            Some((net, self.link(&entry.interface_name).filter(is_ethernet)?))
         });
         match on_subnet.min_by_key(|(net, _)| u8::MAX - net.prefix_len()) {
             Some((net, _)) if [net.network(), net.broadcast()].contains(&address) => {
@@ -79,7 +81,7 @@ impl Interfaces {
 
     /// Returns the interface that has `address` without a subnet.
     pub(super) fn find(&self, address: IpAddr) -> Option<LinkAddr> {
-        let found = self.all.iter().find(|one| subnet(one) == Some(IpNet::from(address)))?;
+        let found = self.all.iter().find(|entry| subnet(entry) == Some(IpNet::from(address)))?;
         self.link(&found.interface_name)
     }
 
@@ -90,7 +92,7 @@ impl Interfaces {
     fn link(&self, label: &str) -> Option<LinkAddr> {
         // An IPv4 address may have a label such as "eth0:1".
         let name = label.split(':').next()?;
-        self.all.iter().filter(|one| one.interface_name == name).find_map(link)
+        self.all.iter().filter(|entry| entry.interface_name == name).find_map(link)
     }
 }
 
@@ -128,6 +130,7 @@ fn change(kind: u16, flags: u16, address: IpAddr, link: &LinkAddr) -> io::Result
         IpAddr::V6(_) => (libc::AF_INET6 as u8, 128, IFA_F_NODAD | IFA_F_NOPREFIXROUTE),
     };
     let scope = if is_ethernet(link) { libc::RT_SCOPE_UNIVERSE } else { libc::RT_SCOPE_HOST };
+
     // This is `struct ifaddrmsg` from rtnetlink(7).
     let mut message =
         [[family, prefix_len, 0, scope], (link.ifindex() as u32).to_ne_bytes()].concat();
@@ -139,6 +142,7 @@ fn change(kind: u16, flags: u16, address: IpAddr, link: &LinkAddr) -> io::Result
     ] {
         message.extend(netlink::encode(&DefaultNla::new(attribute, value)));
     }
+
     let socket = Socket::new(NETLINK_ROUTE)?;
     socket.send(&netlink::request(kind, flags | NLM_F_ACK, &message), 0)?;
     netlink::count_acks(&netlink::receive(&socket)?).map(drop)

@@ -20,8 +20,9 @@ impl Neighbors {
         let protocol = Protocol::from(i32::from(frame::ether_type(address).to_be()));
         let socket = Socket::new(Domain::PACKET, Type::RAW.nonblocking(), Some(protocol))?;
         let filter = frame::filter(address).into_iter();
-        let filter =
-            filter.map(|one| SockFilter::new(one.operation, 0, one.if_false, one.argument));
+        let filter = filter.map(|instruction| {
+            SockFilter::new(instruction.operation, 0, instruction.if_false, instruction.argument)
+        });
         socket.attach_filter(&filter.collect::<Vec<_>>())?;
         bind(socket.as_raw_fd(), link)?;
         // Until now, the socket has received unfiltered frames from all interfaces.

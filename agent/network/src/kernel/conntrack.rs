@@ -187,8 +187,10 @@ fn flow(entry: &Frame<'_>) -> Option<(Flow, FlowKey)> {
     else {
         return None;
     };
+
     let (mut original_tuple, mut reply_tuple) = (Vec::new(), Vec::new());
-    let (mut status, mut mark) = (Status::empty(), 0);
+    let mut status = Status::empty();
+    let mut mark = 0;
     for attribute in attributes {
         match attribute {
             CtaTupleOrig(tuple) => original_tuple = tuple,
@@ -198,6 +200,7 @@ fn flow(entry: &Frame<'_>) -> Option<(Flow, FlowKey)> {
             _ => {}
         }
     }
+
     let (original, reply) = (TupleFields::new(&original_tuple), TupleFields::new(&reply_tuple));
     let source_ports = original.source_port.zip(reply.destination_port);
     let flow = Flow {
@@ -212,6 +215,7 @@ fn flow(entry: &Frame<'_>) -> Option<(Flow, FlowKey)> {
         is_foreign: original.has_zone,
         mark,
     };
+
     let key = if flow.is_dnat { CtaTupleReply(reply_tuple) } else { CtaTupleOrig(original_tuple) };
     Some((flow, FlowKey(key)))
 }

@@ -114,8 +114,9 @@ pub(crate) async fn mtu_of(handle: &Handle, address: Ipv4Addr) -> Result<u32, Ne
 pub(crate) fn ipv4_addresses() -> Result<Vec<Ipv4Net>, NetworkError> {
     let all = rtnl::call(|| getifaddrs().map(Vec::from_iter)).map_err(getifaddrs_error)?;
     let ip = |known: Option<SockaddrStorage>| Some(known?.as_sockaddr_in()?.ip());
-    let all = all.into_iter().filter_map(|one| {
-        Ipv4Net::with_netmask(ip(one.address)?, ip(one.netmask).unwrap_or(Ipv4Addr::BROADCAST)).ok()
+    let all = all.into_iter().filter_map(|entry| {
+        Ipv4Net::with_netmask(ip(entry.address)?, ip(entry.netmask).unwrap_or(Ipv4Addr::BROADCAST))
+            .ok()
     });
     Ok(all.collect())
 }
@@ -125,12 +126,16 @@ pub(crate) fn host_addresses(
     is_included: impl Fn(&str) -> bool,
 ) -> Result<BTreeSet<IpAddr>, NetworkError> {
     let mut all = rtnl::call(|| getifaddrs().map(Vec::from_iter)).map_err(getifaddrs_error)?;
-    all.retain(|one| is_included(&one.interface_name));
+    all.retain(|entry| is_included(&entry.interface_name));
     let ip = |known: SockaddrStorage| {
         let v4 = known.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip()));
         v4.or_else(|| Some(known.as_sockaddr_in6()?.ip().into()))
     };
-    Ok(all.into_iter().filter_map(|one| ip(one.address?)).filter(|ip| !ip.is_loopback()).collect())
+    Ok(all
+        .into_iter()
+        .filter_map(|entry| ip(entry.address?))
+        .filter(|ip| !ip.is_loopback())
+        .collect())
 }
 
 fn getifaddrs_error(error: nix::errno::Errno) -> NetworkError {
@@ -140,11 +145,11 @@ fn getifaddrs_error(error: nix::errno::Errno) -> NetworkError {
 /// Returns the name of the interface that has `address`.
 pub(crate) fn device_of(address: Ipv4Addr) -> Result<Option<String>, NetworkError> {
     let all = rtnl::call(|| getifaddrs().map(Vec::from_iter)).map_err(getifaddrs_error)?;
-    let mut own = all.into_iter().filter(|one| {
-        let known = one.address.as_ref().and_then(|known| known.as_sockaddr_in());
+    let mut own = all.into_iter().filter(|entry| {
+        let known = entry.address.as_ref().and_then(|known| known.as_sockaddr_in());
         known.is_some_and(|known| known.ip() == address)
     });
-    Ok(own.next().map(|one| one.interface_name))
+    Ok(own.next().map(|entry| entry.interface_name))
 }
 
 /// Returns the source address for packets to `destination`, and the interface that has it.
@@ -183,7 +188,7 @@ pub(crate) fn is_down_or_gone(error: &rtnetlink::Error) -> bool {
 pub(crate) fn is_missing(error: &rtnetlink::Error) -> bool {
     use nix::errno::Errno;
     let none = [Errno::ESRCH, Errno::ENOENT, Errno::EAFNOSUPPORT, Errno::EOPNOTSUPP];
-    errno(error).is_some_and(|number| none.iter().any(|one| *one as i32 == number))
+    errno(error).is_some_and(|number| none.iter().any(|code| *code as i32 == number))
 }
 
 /// Creates the anchor interface, which holds the gateway addresses, if it is missing. It is a
@@ -203,6 +208,7 @@ pub(crate) async fn addresses(handle: &Handle, index: u32) -> Result<Vec<IpNet>,
     use rtnetlink::packet_route::address::AddressAttribute;
     let mut found = Vec::new();
     let mut list = handle.address().get().set_link_index_filter(index).execute();
+
     while let Some(message) =
         list.try_next().await.map_err(NetworkError::netlink("list addresses"))?
     {
@@ -291,6 +297,7 @@ pub(crate) async fn add_subnet(
             .protocol(RouteProtocol::Kernel)
             .build(),
     };
+
     let what = format!("add a route to {}", address.trunc());
     add_route(handle, route).await.map_err(NetworkError::netlink(what))
 }

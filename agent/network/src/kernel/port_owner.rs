@@ -68,6 +68,7 @@ fn listeners(protocol: Protocol, deadline: Instant) -> Result<Listeners, TimedOu
         check_deadline(deadline)?;
         for line in BufReader::new(table).lines().map_while(Result::ok).skip(1) {
             check_deadline(deadline)?;
+
             // `sl local_address rem_address st … inode`; numbers in addresses are hexadecimal.
             let fields: Vec<&str> = line.split_ascii_whitespace().collect();
             let [_, local, _, state, _, _, _, _, _, inode, ..] = fields[..] else { continue };
@@ -143,11 +144,13 @@ fn find_process(inode: &str, deadline: Instant) -> Result<Option<String>, TimedO
         check_deadline(deadline)?;
         let name = process.file_name();
         let Some(pid) = name.to_str().and_then(|name| name.parse::<u32>().ok()) else { continue };
+
         for descriptor in fs::read_dir(process.path().join("fd")).into_iter().flatten().flatten() {
             check_deadline(deadline)?;
             if fs::read_link(descriptor.path()).is_ok_and(|target| target.as_os_str() == &*wanted) {
                 let read = |file| fs::read_to_string(process.path().join(file)).unwrap_or_default();
-                let (command, cgroups) = (read("comm"), read("cgroup"));
+                let command = read("comm");
+                let cgroups = read("cgroup");
                 let unit = unit(&cgroups).map(|unit| format!(", {unit}")).unwrap_or_default();
                 return Ok(Some(format!("{} (pid {pid}{unit})", command.trim())));
             }
@@ -184,7 +187,7 @@ mod tests {
     fn detects_hundreds_of_loopback_listeners() {
         let held: Vec<_> =
             (0..500).map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-        let mut ports = held.iter().map(|one| one.local_addr().unwrap().port());
+        let mut ports = held.iter().map(|socket| socket.local_addr().unwrap().port());
         assert!(ports.all(|port| is_loopback_only(Protocol::Tcp, port)));
     }
 

@@ -69,10 +69,12 @@ pub(crate) fn enable_forwarding(state: &Path, family: Family) -> Result<bool, Ne
     if read(&all) == "1" {
         return Ok(false);
     }
+
     let devices = fs::read_dir(conf).map_err(NetworkError::io(conf))?;
     let devices: Vec<PathBuf> = devices.filter_map(|device| Some(device.ok()?.path())).collect();
     let advertised = devices.iter().map(|device| device.join("accept_ra"));
     let advertised: Vec<PathBuf> = advertised.filter(|path| read(path) == "1").collect();
+
     let backup = backup_path(state, family);
     if !backup.exists() {
         let own =
@@ -86,6 +88,7 @@ pub(crate) fn enable_forwarding(state: &Path, family: Family) -> Result<bool, Ne
         let before: String = saved.map(line).collect();
         write(&backup, &before)?;
     }
+
     // Do this before enabling forwarding, so that no advertised route is lost.
     for path in advertised {
         write(&path, "2")?;
@@ -244,7 +247,8 @@ impl Settings {
             ("ipv6/conf", "accept_redirects", "0"),
         ];
         let has_ipv6 = Path::new(IPV6).join(name).exists();
-        let all = specific.iter().chain(&shared).filter(|one| has_ipv6 || one.0 != "ipv6/conf");
+        let all =
+            specific.iter().chain(&shared).filter(|setting| has_ipv6 || setting.0 != "ipv6/conf");
         let path =
             |dir: &str, key: &str| PathBuf::from(format!("/proc/sys/net/{dir}/{name}/{key}"));
         Self(all.map(|(dir, key, value)| (path(dir, key), *value)).collect())

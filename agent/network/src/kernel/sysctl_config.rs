@@ -23,14 +23,16 @@ pub(crate) fn enables_forwarding(root: &Path, family: Family) -> Option<PathBuf>
     let directories = DIRECTORIES.iter().filter_map(|dir| fs::read_dir(root.join(dir)).ok());
     let files: BTreeMap<_, _> =
         directories.flatten().flatten().map(|entry| (entry.file_name(), entry.path())).collect();
-    let files =
-        files.into_values().filter(|file| file.extension().is_some_and(|one| one == "conf"));
+    let files = files
+        .into_values()
+        .filter(|file| file.extension().is_some_and(|extension| extension == "conf"));
+
     let mut found = None;
     for file in files.chain([root.join("etc/sysctl.conf")]) {
         let text = fs::read_to_string(&file).unwrap_or_default();
         for (key, value) in text.lines().filter_map(|line| line.split_once('=')) {
             let key = key.trim().trim_start_matches('-').replace('/', ".");
-            if forwarding_keys(family).iter().any(|one| *one == key) {
+            if forwarding_keys(family).iter().any(|known| *known == key) {
                 found = (value.trim() != "0").then(|| file.clone());
             }
         }

@@ -70,7 +70,7 @@ impl Filter {
         program: &[Instruction],
     ) -> Result<(), Error> {
         let length = (program.len() as u16).to_ne_bytes().to_vec();
-        let bytes = program.iter().flat_map(|one| one.bytes()).collect();
+        let bytes = program.iter().flat_map(|instruction| instruction.bytes()).collect();
         let options = [DefaultNla::new(PROGRAM_LENGTH, length), DefaultNla::new(PROGRAM, bytes)];
         self.set(netlink, options.map(TcFilterBpfOption::Other).into()).await
     }

@@ -377,7 +377,7 @@ impl Desired {
             for Attachment { network, address, .. } in &container.attachments {
                 let both =
                     networks.get(network.as_str()).map(|network| network.dual_stack(*address));
-                all.extend(both.into_iter().flatten().map(|one| (container, *address, one)));
+                all.extend(both.into_iter().flatten().map(|ip| (container, *address, ip)));
             }
         }
         all
@@ -394,14 +394,14 @@ impl Desired {
 impl Container {
     /// Collects containers for [`Desired::remote_containers`].
     pub fn by_id(all: impl IntoIterator<Item = Self>) -> OrdMap<String, Arc<Self>> {
-        all.into_iter().map(|one| (one.id.clone(), Arc::new(one))).collect()
+        all.into_iter().map(|container| (container.id.clone(), Arc::new(container))).collect()
     }
 }
 
 impl Service {
     /// Collects services for [`Desired::services`].
     pub fn by_id(all: impl IntoIterator<Item = Self>) -> OrdMap<String, Arc<Self>> {
-        all.into_iter().map(|one| (one.id.clone(), Arc::new(one))).collect()
+        all.into_iter().map(|service| (service.id.clone(), Arc::new(service))).collect()
     }
 
     /// Returns the ports that any node may forward to the service's tasks.

@@ -47,7 +47,9 @@ impl EffectiveState {
             invalid: invalid.clone(),
             unusable: invalid | unreachable,
         };
-        let routes = desired.overlay.as_ref().map(|one| one.routes.clone()).unwrap_or_default();
+        let routes =
+            desired.overlay.as_ref().map(|overlay| overlay.routes.clone()).unwrap_or_default();
+
         let mut affects_all = exclusions != self.exclusions;
         for address in affected_keys(&self.desired_routes, &routes, affects_all) {
             let node = routes.get(address).copied();
@@ -58,10 +60,13 @@ impl EffectiveState {
             affects_all |= exclusions.is_unusable(address, &self.desired_routes)
                 != exclusions.is_unusable(address, &routes);
         }
+
         for id in affected_keys(&self.desired_services, &desired.services, affects_all) {
-            let service = desired.services.get(id).map(|one| exclusions.apply(one, &routes));
+            let service =
+                desired.services.get(id).map(|service| exclusions.apply(service, &routes));
             set_entry(&mut self.services, id, service);
         }
+
         let mut effective = Desired { services: self.services.clone(), ..desired.clone() };
         effective.networks.sort_by(|a, b| a.id.cmp(&b.id));
         effective.containers.sort_by(|a, b| a.id.cmp(&b.id));
@@ -71,7 +76,9 @@ impl EffectiveState {
                 peer.is_unresponsive |= exclusions.unusable.contains(node);
             }
         }
-        (self.exclusions, self.desired_routes) = (exclusions, routes);
+
+        self.exclusions = exclusions;
+        self.desired_routes = routes;
         self.desired_services = desired.services.clone();
         effective
     }
@@ -99,16 +106,20 @@ impl Exclusions {
 
     fn apply(&self, desired: &Arc<Service>, routes: &Routes) -> Arc<Service> {
         let mut service = Service::clone(desired);
-        let mut addresses = desired.endpoints.iter().flat_map(|one| one.addresses.values());
+        let mut addresses =
+            desired.endpoints.iter().flat_map(|endpoint| endpoint.addresses.values());
         if !self.lans.is_empty()
             && !desired.endpoints.is_empty()
-            && addresses.all(|one| self.is_on_lan(one))
+            && addresses.all(|address| self.is_on_lan(address))
         {
             service.ports.clear();
             service.edge_ports.clear();
         }
+
         for tasks in [&mut service.endpoints, &mut service.unready] {
-            tasks.retain(|task| !task.addresses.values().any(|one| self.is_unusable(one, routes)));
+            tasks.retain(|task| {
+                !task.addresses.values().any(|address| self.is_unusable(address, routes))
+            });
         }
         // Running tasks stand in for healthy ones. Health checks that use the service's name or need
         // a quorum could otherwise never pass.
@@ -117,6 +128,7 @@ impl Exclusions {
             (service.endpoints, service.unready) =
                 tasks.partition(|task| task.exposure != Exposure::None);
         }
+
         service.ports.sort_by_key(|port| {
             let target = (port.target, port.mode, port.proxy_protocol);
             (port.protocol, port.published, port.host_ip, target)

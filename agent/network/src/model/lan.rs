@@ -43,7 +43,7 @@ impl DnsLeases {
     pub(crate) fn lease(&mut self, address: Ipv4Addr) -> Option<Ipv4Addr> {
         if !self.0.contains_key(&address) {
             let used: BTreeSet<_> = self.0.values().copied().chain([DNS_GATEWAY]).collect();
-            self.0.insert(address, DNS_SUBNET.hosts().find(|one| !used.contains(one))?);
+            self.0.insert(address, DNS_SUBNET.hosts().find(|host| !used.contains(host))?);
         }
         self.0.get(&address).copied()
     }
@@ -61,14 +61,17 @@ pub(crate) fn adapt(desired: &mut Desired, leases: &mut DnsLeases) {
     if subnets.is_empty() {
         return;
     }
+
     let is_on_lan = |address: &Ipv4Addr| subnets.iter().any(|subnet| subnet.contains(address));
     desired.networks.push(dns_network());
     if leases.0.len() > MAX_LEASES {
         leases.0.retain(|address, _| desired.allocated.contains(address));
     }
+
     for container in &mut desired.containers {
-        let addresses = container.attachments.iter().map(|one| one.address).filter(is_on_lan);
-        let leased: Vec<Ipv4Addr> = addresses.filter_map(|one| leases.lease(one)).collect();
+        let addresses =
+            container.attachments.iter().map(|attachment| attachment.address).filter(is_on_lan);
+        let leased: Vec<Ipv4Addr> = addresses.filter_map(|address| leases.lease(address)).collect();
         container.attachments.extend(leased.into_iter().map(|address| Attachment {
             network: DNS_NETWORK.to_owned(),
             address,

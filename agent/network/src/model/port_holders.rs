@@ -124,14 +124,17 @@ impl Holdings {
             let families = held.port.host_ip.zip(port.host_ip);
             held.holder.is(holder)
                 && held.port.bind_ip() == port.bind_ip()
-                && families.is_none_or(|(one, other)| one == other)
+                && families.is_none_or(|(held_ip, wanted_ip)| held_ip == wanted_ip)
         };
+
         let own = self.overlapping(port).filter(is_duplicate).map(|held| (held, false));
         let rivals = claimed.rivals(holder, port).chain(self.rivals(holder, port));
         let mut all: Vec<_> = rivals.map(|held| (held, true)).chain(own).collect();
         // A holder on loopback is the weakest obstacle, so it must not hide another.
         all.sort_by_key(|(held, _)| held.port.is_on_loopback());
-        let (mut free, mut obstacles) = (vec![port.host_range()], Obstacles::new());
+
+        let mut free = vec![port.host_range()];
+        let mut obstacles = Obstacles::new();
         for (held, is_rival) in all {
             let hole = held.port.host_range();
             let lost = free.iter().filter_map(|part| part.intersection(hole));
@@ -186,7 +189,7 @@ mod tests {
         for holder in [PortHolder::Agent("API".to_owned()), service("other"), container] {
             for (held, wanted) in variants()
                 .iter()
-                .flat_map(|held| variants().into_iter().map(move |one| (held, one)))
+                .flat_map(|held| variants().into_iter().map(move |wanted| (held, wanted)))
             {
                 let overlaps =
                     is_wildcard(held) || is_wildcard(&wanted) || held.host_ip == wanted.host_ip;

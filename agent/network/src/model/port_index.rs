@@ -77,7 +77,7 @@ mod tests {
         for &wanted in &all {
             let mut found = index.clone().take_overlapping((Protocol::Tcp, wanted));
             found.sort();
-            assert!(found.iter().eq(all.iter().filter(|one| one.overlaps(wanted))), "{wanted}");
+            assert!(found.iter().eq(all.iter().filter(|ports| ports.overlaps(wanted))), "{wanted}");
             assert_eq!(index.overlapping((Protocol::Udp, wanted)).count(), 0);
         }
     }

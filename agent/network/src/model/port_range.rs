@@ -77,7 +77,8 @@ impl PortRange {
     pub(crate) fn without(self, holes: impl Iterator<Item = Self>) -> Vec<Self> {
         let mut holes: Vec<Self> = holes.filter(|hole| self.overlaps(*hole)).collect();
         holes.sort();
-        let (mut parts, mut first) = (Vec::new(), self.first);
+        let mut parts = Vec::new();
+        let mut first = self.first;
         for hole in holes {
             if hole.first > first {
                 parts.push(Self { first, last: hole.first - 1 });

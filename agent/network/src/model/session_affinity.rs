@@ -32,7 +32,7 @@ mod tests {
         };
         let before = chosen(&four);
         for target in four {
-            let count = before.iter().filter(|one| **one == target).count();
+            let count = before.iter().filter(|other| **other == target).count();
             assert!((200..300).contains(&count), "{target} has {count} of 1000");
         }
         let after = chosen(&four[..3]);

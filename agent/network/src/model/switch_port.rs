@@ -71,28 +71,35 @@ pub(crate) fn assign_addresses(
             || index.all.contains(&address)
             || desired.allocated.contains(&address))
     };
-    let (mut updated, mut claims) = (Ports::new(), Vec::new());
+
+    let mut updated = Ports::new();
+    let mut claims = Vec::new();
     for (name, addresses) in configured {
         let Some(port) = ports.get(name) else { continue };
         // The IPv6 leases may have changed since the port was connected.
-        let current = desired.networks.iter().find(|one| one.id == port.network.id);
+        let current = desired.networks.iter().find(|network| network.id == port.network.id);
         let network = current.unwrap_or(&port.network);
         let may_float = |address: &IpAddr| match *address {
             IpAddr::V4(address) => network.subnet.contains(&address) && is_free(address),
             IpAddr::V6(address) => network.subnet6.is_some_and(|subnet| {
-                address.is_unicast_link_local()
-                    || subnet.contains(&address) && network.ipv4_for(address).is_none_or(is_free)
+                let is_free_in_subnet =
+                    subnet.contains(&address) && network.ipv4_for(address).is_none_or(is_free);
+                address.is_unicast_link_local() || is_free_in_subnet
             }),
         };
+
         let claimed: BTreeSet<IpAddr> =
             addresses.iter().copied().filter(may_float).take(MAX_FLOATING_ADDRESSES).collect();
         for address in &claimed {
             let rank = (!port.claimed.contains(address), port.floating.contains(address));
             claims.push((rank, (&network.id, *address), name));
         }
-        let (floating, vips) = (BTreeSet::new(), index.vips_of(network, port.address));
+
+        let floating = BTreeSet::new();
+        let vips = index.vips_of(network, port.address);
         updated.insert(name.clone(), Port { claimed, floating, vips, ..port.clone() });
     }
+
     claims.sort();
     let owners: BTreeMap<_, _> = claims.into_iter().map(|(_, key, name)| (key, name)).collect();
     for ((_, address), name) in owners {

@@ -161,8 +161,9 @@ impl Random {
             2 => host.unreachable = self.some(1, Self::node),
             3 => *invalid = self.some(1, Self::node),
             4 | 5 => {
-                let peer =
-                    |one: &mut Self| (one.node(), Peer { port: 1, is_unresponsive: one.rarely() });
+                let peer = |random: &mut Self| {
+                    (random.node(), Peer { port: 1, is_unresponsive: random.rarely() })
+                };
                 overlay.peers = self.some(4, peer);
             }
             6 => host.reserved = self.some(1, |_| 50_000..=50_010),
@@ -173,7 +174,8 @@ impl Random {
                 }
             }
             9..12 => {
-                let ports = desired.services.get(&id).into_iter().flat_map(|one| &one.ports);
+                let ports =
+                    desired.services.get(&id).into_iter().flat_map(|service| &service.ports);
                 let parts: Vec<_> =
                     ports.map(|port| (port.clone(), port.published.into())).collect();
                 host.unheld_ports = BTreeMap::from([(id, parts)]);

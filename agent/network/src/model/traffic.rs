@@ -96,7 +96,8 @@ impl ProxiedPorts {
 fn proxied(snapshot: &ServiceSnapshot, id: &str, has_ipv6: bool) -> Vec<Listener> {
     let mut listeners = Vec::new();
     let Some(service) = snapshot.services.get(id) else { return listeners };
-    let is_local = service.endpoints.iter().any(|one| one.is_published_locally());
+    let is_local = service.endpoints.iter().any(|endpoint| endpoint.is_published_locally());
+
     for port in service.ports.iter().filter(|port| port.published != 0 && port.is_bound()) {
         let address = match port.host_ip {
             _ if port.mode == PortMode::Host && !is_local => continue,
@@ -104,11 +105,13 @@ fn proxied(snapshot: &ServiceSnapshot, id: &str, has_ipv6: bool) -> Vec<Listener
             Some(address) if address.is_ipv4() => continue,
             address => address.or(Some(Ipv6Addr::UNSPECIFIED.into())),
         };
-        let (purpose, protocol) = (Purpose::Published, port.protocol);
+        let purpose = Purpose::Published;
+        let protocol = port.protocol;
         let parts = snapshot.held_parts(service, port).into_iter();
         listeners.extend(parts.map(|ports| Listener { purpose, protocol, ports, address }));
     }
-    listeners.retain(|one| one.is_external(has_ipv6));
+
+    listeners.retain(|listener| listener.is_external(has_ipv6));
     listeners
 }
 

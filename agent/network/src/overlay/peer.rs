@@ -97,6 +97,7 @@ pub(super) async fn add_return_route(
             .build(),
     };
     link::add_route(netlink, with_mtu(route, mtu)).await.map_err(what())?;
+
     let rule = netlink.rule().add().fw_mark(mark).table_id(mark);
     let rule = rule.priority(RULE_PRIORITY).action(RuleAction::ToTable);
     let done = match node {
@@ -147,6 +148,7 @@ pub(super) async fn add_skip_rules(
 ) -> Result<(), NetworkError> {
     let is_old = |rule: &RuleMessage| is_skip_rule(rule, OLD_RESUME_PRIORITY);
     remove_matching(netlink, version.clone(), is_old).await?;
+
     let resume = netlink.rule().add().priority(RESUME_PRIORITY).action(RuleAction::Nop);
     let mut skip = netlink.rule().add().fw_mark(MARK).priority(SKIP_PRIORITY);
     let message = skip.message_mut();
@@ -155,12 +157,13 @@ pub(super) async fn add_skip_rules(
         .extend([RuleAttribute::FwMask(MARK_MASK), RuleAttribute::Goto(RESUME_PRIORITY)]);
     message.header.flags |= RuleFlags::Invert;
     let skip = skip.action(RuleAction::Goto);
+
     let done = match version {
         IpVersion::V4 => [resume.v4().execute().await, skip.v4().execute().await],
         IpVersion::V6 => [resume.v6().execute().await, skip.v6().execute().await],
     };
-    for one in done {
-        match one {
+    for result in done {
+        match result {
             Err(error) if link::exists_already(&error) => {}
             other => other
                 .map_err(NetworkError::netlink("add the routing rules for unmarked packets"))?,
@@ -182,7 +185,9 @@ pub(super) async fn remove_rules(netlink: &Handle) -> Result<(), NetworkError> {
 
 fn has_own_mark(rule: &RuleMessage) -> bool {
     let mut attributes = rule.attributes.iter();
-    attributes.any(|one| matches!(one, RuleAttribute::FwMark(mark) if mark & MARK_MASK == MARK))
+    attributes.any(
+        |attribute| matches!(attribute, RuleAttribute::FwMark(mark) if mark & MARK_MASK == MARK),
+    )
 }
 
 /// Returns whether the rule is either end of a skip to the priority `resume`.
@@ -267,6 +272,7 @@ pub(super) async fn add_route(
             .onlink()
             .build(),
     };
+
     let what = format!("add a route to {address} on node {node}");
     link::add_route(netlink, with_mtu(route, mtu)).await.map_err(NetworkError::netlink(what))
 }

@@ -31,6 +31,7 @@ pub(super) async fn all_exist(
     let mut missing = entries.clone();
     let v4 = (Family::V4, IpVersion::V4, RouteMessageBuilder::<Ipv4Addr>::new().build());
     let v6 = (Family::V6, IpVersion::V6, RouteMessageBuilder::<Ipv6Addr>::new().build());
+
     for (family, version, filter) in [v4, v6] {
         // Skip unused families, because the dump fails on a kernel without IPv6.
         let in_family = |entry: &RoutingEntry| match entry {
@@ -40,11 +41,13 @@ pub(super) async fn all_exist(
         if !entries.iter().any(in_family) {
             continue;
         }
+
         let mut rules = netlink.rule().get(version).execute();
         let what = || NetworkError::netlink("list routing rules");
         while let Some(rule) = rules.try_next().await.map_err(what())? {
             missing.remove(&rule_entry(family, &rule));
         }
+
         let mut routes = netlink.route().get(filter).execute();
         while let Some(route) =
             routes.try_next().await.map_err(NetworkError::netlink("list routes"))?
@@ -58,7 +61,8 @@ pub(super) async fn all_exist(
 }
 
 fn rule_entry(family: Family, rule: &RuleMessage) -> RoutingEntry {
-    let (mut priority, mut mark) = (0, None);
+    let mut priority = 0;
+    let mut mark = None;
     for attribute in &rule.attributes {
         match attribute {
             RuleAttribute::Priority(value) => priority = *value,

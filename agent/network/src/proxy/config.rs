@@ -37,12 +37,16 @@ impl Config {
             settings: self.settings.clone(),
             ..ListenerUpdate::default()
         };
+
         let empty = Self::default();
         let sent = sent.unwrap_or(&empty);
-        let upstream = self.upstream.values().filter(|one| !sent.upstream.contains_key(&one.id()));
+        let upstream =
+            self.upstream.values().filter(|socket| !sent.upstream.contains_key(&socket.id()));
         let mut sockets: Vec<Socket> = upstream.cloned().collect();
+
         for (_, old, new) in map_changes(&sent.listeners, &self.listeners) {
-            let [old_socket, new_socket] = [old, new].map(|one| one.map(|(socket, _)| socket));
+            let [old_socket, new_socket] =
+                [old, new].map(|listener| listener.map(|(socket, _)| socket));
             if old_socket != new_socket {
                 update.closed.extend(old_socket.map(Socket::id));
                 sockets.extend(new_socket.cloned());
@@ -55,6 +59,7 @@ impl Config {
                 None => {}
             }
         }
+
         let is_new = update.is_complete
             || sent.listeners != self.listeners
             || sent.settings != self.settings;

@@ -86,7 +86,8 @@ impl DnsUpdate {
         resolv_conf: &Path,
     ) -> Option<Self> {
         let zones = ZoneUpdate::between(before.unwrap_or(&Desired::default()), now);
-        let (is_complete, resolv_conf) = (before.is_none(), resolv_conf.to_owned());
+        let is_complete = before.is_none();
+        let resolv_conf = resolv_conf.to_owned();
         (is_complete || !zones.is_empty()).then_some(Self { is_complete, zones, resolv_conf })
     }
 }
@@ -126,7 +127,8 @@ impl ServerState {
     fn handle_batch(&self, socket: &Arc<UdpSocket>) -> io::Result<bool> {
         let mut queries = locked(&self.queries);
         let has_more = queries.receive(socket)?;
-        let (mut limiter, now) = (locked(&self.limiter), Instant::now());
+        let mut limiter = locked(&self.limiter);
+        let now = Instant::now();
         for (query, client) in queries.iter() {
             if !limiter.admits(client.ip(), now) {
                 increment(&self.counters.rate_limited);
@@ -234,7 +236,9 @@ fn answer_datagram(
                 increment(&source.counters.rate_limited);
                 return answer::server_failure(query);
             };
-            let (source, socket) = (source.clone(), Arc::clone(socket));
+
+            let source = source.clone();
+            let socket = Arc::clone(socket);
             let query = query.to_vec();
             tokio::spawn(async move {
                 let _permit = own;
@@ -284,6 +288,7 @@ async fn serve_stream(
         });
         let Ok(Ok(query)) = next.await else { return };
         let Some(response) = respond(&source, client, &query).await else { return };
+
         let Ok(length) = u16::try_from(response.len()) else { return };
         let mut framed = length.to_be_bytes().to_vec();
         framed.extend(response);
@@ -325,15 +330,18 @@ async fn forward(
         }
         (own.to_vec(), names.resolv_conf.clone())
     };
+
     let servers = match own.as_slice() {
         [] => source.forwarder.host_servers(&resolv_conf),
         own => own.iter().map(|address| (*address, 53).into()).collect(),
     };
+
     let client = client.ip().to_canonical();
     let pool = locked(&source.pools).get(&client).cloned();
     let namespace =
         pool.map(|pool| ClientNamespace { client, pool, uses_host_servers: own.is_empty() });
     let response = source.forwarder.resolve(query, datagram, servers, namespace.as_ref()).await;
+
     let DnsCounters { forwarded, failed, .. } = &*source.counters;
     increment(if response.is_some() { forwarded } else { failed });
     response.or_else(|| answer::server_failure(query))

@@ -34,7 +34,8 @@ impl NamespaceSockets {
 
     fn enter_and_open(netns: &File) -> io::Result<Self> {
         setns(netns, CloneFlags::CLONE_NEWNET)?;
-        let (mut sockets, flags) = (Vec::new(), SocketFlags::CLOEXEC | SocketFlags::NONBLOCK);
+        let mut sockets = Vec::new();
+        let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
         for (family, kind, count) in POOL_SIZES {
             for _ in 0..count {
                 match socket_with(family, kind, flags, None) {

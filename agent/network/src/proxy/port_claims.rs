@@ -68,36 +68,48 @@ impl Proxy {
         if ports.is_empty() {
             return Ok(());
         }
+
         ports.sort_by_key(|port| narrowness(port));
         let claimed = self.claimed();
-        let result = ports.into_iter().try_for_each(|port| {
-            // As in Docker, a container may take the port of another that is between two runs.
-            let unclaimed = self.unclaimed.rivals(holder, port).filter(|_| !holder.is_container());
-            let rival = claimed.rivals(holder, port).chain(unclaimed).next();
-            let is_ingress = port.mode == PortMode::Ingress;
-            match rival {
-                // The other service may be giving the port up. The node reports the conflict.
-                Some(Holding { holder: PortHolder::Service { .. }, .. }) if is_ingress => {
-                    return Ok(());
-                }
-                Some(_) if is_ingress && lacks_address(port) => return Ok(()),
-                Some(held) => return Err(held_error(port, held)),
-                None => {}
-            }
-            let sockets = self.bind_claimed(port)?;
-            // Ingress ports belong to the desired state, which can change them while tasks run.
-            if !is_ingress {
-                let new = || Claim { holder: holder.clone(), ports: Vec::new() };
-                let claim = self.claims.entry(owner.to_owned()).or_insert_with(new);
-                claim.ports.retain(|(earlier, _)| earlier != port);
-                claim.ports.push((port.clone(), sockets));
-                self.requests.invalidate(port);
-            }
-            Ok(())
-        });
+        let result =
+            ports.into_iter().try_for_each(|port| self.claim_port(owner, holder, port, &claimed));
+
         // Hand the sockets to the proxy so that clients fail fast until there are backends.
         let _ = self.publish_config();
         result
+    }
+
+    fn claim_port(
+        &mut self,
+        owner: &str,
+        holder: &PortHolder,
+        port: &PublishedPort,
+        claimed: &Holdings,
+    ) -> Result<(), NetworkError> {
+        // As in Docker, a container may take the port of another that is between two runs.
+        let unclaimed = self.unclaimed.rivals(holder, port).filter(|_| !holder.is_container());
+        let rival = claimed.rivals(holder, port).chain(unclaimed).next();
+        let is_ingress = port.mode == PortMode::Ingress;
+        match rival {
+            // The other service may be giving the port up. The node reports the conflict.
+            Some(Holding { holder: PortHolder::Service { .. }, .. }) if is_ingress => {
+                return Ok(());
+            }
+            Some(_) if is_ingress && lacks_address(port) => return Ok(()),
+            Some(held) => return Err(held_error(port, held)),
+            None => {}
+        }
+
+        let sockets = self.bind_claimed(port)?;
+        // Ingress ports belong to the desired state, which can change them while tasks run.
+        if !is_ingress {
+            let new = || Claim { holder: holder.clone(), ports: Vec::new() };
+            let claim = self.claims.entry(owner.to_owned()).or_insert_with(new);
+            claim.ports.retain(|(earlier, _)| earlier != port);
+            claim.ports.push((port.clone(), sockets));
+            self.requests.invalidate(port);
+        }
+        Ok(())
     }
 
     /// Binds a port that has no rival. A socket of the same holder, or of an ingress port that
@@ -109,12 +121,14 @@ impl Proxy {
                 Ok(opened) => sockets.extend(opened),
                 Err(error) => {
                     let open = self.sockets.all().map(|(listen_addr, _)| listen_addr);
-                    let own =
-                        open.filter(|one| one.overlaps(&port) && !self.gateways.contains(*one));
-                    let own: Vec<_> = own.map(|one| one.port().2).collect();
+                    let own = open.filter(|listen_addr| {
+                        listen_addr.overlaps(&port) && !self.gateways.contains(*listen_addr)
+                    });
+                    let own: Vec<_> = own.map(|listen_addr| listen_addr.port().2).collect();
                     if error.kind() != ErrorKind::AddrInUse || own.is_empty() {
                         return Err(bind_error(&port, error));
                     }
+
                     // A wider address can also cover the address of a host process.
                     let is_foreign = |at: IpAddr| {
                         port.bind_ip().is_none()
@@ -148,7 +162,7 @@ impl Proxy {
         for (task, claim) in &mut self.claims {
             let services = self.requests.services_of(task);
             let is_published =
-                |port: &PublishedPort| services.iter().any(|one| one.ports.contains(port));
+                |port: &PublishedPort| services.iter().any(|service| service.ports.contains(port));
             let dropped =
                 claim.ports.extract_if(.., |(port, _)| !services.is_empty() && !is_published(port));
             dropped.for_each(|(port, _)| self.requests.invalidate(&port));

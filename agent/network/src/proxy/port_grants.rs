@@ -58,15 +58,18 @@ impl Proxy {
     pub(super) fn open_ports(&mut self) -> PortOutcome {
         let (old, new) = self.requests.take_invalid();
         let before = self.revoke(old, &new);
-        let (claimed, mut held) = (self.claimed(), Holdings::default());
+        let claimed = self.claimed();
+        let mut held = Holdings::default();
+
         // A service keeps an open ingress port against other ingress ports while it requests it.
         let mut kept = claimed.clone();
-        for request in new.iter().filter(|one| one.port.mode == PortMode::Ingress) {
+        for request in new.iter().filter(|request| request.port.mode == PortMode::Ingress) {
             let holder = request.service.holder();
             for part in before.parts_of(&holder, &request.port) {
                 kept.insert(&holder, &request.port.slice(part));
             }
         }
+
         let mut refusals = Vec::new();
         for mut request in new {
             let taken = if request.port.mode == PortMode::Ingress { &kept } else { &claimed };
@@ -80,7 +83,8 @@ impl Proxy {
     /// Takes back what the `old` requests were granted, but leaves their sockets open for the `new`
     /// ones. Returns what they held without a claim.
     fn revoke(&mut self, old: Vec<Request>, new: &[Request]) -> Holdings {
-        let requested: BTreeSet<HostPorts> = new.iter().map(|one| one.port.host_ports()).collect();
+        let requested: BTreeSet<HostPorts> =
+            new.iter().map(|request| request.port.host_ports()).collect();
         let mut held = Holdings::default();
         for Request { port, sockets, forwarded, .. } in old {
             self.unclaimed.move_to(&mut held, port.index_key());
@@ -102,12 +106,14 @@ impl Proxy {
         taken: &Holdings,
         held: &mut Holdings,
     ) -> Vec<Refusal> {
-        let (holder, port) = (request.service.holder(), &request.port.clone());
+        let holder = request.service.holder();
+        let port = &request.port.clone();
         let (free, obstacles) = held.split(taken, &holder, port);
         let cause =
             |rival: Option<Holding>| rival.map_or(RefusalCause::Unneeded, RefusalCause::Held);
         let mut refused: Vec<_> =
             obstacles.into_iter().map(|(part, rival)| (part, cause(rival))).collect();
+
         for (part, opened) in self.open_parts(request, free) {
             let is_verified = match opened {
                 Ok(is_verified) => is_verified,
@@ -116,6 +122,7 @@ impl Proxy {
                     continue;
                 }
             };
+
             let part = port.slice(part);
             held.insert(&holder, &part);
             if port.mode == PortMode::Ingress || holder.is_container() {
@@ -126,6 +133,7 @@ impl Proxy {
                 request.forwarded.push(part.host_ports());
             }
         }
+
         let is_elsewhere = !refused.is_empty() && lacks_address(port);
         let refusals = refused.into_iter().map(|(part, cause)| Refusal {
             service: request.service.id.clone(),
@@ -144,18 +152,21 @@ impl Proxy {
         request: &mut Request,
         free: Vec<PortRange>,
     ) -> Vec<(PortRange, io::Result<bool>)> {
-        let (service, port) = (&request.service, &request.port);
+        let service = &request.service;
+        let port = &request.port;
         let mut results = Vec::new();
         if !port.is_bound() {
-            let (in_use, is_here) = (self.unbound.ports_in_use(port), !lacks_address(port));
+            let in_use = self.unbound.ports_in_use(port);
+            let is_here = !lacks_address(port);
             for part in free {
                 let used = in_use.iter().filter(|used| part.contains(**used));
                 let used = used.map(|used| PortRange::from(*used));
-                results.extend(used.clone().map(|one| (one, Err(ErrorKind::AddrInUse.into()))));
-                results.extend(part.without(used).into_iter().map(|one| (one, Ok(is_here))));
+                results.extend(used.clone().map(|range| (range, Err(ErrorKind::AddrInUse.into()))));
+                results.extend(part.without(used).into_iter().map(|range| (range, Ok(is_here))));
             }
             return results;
         }
+
         let addresses = service.targets(port);
         for number in free.into_iter().flat_map(PortRange::ports) {
             let port = &port.slice(number.into());
@@ -178,13 +189,10 @@ impl Proxy {
                 Ok(None) => Ok(false),
                 // The port has no rival, so the wildcard socket belongs to the same holder.
                 Err(error)
-                    if ListenAddr::covering(port).any(|one| self.ports.contains_key(&one)) =>
+                    if ListenAddr::covering(port)
+                        .any(|covering| self.ports.contains_key(&covering)) =>
                 {
-                    if error.kind() == ErrorKind::AddrInUse {
-                        Ok(true)
-                    } else {
-                        Err(error)
-                    }
+                    if error.kind() == ErrorKind::AddrInUse { Ok(true) } else { Err(error) }
                 }
                 Err(error) => Err(error),
             };
@@ -199,7 +207,7 @@ impl Proxy {
             None => self.ports.remove(&listen_addr),
         };
         let [old, new] = [&old, &backends]
-            .map(|side| side.iter().flat_map(|one| &one.endpoints).map(|to| to.ip()));
+            .map(|side| side.iter().flat_map(|backends| &backends.endpoints).map(|to| to.ip()));
         self.backend_addresses.replace(old, new);
         self.sockets.unsettled.insert(listen_addr);
     }

@@ -62,7 +62,8 @@ impl Requests {
                 self.addresses.count(address, is_added);
             }
         }
-        for endpoint in service.endpoints.iter().filter(|one| one.is_published_locally()) {
+        for endpoint in service.endpoints.iter().filter(|endpoint| endpoint.is_published_locally())
+        {
             let pair = (endpoint.task.clone(), service.id.clone());
             match is_added {
                 true => self.local_tasks.insert(pair),
@@ -85,7 +86,8 @@ impl Requests {
 
     fn invalidate_all(&mut self) {
         let all = PortRange { first: 0, last: u16::MAX };
-        self.invalid.extend([Protocol::Tcp, Protocol::Udp, Protocol::Sctp].map(|one| (one, all)));
+        self.invalid
+            .extend([Protocol::Tcp, Protocol::Udp, Protocol::Sctp].map(|protocol| (protocol, all)));
     }
 
     /// Removes the invalid requests, and all that overlap them directly or indirectly. Returns
@@ -98,19 +100,24 @@ impl Requests {
                 old.push(request);
             }
         }
+
         let changed = std::mem::take(&mut self.changed);
-        let kept = old.iter().filter(|one| !changed.contains(&one.service.id));
-        let mut new: Vec<_> = kept.map(|one| (&one.service, &one.port)).collect();
+        let kept = old.iter().filter(|request| !changed.contains(&request.service.id));
+        let mut new: Vec<_> = kept.map(|request| (&request.service, &request.port)).collect();
         for service in changed.iter().filter_map(|id| self.services.get(id)) {
             new.extend(requested_ports(service).map(|port| (service, port)));
         }
+
         // Host-mode ports come first, because their containers claimed them, if only from a previous
         // agent.
         new.sort_by_key(|&(service, port)| {
             let is_ingress = port.mode == PortMode::Ingress;
             (is_ingress, narrowness(port), &service.id, port.host_ports(), port.target)
         });
-        new.dedup_by(|(one, port), (other, same)| one.id == other.id && port == same);
+        new.dedup_by(|(service, port), (other, other_port)| {
+            service.id == other.id && port == other_port
+        });
+
         let new = new.into_iter().map(|(service, port)| Request {
             service: Arc::clone(service),
             port: port.clone(),
@@ -137,7 +144,8 @@ impl Requests {
 
 /// Returns the ports that a service requests on this node.
 fn requested_ports(service: &Service) -> impl Iterator<Item = &PublishedPort> {
-    let is_here = service.port_holder.is_some() || service.endpoints.iter().any(|one| one.local);
+    let is_here =
+        service.port_holder.is_some() || service.endpoints.iter().any(|endpoint| endpoint.local);
     let ports = service.ports.iter().filter(|port| port.published != 0);
     ports.filter(move |port| is_here || port.mode == PortMode::Ingress)
 }

@@ -55,6 +55,7 @@ async fn serve(agents: UnixListener) -> io::Result<()> {
             Err(_) => {}
         }
     }
+
     drop(agents);
     served.drain().await;
     Ok(())
@@ -129,7 +130,9 @@ impl Server {
         let ListenerUpdate { is_complete, mut closed, gateways, ports, settings } = update;
         let Settings { has_remote_backends, devices, dns_clients } = settings;
         self.set_dns_clients(dns_clients)?;
-        (self.has_remote_backends, self.devices) = (has_remote_backends, devices);
+        self.has_remote_backends = has_remote_backends;
+        self.devices = devices;
+
         if is_complete {
             let listed: BTreeSet<_> = ports.iter().map(|(id, _)| id).chain(&gateways).collect();
             closed.extend(self.listening.keys().filter(|id| !listed.contains(id)));
@@ -137,6 +140,7 @@ impl Server {
         for id in closed {
             self.close(id).await;
         }
+
         let ports = ports.into_iter().map(|(id, backends)| (id, Some(backends)));
         for (id, backends) in gateways.into_iter().map(|id| (id, None)).chain(ports) {
             let targets = backends.map(|backends| self.ports.set_backends(id, backends));
@@ -157,7 +161,8 @@ impl Server {
 
     /// Assigns upstream sockets to their clients, and closes those that are no longer listed.
     fn set_dns_clients(&mut self, clients: Vec<DnsClient>) -> io::Result<()> {
-        let (mut pools, mut by_client) = (BTreeMap::new(), PoolsByClient::new());
+        let mut pools = BTreeMap::new();
+        let mut by_client = PoolsByClient::new();
         for DnsClient { addresses, sockets } in clients {
             let pool = match self.pools.get(&sockets) {
                 Some(pool) => Arc::clone(pool),
@@ -189,8 +194,9 @@ impl Server {
         let is_own = |name: &CStr| name.to_bytes().starts_with(self.devices.as_bytes());
         let is_configured = !self.devices.is_empty();
         // If the interfaces cannot be listed, assume that containers exist.
-        let has_containers =
-            || if_nameindex().map_or(true, |all| all.iter().any(|one| is_own(one.name())));
+        let has_containers = || {
+            if_nameindex().map_or(true, |all| all.iter().any(|interface| is_own(interface.name())))
+        };
         !(self.has_remote_backends || is_configured && has_containers())
     }
 

@@ -144,6 +144,7 @@ impl ListenAddr {
         let kind = if is_stream { SocketType::STREAM } else { SocketType::DGRAM };
         let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
         let socket = socket_with(family, kind, flags, None)?;
+
         if self.address.is_ipv6() {
             set_ipv6_v6only(&socket, !self.is_dual)?;
         }
@@ -152,6 +153,7 @@ impl ListenAddr {
             // Allow binding while connections from a previous listener still exist.
             set_socket_reuseaddr(&socket, true)?;
         }
+
         bind(&socket, &self.address)?;
         if is_stream {
             listen(&socket, BACKLOG)?;
@@ -219,7 +221,7 @@ impl Sockets {
     /// Closes the unsettled sockets that `is_used` rejects. Returns whether any were closed.
     pub(super) fn retain(&mut self, is_used: impl Fn(&ListenAddr) -> bool) -> bool {
         let before = self.open.len();
-        for listen_addr in self.unsettled.iter().filter(|one| !is_used(one)) {
+        for listen_addr in self.unsettled.iter().filter(|listen_addr| !is_used(listen_addr)) {
             self.open.remove(listen_addr);
         }
         self.open.len() < before
@@ -256,6 +258,7 @@ impl Sockets {
         if let Some(port) = self.dns_port(gateway) {
             return Ok(port);
         }
+
         match self.open_dns(gateway, DNS_PORT) {
             Err(error)
                 if matches!(
@@ -343,11 +346,11 @@ mod tests {
         if shoal_prereq::lacks_root() {
             return;
         }
-        let [one, other] = [1, 2].map(|last| IpAddr::from([127, 9, 7, last]));
-        let datagrams = UdpSocket::bind((one, DNS_PORT)).unwrap();
-        let connections = TcpListener::bind((other, DNS_PORT)).unwrap();
+        let [first, second] = [1, 2].map(|last| IpAddr::from([127, 9, 7, last]));
+        let datagrams = UdpSocket::bind((first, DNS_PORT)).unwrap();
+        let connections = TcpListener::bind((second, DNS_PORT)).unwrap();
         let mut sockets = Sockets::default();
-        for gateway in [one, other] {
+        for gateway in [first, second] {
             let port = sockets.listen_dns(gateway).unwrap();
             assert!(port != DNS_PORT && port < 1024, "expected another privileged port: {port}");
             assert!(
@@ -358,9 +361,9 @@ mod tests {
         }
         // The fallback port is kept for as long as its sockets are open.
         drop((datagrams, connections));
-        assert_ne!(sockets.listen_dns(one).unwrap(), DNS_PORT);
+        assert_ne!(sockets.listen_dns(first).unwrap(), DNS_PORT);
         sockets.retain(|_| false);
-        assert_eq!(sockets.listen_dns(one).unwrap(), DNS_PORT);
+        assert_eq!(sockets.listen_dns(first).unwrap(), DNS_PORT);
     }
 
     #[test]

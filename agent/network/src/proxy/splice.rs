@@ -36,28 +36,30 @@ pub(super) const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(120);
 /// # Errors
 ///
 /// Returns an error if either side fails, or if a half-closed connection is idle for
-/// `idle_timeout`. Both directions are then abandoned, but data that `other` sent before closing is
-/// still delivered.
+/// `idle_timeout`. Both directions are then abandoned, but data that `backend` sent before closing
+/// is still delivered.
 pub(super) async fn forward_bidirectional(
-    one: &mut TcpStream,
-    other: &mut TcpStream,
+    client: &mut TcpStream,
+    backend: &mut TcpStream,
     files: &PortQuota,
     idle_timeout: Duration,
 ) -> io::Result<()> {
-    let (mut from_one, to_one) = one.split();
-    let (from_other, to_other) = other.split();
+    let (mut from_client, to_client) = client.split();
+    let (from_backend, to_backend) = backend.split();
     let activity = Activity::default();
+
     let both = async {
         let mut downstream =
-            pin!(forward_and_shutdown(from_other.as_ref(), to_one, files, &activity));
+            pin!(forward_and_shutdown(from_backend.as_ref(), to_client, files, &activity));
         let sent = {
             let mut upstream =
-                pin!(forward_and_shutdown(from_one.as_ref(), to_other, files, &activity));
+                pin!(forward_and_shutdown(from_client.as_ref(), to_backend, files, &activity));
             tokio::select! {
                 sent = &mut upstream => sent,
                 received = &mut downstream => return if received.is_ok() { upstream.await } else { received },
             }
         };
+
         match sent.as_ref().map_err(io::Error::kind) {
             Ok(()) => downstream.await,
             // The backend closed, but its last response may be in flight. Drain the client, because
@@ -66,12 +68,13 @@ pub(super) async fn forward_bidirectional(
                 let mut sink = tokio::io::sink();
                 tokio::select! {
                     received = downstream => received.and(sent),
-                    Err(error) = tokio::io::copy(&mut from_one, &mut sink) => Err(error),
+                    Err(error) = tokio::io::copy(&mut from_client, &mut sink) => Err(error),
                 }
             }
             Err(_) => sent,
         }
     };
+
     tokio::select! {
         biased;
         done = both => done,
@@ -195,6 +198,7 @@ impl Pipe {
             if left == 0 {
                 return Ok(SourceState::Eof);
             }
+
             while left > 0 {
                 let empty = move || splice(&self.outlet, to, left);
                 let written = to.async_io(Interest::WRITABLE, empty).await?;

@@ -41,7 +41,8 @@ impl Supervisor {
         config: watch::Receiver<Arc<Config>>,
         done: watch::Sender<u64>,
     ) -> io::Result<(Self, Vec<OwnedFd>)> {
-        let (program, dir) = (setup.program.clone(), setup.dir.clone());
+        let program = setup.program.clone();
+        let dir = setup.dir.clone();
         let (mut process, inherited) =
             shoal_proxy_process::Supervisor::adopt(PROFILE, program, dir).await?;
         let mut sent = SentConfig::default();
@@ -74,6 +75,7 @@ impl Supervisor {
                 }
                 self.done.send_replace(config.generation);
             }
+
             tokio::select! {
                 changed = self.config.changed() => if changed.is_err() {
                     return;
@@ -109,12 +111,15 @@ impl Supervisor {
             self.process.drain_all().await;
             return Ok(());
         }
-        let (connection, sent) = (self.process.start()?, self.sent.config.as_deref());
+
+        let connection = self.process.start()?;
+        let sent = self.sent.config.as_deref();
         // Send the DNS records first, so that clients of a new gateway are already known.
         let before = sent.map(|sent| &*sent.desired);
         if let Some(update) = DnsUpdate::between(before, &config.desired, &self.resolv_conf) {
             connection.request(SET_DNS, &encoded(&update)).await?;
         }
+
         if let Some((update, mut sockets)) = config.listeners_since(sent) {
             sockets.retain(|socket| !self.sent.inherited.contains(&socket.id()));
             for socket in sockets {
@@ -122,6 +127,7 @@ impl Supervisor {
             }
             connection.request(SET_LISTENERS, &encoded(&update)).await?;
         }
+
         // This closes the agent's copies of the removed sockets.
         self.sent = SentConfig { inherited: BTreeSet::new(), config: Some(Arc::clone(config)) };
         self.process.drain_outdated().await;

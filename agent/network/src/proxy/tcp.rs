@@ -55,6 +55,7 @@ async fn forward(
         (true, Ok(own)) => proxy_protocol::header(address, own),
         (true, Err(_)) => return,
     };
+
     for target in backends.order(address.ip().to_canonical(), counter) {
         // With the PROXY protocol, the backend must trust the proxy, and learns the real client.
         let source = match backends.proxy_protocol {
@@ -63,6 +64,7 @@ async fn forward(
         };
         let connect = tokio::time::timeout(CONNECT_TIMEOUT, connect_from(source, target));
         let Ok(Ok(mut server)) = connect.await else { continue };
+
         for side in [&client, &server] {
             // Best effort: failing to disable Nagle's algorithm only adds latency.
             let _ = side.set_nodelay(true);
@@ -72,6 +74,7 @@ async fn forward(
         if server.write_all(&header).await.is_err() {
             continue;
         }
+
         // An error on either side closes both, so there is nothing to report.
         let _ = splice::forward_bidirectional(
             &mut client,
@@ -82,6 +85,7 @@ async fn forward(
         .await;
         return;
     }
+
     // If this fails, the connection is closed normally.
     let _ = client.set_zero_linger();
 }
@@ -127,8 +131,9 @@ mod tests {
     fn count_keepalive_sockets(port: u16) -> usize {
         let table = std::fs::read_to_string("/proc/self/net/tcp").unwrap();
         let is_its = |line: &&str| line.contains(&format!(":{port:04X} "));
-        let timer =
-            |line: &str| line.split_whitespace().nth(5).is_some_and(|one| one.starts_with("02"));
+        let timer = |line: &str| {
+            line.split_whitespace().nth(5).is_some_and(|timer| timer.starts_with("02"))
+        };
         table.lines().filter(is_its).filter(|line| timer(line)).count()
     }
 

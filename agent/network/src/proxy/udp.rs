@@ -38,6 +38,7 @@ pub(super) async fn serve(
     let mut flows: HashMap<(SocketAddr, LocalAddr), Flow> = HashMap::new();
     let mut counter: usize = 0;
     let mut buffer = Vec::new();
+
     loop {
         let receive = async {
             // The firewall serves most ports, so most sockets never need a buffer.
@@ -52,6 +53,7 @@ pub(super) async fn serve(
             }
         };
         let Ok((length, client, local)) = received else { continue };
+
         let packet = buffer[..length].to_vec();
         let backends = Arc::clone(&targets.borrow());
         if let Some(flow) = flows.get(&(client, local))
@@ -62,6 +64,7 @@ pub(super) async fn serve(
             let _ = flow.packets.try_send(packet);
             continue;
         }
+
         counter = counter.wrapping_add(1);
         let order = backends.order(client.ip().to_canonical(), counter);
         let Some(target) = order.first().copied() else { continue };
@@ -72,18 +75,16 @@ pub(super) async fn serve(
             continue;
         }
         let Some(permit) = files.take(1) else { continue };
+
         let (packets, receiver) = mpsc::channel(BACKLOG);
         let _ = packets.try_send(packet);
         // This also closes any previous flow to a removed backend.
         flows.insert((client, local), Flow { target, packets });
+
         let flow = relay(Arc::clone(&socket), (client, local), target, receiver);
-        let mut targets = targets.clone();
         // Close the flow when the backend is removed, so that its address's next owner cannot
         // reply.
-        let removed = async move {
-            drop(targets.wait_for(|now| !now.contains(target)).await);
-            tokio::time::sleep(DRAIN_TIMEOUT).await;
-        };
+        let removed = until_removed(targets.clone(), target);
         tokio::spawn(async move {
             let _permit = permit;
             tokio::select! {
@@ -92,6 +93,12 @@ pub(super) async fn serve(
             }
         });
     }
+}
+
+/// Waits until `target` is no longer a backend, and then for its pending replies.
+async fn until_removed(mut targets: Targets, target: SocketAddr) {
+    drop(targets.wait_for(|now| !now.contains(target)).await);
+    tokio::time::sleep(DRAIN_TIMEOUT).await;
 }
 
 /// Relays one flow until it is idle or the backend refuses a packet.
@@ -107,6 +114,7 @@ async fn relay(
     if inside.connect(target).await.is_err() {
         return;
     }
+
     let mut buffer = vec![0; 65_536];
     loop {
         let step = tokio::time::timeout(IDLE_TIMEOUT, async {

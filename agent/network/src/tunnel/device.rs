@@ -59,6 +59,7 @@ impl Device {
             connecting: BTreeMap::new(),
             tuned_overlay: None,
         };
+
         if let Ok(state) = index(namespace).await.and_then(|_| device.state()) {
             device.private_key = state.private_key;
             for (key, peer) in state.peers {
@@ -68,6 +69,7 @@ impl Device {
             delete(host, namespace).await?;
             device.create(host, namespace).await?;
         }
+
         bring_up(namespace, address, mtu).await?;
         Ok(device)
     }
@@ -96,6 +98,7 @@ impl Device {
             // A reset reopens the sockets.
             self.tuned_overlay = None;
         }
+
         for change in config::peer_changes(&self.peers, &peers) {
             self.set(&change)?;
             // Only one side retries, so that the handshakes do not collide again.
@@ -115,6 +118,7 @@ impl Device {
         if self.connecting.is_empty() {
             return Ok(());
         }
+
         let handshakes = self.handshakes()?;
         for (key, (started, retries)) in std::mem::take(&mut self.connecting) {
             let pending = self.peers.get(&key).filter(|peer| !handshakes.contains_key(*peer));
@@ -169,21 +173,23 @@ impl Device {
 
 /// Fails if the port is in use, which wireguard-go does not report reliably.
 fn check_port() -> Result<(), NetworkError> {
-    let (port, protocol) = (WIREGUARD_PORT, Protocol::Udp);
+    let port = WIREGUARD_PORT;
+    let protocol = Protocol::Udp;
     let bound = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port));
     bound.map(drop).map_err(|source| NetworkError::Port { port, protocol, address: None, source })
 }
 
 async fn index(namespace: &Namespace) -> Result<u32, NetworkError> {
     let mut found = namespace.netlink.link().get().match_name(namespace.device.clone()).execute();
-    let found = found.try_next().await.and_then(|one| one.ok_or(rtnetlink::Error::RequestFailed));
+    let found = found.try_next().await.and_then(|link| link.ok_or(rtnetlink::Error::RequestFailed));
     Ok(found.map_err(NetworkError::netlink("find the WireGuard interface"))?.header.index)
 }
 
 /// Gives the interface the node's address and the namespace's default route.
 async fn bring_up(namespace: &Namespace, address: Ipv4Addr, mtu: u32) -> Result<(), NetworkError> {
     let failed = || NetworkError::netlink("bring the WireGuard interface up");
-    let (netlink, index) = (&namespace.netlink, index(namespace).await?);
+    let netlink = &namespace.netlink;
+    let index = index(namespace).await?;
     let up = LinkUnspec::new_with_index(index).mtu(mtu).up().build();
     netlink.link().set(up).execute().await.map_err(failed())?;
     let address = IpNet::from(IpAddr::V4(address));

@@ -30,7 +30,8 @@ struct KeyPair {
 impl KeyPair {
     fn generate() -> Result<Self, NetworkError> {
         // Unlike /dev/urandom, this blocks until the kernel's generator has been seeded.
-        let (source, mut key) = (Path::new("/dev/random"), [0_u8; 32]);
+        let source = Path::new("/dev/random");
+        let mut key = [0_u8; 32];
         let read = File::open(source).and_then(|mut file| file.read_exact(&mut key));
         read.map_err(NetworkError::io(source))?;
         // Clamp the key (RFC 7748, section 5), so that it equals the key that an interface reports.
@@ -81,6 +82,7 @@ impl KeyFile {
             Some(keys) if keys.generation == generation => keys.newest,
             _ => KeyPair::generate()?,
         };
+
         let keys = Keys { generation, newest, active: self.keys.map_or(newest, in_use) };
         if self.keys != Some(keys) {
             self.keys = Some(keys);

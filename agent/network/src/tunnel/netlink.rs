@@ -36,9 +36,11 @@ impl Client {
         let nlas = vec![GenlCtrlAttrs::FamilyName(WireguardMessage::family_name().to_owned())];
         let request = GenlCtrl { cmd: GenlCtrlCmd::GetFamily, nlas };
         let responses = rtnl::call(|| call(&socket, request.family_id(), NLM_F_ACK, request))?;
-        let family = responses.iter().flat_map(|one| &one.nlas).find_map(|one| match one {
-            GenlCtrlAttrs::FamilyId(id) => Some(*id),
-            _ => None,
+        let family = responses.iter().flat_map(|attribute| &attribute.nlas).find_map(|attribute| {
+            match attribute {
+                GenlCtrlAttrs::FamilyId(id) => Some(*id),
+                _ => None,
+            }
         });
         Ok(Self { socket, family: family.ok_or(io::ErrorKind::Unsupported)? })
     }

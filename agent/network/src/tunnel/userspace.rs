@@ -47,6 +47,7 @@ pub(super) async fn start(program: &Path, device: &str) -> io::Result<()> {
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn()?;
+
     let begin = Instant::now();
     while UnixStream::connect(socket(device)).is_err() {
         if let Some(status) = child.try_wait()? {
@@ -59,12 +60,14 @@ pub(super) async fn start(program: &Path, device: &str) -> io::Result<()> {
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+
     shoal_spawn::task(async move { child.wait().await });
     Ok(())
 }
 
 pub(super) fn get(device: &str) -> io::Result<State> {
-    let (mut state, mut peer) = (State::default(), None);
+    let mut state = State::default();
+    let mut peer = None;
     for line in call(device, "get=1\n\n")? {
         match (line.split_once('='), peer.map(|key| state.peers.entry(key).or_default())) {
             (Some(("private_key", key)), _) => state.private_key = from_hex(key).map(PrivateKey),

@@ -32,7 +32,7 @@ pub(crate) fn first_packet_is_not_lost() {
             go.send(()).unwrap();
         };
         for round in 1..=ROUNDS {
-            let addresses = (1..=CONCURRENCY).map(|one| Ipv4Addr::new(10, 64, round, one));
+            let addresses = (1..=CONCURRENCY).map(|host| Ipv4Addr::new(10, 64, round, host));
             join_all(addresses.map(&attach_and_send)).await;
             for _ in 0..CONCURRENCY {
                 assert!(fixture::receive(&server).is_ok(), "a packet was lost in round {round}");

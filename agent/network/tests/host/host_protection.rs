@@ -435,7 +435,7 @@ pub(crate) fn peer_cannot_forge_flows() {
         encapsulate_from(node, 0x0800, &fixture::packet(from, to, [0, 0], &datagram(53)))
     };
     let six = |from, to| {
-        let [from, to] = [from, to].map(|one| dual.ipv6_for(one).unwrap().octets());
+        let [from, to] = [from, to].map(|address| dual.ipv6_for(address).unwrap().octets());
         let header = [0x60, 0, 0, 0, 0, 8, 17, 64];
         encapsulate_from(PEER, 0x86dd, &[&header[..], &from, &to, &datagram(53)].concat())
     };

@@ -29,7 +29,7 @@ fn hidden_error(from: Ipv6Addr, ports: [u16; 2]) -> Vec<u8> {
     let (outside, node) = (OUTSIDE.octets(), NODE.octets());
     let mut error = [&header[..], &outside, &node, &client, &server, &[0, 24, 0, 0], MARK].concat();
     let summed = [&from.octets()[..], &outside, &[0, error.len() as u8, 0, 58], &error].concat();
-    let sum: u32 = summed.chunks(2).map(|two| u32::from(two[0]) << 8 | u32::from(two[1])).sum();
+    let sum: u32 = summed.chunks(2).map(|pair| u32::from(pair[0]) << 8 | u32::from(pair[1])).sum();
     error[2..4].copy_from_slice(&(!((sum % 0xffff) as u16)).to_be_bytes());
     [&[58, 2][..], &[0; 14], &error].concat()
 }
@@ -57,7 +57,8 @@ pub(crate) fn drops_link_local_and_forged_icmpv6() {
             client.send_to(&[], (NODE, 7777)).unwrap();
             let port = fixture::receive(&host).unwrap().1.port();
 
-            let [hidden, plain] = [ipproto::AH, ipproto::ICMPV6].map(|one| raw(&outside, one));
+            let [hidden, plain] =
+                [ipproto::AH, ipproto::ICMPV6].map(|protocol| raw(&outside, protocol));
             let error = hidden_error(dual.ipv6_for(OWN).unwrap(), [port, 7777]);
             raw(&container, ipproto::AH).send_to(&error, (OUTSIDE, 0)).unwrap();
             let own = raw(&container, ipproto::ICMPV6);
@@ -65,7 +66,11 @@ pub(crate) fn drops_link_local_and_forged_icmpv6() {
                 own.send_to(&[&[first][..], &[0; 7], MARK].concat(), (OUTSIDE, 0)).unwrap();
             }
             let mut messages = std::iter::repeat_with(|| fixture::receive(&plain).unwrap().0);
-            assert_eq!(messages.find(|one| one.ends_with(MARK)).unwrap()[0], ECHO, "{kind}");
+            assert_eq!(
+                messages.find(|message| message.ends_with(MARK)).unwrap()[0],
+                ECHO,
+                "{kind}"
+            );
             hidden.set_nonblocking(true).unwrap();
             assert!(
                 hidden.recv(&mut [0]).is_err(),

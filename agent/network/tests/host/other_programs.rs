@@ -48,10 +48,10 @@ pub(crate) fn changed_sysctls_are_repaired() {
             echo 1 >ipv6/conf/up0/accept_ra; echo 80 >ipv4/neigh/$veth/proxy_delay
             echo 0 | tee ipv4/conf/$veth/proxy_arp ipv4/conf/$veth/accept_local
             echo 1 | tee ipv4/conf/shoalvx*/rp_filter ipv4/conf/$veth/rp_filter
-            for one in $veth 'shoalvx*'; do
-                echo 1 | tee ipv4/conf/$one/send_redirects ipv6/conf/$one/accept_ra \
-                    ipv6/conf/$one/accept_redirects ipv6/conf/$one/disable_ipv6
-                echo 0 | tee ipv4/conf/$one/forwarding
+            for device in $veth 'shoalvx*'; do
+                echo 1 | tee ipv4/conf/$device/send_redirects ipv6/conf/$device/accept_ra \
+                    ipv6/conf/$device/accept_redirects ipv6/conf/$device/disable_ipv6
+                echo 0 | tee ipv4/conf/$device/forwarding
             done");
         let lost = || {
             let now = state();
@@ -113,8 +113,9 @@ pub(crate) fn network_shares_the_subnet_of_an_idle_docker_bridge() {
             let client = switching::container(&engine, 2, &[1], false).await;
             let server = switching::container(&engine, 3, &[1], false).await;
             fixture::expect_reachable(&client, &["10.1.0.1", "10.1.0.3", "192.0.2.2"]).await;
-            let [client, server] = [client, server]
-                .map(|one| fixture::in_namespace(&one, || UdpSocket::bind("0.0.0.0:0")).unwrap());
+            let [client, server] = [client, server].map(|namespace| {
+                fixture::in_namespace(&namespace, || UdpSocket::bind("0.0.0.0:0")).unwrap()
+            });
             for to in ["10.1.0.3", "10.1.0.8"] {
                 client.send_to(b"", (to, server.local_addr().unwrap().port())).unwrap();
                 assert_eq!(fixture::receive(&server).unwrap().1.ip().to_string(), "10.1.0.2");

@@ -122,8 +122,8 @@ pub(crate) fn masquerade_avoids_published_and_reserved_ports() {
             observed_source(&client, &attacker, 0);
             peer.set_nonblocking(true).unwrap();
             assert!(peer.recv(&mut []).is_err(), "{kind}");
-            for one in ["server", "thief"] {
-                engine.detach(one).await.unwrap();
+            for container in ["server", "thief"] {
+                engine.detach(container).await.unwrap();
             }
             engine.remove_all().await.unwrap();
         });
@@ -256,8 +256,8 @@ pub(crate) fn published_port_flow_is_flushed_with_either_endpoint() {
         );
         requester.send_to(b"neighbour's", (SERVER, 7000)).unwrap();
         assert_eq!(fixture::receive(&served).unwrap().0, b"neighbour's");
-        for one in ["one", "thief"] {
-            engine.detach(one).await.unwrap();
+        for container in ["one", "thief"] {
+            engine.detach(container).await.unwrap();
         }
         engine.remove_all().await.unwrap();
     });
@@ -444,8 +444,8 @@ pub(crate) fn udp_flows_follow_reassigned_port() {
         };
         let own = client.local_addr().unwrap().port();
         until("the client's source port is preserved", sender, |port| *port == Some(own)).await;
-        for one in ["one", "thief"] {
-            engine.detach(one).await.unwrap();
+        for container in ["one", "thief"] {
+            engine.detach(container).await.unwrap();
         }
         engine.remove_all().await.unwrap();
     });

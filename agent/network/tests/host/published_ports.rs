@@ -99,7 +99,7 @@ pub(crate) fn host_process_keeps_its_bound_port() {
             );
             let conflicts: Vec<PortConflict> = engine.port_conflicts().borrow().clone();
             let conflicts: Vec<(u16, bool)> =
-                conflicts.iter().map(|one| (one.port, one.loopback)).collect();
+                conflicts.iter().map(|conflict| (conflict.port, conflict.loopback)).collect();
             assert_eq!(conflicts, [(8080, false), (8081, true)], "{kind}");
             // The host listener closes after this client.
             assert_eq!(fetch(&outside, 8080), "program", "{kind}");

@@ -38,8 +38,8 @@ fn send_with_offload(
     let header = [u8::from(checksum.is_some()), 0, 0, 0, 0, 0, low, high, 0, 0];
     let frame = [&header[..], &to, &[2, 0, 0, 0, 0, 1], &kind.to_be_bytes(), packet].concat();
     fixture::in_namespace(host, move || {
-        let mut own = getifaddrs().unwrap().filter(|one| one.interface_name == link);
-        let link = own.find_map(|one| one.address?.as_link_addr().copied()).unwrap();
+        let mut own = getifaddrs().unwrap().filter(|entry| entry.interface_name == link);
+        let link = own.find_map(|entry| entry.address?.as_link_addr().copied()).unwrap();
         let socket = rustix::net::socket(AddressFamily::PACKET, SocketType::RAW, None).unwrap();
         setsockopt(&socket, VnetHeader, &true).unwrap();
         sendto(socket.as_raw_fd(), &frame, &link, MsgFlags::empty()).unwrap();
@@ -50,8 +50,8 @@ fn send_with_offload(
 fn host_mac_for(address: Ipv4Addr) -> [u8; 6] {
     let route = run("ip", &["route", "get", &address.to_string()]);
     let device = route.split_whitespace().skip_while(|word| *word != "dev").nth(1).unwrap();
-    let mut own = getifaddrs().unwrap().filter(|one| one.interface_name == device);
-    own.find_map(|one| one.address?.as_link_addr()?.addr()).unwrap()
+    let mut own = getifaddrs().unwrap().filter(|entry| entry.interface_name == device);
+    own.find_map(|entry| entry.address?.as_link_addr()?.addr()).unwrap()
 }
 
 /// Builds one of the two fragments of a 16-byte datagram from the neighbor to the node's port 7000.
@@ -74,7 +74,7 @@ fn with_unknown_option(from: Ipv6Addr, to: Ipv6Addr) -> Vec<u8> {
 fn with_options(data: &[u8]) -> Vec<u8> {
     let mut packet = fixture::packet(OWN, NODE, [0, 0], &[&[1, 1, 1, 0], data].concat());
     (packet[0], packet[10], packet[11]) = (0x46, 0, 0);
-    let words = packet[..24].chunks(2).map(|two| u32::from(two[0]) << 8 | u32::from(two[1]));
+    let words = packet[..24].chunks(2).map(|pair| u32::from(pair[0]) << 8 | u32::from(pair[1]));
     let sum: u32 = words.sum();
     packet[10..12].copy_from_slice(&(!((sum + (sum >> 16)) as u16)).to_be_bytes());
     packet

@@ -181,14 +181,14 @@ pub(crate) fn floating_address_follows_latest_claim() {
     let change = |namespace: &Path, verb: &str| {
         FLOATING
             .iter()
-            .for_each(|one| shell(namespace, &format!("ip address {verb} {one} dev eth0")));
+            .for_each(|address| shell(namespace, &format!("ip address {verb} {address} dev eth0")));
     };
     let expect_owner = async |owner: &str| {
         let device = |address: &str| {
             let route = fixture::run("ip", &["route", "get", address]);
             route.split(' ').skip_while(|word| *word != "dev").nth(1).map(str::to_owned)
         };
-        until(owner, || FLOATING.map(device), |all| all.iter().all(|one| *one == device(owner)))
+        until(owner, || FLOATING.map(device), |all| all.iter().all(|mac| *mac == device(owner)))
             .await;
     };
     let dir = tempfile::tempdir().unwrap();

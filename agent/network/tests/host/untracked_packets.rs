@@ -117,7 +117,7 @@ pub(crate) fn invalid_packets_to_published_ports_are_dropped() {
             attach(&engine, "server", &idle(), SERVER).await;
             let here = Path::new("/proc/thread-self/ns/net");
             let [segments, datagrams] =
-                [ipproto::TCP, ipproto::UDP].map(|one| raw_socket(here, one));
+                [ipproto::TCP, ipproto::UDP].map(|protocol| raw_socket(here, protocol));
             let client = RawTcpSocket::new(&outside, OUTSIDE, NODE);
             for port in [80, 81] {
                 client.send([1, port.into()], SYN | FIN);

@@ -46,7 +46,11 @@ impl FamilyInputs {
             endpoints: view.endpoints.clone(),
             preserved_ports: view.source_ports.preserved.clone(),
             local: view.local_addresses.clone(),
-            remote: view.peers.as_ref().map(|one| one.container_nodes.clone()).unwrap_or_default(),
+            remote: view
+                .peers
+                .as_ref()
+                .map(|peers| peers.container_nodes.clone())
+                .unwrap_or_default(),
         }
     }
 }
@@ -54,23 +58,29 @@ impl FamilyInputs {
 impl DestinationIndex {
     /// Returns the current destinations, which share their unchanged parts with the previous result.
     pub(crate) fn update(&mut self, desired: &Desired, views: &[FirewallModel]) -> Destinations {
-        let dual =
-            Vec::from_iter(desired.networks.iter().filter(|one| one.subnet6.is_some()).cloned());
+        let dual = Vec::from_iter(
+            desired.networks.iter().filter(|network| network.subnet6.is_some()).cloned(),
+        );
         let peers = desired.overlay.iter().flat_map(|overlay| &overlay.peers);
         let unresponsive_nodes: BTreeSet<Ipv4Addr> =
             peers.filter(|(_, peer)| peer.is_unresponsive).map(|(node, _)| *node).collect();
         if dual != self.dual || unresponsive_nodes != self.unresponsive_nodes {
             *self = Self { dual, unresponsive_nodes, ..Self::default() };
         }
+
         self.update_services(desired);
         self.update_addresses(desired, views);
+
         let networks = || views.iter().flat_map(|view| &view.networks);
         let marks = views.iter().flat_map(|view| &view.peers).flat_map(|peers| &peers.marks);
         let local = desired.containers.iter().flat_map(|container| {
-            let addresses =
-                container.attachments.iter().flat_map(|one| both(&self.dual, one.address));
+            let addresses = container
+                .attachments
+                .iter()
+                .flat_map(|attachment| both(&self.dual, attachment.address));
             addresses.map(|address| (address, container.id.clone()))
         });
+
         Destinations {
             subnets: networks().map(|network| network.subnet).collect(),
             gateways: networks().map(|network| network.gateway).collect(),
@@ -83,7 +93,7 @@ impl DestinationIndex {
             // These ports are the same in both address families.
             published: views
                 .first()
-                .map(|one| one.source_ports.published.clone())
+                .map(|view| view.source_ports.published.clone())
                 .unwrap_or_default(),
             preserved_ports: self.preserved_ports.snapshot(),
             udp_mappings: self.udp_mappings.snapshot(),
@@ -95,7 +105,8 @@ impl DestinationIndex {
 
     fn update_services(&mut self, desired: &Desired) {
         for (_, service, is_added) in entry_changes(&self.services, &desired.services) {
-            let addresses = service.endpoints.iter().flat_map(|one| one.addresses.values());
+            let addresses =
+                service.endpoints.iter().flat_map(|endpoint| endpoint.addresses.values());
             for to in addresses.flat_map(|address| both(&self.dual, *address)) {
                 self.serving.count(to, is_added);
                 for port in &service.ports {
@@ -110,19 +121,22 @@ impl DestinationIndex {
                 }
             }
         }
+
         self.services = desired.services.clone();
     }
 
     fn update_addresses(&mut self, desired: &Desired, views: &[FirewallModel]) {
         for (address, is_added) in set_changes(&self.allocated, &desired.allocated) {
-            both(&self.dual, *address).for_each(|one| self.containers.count(one, is_added));
+            both(&self.dual, *address).for_each(|ip| self.containers.count(ip, is_added));
         }
         self.allocated = desired.allocated.clone();
+
         for (family, old) in self.families.iter_mut().enumerate() {
             let new = views.get(family).map(FamilyInputs::new).unwrap_or_default();
             self.endpoints.follow(&old.endpoints, &new.endpoints);
             self.preserved_ports.follow(&old.preserved_ports, &new.preserved_ports);
             self.containers.replace(&old.local - &new.local, &new.local - &old.local);
+
             for (address, node, is_added) in entry_changes(&old.remote, &new.remote) {
                 self.containers.count(*address, is_added);
                 self.remote.count(*address, is_added);

@@ -40,6 +40,7 @@ pub(super) fn program(anchor: u32, port: &Port) -> Vec<u64> {
         guard::vouch(p);
         p.redirect(Arg::Number(anchor));
     };
+
     Program::build(|p| {
         // This filter sees only the frames that the anti-spoofing filters have passed.
         if port.has_verified_source() {
@@ -82,6 +83,7 @@ fn ipv4(p: &mut Program, port: &Port, gateway: IpNet, switch: impl Fn(&mut Progr
     let is_redirect =
         [Is(Byte(IPV4_PROTOCOL), ICMP), is_first, Is(Byte(IPV4_PAYLOAD), ICMP_REDIRECT)];
     p.when(&is_redirect, |p| p.exit(DROP));
+
     let destination = Word(IPV4_DESTINATION);
     pass_routed(p, gateway, [IPV4_SOURCE, IPV4_DESTINATION], destination);
     // Containers accept loopback addresses from the host, for the DNS server at 127.0.0.11.
@@ -91,6 +93,7 @@ fn ipv4(p: &mut Program, port: &Port, gateway: IpNet, switch: impl Fn(&mut Progr
     if port.is_router {
         return switch(p, 0);
     }
+
     let is_multicast = Masked(Byte(IPV4_DESTINATION), 0xf0, 0xe0);
     let broadcast = port.network.subnet.broadcast().into();
     for is_group in [is_multicast, Is(destination, broadcast), Is(destination, !0)] {
@@ -100,15 +103,18 @@ fn ipv4(p: &mut Program, port: &Port, gateway: IpNet, switch: impl Fn(&mut Progr
 }
 
 fn ipv6(p: &mut Program, port: &Port, gateway: IpNet, switch: impl Fn(&mut Program, u32)) {
-    let (protocol, first_byte) = (Byte(IPV6_NEXT_HEADER), Byte(IPV6_PAYLOAD));
+    let protocol = Byte(IPV6_NEXT_HEADER);
+    let first_byte = Byte(IPV6_PAYLOAD);
     p.when(&[Is(protocol, ICMPV6)], |p| {
         p.when(&[Is(first_byte, NEIGHBOR_SOLICITATION)], neighbor::advertise);
         p.when(&[Is(first_byte, ICMPV6_REDIRECT)], |p| p.exit(DROP));
     });
+
     pass_routed(p, gateway, [IPV6_SOURCE, IPV6_DESTINATION], Digest(IPV6_DESTINATION));
     if port.is_router {
         return switch(p, 0);
     }
+
     let data: [&[_]; 4] = [
         &[Is(protocol, UDP)],
         &[Is(protocol, TCP)],
@@ -122,6 +128,7 @@ fn ipv6(p: &mut Program, port: &Port, gateway: IpNet, switch: impl Fn(&mut Progr
             switch(p, ROUTERS_ONLY);
         });
     }
+
     // Router and neighbor advertisements are valid only with this hop limit, whichever extension
     // headers precede them (RFC 4861, section 3.1).
     p.when(&[Is(Byte(IPV6_HOP_LIMIT), 255)], |p| p.exit(DROP));

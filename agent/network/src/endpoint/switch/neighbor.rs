@@ -58,22 +58,28 @@ pub(super) fn advertise(p: &mut Program) {
     // Duplicate address detection has no source address, and must get no response.
     p.when(&[Is(Word(IPV6_SOURCE), 0)], |p| p.exit(DROP));
     p.when(&[IsNot(Meta(Field::Length), END)], |p| p.exit(DROP));
+
     p.write(OPTION, &[TARGET_MAC_OPTION, IPV6_PREFIX.to_be_bytes()].concat());
     p.write_word(OPTION + 4, Digest(TARGET));
     p.copy(SOURCE_MAC, DESTINATION_MAC, 6);
     p.copy(OPTION + 2, SOURCE_MAC, 6);
     p.copy(IPV6_SOURCE, IPV6_DESTINATION, 16);
     p.copy(TARGET, IPV6_SOURCE, 16);
+
     // While the addresses and the message are summed, the checksum field holds the rest of the
     // pseudo-header (RFC 8200, section 8.1).
-    let (kind, rest) = (NEIGHBOR_ADVERTISEMENT as u8, (END - IPV6_PAYLOAD + ICMPV6) as u8);
+    let kind = NEIGHBOR_ADVERTISEMENT as u8;
+    let rest = (END - IPV6_PAYLOAD + ICMPV6) as u8;
     p.write(IPV6_PAYLOAD, &[kind, 0, 0, rest, ADVERTISEMENT_FLAGS, 0, 0, 0]);
-    let (length, none) = (END - IPV6_SOURCE, Number(0));
+
+    let length = END - IPV6_SOURCE;
+    let none = Number(0);
     p.read(IPV6_SOURCE, length);
     p.call(Helper::ChecksumDiff, &[none, none, Buffer, Number(length), none]);
     p.save(Returned);
     p.write(CHECKSUM, &[0xff, 0xff]);
     p.call(Helper::ReplaceChecksum, &[Frame, Number(CHECKSUM), none, Saved, none]);
+
     guard::vouch(p);
     p.save(Meta(Field::IngressDevice));
     p.redirect(Saved);

@@ -42,7 +42,7 @@ fn parse(line: &str) -> Option<HostPorts> {
     let mut words = line.split(' ');
     let name = words.next()?;
     let all = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp];
-    let protocol = all.into_iter().find(|one| one.to_string() == name)?;
+    let protocol = all.into_iter().find(|protocol| protocol.to_string() == name)?;
     let ports = words.next()?;
     let (first, last) = ports.split_once('-').unwrap_or((ports, ports));
     let ports = PortRange { first: first.parse().ok()?, last: last.parse().ok()? };

@@ -80,20 +80,24 @@ async fn probe(
     peers: &BTreeMap<Ipv4Addr, Peer>,
 ) -> BTreeMap<Ipv4Addr, PathReport> {
     let mut latencies = ECHO.round_trips(&paths.marks).await.unwrap_or_default();
-    let (mut replying, mut others) = (paths.marks.clone(), peers.clone());
+    let mut replying = paths.marks.clone();
+    let mut others = peers.clone();
     replying.retain(|peer, _| latencies.contains_key(peer));
     others.retain(|peer, _| paths.marks.contains_key(peer) && !replying.contains_key(peer));
+
     for _ in 0..LATENCY_SAMPLES {
         let samples = Echo { attempts: 1, ..ECHO }.round_trips(&replying).await;
         for (peer, sample) in samples.unwrap_or_default() {
             latencies.entry(peer).and_modify(|latency| *latency = sample.min(*latency));
         }
     }
+
     let (mtus, one_way, hosts): (_, BTreeSet<_>, BTreeSet<_>) = tokio::join!(
         path_mtu::largest_sizes(replying, paths.mtu),
         path_mtu::connected(paths, &others, true),
         super::probe_all(&others),
     );
+
     let report = |peer: &Ipv4Addr| {
         let latency = latencies.get(peer).copied();
         let state = match (latency.is_some() || one_way.contains(peer), hosts.contains(peer)) {

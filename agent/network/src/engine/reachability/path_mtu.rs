@@ -59,6 +59,7 @@ pub(crate) async fn run(engine: Engine, mut peers: watch::Receiver<BTreeMap<Ipv4
     // The interface on which disabling offload was tried. A recreated interface has offload enabled
     // again.
     let mut tried = None;
+
     loop {
         peers.mark_unchanged();
         sleep(SETTLE_DELAY).await;
@@ -70,11 +71,13 @@ pub(crate) async fn run(engine: Engine, mut peers: watch::Receiver<BTreeMap<Ipv4
             } else {
                 PROBE_INTERVAL.min(pause * 2)
             };
+
             let mut known = peers.borrow().clone();
             known.retain(|node, _| reachable.contains(node));
             if tried != Some(paths.device) && check_offload(&paths, known).await {
                 tried = Some(paths.device);
             }
+
             for (node, size) in path_mtus.iter().filter(|(node, _)| !before.contains_key(*node)) {
                 tracing::warn!(
                     %node,
@@ -83,6 +86,7 @@ pub(crate) async fn run(engine: Engine, mut peers: watch::Receiver<BTreeMap<Ipv4
                      of routes to its containers"
                 );
             }
+
             if path_mtus != before {
                 engine.set_path_mtus(path_mtus.clone()).await;
             }
@@ -92,6 +96,7 @@ pub(crate) async fn run(engine: Engine, mut peers: watch::Receiver<BTreeMap<Ipv4
             pause = INITIAL_RETRY_INTERVAL;
             continue;
         }
+
         if timeout(pause, peers.changed()).await.is_ok() {
             pause = INITIAL_RETRY_INTERVAL;
         }
@@ -143,6 +148,7 @@ async fn check_offload(paths: &OverlayPaths, mut nodes: BTreeMap<Ipv4Addr, Peer>
     if nodes.is_empty() {
         return false;
     }
+
     let fixed = async {
         offload::set_tx_checksum(paths.device, false)?;
         let fixed = connected(paths, &nodes, true).await;
@@ -151,6 +157,7 @@ async fn check_offload(paths: &OverlayPaths, mut nodes: BTreeMap<Ipv4Addr, Peer>
         }
         Ok::<_, io::Error>(fixed)
     };
+
     match fixed.await {
         Ok(fixed) if fixed.is_empty() => {
             let nodes: Vec<&Ipv4Addr> = nodes.keys().collect();
@@ -179,7 +186,8 @@ pub(super) async fn connected(
     let connect = nodes.iter().map(|(node, peer)| {
         let to = SocketAddr::from((*node, peer.port));
         let mark = paths.marks.get(node).copied().filter(|_| via_overlay);
-        let (node, from) = (*node, SocketAddr::from((paths.local_addr, 0)));
+        let node = *node;
+        let from = SocketAddr::from((paths.local_addr, 0));
         async move {
             let responded = match timeout(CONNECT_TIMEOUT, connect(from, to, mark)).await {
                 Ok(Err(error)) => error.kind() == io::ErrorKind::ConnectionRefused,

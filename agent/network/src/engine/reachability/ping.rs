@@ -67,6 +67,7 @@ impl Echo {
         if hosts.is_empty() {
             return Ok(replied);
         }
+
         let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;
         let socket = socket(AddressFamily::Inet, SockType::Raw, flags, SockProtocol::Icmp)?;
         // Never fragment, and ignore the cached path MTU.
@@ -75,8 +76,10 @@ impl Echo {
         let _ = setsockopt(&socket, sockopt::RcvBufForce, &RECEIVE_BUFFER_BYTES);
         // A raw socket uses the same datagram calls as a UDP socket.
         let socket = UdpSocket::from_std(socket.into())?;
+
         let id = (RandomState::new().hash_one(0) as u16).to_be_bytes();
         let mut sent = BTreeMap::new();
+
         for number in 0..self.attempts {
             let request = request(id, number, self.size);
             for (host, mark) in hosts {
@@ -94,6 +97,7 @@ impl Echo {
                     replied.insert(*host, None);
                 }
             }
+
             let all = async {
                 while replied.len() < hosts.len() {
                     let host = reply(&socket, id).await;

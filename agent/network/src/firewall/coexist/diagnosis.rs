@@ -72,21 +72,16 @@ impl Diagnosis<'_> {
         let mut findings = Vec::new();
         // Container traffic passes iptables through the engine's own chains.
         for table in survey.iptables.iter().filter(|table| table.variant.family == Family::V4) {
+            let ufw_chain = table.rules.0.get("ufw-before-input");
             let tool = match table.variant.is_legacy {
                 _ if table.is_firewalld() => Tool::Firewalld,
-                _ if table
-                    .rules
-                    .0
-                    .get("ufw-before-input")
-                    .is_some_and(|one| !one.rules.is_empty()) =>
-                {
-                    Tool::Ufw
-                }
+                _ if ufw_chain.is_some_and(|chain| !chain.rules.is_empty()) => Tool::Ufw,
                 true => Tool::Iptables("iptables-legacy"),
                 false => Tool::Iptables("iptables"),
             };
             findings.extend(self.closed_ports(tool, &table.rules, "INPUT"));
         }
+
         for table in &survey.nftables {
             for chain in &table.chains {
                 let tool =
@@ -98,12 +93,14 @@ impl Diagnosis<'_> {
                 findings.extend(
                     families.find_map(|family| self.containers(tool, &table.rules, chain, *family)),
                 );
+
                 if chain.hook == "input" && chain.family != "ip6" {
                     findings.extend(self.closed_ports(tool, &table.rules, &chain.name));
                     findings.extend(self.mirrors(tool, &table.rules, chain));
                 }
             }
         }
+
         if self.traffic.published.contains(&Family::V6)
             && !self.traffic.peers.is_empty()
             && survey.firewalld().is_some_and(Ruleset::has_strict_rp_filter)
@@ -125,8 +122,10 @@ impl Diagnosis<'_> {
         chain: &BaseChain,
         family: Family,
     ) -> Option<Finding> {
-        let (veths, overlay) = (self.names.veths(), self.names.overlay());
+        let veths = self.names.veths();
+        let overlay = self.names.overlay();
         let uplink = (self.route_to)(EXTERNAL_CLIENT).map(|(device, _)| device).unwrap_or_default();
+
         let drops = |from: &str, to: &str, protocol: Protocol, states: &[&str]| {
             let (input_device, output_device) = (Some(from), Some(to));
             // DNS queries are the only packets for the host itself.
@@ -142,15 +141,18 @@ impl Diagnosis<'_> {
             };
             rules.drops(&chain.name, &packet)
         };
+
         let mut paths = vec![(&veths, &veths), (&veths, &uplink)];
         if !self.traffic.peers.is_empty() {
             paths.extend([(&veths, &overlay), (&overlay, &veths)]);
         }
+
         let accept = |key: &str| [&veths, &overlay].map(|device| format!("{key} \"{device}\""));
         let mut missing = [accept("iifname"), accept("oifname")].concat();
-        let trust =
-            firewalld::interfaces(self.names).map(|one| format!("--change-interface={one}"));
+        let trust = firewalld::interfaces(self.names)
+            .map(|interface| format!("--change-interface={interface}"));
         let mut firewalld_fix = firewall_cmd(&format!("--zone=trusted {}", trust.join(" ")));
+
         let blocked = if chain.hook == "input" {
             missing = vec![format!("iifname \"{veths}\" ct status dnat")];
             drops(&veths, "", Protocol::Udp, &["new", "dnat"])
@@ -166,13 +168,15 @@ impl Diagnosis<'_> {
             (is_used && drops(&uplink, &veths, Protocol::Tcp, &["new", "dnat"]))
                 .then_some("all published ports")?
         };
+
         let fix = if matches!(tool, Tool::Firewalld) { firewalld_fix } else { nft(chain, missing) };
         Some(HostCheck::Firewall.error(format!("{} blocks {blocked}", tool.name()), fix))
     }
 
     /// Returns a finding if an input chain that the engine cannot change blocks mirrored volumes.
     fn mirrors(&self, tool: Tool<'_>, rules: &Ruleset, chain: &BaseChain) -> Option<Finding> {
-        let (overlay, node) = (self.names.overlay(), Some(IpAddr::V4(NODE_SUBNET.addr())));
+        let overlay = self.names.overlay();
+        let node = Some(IpAddr::V4(NODE_SUBNET.addr()));
         let is_blocked = |port: &&u16| {
             let packet = Packet {
                 input_device: Some(&overlay),
@@ -185,6 +189,7 @@ impl Diagnosis<'_> {
             };
             matches!(tool, Tool::Nft(_)) && rules.drops(&chain.name, &packet)
         };
+
         let blocked = self.traffic.mirror_ports.iter().filter(is_blocked).take(MAX_PORTS);
         let missing =
             Vec::from_iter(blocked.map(|port| format!("iifname \"{overlay}\" tcp dport {port}")));
@@ -206,6 +211,7 @@ impl Diagnosis<'_> {
                 closed.entry((user, block)).or_default().push(listener);
             }
         }
+
         let mut findings = Vec::new();
         for ((user, Block { device, has_exceptions }), mut listeners) in closed {
             listeners.truncate(MAX_PORTS);
@@ -220,6 +226,7 @@ impl Diagnosis<'_> {
                 );
                 continue;
             }
+
             let finding = match listeners[0].purpose {
                 // A site can do without plain HTTP. A failed ACME challenge has its own alert.
                 Purpose::Http if blocked_ports == ["80/tcp"] => {
@@ -244,6 +251,7 @@ impl Diagnosis<'_> {
         let route =
             (self.route_to)(toward).or_else(|| (self.route_to)(*self.traffic.peers.first()?));
         let (device, local) = route.unwrap_or((String::new(), EXTERNAL_CLIENT));
+
         let from = |source: Ipv4Addr| Packet {
             input_device: Some(&device),
             source: Some(source.into()),
@@ -253,6 +261,7 @@ impl Diagnosis<'_> {
             states: if listener.purpose == Purpose::Vxlan { &["untracked"] } else { &["new"] },
             ..Packet::ANY
         };
+
         let is_blocked = match listener.is_for_peers() {
             true => self
                 .traffic
@@ -263,6 +272,7 @@ impl Diagnosis<'_> {
             // The operator may restrict a port to the LAN or to certain clients.
             false => rules.drops(chain, &from(local)) && !rules.opens_port(chain, &from(local)),
         };
+
         let has_exceptions = is_blocked
             && !listener.is_for_peers()
             && self.admits_any_client(rules, chain, from(local));
@@ -281,26 +291,28 @@ impl Diagnosis<'_> {
         devices.retain(|device| !LOCAL_DEVICES.iter().any(|prefix| device.starts_with(*prefix)));
         let devices =
             devices.into_iter().map(|device| Packet { input_device: Some(device), ..packet });
-        devices.chain(sources).take(MAX_SOURCES).any(|one| !rules.drops(chain, &one))
+        devices.chain(sources).take(MAX_SOURCES).any(|probe| !rules.drops(chain, &probe))
     }
 
     fn open_command(&self, tool: Tool<'_>, device: &str, listeners: &[&Listener]) -> String {
-        let each = |format: &dyn Fn(&Listener) -> String| -> Vec<String> {
-            listeners.iter().map(|one| format(one)).collect()
+        let per_listener = |format: &dyn Fn(&Listener) -> String| -> Vec<String> {
+            listeners.iter().map(|listener| format(listener)).collect()
         };
+
         match tool {
             Tool::Firewalld => {
                 let zone = self.zones.of_interface(device).map(|zone| format!("--zone={zone} "));
-                let ports = each(&|one| format!("--add-port={one}")).join(" ");
+                let ports = per_listener(&|listener| format!("--add-port={listener}")).join(" ");
                 firewall_cmd(&(zone.unwrap_or_default() + &ports))
             }
             Tool::Ufw => {
-                let commands =
-                    each(&|one| format!("ufw allow {}/{}", one.ports.iptables(), one.protocol));
+                let commands = per_listener(&|listener| {
+                    format!("ufw allow {}/{}", listener.ports.iptables(), listener.protocol)
+                });
                 format!("run `{}`", commands.join(" && "))
             }
             Tool::Iptables(program) => {
-                let commands = each(&|Listener { protocol, ports, .. }| {
+                let commands = per_listener(&|Listener { protocol, ports, .. }| {
                     format!(
                         "{program} -I INPUT -p {protocol} --dport {} -j ACCEPT",
                         ports.iptables()
@@ -308,9 +320,10 @@ impl Diagnosis<'_> {
                 });
                 format!("run `{}`, and add the same to the saved rules", commands.join(" && "))
             }
-            Tool::Nft(chain) => {
-                nft(chain, each(&|one| format!("{} dport {}", one.protocol, one.ports)))
-            }
+            Tool::Nft(chain) => nft(
+                chain,
+                per_listener(&|listener| format!("{} dport {}", listener.protocol, listener.ports)),
+            ),
         }
     }
 }
@@ -322,7 +335,8 @@ fn firewall_cmd(options: &str) -> String {
 
 /// Returns a fix that inserts an accept rule for each match.
 fn nft(BaseChain { family, table, name, .. }: &BaseChain, matches: Vec<String>) -> String {
-    let rules =
-        matches.iter().map(|one| format!("insert rule {family} {table} {name} {one} accept"));
+    let rules = matches
+        .iter()
+        .map(|condition| format!("insert rule {family} {table} {name} {condition} accept"));
     format!("run `nft '{}'`, and add the same to the saved rules", Vec::from_iter(rules).join("; "))
 }

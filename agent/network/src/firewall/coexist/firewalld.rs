@@ -64,6 +64,7 @@ impl Zones {
         for line in listing.lines() {
             let mut words = line.split_whitespace().map(str::to_owned);
             let Some(first) = words.next() else { continue };
+
             if !line.starts_with(char::is_whitespace) {
                 let is_default = line.contains("(default");
                 zones.push(Zone { name: first, is_default, ..Zone::default() });
@@ -82,7 +83,7 @@ impl Zones {
 
     /// Returns the zone to which an interface is bound.
     pub(super) fn of_interface(&self, interface: &str) -> Option<&str> {
-        let zone = self.0.iter().find(|zone| zone.interfaces.iter().any(|one| one == interface));
+        let zone = self.0.iter().find(|zone| zone.interfaces.iter().any(|name| name == interface));
         zone.map(|zone| zone.name.as_str())
     }
 
@@ -96,14 +97,16 @@ impl Zones {
                 calls.push([format!("--zone={zone}")].into_iter().chain(options).collect());
             }
         };
+
         let interfaces = interfaces(names);
         let bound_to = |zone: Option<&str>| -> Vec<&String> {
-            interfaces.iter().filter(|one| self.of_interface(one) == zone).collect()
+            interfaces.iter().filter(|interface| self.of_interface(interface) == zone).collect()
         };
         // The interfaces are trusted only while the rules of that zone are in place.
         if traffic.families.is_empty() {
             call(TRUSTED_ZONE, "remove-interface", bound_to(Some(TRUSTED_ZONE)));
         }
+
         let prefix = format!("rule priority=\"{}\" ", BASE_PRIORITY + u16::from(names.number()));
         let overlay_rules = OVERLAY_PROTOCOLS.map(|protocol| {
             format!("{prefix}family=\"ipv4\" destination address=\"{NODE_SUBNET}\" protocol value=\"{protocol}\" reject")
@@ -114,26 +117,30 @@ impl Zones {
         );
         let mirror_rule =
             |port| format!("{mirror_prefix}port port=\"{port}\" protocol=\"tcp\" accept");
+
         let is_own = |rule: &&String| {
-            overlay_rules.contains(rule)
-                || rule.starts_with(&mirror_prefix)
-                || (rule.starts_with(&prefix) && rule.ends_with(" accept"))
+            let is_port_rule = rule.starts_with(&prefix) && rule.ends_with(" accept");
+            overlay_rules.contains(rule) || rule.starts_with(&mirror_prefix) || is_port_rule
         };
-        let is_opened = |one: &&Listener| matches!(one.purpose, Purpose::Http | Purpose::Published);
+        let is_opened =
+            |listener: &&Listener| matches!(listener.purpose, Purpose::Http | Purpose::Published);
+
         for zone in &self.0 {
             let mut wanted = BTreeSet::new();
             if zone.filters_clients() {
                 let opened = traffic.listeners.iter().filter(is_opened);
-                wanted.extend(opened.map(|one| rich_rule(&prefix, one)));
+                wanted.extend(opened.map(|listener| rich_rule(&prefix, listener)));
             } else if zone.name == TRUSTED_ZONE && !zone.is_default && !traffic.families.is_empty()
             {
                 wanted.extend(overlay_rules.clone());
                 wanted.extend(traffic.mirror_ports.iter().map(mirror_rule));
             }
+
             call(&zone.name, "add-rich-rule", wanted.difference(&zone.rich_rules).collect());
             let obsolete = zone.rich_rules.difference(&wanted).filter(is_own);
             call(&zone.name, "remove-rich-rule", obsolete.collect());
         }
+
         if !traffic.families.is_empty() {
             call(TRUSTED_ZONE, "add-interface", bound_to(None));
         }

@@ -21,7 +21,9 @@ pub(super) struct AcceptChain {
 pub(super) fn accept_chains(names: &InstanceNames, mirror_ports: &[u16]) -> Vec<AcceptChain> {
     let chains = Chains::new(names);
     let veths = names.veths().replace('*', "+");
-    let (anchor, overlay) = (names.anchor(), names.overlay());
+    let anchor = names.anchor();
+    let overlay = names.overlay();
+
     let passing =
         ["-i", "-o"].into_iter().flat_map(|direction| [(direction, &veths), (direction, &overlay)]);
     let passing = passing.chain([("-o", &anchor)]);
@@ -32,6 +34,7 @@ pub(super) fn accept_chains(names: &InstanceNames, mirror_ports: &[u16]) -> Vec<
     let mirror_rules = mirror_ports.iter().map(|port| {
         format!("-d {NODE_SUBNET} -i {overlay} -p tcp -m tcp --dport {port} -j ACCEPT")
     });
+
     vec![
         AcceptChain {
             hook: "FORWARD",
@@ -54,7 +57,8 @@ pub(super) fn accept_chains(names: &InstanceNames, mirror_ports: &[u16]) -> Vec<
 /// needed. Returns an empty string if nothing has to change.
 pub(super) fn change(additions: &[AcceptChain], found: &str, is_wanted: bool) -> String {
     let filter = Filter::parse(found);
-    let lines: String = additions.iter().map(|one| filter.change(one, is_wanted)).collect();
+    let lines: String =
+        additions.iter().map(|addition| filter.change(addition, is_wanted)).collect();
     if lines.is_empty() { lines } else { format!("*filter\n{lines}COMMIT\n") }
 }
 
@@ -70,6 +74,7 @@ impl<'a> Filter<'a> {
     fn parse(text: &'a str) -> Self {
         let mut filter = Self::default();
         let mut is_filter = false;
+
         for line in text.lines().map(str::trim_end) {
             if let Some(table) = line.strip_prefix('*') {
                 is_filter = table == "filter";
@@ -77,6 +82,7 @@ impl<'a> Filter<'a> {
             if !is_filter {
                 continue;
             }
+
             if let Some((chain, rest)) =
                 line.strip_prefix(':').and_then(|line| line.split_once(' '))
             {
@@ -105,11 +111,13 @@ impl<'a> Filter<'a> {
         let exists = self.policies.contains_key(chain.as_str());
         let refusal = existing.iter().position(|rule| rejects_all(rule));
         let is_refused = refusal.is_some() || self.policies.get(hook) == Some(&"DROP");
+
         let without = format!("-D {hook} {jump}\n").repeat(jumps);
         if !(is_wanted && is_refused) {
             let gone = if exists { format!("-F {chain}\n-X {chain}\n") } else { String::new() };
             return without + &gone;
         }
+
         let before = &existing[..refusal.unwrap_or(existing.len())];
         let is_reached = before.iter().any(|rule| **rule == jump);
         let mut with_port = rules.iter().filter(|rule| rule.contains(" --dport "));
@@ -118,6 +126,7 @@ impl<'a> Filter<'a> {
         if exists && is_current && jumps == 1 && is_reached {
             return String::new();
         }
+
         // Declaring an existing chain flushes it.
         let mut text = format!(":{chain} - [0:0]\n");
         text.extend(rules.iter().map(|rule| format!("-A {chain} {rule}\n")));

@@ -25,7 +25,8 @@ pub(super) fn parse(listing: &str) -> Ruleset {
 
 /// Splits a line at the spaces outside of quotes.
 fn words(line: &str) -> Vec<&str> {
-    let (mut is_quoted, mut is_escaped) = (false, false);
+    let mut is_quoted = false;
+    let mut is_escaped = false;
     let is_separator = |character: char| {
         is_quoted ^= character == '"' && !is_escaped;
         is_escaped = character == '\\' && !is_escaped;
@@ -36,7 +37,9 @@ fn words(line: &str) -> Vec<&str> {
 
 /// Parses a rule. Returns `None` if it has no target.
 fn rule(words: &[&str]) -> Option<Rule> {
-    let (mut words, mut conditions) = (words.iter().copied().peekable(), Vec::new());
+    let mut words = words.iter().copied().peekable();
+    let mut conditions = Vec::new();
+
     loop {
         let is_negated = words.next_if_eq(&"!").is_some();
         let option = words.next()?;
@@ -54,6 +57,7 @@ fn rule(words: &[&str]) -> Option<Rule> {
             "--ctstate" | "--state" => (Field::State, value.to_lowercase()),
             _ => (Field::Unknown, String::new()),
         };
+
         let values = value.split(',').map(str::to_owned).collect();
         conditions.push(Condition { field, values, is_negated });
     }

@@ -15,7 +15,10 @@ pub(super) struct BaseChain {
 
 /// Parses the base chains of the type `filter` from the output of `nft list chains`.
 pub(super) fn base_chains(listing: &str) -> Vec<BaseChain> {
-    let (mut found, mut table, mut name) = (Vec::new(), ("", ""), "");
+    let mut found = Vec::new();
+    let mut table = ("", "");
+    let mut name = "";
+
     for line in listing.lines() {
         let words: Vec<&str> = line.split_whitespace().collect();
         match words[..] {
@@ -109,9 +112,11 @@ fn compare(left: &Value, operator: &str, right: &Value) -> Vec<Condition> {
         _ if items(&left["fib"]["flags"]).iter().any(|flag| flag == "iif") => Field::ReversePath,
         _ => Field::Unknown,
     };
+
     let values: Option<Vec<String>> = items(right).iter().map(text).collect();
     let values = values.filter(|_| matches!(operator, "==" | "in" | "!="));
     let stated = values.map(|values| Condition { field, values, is_negated: operator == "!=" });
+
     let (field, value) = match header {
         "" | "th" | "ether" | "vlan" => return vec![stated.unwrap_or_default()],
         "ip" => (Field::Family, "ipv4"),

@@ -117,8 +117,8 @@ impl Ruleset {
         let conditions =
             rules.filter(|rule| rule.verdict != Verdict::Drop).flat_map(|rule| &rule.conditions);
         conditions
-            .filter(|one| one.field == field)
-            .flat_map(|one| &one.values)
+            .filter(|condition| condition.field == field)
+            .flat_map(|condition| &condition.values)
             .map(String::as_str)
             .collect()
     }
@@ -126,18 +126,23 @@ impl Ruleset {
     /// Returns whether any rule is a strict reverse path filter.
     pub(super) fn has_strict_rp_filter(&self) -> bool {
         let rules = self.0.values().flat_map(|chain| &chain.rules);
-        rules.flat_map(|rule| &rule.conditions).any(|one| one.field == Field::ReversePath)
+        rules
+            .flat_map(|rule| &rule.conditions)
+            .any(|condition| condition.field == Field::ReversePath)
     }
 
     /// Traverses a chain. With `needs_port`, a rule that accepts all ports is skipped. The recursion
     /// ends because the kernel rejects loops.
     fn traverse(&self, chain: &str, packet: &Packet<'_>, needs_port: bool) -> Outcome {
         let mut best = Outcome::Dropped;
-        for Rule { conditions, verdict } in self.0.get(chain).iter().flat_map(|one| &one.rules) {
-            if conditions.iter().any(|one| one.matches(packet) == Some(false)) {
+        for Rule { conditions, verdict } in self.0.get(chain).iter().flat_map(|chain| &chain.rules)
+        {
+            if conditions.iter().any(|condition| condition.matches(packet) == Some(false)) {
                 continue;
             }
-            let needs_port = needs_port && conditions.iter().all(|one| one.field != Field::Port);
+            let needs_port =
+                needs_port && conditions.iter().all(|condition| condition.field != Field::Port);
+
             best = best.max(match verdict {
                 Verdict::Accept if needs_port => continue,
                 Verdict::Accept => Outcome::Accepted,
@@ -149,8 +154,9 @@ impl Ruleset {
                     outcome => outcome,
                 },
             });
+
             if best == Outcome::Accepted
-                || conditions.iter().all(|one| one.matches(packet).is_some())
+                || conditions.iter().all(|condition| condition.matches(packet).is_some())
             {
                 return best;
             }
@@ -175,6 +181,7 @@ impl Field {
         let is_device = |device: &str| {
             value.strip_suffix('*').map_or(device == value, |prefix| device.starts_with(prefix))
         };
+
         Some(match self {
             Self::Family => (value == "ipv4") == (packet.family == Family::V4),
             Self::InputDevice => is_device(packet.input_device?),

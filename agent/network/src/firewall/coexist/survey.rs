@@ -48,6 +48,7 @@ impl Survey {
         let lacks_nft = listing.is_err();
         let mut chains = nft_parser::base_chains(&listing.unwrap_or_default());
         chains.retain(is_relevant);
+
         let mut survey = Self::default();
         for family in FAMILIES {
             let is_filter = |chain: &BaseChain| {
@@ -62,6 +63,7 @@ impl Survey {
                 survey.iptables.push(table);
             }
         }
+
         let mut tables: BTreeMap<(String, String), Vec<BaseChain>> = BTreeMap::new();
         for chain in chains {
             tables.entry((chain.family.clone(), chain.table.clone())).or_default().push(chain);
@@ -87,7 +89,8 @@ impl Survey {
 
     /// Returns firewalld's rules, if it manages this network namespace.
     pub(super) fn firewalld(&self) -> Option<&Ruleset> {
-        let is_own = |table: &&NftTable| table.chains.iter().any(|one| one.table == "firewalld");
+        let is_own =
+            |table: &&NftTable| table.chains.iter().any(|chain| chain.table == "firewalld");
         let native = self.nftables.iter().find(is_own).map(|table| &table.rules);
         native.or_else(|| Some(&self.iptables.iter().find(|table| table.is_firewalld())?.rules))
     }
@@ -96,7 +99,7 @@ impl Survey {
 impl FilterTable {
     pub(super) fn is_firewalld(&self) -> bool {
         self.rules.0.contains_key("INPUT_direct")
-            && self.rules.0.keys().any(|one| one.starts_with("IN_"))
+            && self.rules.0.keys().any(|chain| chain.starts_with("IN_"))
     }
 }
 

@@ -15,6 +15,7 @@ const ICMPV6: u32 = 58;
 pub(super) fn is_own_error(family: Family) -> String {
     let is_sender = |at| [(MOVE_TO_X, 0), (LOAD_WORD, at), (JUMP_EQ_X, 0)];
     let mut program: Vec<bpf::Step> = Vec::new();
+
     match family {
         Family::V4 => {
             let (source, destination) = (12, 16);
@@ -40,7 +41,8 @@ pub(super) fn has_options() -> String {
 }
 
 fn format_bytecode(program: &[bpf::Instruction]) -> String {
-    let text =
-        program.iter().map(|one| format!("{} 0 {} {}", one.operation, one.if_false, one.argument));
+    let text = program.iter().map(|instruction| {
+        format!("{} 0 {} {}", instruction.operation, instruction.if_false, instruction.argument)
+    });
     format!("{},{}", program.len(), text.collect::<Vec<_>>().join(","))
 }

@@ -58,7 +58,8 @@ impl Chains {
         let table = names.table();
         // Hash other names, so that instance `a` neither claims the chains of `a-b` nor collides
         // with `A`.
-        let is_plain = |one: u8| one.is_ascii_lowercase() || one.is_ascii_digit() || one == b'_';
+        let is_plain =
+            |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
         let prefix = if table.len() <= MAX_PREFIX_LEN && table.bytes().all(is_plain) {
             table.to_uppercase()
         } else {

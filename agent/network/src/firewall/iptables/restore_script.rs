@@ -30,6 +30,7 @@ pub(super) fn incremental(own: &Chains, before: &Rules, wanted: &Rules) -> Strin
         let delete_rules = before.keys().filter(is_gone);
         let delete_rules =
             delete_rules.filter_map(|chain| Some(Jump::to(own.hook(chain)?, chain).rule));
+
         let change = Change {
             fill: wanted
                 .iter()
@@ -46,7 +47,8 @@ pub(super) fn incremental(own: &Chains, before: &Rules, wanted: &Rules) -> Strin
 
 /// Returns a full update from a listing, which rewrites every chain and reinserts every jump.
 pub(super) fn full_rewrite(own: &Chains, found: &Listing, wanted: &Rules) -> String {
-    let (none, nothing) = (BTreeMap::new(), TableListing::default());
+    let none = BTreeMap::new();
+    let nothing = TableListing::default();
     let changes = Table::ALL.map(|table| {
         let found = found.tables.get(&table).unwrap_or(&nothing);
         let wanted = wanted.tables.get(&table).unwrap_or(&none);
@@ -70,6 +72,7 @@ impl Change<'_> {
         for chain in fill.iter().map(|(chain, _)| chain).chain(remove) {
             let _ = writeln!(text, ":{chain} - [0:0]");
         }
+
         for rule in delete_rules {
             let _ = writeln!(text, "-D {rule}");
         }
@@ -78,6 +81,7 @@ impl Change<'_> {
                 let _ = writeln!(text, "-I {}", Jump::to(hook, chain).rule);
             }
         }
+
         for (chain, rules) in fill {
             for rule in *rules {
                 let _ = writeln!(text, "-A {chain} {rule}");

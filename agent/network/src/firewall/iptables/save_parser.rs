@@ -51,11 +51,13 @@ impl Listing {
                 table = Table::named(name.trim());
                 continue;
             }
+
             let Some(table) = table else { continue };
             let chain = line.strip_prefix(':').and_then(|line| line.split(' ').next());
             if let Some(chain) = chain.filter(|chain| own.is_own(chain)) {
                 tables.entry(table).or_default().chains.entry(chain.to_owned()).or_default();
             }
+
             let Some(rule) = line.strip_prefix("-A ") else { continue };
             let chain = rule.split(' ').next().unwrap_or_default();
             if own.is_own(chain) {
@@ -74,7 +76,8 @@ impl Listing {
     /// Returns whether the chain names and rule counts match `rules` and each jump exists once.
     /// Rule text cannot be compared because `iptables-save` normalizes it.
     pub(super) fn matches_shape(&self, own: &Chains, rules: &Rules) -> bool {
-        let (nothing, none) = (TableListing::default(), BTreeMap::new());
+        let nothing = TableListing::default();
+        let none = BTreeMap::new();
         Table::ALL.iter().all(|table| {
             let found = self.tables.get(table).unwrap_or(&nothing);
             let wanted = rules.tables.get(table).unwrap_or(&none);

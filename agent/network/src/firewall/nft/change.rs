@@ -50,12 +50,13 @@ impl Change {
                 requests.push(rule.request(Kind::NewRule, family, NLM_F_CREATE | NLM_F_APPEND));
             }
         }
+
         for (is_added, kind, flags) in
             [(false, Kind::DeleteElements, 0), (true, Kind::NewElements, NLM_F_CREATE | NLM_F_EXCL)]
         {
             let elements = self.elements.iter().filter(|(_, added)| **added == is_added);
             let elements: Vec<&Element> = elements.map(|(element, _)| element).collect();
-            let sets = elements.chunk_by(|one, next| one.set == next.set);
+            let sets = elements.chunk_by(|element, next| element.set == next.set);
             for chunk in sets.flat_map(|set| set.chunks(MAX_ELEMENTS_PER_MESSAGE)) {
                 let raw = chunk.iter().flat_map(|element| element.raw());
                 let list = in_table()

@@ -35,7 +35,8 @@ impl DriftDetector {
         before: Option<u32>,
     ) {
         self.verified = before.map(|generation| generation.wrapping_add(1));
-        (self.baseline, self.next_check) = (None, None);
+        self.baseline = None;
+        self.next_check = None;
         let read = self.read(move |socket| {
             tables.iter_mut().try_for_each(|table| table.read_chains(socket))?;
             Ok(tables)

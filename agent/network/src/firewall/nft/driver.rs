@@ -24,7 +24,8 @@ pub(crate) struct Nft {
 impl Nft {
     pub(crate) async fn open(names: InstanceNames) -> Result<Self, NetworkError> {
         check().await?;
-        let (connection, drift) = (Connection::default(), DriftDetector::default());
+        let connection = Connection::default();
+        let drift = DriftDetector::default();
         Ok(Self { names, views: Vec::new(), rules: None, connection, drift })
     }
 
@@ -55,8 +56,12 @@ impl Nft {
 
     /// Replaces the tables with `nft`, in one transaction.
     async fn load(&mut self, views: Vec<FirewallModel>) -> Result<(), NetworkError> {
-        let (rules, name) = (Rules::new(&self.names, &views), self.names.table());
-        let (mut script, mut fingerprints, mut rule_count) = (String::new(), Vec::new(), 0);
+        let rules = Rules::new(&self.names, &views);
+        let name = self.names.table();
+
+        let mut script = String::new();
+        let mut fingerprints = Vec::new();
+        let mut rule_count = 0;
         for table in &rules.tables {
             let contents = table.contents();
             script += &table.script(&contents);
@@ -65,6 +70,7 @@ impl Nft {
             fingerprint.count_elements(&contents);
             fingerprints.push(fingerprint);
         }
+
         let generation = self.connection.foreign_generation();
         // If this call is cancelled, it is unknown which rules the kernel has.
         let previous = self.rules.take();
@@ -73,6 +79,7 @@ impl Nft {
             return Err(error);
         }
         self.drift.reset(fingerprints, rule_count, generation).await;
+
         let has_ipv6 = |views: &[FirewallModel]| views.iter().any(|view| view.family == Family::V6);
         if !has_ipv6(&views) && (self.views.is_empty() || has_ipv6(&self.views)) {
             // This fails on a kernel without IPv6, where no such table can exist.
@@ -81,12 +88,14 @@ impl Nft {
                 gone?;
             }
         }
-        (self.views, self.rules) = (views, Some(rules));
+        self.views = views;
+        self.rules = Some(rules);
         Ok(())
     }
 
     pub(crate) async fn clear(&mut self) -> Result<(), NetworkError> {
-        (self.views, self.rules) = (Vec::new(), None);
+        self.views = Vec::new();
+        self.rules = None;
         let table = self.names.table();
         // A kernel without IPv6 has no IPv6 table.
         let v6 = delete_tables(&table, &[Family::V6]).await;

@@ -104,6 +104,7 @@ impl Term {
             }
             all
         };
+
         match self {
             Self::From(address) => vec![source(), compare(CMP_EQ, Field::Address(address))],
             Self::To(address) => vec![

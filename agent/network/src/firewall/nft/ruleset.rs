@@ -31,76 +31,100 @@ fn static_chains(names: &InstanceNames, view: &FirewallModel) -> String {
     if !view.is_in_use() {
         return family.expand(&minimal_chains(names, view));
     }
-    let anchor = names.anchor();
-    let restricted = if view.restricted_devices.is_empty() { "" } else { RESTRICT_HOST_FORWARDING };
-    let docker_resolver = docker_resolver(family);
+
+    let chains = select_chains(view);
+    let chains = insert_optional_rules(&chains, view);
     let mut text = load_balance::CHAINS.to_owned();
+    text.push_str(&insert_values(&chains, names, view));
+
+    mirrors::append(&mut text, names, view);
+    cloud_metadata::append(&mut text, names, view);
+    confine_ingress_proxy(&mut text, view);
+    family.expand(&text)
+}
+
+/// Concatenates the templates of the chains that `view` needs.
+fn select_chains(view: &FirewallModel) -> String {
     let mut chains = CHAINS.to_owned() + IDLE_PORTS + ANTISPOOF;
-    let (mut from_nodes, mut between_nodes, mut relayed_vxlan) = ("", "", "");
-    let (mut peer_zones, mut vxlan_in, mut vxlan_out, mut from_hosts) = ("", "", "", "");
-    let container_vxlan = match family {
-        Family::V4 => BLOCK_CONTAINER_VXLAN,
-        Family::V6 => "",
-    };
-    if family == Family::V4 {
+    if view.family == Family::V4 {
         chains.push_str(BLOCK_HOST_VXLAN);
     }
-    let mut own_address = String::new();
-    let node_ip = view.peers.as_ref().and_then(|others| others.overlay_address);
-    let with_node_ip = |rules: &'static str| node_ip.map_or("", |_| rules);
+
     if let Some(others) = &view.peers {
         chains.push_str(OVERLAY);
-        if node_ip.is_some() {
+        if others.overlay_address.is_some() {
             chains.push_str(chains::NODE_ADDRESS);
         }
-        if family == Family::V4 {
+        if view.family == Family::V4 {
             chains.push_str(OVERLAY_V4);
             if let Some(private) = others.private_addr {
                 chains.push_str(
                     &chains::PROBES_BEHIND_NAT.replace("PRIVATE_IP", &private.to_string()),
                 );
             }
-            between_nodes = if others.accept_vxlan { VXLAN_FROM_PEERS } else { DROP_VXLAN };
-            (relayed_vxlan, from_hosts) = (BLOCK_RELAYED_VXLAN, FROM_HOSTS);
-            (vxlan_in, vxlan_out) = (UNTRACK_VXLAN_IN, TUNNEL_OUTPUT);
         }
-        peer_zones = PEER_ZONES;
-        from_nodes = FROM_NODES;
-        own_address = others.local_addr.to_string();
     }
-    let (neighbours, no_address, authenticated) = match family {
-        Family::V4 => ("", UNSPECIFIED, ""),
-        Family::V6 => (NEIGHBOURS, NOT_LINK_LOCAL, UNTRACK_AUTH_HEADER),
+    chains
+}
+
+/// Replaces each placeholder line with its rules, or removes it if `view` does not need them.
+fn insert_optional_rules(template: &str, view: &FirewallModel) -> String {
+    let family = view.family;
+    let peers = view.peers.as_ref();
+    let ipv4_peers = peers.filter(|_| family == Family::V4);
+    let node_ip = peers.and_then(|others| others.overlay_address);
+    let with_peers = |rules: &'static str| peers.map_or("", |_| rules);
+    let with_ipv4_peers = |rules: &'static str| ipv4_peers.map_or("", |_| rules);
+    let with_node_ip = |rules: &'static str| node_ip.map_or("", |_| rules);
+
+    let restricted = if view.restricted_devices.is_empty() { "" } else { RESTRICT_HOST_FORWARDING };
+    let between_nodes = match ipv4_peers {
+        Some(others) if others.accept_vxlan => VXLAN_FROM_PEERS,
+        Some(_) => DROP_VXLAN,
+        None => "",
     };
-    let chains = chains
-        .replace("    DOCKER_RESOLVER\n", &docker_resolver)
+    let (container_vxlan, neighbours, authenticated) = match family {
+        Family::V4 => (BLOCK_CONTAINER_VXLAN, "", ""),
+        Family::V6 => ("", NEIGHBOURS, UNTRACK_AUTH_HEADER),
+    };
+
+    template
+        .replace("    DOCKER_RESOLVER\n", &docker_resolver(family))
         .replace("LOOPBACK", family.loopback())
         .replace("    RESTRICT_HOST_FORWARDING\n", restricted)
         .replace("    BLOCK_CONTAINER_VXLAN\n", container_vxlan)
-        .replace("    BLOCK_RELAYED_VXLAN\n", relayed_vxlan)
+        .replace("    BLOCK_RELAYED_VXLAN\n", with_ipv4_peers(BLOCK_RELAYED_VXLAN))
         .replace("    DROP_FORGED_ICMP\n", DROP_FORGED_ICMP)
-        .replace(
-            "    DROP_OVERLAY_TRANSIT\n",
-            view.peers.as_ref().map_or("", |_| DROP_OVERLAY_TRANSIT),
-        )
-        .replace("    FROM_HOSTS\n", from_hosts)
-        .replace("    FROM_NODES\n", from_nodes)
-        .replace(
-            "    REJECT_OVERLAY_TO_HOST\n",
-            view.peers.as_ref().map_or("", |_| REJECT_OVERLAY_TO_HOST),
-        )
-        .replace("    PEER_ZONES\n", peer_zones)
-        .replace("    UNTRACK_VXLAN_IN\n", vxlan_in)
-        .replace("    TUNNEL_OUTPUT\n", vxlan_out)
+        .replace("    DROP_OVERLAY_TRANSIT\n", with_peers(DROP_OVERLAY_TRANSIT))
+        .replace("    FROM_HOSTS\n", with_ipv4_peers(FROM_HOSTS))
+        .replace("    FROM_NODES\n", with_peers(FROM_NODES))
+        .replace("    REJECT_OVERLAY_TO_HOST\n", with_peers(REJECT_OVERLAY_TO_HOST))
+        .replace("    PEER_ZONES\n", with_peers(PEER_ZONES))
+        .replace("    UNTRACK_VXLAN_IN\n", with_ipv4_peers(UNTRACK_VXLAN_IN))
+        .replace("    TUNNEL_OUTPUT\n", with_ipv4_peers(TUNNEL_OUTPUT))
         .replace("    UNTRACK_AUTH_HEADER\n", authenticated)
         .replace("    NEIGHBOURS\n", neighbours)
         .replace("    BETWEEN_NODES\n", between_nodes)
         .replace("    REJECT_DNS\n", &reject_dns_rules(view))
-        .replace("    CLEAR_MARKS\n", view.peers.as_ref().map_or("", |_| chains::CLEAR_MARKS))
+        .replace("    CLEAR_MARKS\n", with_peers(chains::CLEAR_MARKS))
         .replace("    PROTECT_NODE\n", with_node_ip(chains::PROTECT_NODE))
         .replace("    TO_THIS_NODE\n", with_node_ip(chains::TO_THIS_NODE))
         .replace("    CHECK_NODE_SOURCE\n", with_node_ip(chains::CHECK_NODE_SOURCE))
         .replace("    SNAT_HOST_PROCESSES\n", with_node_ip(chains::SNAT_HOST_PROCESSES))
+}
+
+/// Replaces the placeholders for addresses, interfaces, ports and marks. The order matters, because
+/// some placeholders contain others.
+fn insert_values(template: &str, names: &InstanceNames, view: &FirewallModel) -> String {
+    let peers = view.peers.as_ref();
+    let node_ip = peers.and_then(|others| others.overlay_address);
+    let own_address = peers.map(|others| others.local_addr.to_string()).unwrap_or_default();
+    let no_address = match view.family {
+        Family::V4 => UNSPECIFIED,
+        Family::V6 => NOT_LINK_LOCAL,
+    };
+
+    template
         .replace("NODE_IP", &node_ip.map(|ip| ip.to_string()).unwrap_or_default())
         .replace("NODE_SUBNET", &shoal_proto::net::NODE_SUBNET.to_string())
         .replace("FILTERED_CLASS", &conntrack_marks::filtered_class())
@@ -114,7 +138,7 @@ fn static_chains(names: &InstanceNames, view: &FirewallModel) -> String {
             "EPHEMERAL",
             &format!("{}-{}", view.source_ports.possible.start(), view.source_ports.possible.end()),
         )
-        .replace("ANCHOR", &anchor)
+        .replace("ANCHOR", &names.anchor())
         .replace("VETHS", &names.veths())
         .replace("OVERLAY_DEVICE", &names.overlay())
         .replace("OWN_ADDRESS", &own_address)
@@ -124,12 +148,7 @@ fn static_chains(names: &InstanceNames, view: &FirewallModel) -> String {
         .replace("FROM_LOCAL_PROCESS", FROM_LOCAL_PROCESS)
         .replace("ENCAPSULATED_MARK", &format!("{:#x}", conntrack_marks::ENCAPSULATED_MARK))
         .replace("MARKED", &format!("{:#x}", conntrack_marks::MARK))
-        .replace("MASK", &format!("{:#x}", conntrack_marks::MARK_MASK));
-    text.push_str(&chains);
-    mirrors::append(&mut text, names, view);
-    cloud_metadata::append(&mut text, names, view);
-    confine_ingress_proxy(&mut text, view);
-    family.expand(&text)
+        .replace("MASK", &format!("{:#x}", conntrack_marks::MARK_MASK))
 }
 
 /// Appends the chain that restricts the HTTP ingress proxy, if it runs.
@@ -152,7 +171,7 @@ fn docker_resolver(family: Family) -> String {
 /// Returns rules that reject DNS queries on gateways without an embedded DNS listener. They would
 /// otherwise reach whatever has bound port 53 on the host, possibly a container.
 fn reject_dns_rules(view: &FirewallModel) -> String {
-    let without_dns = view.networks.iter().filter(|one| one.dns.is_none());
+    let without_dns = view.networks.iter().filter(|network| network.dns.is_none());
     let rule = |Subnet { gateway, .. }: &Subnet| {
         format!("    FAMILY daddr {gateway} meta l4proto {{ tcp, udp }} th dport 53 reject\n")
     };
@@ -177,6 +196,7 @@ impl Family {
                  nd-redirect }"
             }
         };
+
         text.replace("FAMILY", family)
             .replace("ADDRESS", address)
             .replace("UNREACHABLE", unreachable)

@@ -21,7 +21,10 @@ impl Addressing {
             Family::V4 => network.lan.is_some(),
             Family::V6 => network.subnet6.is_some(),
         });
-        Self { family, networks: networks.map(|one| (one.id.clone(), one.clone())).collect() }
+        Self {
+            family,
+            networks: networks.map(|network| (network.id.clone(), network.clone())).collect(),
+        }
     }
 
     pub(super) fn address(&self, network: &str, address: Ipv4Addr) -> Option<IpAddr> {
@@ -33,7 +36,7 @@ impl Addressing {
 
     /// Translates the destination of an overlay route.
     pub(super) fn routed(&self, address: Ipv4Addr) -> Option<IpAddr> {
-        let network = || self.networks.values().find(|one| one.subnet.contains(&address));
+        let network = || self.networks.values().find(|network| network.subnet.contains(&address));
         match self.family {
             Family::V4 => Some(address.into()),
             Family::V6 => self.family.address_for(network()?, address),
@@ -58,6 +61,7 @@ impl Addressing {
                 sticky: service.sticky,
             })
         });
+
         let ports = service.ports.iter().enumerate().flat_map(|(index, port)| {
             snapshot.held_parts(service, port).into_iter().filter_map(move |part| {
                 let name = match part.first == port.published {
@@ -67,7 +71,8 @@ impl Addressing {
                 self.published(name, service, port, part)
             })
         });
-        vips.chain(ports).filter(|one| !one.targets.is_empty()).collect()
+
+        vips.chain(ports).filter(|balancer| !balancer.targets.is_empty()).collect()
     }
 
     /// Returns the load balancer for a published port, or `None` if the port is unallocated, served
@@ -84,6 +89,7 @@ impl Addressing {
         if port.published == 0 || port.requires_proxy() || is_of_other {
             return None;
         }
+
         let targets = service.targets(port).into_iter();
         Some(LoadBalancer {
             name,

@@ -14,26 +14,31 @@ fn recomputed(mut model: FirewallModel, desired: &Desired, host: &HostState) -> 
         model.balancers.entry(balancer.frontend.key()).or_insert(Arc::new(balancer));
     }
     model.forwarded_ports =
-        model.balancers.values().flat_map(|one| one.frontend.bound_ports()).collect();
-    model.endpoints = services.values().flat_map(|one| addressing.endpoints(one)).collect();
+        model.balancers.values().flat_map(|balancer| balancer.frontend.bound_ports()).collect();
+    model.endpoints = services.values().flat_map(|service| addressing.endpoints(service)).collect();
     let is_on_one_address = |range: PortRange| {
         let mut ports = services.values().flat_map(|service| &service.ports);
         ports.any(|port| port.bind_ip().is_some() && port.host_range().overlaps(range))
     };
-    let preserved =
-        model.balancers.values().filter_map(|one| match (one.frontend, &one.targets[..]) {
+    let preserved = model.balancers.values().filter_map(|balancer| {
+        match (balancer.frontend, &balancer.targets[..]) {
             (Frontend::Port { protocol: Protocol::Udp, published, target, .. }, [only]) => {
                 (published == target && !is_on_one_address(published)).then_some((*only, target))
             }
             _ => None,
-        });
+        }
+    });
     model.source_ports.preserved = preserved.collect();
     model.targets.clear();
     for container in desired.containers.iter().filter(|_| desired.overlay.is_some()) {
         let own = services.values().filter(|service| service.name == container.service);
-        for port in own.flat_map(|one| one.ingress_ports()).filter(|port| !port.requires_proxy()) {
+        for port in
+            own.flat_map(|service| service.ingress_ports()).filter(|port| !port.requires_proxy())
+        {
             let all = container.attachments.iter();
-            let all = all.filter_map(|one| addressing.address(&one.network, one.address));
+            let all = all.filter_map(|attachment| {
+                addressing.address(&attachment.network, attachment.address)
+            });
             model.targets.extend(all.map(|address| (address, port.protocol, port.target_range())));
         }
     }

@@ -37,7 +37,8 @@ impl FirewallModels {
                 || marks.iter().next().is_some()
                 || !desired.networks.is_empty()
                 || desired.http_backends.is_some());
-        let (mut before, mut models) = (std::mem::take(&mut self.0), Vec::new());
+        let mut before = std::mem::take(&mut self.0);
+        let mut models = Vec::new();
         for family in [Some(Family::V4), v6.then_some(Family::V6)].into_iter().flatten() {
             let addressing = Addressing::new(family, &desired.networks);
             let state = before.remove(&family).filter(|(known, _)| *known == addressing);
@@ -77,6 +78,7 @@ impl FamilyState {
     ) -> FirewallModel {
         let family = addressing.family;
         self.update_services(addressing, ServiceSnapshot::new(desired, host));
+
         let before = replace(&mut self.idle_ports, host.idle_ports.clone());
         for (&(protocol, port, at), is_added) in set_changes(&before, &host.idle_ports) {
             if at.is_none_or(|at| family.has(at)) {
@@ -84,20 +86,32 @@ impl FamilyState {
                     .count((protocol, port, at.filter(|at| !at.is_unspecified())), is_added);
             }
         }
+
         let overlay = desired.overlay.as_ref();
         let attachments = desired.containers.iter().flat_map(|container| &container.attachments);
         FirewallModel {
             family,
-            networks: desired.networks.iter().filter_map(|one| family.range(one, host)).collect(),
+            networks: desired
+                .networks
+                .iter()
+                .filter_map(|network| family.range(network, host))
+                .collect(),
             local_addresses: attachments
-                .filter_map(|one| addressing.address(&one.network, one.address))
+                .filter_map(|attachment| {
+                    addressing.address(&attachment.network, attachment.address)
+                })
                 .collect(),
             balancers: self.balancers.clone(),
             forwarded_ports: self.forwarded_ports.snapshot(),
             endpoints: self.endpoints.snapshot(),
             peers: overlay.map(|overlay| self.update_peers(addressing, overlay, marks, host)),
             restricted_devices: host.restricted_devices.get(&family).cloned().unwrap_or_default(),
-            throttled: host.throttled.iter().filter(|one| family.has(**one)).copied().collect(),
+            throttled: host
+                .throttled
+                .iter()
+                .filter(|address| family.has(**address))
+                .copied()
+                .collect(),
             refused: self.refused.snapshot(),
             source_ports: self.source_ports.policy(&host.reserved, host.first_local_port),
             targets: overlay.map(|_| self.targets(addressing, desired)).unwrap_or_default(),
@@ -120,6 +134,7 @@ impl FamilyState {
             }
             service.ports.iter().for_each(|port| self.source_ports.count_port(port, is_added));
         }
+
         let mut keys = BTreeSet::new();
         for id in now.changed_since(&self.snapshot) {
             for old in addressing.balancers(&self.snapshot, id) {
@@ -131,10 +146,12 @@ impl FamilyState {
                 self.candidates.entry((new.frontend.key(), id.clone())).or_insert(Arc::new(new));
             }
         }
+
         let before = self.balancers.clone();
         for key in keys {
             let first = self.candidates.range((key, String::new())..).next();
-            let first = first.filter(|((of, _), _)| *of == key).map(|(_, one)| Arc::clone(one));
+            let first =
+                first.filter(|((of, _), _)| *of == key).map(|(_, balancer)| Arc::clone(balancer));
             set_entry(&mut self.balancers, &key, first);
         }
         for (_, balancer, is_added) in entry_changes(&before, &self.balancers) {
@@ -153,15 +170,16 @@ impl FamilyState {
         marks: &Marks,
         host: &HostState,
     ) -> OverlayPeers {
-        let (family, before) =
-            (addressing.family, replace(&mut self.routes, overlay.routes.clone()));
+        let family = addressing.family;
+        let before = replace(&mut self.routes, overlay.routes.clone());
         for (address, _, node) in map_changes(&before, &overlay.routes) {
             if let Some(address) = addressing.routed(*address) {
                 set_entry(&mut self.container_nodes, &address, node.copied());
             }
         }
+
         let is_old = |peer: &Ipv4Addr| !overlay.addresses.contains_key(peer);
-        let stale = host.stale_endpoints.iter().filter(|(_, one)| family.has(*one));
+        let stale = host.stale_endpoints.iter().filter(|(_, address)| family.has(*address));
         OverlayPeers {
             overlay_address: overlay.own_address().filter(|_| family == Family::V4),
             mirrors: if family == Family::V4 { overlay.mirrors.clone() } else { BTreeMap::new() },
@@ -188,7 +206,9 @@ impl FamilyState {
             let ports = self.target_ports.range(first..);
             for (_, protocol, ports) in ports.take_while(|(name, ..)| *name == container.service) {
                 let all = container.attachments.iter();
-                let all = all.filter_map(|one| addressing.address(&one.network, one.address));
+                let all = all.filter_map(|attachment| {
+                    addressing.address(&attachment.network, attachment.address)
+                });
                 targets.extend(all.map(|address| (address, *protocol, *ports)));
             }
         }

@@ -42,7 +42,9 @@ pub(super) fn answer(zones: &Zones, client: IpAddr, packet: &[u8], datagram: boo
     let [question] = query.queries.as_slice() else {
         return send(response_to(&query, ResponseCode::FormErr));
     };
-    let (name, kind) = (question.name(), question.query_type());
+
+    let name = question.name();
+    let kind = question.query_type();
     // Never forward a zone transfer: the upstream resolver may trust the host's address.
     if matches!(kind, RecordType::AXFR | RecordType::IXFR) {
         return send(response_to(&query, ResponseCode::NotImp));
@@ -50,6 +52,7 @@ pub(super) fn answer(zones: &Zones, client: IpAddr, packet: &[u8], datagram: boo
     let Some(records) = local_records(zones, client, name, kind, query.metadata.id) else {
         return Answer::Forward;
     };
+
     let mut response = response_to(&query, ResponseCode::NoError);
     response.metadata.authoritative = true;
     response

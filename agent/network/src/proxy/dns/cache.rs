@@ -67,7 +67,9 @@ impl<K: Hash + Eq> Cache<K> {
     /// Returns the cached response with its TTLs reduced by its age. The caller must replace the
     /// message ID.
     pub(super) fn get(&self, key: &K, now: Instant) -> Option<Vec<u8>> {
-        let kept = [&self.young, &self.old].into_iter().filter_map(|one| one.entries.get(key));
+        let kept = [&self.young, &self.old]
+            .into_iter()
+            .filter_map(|generation| generation.entries.get(key));
         let entry = kept.into_iter().find(|entry| now < entry.expires_at)?;
         let age = now.saturating_duration_since(entry.cached_at).as_secs();
         let mut response = entry.response.clone();
@@ -102,17 +104,20 @@ fn lifetime(response: &[u8]) -> Option<(Vec<usize>, Duration)> {
     if response.len() > MAX_RESPONSE_BYTES {
         return None;
     }
+
     let mut decoder = BinDecoder::new(response);
     let Header { metadata, counts } = Header::read(&mut decoder).ok()?;
     let code = metadata.response_code;
     if metadata.truncation || !matches!(code, ResponseCode::NoError | ResponseCode::NXDomain) {
         return None;
     }
+
     let answers = usize::from(counts.answers);
     let others = usize::from(counts.authorities) + usize::from(counts.additionals);
     for _ in 0..counts.queries {
         Query::read(&mut decoder).ok()?;
     }
+
     let mut ttl_offsets = Vec::new();
     let mut shortest = None;
     // Negative caching TTL, from the SOA record.
@@ -131,6 +136,7 @@ fn lifetime(response: &[u8]) -> Option<(Vec<usize>, Duration)> {
             negative_ttl = Some(soa.minimum.min(record.ttl));
         }
     }
+
     let lifetime = |seconds: u32, max: Duration| Duration::from_secs(seconds.into()).min(max);
     match (answers, code) {
         (1.., ResponseCode::NoError) => Some((ttl_offsets, lifetime(shortest?, MAX_TTL))),

@@ -78,7 +78,8 @@ impl Forwarder {
         if let Some(host) = host.as_ref().filter(is_new) {
             return host.servers.clone();
         }
-        let (resolv_conf, servers) = (resolv_conf.to_owned(), read_nameservers(resolv_conf));
+        let servers = read_nameservers(resolv_conf);
+        let resolv_conf = resolv_conf.to_owned();
         *host = Some(HostResolvers { resolv_conf, read: Instant::now(), servers: servers.clone() });
         servers
     }
@@ -112,6 +113,7 @@ impl Forwarder {
         let answer = Arc::clone(locked(&self.in_flight).entry(question.clone()).or_default());
         let response =
             answer.get_or_init(|| self.query_servers(&question, namespace)).await.clone();
+
         let mut in_flight = locked(&self.in_flight);
         // The first waiter to wake removes the entry. Later waiters must not remove that of a newer
         // query.
@@ -138,6 +140,7 @@ impl Forwarder {
         for server in &question.servers {
             let is_loopback = server.ip().is_loopback();
             let namespace = namespace.filter(|own| !(own.uses_host_servers && is_loopback));
+
             // Do not reuse the client's ID: a known ID would help it poison the shared cache.
             let upstream = async {
                 match namespace {
@@ -207,8 +210,8 @@ mod tests {
         };
         let same = || forwarder.query_deduplicated(question("www.example."), None);
         let other = forwarder.query_deduplicated(question("other.example."), None);
-        let (one, two, other, upstream) = tokio::join!(same(), same(), other, answers);
-        assert!(one.is_some() && one == two && other.is_some() && other != one);
+        let (first, second, other, upstream) = tokio::join!(same(), same(), other, answers);
+        assert!(first.is_some() && first == second && other.is_some() && other != first);
         assert_eq!(upstream, 2);
         assert!(locked(&forwarder.in_flight).is_empty());
     }

@@ -67,9 +67,9 @@ fn recv_batch(
     let received = recvmmsg(socket.as_raw_fd(), &mut headers, slots.iter_mut(), flags, None)?;
     // Use a placeholder for a missing sender, to keep the entries aligned with their buffers.
     let unspecified = SocketAddr::from(([0, 0, 0, 0], 0));
-    entries.extend(received.map(|one| {
-        let sender = one.address.as_ref().and_then(crate::proxy::to_socket_addr);
-        (one.bytes, sender.unwrap_or(unspecified))
+    entries.extend(received.map(|datagram| {
+        let sender = datagram.address.as_ref().and_then(crate::proxy::to_socket_addr);
+        (datagram.bytes, sender.unwrap_or(unspecified))
     }));
     Ok(())
 }

@@ -104,7 +104,9 @@ async fn query_udp(
     let mut buffer = vec![0; u16::MAX.into()];
     loop {
         let length = socket.recv(&mut buffer).await?;
-        if let Some(response) = buffer.get(..length).filter(|one| matches_query(&query, one)) {
+        if let Some(response) =
+            buffer.get(..length).filter(|response| matches_query(&query, response))
+        {
             return Ok(response.to_vec());
         }
     }

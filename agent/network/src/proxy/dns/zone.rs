@@ -146,7 +146,8 @@ impl Zones {
             let Some(zone) = self.by_network.get(network) else { continue };
             let names = stack.map_or(Some(&zone.names), |stack| zone.by_stack.get(stack));
             let Some(records) = names.and_then(|names| names.get(name)) else { continue };
-            let (found, network) = (found.get_or_insert_default(), self.networks.get(network));
+            let found = found.get_or_insert_default();
+            let network = self.networks.get(network);
             for address in records::addresses(records) {
                 found.v4.insert(address);
                 found.v6.extend(network.and_then(|network| network.ipv6_for(address)));

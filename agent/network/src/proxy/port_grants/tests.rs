@@ -107,8 +107,9 @@ async fn history(is_incremental: bool) -> Vec<String> {
             reset(&mut proxy);
         }
         let (PortOutcome { forwarded, refusals }, _) = proxy.apply(&desired).await;
-        let refused =
-            refusals.iter().map(|one| (&one.service, one.part, std::mem::discriminant(&one.cause)));
+        let refused = refusals.iter().map(|refusal| {
+            (&refusal.service, refusal.part, std::mem::discriminant(&refusal.cause))
+        });
         let roles: Vec<_> = proxy.listeners.iter().map(|(at, (_, role))| (at, role)).collect();
         let derived = (&proxy.idle_ports, &proxy.backend_addresses, &proxy.unclaimed);
         history

@@ -15,8 +15,8 @@ const DEADLINE: Duration = Duration::from_secs(20);
 async fn connected() -> (TcpStream, TcpStream) {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let connect = TcpStream::connect(listener.local_addr().unwrap());
-    let (one, other) = tokio::join!(connect, listener.accept());
-    (one.unwrap(), other.unwrap().0)
+    let (client, server) = tokio::join!(connect, listener.accept());
+    (client.unwrap(), server.unwrap().0)
 }
 
 struct Forwarder(JoinHandle<io::Result<()>>);
@@ -43,8 +43,8 @@ async fn start_with_timeout(
     let forwarder = tokio::spawn(async move {
         forward_bidirectional(&mut inner, &mut outer, &files, idle_timeout).await
     });
-    let (one, other) = if swapped { (server, client) } else { (client, server) };
-    (one, other, Forwarder(forwarder))
+    let (near, far) = if swapped { (server, client) } else { (client, server) };
+    (near, far, Forwarder(forwarder))
 }
 
 async fn read(from: &mut TcpStream, length: usize) -> Vec<u8> {

@@ -28,8 +28,8 @@ impl RuleBuilder<'_> {
     /// Lets the HTTP ingress proxy connect only to routed ports. Open connections are unaffected.
     pub(super) fn confine_ingress_proxy(&mut self) {
         let Some(backends) = &self.view.http_backends else { return };
-        let (group, chain) =
-            (shoal_proxy_process::INGRESS_PROXY_ID, self.chains.named("HTTP-PROXY"));
+        let group = shoal_proxy_process::INGRESS_PROXY_ID;
+        let chain = self.chains.named("HTTP-PROXY");
         let connects =
             format!("-p tcp -m tcp --tcp-flags SYN,ACK SYN -m owner --gid-owner {group}");
         self.add(Table::Filter, "OUTPUT", format!("{connects} -j {chain}"));
@@ -49,7 +49,8 @@ impl RuleBuilder<'_> {
     /// errors as RELATED, so forged ones could leak data from internal networks, or reset or slow
     /// down other connections.
     pub(super) fn drop_forged_icmp_errors(&mut self) {
-        let (veths, errors) = (self.veths(), self.chains.named("ICMP-ERRORS"));
+        let veths = self.veths();
+        let errors = self.chains.named("ICMP-ERRORS");
         // Do not match on the ICMP protocol: `-p` stops at an Authentication Header, but conntrack
         // does not.
         for protocol in ["tcp", "udp"] {
@@ -67,7 +68,6 @@ impl RuleBuilder<'_> {
     /// Adds the INPUT rules. A gateway is reachable only from its own network, and internal
     /// networks can use only DNS and ping on the node.
     pub(super) fn input(&mut self) {
-        let gateways = self.chains.named("GATEWAYS");
         if self.view.family == Family::V4 {
             self.block_container_vxlan();
             if let Some(others) = &self.view.peers {
@@ -75,20 +75,47 @@ impl RuleBuilder<'_> {
             }
         }
         if self.view.peers.is_some() {
-            // The overlay is for container traffic. Nodes only probe it, with ICMP echo and with
-            // TCP connections that may be reset. They connect to each other's overlay address.
-            let to = self.overlay_address().map(|own| format!("! -d {own} ")).unwrap_or_default();
-            let (device, icmp) = (self.names.overlay(), self.icmp());
-            let is_new = "-m conntrack ! --ctstate RELATED,ESTABLISHED";
-            let reset =
-                format!("{to}-i {device} -p tcp {is_new} -j REJECT --reject-with tcp-reset");
-            self.add(Table::Filter, "INPUT", reset);
-            self.add(
-                Table::Filter,
-                "INPUT",
-                format!("{to}-i {device} ! -p {icmp} {is_new} -j DROP"),
-            );
+            self.reject_overlay_to_host();
         }
+
+        self.drop_container_errors_and_broadcasts();
+        self.drop_untranslated();
+        self.drop_remapped_ports();
+        if self.view.family == Family::V6 {
+            self.restrict_link_local();
+        }
+        for address in &self.view.throttled {
+            let rule = format!("-s {address} -m conntrack --ctstate NEW -j DROP");
+            self.add(Table::Filter, "INPUT", rule);
+        }
+
+        let gateways = self.chains.named("GATEWAYS");
+        self.add_per_network(Table::Filter, "INPUT", |network| {
+            format!("-d {} -j {gateways}", network.gateway)
+        });
+        self.confine_internal_networks();
+
+        self.add(Table::Filter, "GATEWAYS", "-i lo -j RETURN".to_owned());
+        self.add_per_network(Table::Filter, "GATEWAYS", |Subnet { subnet, gateway, .. }| {
+            format!("! -s {subnet} -d {gateway} -j DROP")
+        });
+        self.dns_access();
+    }
+
+    /// The overlay is for container traffic. Nodes only probe it, with ICMP echo and with TCP
+    /// connections that may be reset. They connect to each other's overlay address.
+    fn reject_overlay_to_host(&mut self) {
+        let to = self.overlay_address().map(|own| format!("! -d {own} ")).unwrap_or_default();
+        let device = self.names.overlay();
+        let icmp = self.icmp();
+        let is_new = "-m conntrack ! --ctstate RELATED,ESTABLISHED";
+
+        let reset = format!("{to}-i {device} -p tcp {is_new} -j REJECT --reject-with tcp-reset");
+        self.add(Table::Filter, "INPUT", reset);
+        self.add(Table::Filter, "INPUT", format!("{to}-i {device} ! -p {icmp} {is_new} -j DROP"));
+    }
+
+    fn drop_container_errors_and_broadcasts(&mut self) {
         let veths = self.veths();
         let icmp_errors: &[&str] = match self.view.family {
             Family::V4 => &["-p icmp -m icmp --icmp-type 3", "-p icmp -m icmp --icmp-type 5"],
@@ -100,36 +127,35 @@ impl RuleBuilder<'_> {
             let state = "-m conntrack --ctstate INVALID,UNTRACKED -j DROP";
             self.add(Table::Filter, "INPUT", format!("-i {veths} {icmp_error} {state}"));
         }
+
         // A broadcast would bypass DNAT, and the proxy would relay it with the node's source
         // address.
         let broadcast = format!("-i {veths} -p udp -m addrtype ! --dst-type LOCAL -j DROP");
         self.add(Table::Filter, "INPUT", broadcast);
-        self.drop_untranslated();
-        self.drop_remapped_ports();
-        if self.view.family == Family::V6 {
-            // Allow router solicitations and neighbor discovery, which use multicast (RFC 4861).
-            for kind in [133, 135, 136] {
-                let rule = format!("-p ipv6-icmp -m icmp6 --icmpv6-type {kind} -j RETURN");
-                self.add(Table::Filter, "INPUT", rule);
-            }
-            // Containers need no other link-local traffic.
-            let veths = self.veths();
-            for source in ["::/128", "fe80::/10"] {
-                self.add(Table::Filter, "INPUT", format!("-s {source} -i {veths} -j DROP"));
-            }
-        }
-        for address in &self.view.throttled {
-            let rule = format!("-s {address} -m conntrack --ctstate NEW -j DROP");
+    }
+
+    fn restrict_link_local(&mut self) {
+        // Allow router solicitations and neighbor discovery, which use multicast (RFC 4861).
+        for kind in [133, 135, 136] {
+            let rule = format!("-p ipv6-icmp -m icmp6 --icmpv6-type {kind} -j RETURN");
             self.add(Table::Filter, "INPUT", rule);
         }
-        self.add_per_network(Table::Filter, "INPUT", |network| {
-            format!("-d {} -j {gateways}", network.gateway)
-        });
+
+        // Containers need no other link-local traffic.
+        let veths = self.veths();
+        for source in ["::/128", "fe80::/10"] {
+            self.add(Table::Filter, "INPUT", format!("-s {source} -i {veths} -j DROP"));
+        }
+    }
+
+    /// Allows internal networks only ping and established connections on the node.
+    fn confine_internal_networks(&mut self) {
         let internal = self.chains.named("INTERNAL");
         let view = self.view;
         for Subnet { subnet, .. } in view.networks.iter().filter(|network| network.internal) {
             self.add(Table::Filter, "INPUT", format!("-s {subnet} -j {internal}"));
         }
+
         if view.networks.iter().any(|network| network.internal) {
             let echo = match view.family {
                 Family::V4 => "-p icmp -m icmp --icmp-type 8",
@@ -141,11 +167,6 @@ impl RuleBuilder<'_> {
             }
             self.add(Table::Filter, "INTERNAL", "-j DROP".to_owned());
         }
-        self.add(Table::Filter, "GATEWAYS", "-i lo -j RETURN".to_owned());
-        self.add_per_network(Table::Filter, "GATEWAYS", |Subnet { subnet, gateway, .. }| {
-            format!("! -s {subnet} -d {gateway} -j DROP")
-        });
-        self.dns_access();
     }
 
     /// Drops INVALID packets to published ports. They bypass NAT and would reach the proxy.
@@ -171,7 +192,8 @@ impl RuleBuilder<'_> {
     /// Drops replies to host flows whose source port was remapped to a published port after a
     /// conntrack clash. Such flows would intercept client traffic.
     fn drop_remapped_ports(&mut self) {
-        let (ports, remapped) = (self.view.forwarded_ports.clone(), self.chains.named("REMAPPED"));
+        let ports = self.view.forwarded_ports.clone();
+        let remapped = self.chains.named("REMAPPED");
         if !ports.is_empty() {
             let reply = "-m conntrack --ctstate SNAT --ctdir REPLY";
             self.add(Table::Filter, "INPUT", format!("{reply} -j {remapped}"));
@@ -203,7 +225,7 @@ impl RuleBuilder<'_> {
             Family::V4 => "icmp-port-unreachable",
             Family::V6 => "icmp6-port-unreachable",
         };
-        for Subnet { gateway, .. } in view.networks.iter().filter(|one| one.dns.is_none()) {
+        for Subnet { gateway, .. } in view.networks.iter().filter(|network| network.dns.is_none()) {
             for protocol in ["udp", "tcp"] {
                 let query = format!("-d {gateway} -p {protocol} -m {protocol} --dport 53");
                 let rule = format!("{query} -j REJECT --reject-with {refusal}");
@@ -220,6 +242,7 @@ impl RuleBuilder<'_> {
             Family::V4 => "icmp-port-unreachable",
             Family::V6 => "icmp6-port-unreachable",
         };
+
         let refused = view.refused.iter().map(|(protocol, port, at)| ((protocol, at), *port));
         for ((protocol, at), port) in PortRange::join(refused) {
             let port = port.iptables();
@@ -237,14 +260,17 @@ impl RuleBuilder<'_> {
     /// Blocks containers from sending forged overlay packets. Peers trust encapsulated traffic from
     /// this node on any of their addresses, so only the kernel may generate it.
     fn block_container_vxlan(&mut self) {
-        let (veths, subnet_only) = (self.veths(), self.chains.named("SUBNET-ONLY"));
+        let veths = self.veths();
+        let subnet_only = self.chains.named("SUBNET-ONLY");
         let vxlan = format!("-p udp -m udp --dport {}", overlay::PORT);
         // Replies from remote containers leave with this node's address, and NAT on this node may
         // give them the overlay port.
         let elsewhere = self.view.peers.as_ref().map(|_| self.names.overlay());
+
         // Also match the VXLAN header, because checksum offload can overwrite the port after
         // filtering.
-        let ([flags, vni], udp) = (overlay::HEADER, "0x0>>0x16&0x3c@");
+        let [flags, vni] = overlay::HEADER;
+        let udp = "0x0>>0x16&0x3c@";
         let vxlan_header =
             format!("-p udp -m u32 --u32 \"{udp}0x8={flags:#x}&&{udp}0xc={vni:#x}\"");
         for from in [veths].into_iter().chain(elsewhere) {
@@ -275,10 +301,12 @@ impl RuleBuilder<'_> {
             self.add(Table::Mangle, "VXLAN-IN", format!("-s {peer} -j RETURN"));
         }
         self.add(Table::Mangle, "VXLAN-IN", "-j DROP".to_owned());
+
         // Track only the inner packets, not the encapsulating ones.
         if others.marks.is_empty() {
             return;
         }
+
         let vxlan = self.chains.named("VXLAN-OUT");
         let rule = format!("-p udp -m udp --dport {}", overlay::PORT);
         // Nodes never send IP options. A container can add them by aiming checksum offload at the
@@ -291,6 +319,7 @@ impl RuleBuilder<'_> {
         for (peer, _) in &others.marks {
             self.add(Table::Raw, "VXLAN-OUT", format!("-d {peer} -j CT --notrack"));
         }
+
         let relayed = self.chains.named("VXLAN-FWD");
         self.add(Table::Filter, "FORWARD", format!("{rule} -j {relayed}"));
         for (peer, _) in &others.marks {
@@ -304,53 +333,81 @@ impl RuleBuilder<'_> {
     /// Adds the FORWARD rules, which allow outbound traffic and traffic within a network, and
     /// isolate networks from each other.
     pub(super) fn forward(&mut self) {
+        self.jump_to_networks();
+        self.accept_established();
+        self.refuse_invalid_paths();
+        self.isolate_networks();
+        self.accept_outbound();
+    }
+
+    /// Sends the traffic from and to containers to the NETWORKS chain.
+    fn jump_to_networks(&mut self) {
         let networks = self.chains.named("NETWORKS");
-        let (anchor, device) = (self.names.anchor(), self.names.overlay());
-        let unreachable = match self.view.family {
-            Family::V4 => "icmp-host-unreachable",
-            Family::V6 => "icmp6-addr-unreachable",
-        };
         if self.view.peers.is_some() {
             // Route traffic from peers only to containers.
+            let device = self.names.overlay();
             let is_new = "-m conntrack ! --ctstate RELATED,ESTABLISHED";
             let subnet_only = self.chains.named("SUBNET-ONLY");
             self.add(Table::Filter, "FORWARD", format!("-i {device} {is_new} -j {subnet_only}"));
         }
-        self.add_per_network(Table::Filter, "SUBNET-ONLY", |one| {
-            format!("-d {} -j RETURN", one.subnet)
+        self.add_per_network(Table::Filter, "SUBNET-ONLY", |network| {
+            format!("-d {} -j RETURN", network.subnet)
         });
         self.add(Table::Filter, "SUBNET-ONLY", "-j DROP".to_owned());
-        self.add_per_network(Table::Filter, "FORWARD", |one| {
-            format!("-s {} -j {networks}", one.subnet)
+
+        self.add_per_network(Table::Filter, "FORWARD", |network| {
+            format!("-s {} -j {networks}", network.subnet)
         });
-        self.add_per_network(Table::Filter, "FORWARD", |one| {
-            format!("-d {} -j {networks}", one.subnet)
+        self.add_per_network(Table::Filter, "FORWARD", |network| {
+            format!("-d {} -j {networks}", network.subnet)
         });
+    }
+
+    fn accept_established(&mut self) {
         // Replies pass every firewall, so a spoofed first packet must not let a container open a
         // connection in the reply direction.
         let reply = "-m conntrack --ctstate DNAT --ctdir REPLY";
         let begins = format!("-p tcp -m tcp --tcp-flags SYN,ACK SYN {reply} -j DROP");
         self.add(Table::Filter, "NETWORKS", begins);
+
         self.handshake();
         let established = "-m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT";
         self.add(Table::Filter, "NETWORKS", established.to_owned());
+    }
+
+    /// Refuses new connections that have a forbidden source or no valid destination.
+    fn refuse_invalid_paths(&mut self) {
+        let anchor = self.names.anchor();
+        let device = self.names.overlay();
+        let unreachable = match self.view.family {
+            Family::V4 => "icmp-host-unreachable",
+            Family::V6 => "icmp6-addr-unreachable",
+        };
+
         // Block new connections of the containers that are exhausting the conntrack table.
         for address in &self.view.throttled {
             self.add(Table::Filter, "NETWORKS", format!("-s {address} -j DROP"));
             self.add(Table::Filter, "NETWORKS", format!("-d {address} -j DROP"));
         }
+
         self.add(Table::Filter, "NETWORKS", "-m addrtype --src-type LOCAL -j DROP".to_owned());
         if let Some(others) = &self.view.peers {
             self.add(Table::Filter, "NETWORKS", format!("-i {device} -o {device} -j DROP"));
             self.overlay_ingress(others);
         }
+
         let reset = format!("-o {anchor} -p tcp -j REJECT --reject-with tcp-reset");
         self.add(Table::Filter, "NETWORKS", reset);
         let refusal = format!("-o {anchor} -j REJECT --reject-with {unreachable}");
         self.add(Table::Filter, "NETWORKS", refusal);
+    }
+
+    /// Lets connections reach a network only from within it or through a published port.
+    fn isolate_networks(&mut self) {
         for Subnet { subnet, .. } in self.view.networks.iter().filter(|network| network.internal) {
             self.add(Table::Filter, "NETWORKS", format!("-s {subnet} ! -d {subnet} -j DROP"));
         }
+
         let (first, last) = self.view.source_ports.possible.clone().into_inner();
         let dnat = format!("-m conntrack --ctstate DNAT --ctorigdstport {first}:{last}");
         self.add(
@@ -358,14 +415,20 @@ impl RuleBuilder<'_> {
             "NETWORKS",
             format!("{NO_HANDSHAKE} {dnat} -j REJECT --reject-with tcp-reset"),
         );
+
         let rules: [fn(&Subnet) -> String; 3] = [
-            |one| format!("-d {} -m conntrack --ctstate DNAT -j ACCEPT", one.subnet),
-            |one| format!("-s {} -d {} -j ACCEPT", one.subnet, one.subnet),
-            |one| format!("-d {} -j DROP", one.subnet),
+            |network| format!("-d {} -m conntrack --ctstate DNAT -j ACCEPT", network.subnet),
+            |network| format!("-s {} -d {} -j ACCEPT", network.subnet, network.subnet),
+            |network| format!("-d {} -j DROP", network.subnet),
         ];
         rules.iter().for_each(|rule| self.add_per_network(Table::Filter, "NETWORKS", rule));
+
         // A network's overlay routes are installed before its rules.
+        let device = self.names.overlay();
         self.add(Table::Filter, "NETWORKS", format!("-o {device} -j DROP"));
+    }
+
+    fn accept_outbound(&mut self) {
         // Only outbound container traffic reaches this point.
         self.add(
             Table::Filter,
@@ -375,6 +438,7 @@ impl RuleBuilder<'_> {
         let midway =
             format!("{NO_HANDSHAKE} -m conntrack --ctstate NEW -j REJECT --reject-with tcp-reset");
         self.add(Table::Filter, "NETWORKS", midway);
+
         // Masquerading a protocol without ports would capture all traffic of that protocol from the
         // peer to the node.
         for protocol in ["tcp", "udp", "sctp", self.icmp()] {
@@ -389,9 +453,10 @@ impl RuleBuilder<'_> {
         let early = "-m conntrack --ctstate SNAT ! --ctstatus ASSURED";
         let rule = format!("-p tcp {early} -j {}", self.chains.named("HANDSHAKE"));
         self.add(Table::Filter, "NETWORKS", rule);
-        self.add_per_network(Table::Filter, "HANDSHAKE", |one| {
-            format!("-m conntrack --ctreplsrc {} -j RETURN", one.subnet)
+        self.add_per_network(Table::Filter, "HANDSHAKE", |network| {
+            format!("-m conntrack --ctreplsrc {} -j RETURN", network.subnet)
         });
+
         let syn_ack_seen = format!("-m connlabel --label {SYN_ACK_LABEL}");
         let reply = "-p tcp -m tcp --tcp-flags SYN,ACK SYN,ACK -m conntrack --ctdir REPLY";
         for rule in [
@@ -401,6 +466,7 @@ impl RuleBuilder<'_> {
         ] {
             self.add(Table::Filter, "HANDSHAKE", format!("{rule} -j RETURN"));
         }
+
         let bare = "-p tcp -m tcp --tcp-flags FIN,PSH,URG NONE -m length --length 0:100";
         self.add(
             Table::Filter,
@@ -413,15 +479,19 @@ impl RuleBuilder<'_> {
     /// Accepts only the overlay traffic that a peer may legitimately forward: within one network,
     /// from the peer's host, or to the target of a published port.
     fn overlay_ingress(&mut self, others: &OverlayPeers) {
-        let (device, anchor) = (self.names.overlay(), self.names.anchor());
+        let device = self.names.overlay();
+        let anchor = self.names.anchor();
         let overlay_in = self.chains.named("OVERLAY-IN");
         self.add(Table::Filter, "NETWORKS", format!("-i {device} ! -o {anchor} -j {overlay_in}"));
         for (node, newcomer) in &others.stale_endpoints {
             let rule = format!("-d {newcomer} -m mac --mac-source {} -j DROP", node_mac(*node));
             self.add(Table::Filter, "OVERLAY-IN", rule);
         }
+
         let view = self.view;
-        for Subnet { subnet, .. } in view.networks.iter().filter(|one| !one.policy.disable_icc) {
+        for Subnet { subnet, .. } in
+            view.networks.iter().filter(|network| !network.policy.disable_icc)
+        {
             self.add(Table::Filter, "OVERLAY-IN", format!("-s {subnet} -d {subnet} -j ACCEPT"));
         }
         for (at, protocol, port) in &view.targets {
@@ -429,6 +499,7 @@ impl RuleBuilder<'_> {
             let rule = format!("-d {at} -p {protocol} -m {protocol} --dport {port} -j ACCEPT");
             self.add(Table::Filter, "OVERLAY-IN", rule);
         }
+
         if view.family == Family::V4 {
             self.add(Table::Filter, "OVERLAY-IN", format!("-s {NODE_SUBNET} -j ACCEPT"));
             for (peer, _) in &others.marks {
@@ -456,7 +527,8 @@ impl RuleBuilder<'_> {
     /// Drops container packets with spoofed source addresses. rp_filter is not enough: IPv6 has
     /// none, and the host may force loose mode.
     pub(super) fn antispoof(&mut self) {
-        let (rpf_check, veths) = (self.chains.named("RPF-CHECK"), self.veths());
+        let rpf_check = self.chains.named("RPF-CHECK");
+        let veths = self.veths();
         self.add(Table::Raw, "PREROUTING", format!("-i {veths} -j {rpf_check}"));
         let link_rules: &[&str] = match self.view.family {
             // The kernel's reverse path check accepts these sources for the sake of DHCP.
@@ -466,12 +538,13 @@ impl RuleBuilder<'_> {
         for rule in link_rules.iter().chain(&["-m rpfilter --invert -j DROP"]) {
             self.add(Table::Raw, "RPF-CHECK", (*rule).to_owned());
         }
+
         // Also stop hosts on the LAN from spoofing container addresses.
         let forged = self.chains.named("ANTISPOOF");
         self.add(Table::Raw, "PREROUTING", format!("! -i {veths} -j {forged}"));
         self.add(Table::Raw, "ANTISPOOF", format!("-i {} -j RETURN", self.names.overlay()));
-        self.add_per_network(Table::Raw, "ANTISPOOF", |one| {
-            format!("-s {} -j {rpf_check}", one.subnet)
+        self.add_per_network(Table::Raw, "ANTISPOOF", |network| {
+            format!("-s {} -j {rpf_check}", network.subnet)
         });
         if self.overlay_address().is_some() {
             self.add(Table::Raw, "ANTISPOOF", format!("-s {NODE_SUBNET} -j {rpf_check}"));

@@ -18,7 +18,9 @@ impl RuleBuilder<'_> {
         let clear = format!("{unfiltered} -j MARK --set-xmark 0x0/{MARK_MASK:#x}");
         self.add(Table::Mangle, "PREROUTING", clear);
         self.block_icc();
-        let (overlay, isolate) = (self.names.overlay(), self.chains.named("ISOLATE"));
+
+        let overlay = self.names.overlay();
+        let isolate = self.chains.named("ISOLATE");
         for device in [self.veths(), overlay.clone()] {
             let is_new = "-m conntrack ! --ctstate RELATED,ESTABLISHED,DNAT";
             self.add(Table::Mangle, "FORWARD", format!("-o {device} {is_new} -j {isolate}"));
@@ -36,9 +38,12 @@ impl RuleBuilder<'_> {
     /// Lets the local containers of networks without ICC reach their neighbors only through
     /// published ports. These are on the gateway or outside the subnet, unlike VIPs.
     fn block_icc(&mut self) {
-        let (view, veths, chain) = (self.view, self.veths(), self.chains.named("NO-ICC"));
+        let view = self.view;
+        let veths = self.veths();
+        let chain = self.chains.named("NO-ICC");
+
         for Subnet { subnet, gateway, .. } in
-            view.networks.iter().filter(|one| one.policy.disable_icc)
+            view.networks.iter().filter(|network| network.policy.disable_icc)
         {
             let is_new = "-m conntrack ! --ctstate RELATED,ESTABLISHED";
             self.add(
@@ -58,7 +63,8 @@ impl RuleBuilder<'_> {
     /// published ports cover every local address.
     pub(super) fn protect_overlay_address(&mut self) {
         let Some(address) = self.overlay_address() else { return };
-        let (overlay, node) = (self.names.overlay(), self.chains.named("TO-NODE"));
+        let overlay = self.names.overlay();
+        let node = self.chains.named("TO-NODE");
         self.add(Table::Mangle, "PREROUTING", format!("-d {address} ! -i lo -j {node}"));
         self.add(Table::Mangle, "TO-NODE", format!("-s {NODE_SUBNET} -i {overlay} -j RETURN"));
         for device in [overlay, self.veths()] {

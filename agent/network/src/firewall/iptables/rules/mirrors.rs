@@ -9,14 +9,17 @@ impl RuleBuilder<'_> {
     /// Leaves each mirror's port to the kernels of its two nodes, like the nftables chains. The
     /// drops are in `mangle`, where the host's ACCEPT rules cannot skip them.
     pub(super) fn confine_mirrors(&mut self) {
-        let (view, overlay) = (self.view, self.names.overlay());
+        let view = self.view;
+        let overlay = self.names.overlay();
         if view.mirrors().next().is_none() {
             return;
         }
+
         for (hook, chain) in [("PREROUTING", "MIRROR-IN"), ("OUTPUT", "MIRROR-OUT")] {
             let jump = format!("-d {NODE_SUBNET} -p tcp -j {}", self.chains.named(chain));
             self.add(Table::Mangle, hook, jump);
         }
+
         for (port, peer) in view.mirrors() {
             let [to, from] =
                 ["dport", "sport"].map(|side| format!("-p tcp -m tcp --{side} {port}"));

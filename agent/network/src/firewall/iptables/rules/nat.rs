@@ -22,16 +22,21 @@ impl RuleBuilder<'_> {
     /// through two nodes from the same port.
     pub(super) fn marks(&mut self) {
         let Some(others) = &self.view.peers else { return };
-        let (device, mark_peer) = (self.names.overlay(), self.chains.named("MARK-PEER"));
+        let device = self.names.overlay();
+        let mark_peer = self.chains.named("MARK-PEER");
+
         if !others.marks.is_empty() {
             let unroutable = format!("-i {device} -m conntrack --ctstate NEW -m rpfilter --invert");
             self.add(Table::Mangle, "PREROUTING", format!("{unroutable} -j {mark_peer}"));
             let zones = self.chains.named("PEER-ZONES");
             self.add(Table::Raw, "PREROUTING", format!("-i {device} -j {zones}"));
-            for Subnet { subnet, .. } in self.view.networks.iter().filter(|one| one.is_shared) {
+            for Subnet { subnet, .. } in
+                self.view.networks.iter().filter(|network| network.is_shared)
+            {
                 self.add(Table::Raw, "PEER-ZONES", format!("-s {subnet} -j RETURN"));
             }
         }
+
         for (peer, mark) in &others.marks {
             let mac = node_mac(*peer);
             let sender = format!("-m mac --mac-source {mac}");
@@ -40,6 +45,7 @@ impl RuleBuilder<'_> {
             let zone = format!("{sender} -j CT --zone-orig {}", conntrack_marks::zone(*mark));
             self.add(Table::Raw, "PEER-ZONES", zone);
         }
+
         let (mark, mask) = (conntrack_marks::MARK, conntrack_marks::MARK_MASK);
         if !others.marks.is_empty() {
             // Drop connections from unknown peers. Replies would go to whichever source address
@@ -47,33 +53,18 @@ impl RuleBuilder<'_> {
             let unknown = format!("-m connmark ! --mark {mark:#x}/{mask:#x} -j DROP");
             self.add(Table::Mangle, "MARK-PEER", unknown);
         }
+
         let back = format!("-m connmark --mark {mark:#x}/{mask:#x} -j CONNMARK --restore-mark");
         let marked = format!("-m conntrack --ctdir REPLY -m connmark --mark {mark:#x}/{mask:#x}");
         // Replies to a connection forwarded by a peer must originate on this node.
         self.add(Table::Mangle, "PREROUTING", format!("-i {device} {marked} -j DROP"));
         let reply = format!("! -i {device} -m conntrack --ctdir REPLY {back}");
         self.add(Table::Mangle, "PREROUTING", reply);
+
         if self.view.family == Family::V4 {
-            // Route probe replies and ICMP errors, which quote user data, through the overlay.
-            let icmp_reply = format!("-p icmp -m conntrack --ctdir REPLY {back}");
-            self.add(Table::Mangle, "OUTPUT", icmp_reply);
-            // WireGuard packets would loop if a peer moved its endpoint to a container's address.
-            let looped = format!("-o {device} -p udp -m udp --sport {WIREGUARD_PORT} -j DROP");
-            self.add(Table::Mangle, "OUTPUT", looped);
-            if let Some(private) = others.private_addr {
-                let probe = format!("-d {} -i {device}", others.local_addr);
-                self.add(
-                    Table::Nat,
-                    "PREROUTING",
-                    format!("{probe} -j DNAT --to-destination {private}"),
-                );
-                self.add(
-                    Table::Mangle,
-                    "OUTPUT",
-                    format!("-p tcp -m conntrack --ctdir REPLY {back}"),
-                );
-            }
+            self.route_host_replies(others, &back);
         }
+
         // A reply whose return route is missing would leave the host unencrypted.
         let stray = format!("! -o shoalvx-+ -m mark --mark {mark:#x}/{mask:#x} -j DROP");
         self.add(Table::Mangle, "POSTROUTING", stray);
@@ -85,18 +76,48 @@ impl RuleBuilder<'_> {
         self.add(Table::Mangle, "POSTROUTING", encapsulated);
     }
 
+    /// Adds the IPv4 rules for the host's own replies to peers. `back` restores the mark of a
+    /// connection.
+    fn route_host_replies(&mut self, others: &OverlayPeers, back: &str) {
+        let device = self.names.overlay();
+        // Route probe replies and ICMP errors, which quote user data, through the overlay.
+        let icmp_reply = format!("-p icmp -m conntrack --ctdir REPLY {back}");
+        self.add(Table::Mangle, "OUTPUT", icmp_reply);
+
+        // WireGuard packets would loop if a peer moved its endpoint to a container's address.
+        let looped = format!("-o {device} -p udp -m udp --sport {WIREGUARD_PORT} -j DROP");
+        self.add(Table::Mangle, "OUTPUT", looped);
+
+        if let Some(private) = others.private_addr {
+            let probe = format!("-d {} -i {device}", others.local_addr);
+            self.add(
+                Table::Nat,
+                "PREROUTING",
+                format!("{probe} -j DNAT --to-destination {private}"),
+            );
+            self.add(Table::Mangle, "OUTPUT", format!("-p tcp -m conntrack --ctdir REPLY {back}"));
+        }
+    }
+
     /// Adds DNAT rules for DNS and service VIPs. Each network's VIPs have one chain, used by its
     /// containers and by the host.
     pub(super) fn dns_and_vips(&mut self) {
+        self.dns_dnat();
+        self.vip_dnat();
+    }
+
+    fn dns_dnat(&mut self) {
         for Subnet { subnet, gateway, dns, .. } in &self.view.networks {
             let Some(port) = dns else { continue };
             let to = match gateway {
                 IpAddr::V4(gateway) => format!("{gateway}:{port}"),
                 IpAddr::V6(gateway) => format!("[{gateway}]:{port}"),
             };
+
             let servers = [*gateway, DOCKER_RESOLVER.into()].into_iter();
             let servers = servers.filter(|server| server.is_ipv4() == gateway.is_ipv4());
-            for (server, protocol) in servers.flat_map(|one| [(one, "udp"), (one, "tcp")]) {
+            for (server, protocol) in servers.flat_map(|server| [(server, "udp"), (server, "tcp")])
+            {
                 let matches =
                     format!("-s {subnet} -d {server} -p {protocol} -m {protocol} --dport 53");
                 self.add(
@@ -106,6 +127,9 @@ impl RuleBuilder<'_> {
                 );
             }
         }
+    }
+
+    fn vip_dnat(&mut self) {
         let mut by_network = BTreeMap::<usize, String>::new();
         let mut elsewhere = Vec::new();
         for balanced in self.view.balancers.values() {
@@ -119,6 +143,7 @@ impl RuleBuilder<'_> {
                 None => elsewhere.push(jump),
             }
         }
+
         for (index, chain) in &by_network {
             let subnet = self.view.networks[*index].subnet;
             // A peer has already chosen a task, which may still have its service's former address.
@@ -127,6 +152,7 @@ impl RuleBuilder<'_> {
             self.add(Table::Nat, "OUTPUT", format!("-d {subnet} -j {chain}"));
         }
         elsewhere.into_iter().for_each(|jump| self.add(Table::Nat, "OUTPUT", jump));
+
         for balanced in self.view.balancers.values() {
             for rule in load_balance::rules(self.view.family, balanced) {
                 self.add_hashed(Table::Nat, &balanced.name, rule);
@@ -152,14 +178,17 @@ impl RuleBuilder<'_> {
             }
             rules.entry(address.is_none()).or_default().push(rule);
         }
+
         if !rules.is_empty() {
             let ports = self.chains.named("PORTS");
             let local = format!("-m addrtype --dst-type LOCAL -j {ports}");
             self.add(Table::Nat, "PREROUTING", local);
         }
         rules.into_values().flatten().for_each(|rule| self.add(Table::Nat, "PORTS", rule));
+
         if !unbound.is_empty() {
-            let (loopback, chain) = (self.view.family.loopback(), self.chains.named("UNBOUND"));
+            let loopback = self.view.family.loopback();
+            let chain = self.chains.named("UNBOUND");
             let local = format!("! -d {loopback} -m addrtype --dst-type LOCAL -j {chain}");
             self.add(Table::Nat, "OUTPUT", local);
         }
@@ -168,34 +197,22 @@ impl RuleBuilder<'_> {
 
     /// Adds SNAT rules for outbound and hairpin connections.
     pub(super) fn snat(&mut self) {
-        let (hairpin, outbound) = (self.chains.named("HAIRPIN"), self.chains.named("EGRESS-SNAT"));
-        // Hairpin NAT: a container that is load balanced to itself sees the gateway as the client.
+        self.hairpin_snat();
+
         let view = self.view;
-        let targets: BTreeSet<&IpAddr> =
-            view.balancers.values().flat_map(|one| &one.targets).collect();
-        let own = view.local_addresses.iter().filter(|address| targets.contains(address));
-        for address in own {
-            let network = view.networks.iter().find(|network| network.subnet.contains(address));
-            let Some(Subnet { gateway, .. }) = network else { continue };
-            let rule = format!("-s {address} -d {address} -j SNAT --to-source {gateway}");
-            self.add(Table::Nat, "HAIRPIN", rule);
-        }
-        if self.rules.tables.get(&Table::Nat).is_some_and(|nat| nat.contains_key(&hairpin)) {
-            self.add_per_network(Table::Nat, "POSTROUTING", |Subnet { subnet, .. }| {
-                format!("-s {subnet} -d {subnet} -m conntrack --ctstate DNAT -j {hairpin}")
-            });
-        }
-        self.add_per_network(Table::Nat, "POSTROUTING", |one| {
-            format!("-s {} -j {outbound}", one.subnet)
+        let outbound = self.chains.named("EGRESS-SNAT");
+        self.add_per_network(Table::Nat, "POSTROUTING", |network| {
+            format!("-s {} -j {outbound}", network.subnet)
         });
-        self.add_per_network(Table::Nat, "EGRESS-SNAT", |one| {
-            format!("-d {} -j RETURN", one.subnet)
+        self.add_per_network(Table::Nat, "EGRESS-SNAT", |network| {
+            format!("-d {} -j RETURN", network.subnet)
         });
         for Subnet { subnet, .. } in
-            view.networks.iter().filter(|one| one.policy.disable_masquerade)
+            view.networks.iter().filter(|network| network.policy.disable_masquerade)
         {
             self.add(Table::Nat, "EGRESS-SNAT", format!("-s {subnet} -j RETURN"));
         }
+
         // Do not masquerade host processes, which could provoke a conntrack clash to be remapped to
         // an arbitrary port.
         self.add(Table::Nat, "EGRESS-SNAT", format!("{FROM_LOCAL_PROCESS} -j RETURN"));
@@ -206,6 +223,7 @@ impl RuleBuilder<'_> {
         {
             self.overlay_snat(others);
         }
+
         // Docker masquerades the subnet of an idle bridge, which a migrated network shares.
         let within = self.chains.named("NO-SNAT");
         for device in [self.veths(), self.names.overlay()] {
@@ -217,10 +235,33 @@ impl RuleBuilder<'_> {
         });
     }
 
+    /// Adds hairpin NAT: a container that is load balanced to itself sees the gateway as the
+    /// client.
+    fn hairpin_snat(&mut self) {
+        let hairpin = self.chains.named("HAIRPIN");
+        let view = self.view;
+        let targets: BTreeSet<&IpAddr> =
+            view.balancers.values().flat_map(|balancer| &balancer.targets).collect();
+        let own = view.local_addresses.iter().filter(|address| targets.contains(address));
+        for address in own {
+            let network = view.networks.iter().find(|network| network.subnet.contains(address));
+            let Some(Subnet { gateway, .. }) = network else { continue };
+            let rule = format!("-s {address} -d {address} -j SNAT --to-source {gateway}");
+            self.add(Table::Nat, "HAIRPIN", rule);
+        }
+
+        if self.rules.tables.get(&Table::Nat).is_some_and(|nat| nat.contains_key(&hairpin)) {
+            self.add_per_network(Table::Nat, "POSTROUTING", |Subnet { subnet, .. }| {
+                format!("-s {subnet} -d {subnet} -m conntrack --ctstate DNAT -j {hairpin}")
+            });
+        }
+    }
+
     /// Restricts source port remapping for host flows to VIPs, and for flows that can clash with
     /// them, so that they never get a port on which the host serves.
     fn host_source_ports(&mut self) {
-        let (veths, host_snat) = (self.veths(), self.chains.named("HOST-SNAT"));
+        let veths = self.veths();
+        let host_snat = self.chains.named("HOST-SNAT");
         self.add(
             Table::Nat,
             "POSTROUTING",
@@ -247,6 +288,7 @@ impl RuleBuilder<'_> {
             );
             chains.insert(address, self.add_hashed(Table::Nat, &format!("sender {address}"), rule));
         }
+
         let preserved =
             chains.iter().map(|(address, chain)| format!("-s {address} -p udp -j {chain}"));
         let others = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp].map(|protocol| {
@@ -267,10 +309,12 @@ impl RuleBuilder<'_> {
             let rule = format!("-d {address} -j SNAT --to-source {}", others.local_addr);
             nodes.insert(node, self.add_hashed(Table::Nat, &format!("node {node}"), rule));
         }
+
         let device = self.names.overlay();
         for (node, chain) in nodes {
             self.add(Table::Nat, "POSTROUTING", format!("-s {node} -o {device} -j {chain}"));
         }
+
         let from_host = |to: String, source: Ipv4Addr| {
             format!("{to}-o {device} -m addrtype --src-type LOCAL -j SNAT --to-source {source}")
         };
@@ -278,15 +322,18 @@ impl RuleBuilder<'_> {
         if let Some(own) = others.overlay_address {
             let old = others.container_nodes.iter().filter(|(_, at)| others.old_peers.contains(at));
             rules.extend(old.map(|(to, _)| from_host(format!("-d {to} "), others.local_addr)));
-            let shared = self.view.networks.iter().filter(|one| one.is_shared);
-            let subnets = shared.map(|one| one.subnet).chain([NODE_SUBNET.into()]);
+            let shared = self.view.networks.iter().filter(|network| network.is_shared);
+            let subnets = shared.map(|network| network.subnet).chain([NODE_SUBNET.into()]);
             rules.extend(subnets.map(|to| from_host(format!("-d {to} "), own)));
         }
         rules.push(from_host(String::new(), others.local_addr));
         rules.into_iter().for_each(|rule| self.add(Table::Nat, "POSTROUTING", rule));
+
         let (first, last) = self.view.source_ports.possible.clone().into_inner();
-        for Subnet { subnet, .. } in self.view.networks.iter().filter(|one| !one.is_shared) {
-            let (from, to) = (format!("-s {subnet} -o {device}"), others.local_addr);
+        for Subnet { subnet, .. } in self.view.networks.iter().filter(|network| !network.is_shared)
+        {
+            let from = format!("-s {subnet} -o {device}");
+            let to = others.local_addr;
             for protocol in [Protocol::Tcp, Protocol::Udp, Protocol::Sctp] {
                 let rule = format!("{from} -p {protocol} -j SNAT --to-source {to}:{first}-{last}");
                 self.add(Table::Nat, "POSTROUTING", rule);

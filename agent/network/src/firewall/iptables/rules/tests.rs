@@ -65,8 +65,14 @@ fn view(networks: Vec<Subnet>) -> FirewallModel {
 
 fn balanced(networks: Vec<Subnet>, balancers: Vec<LoadBalancer>) -> FirewallModel {
     FirewallModel {
-        forwarded_ports: balancers.iter().flat_map(|one| one.frontend.bound_ports()).collect(),
-        balancers: balancers.into_iter().map(|one| (one.frontend.key(), one)).collect(),
+        forwarded_ports: balancers
+            .iter()
+            .flat_map(|balancer| balancer.frontend.bound_ports())
+            .collect(),
+        balancers: balancers
+            .into_iter()
+            .map(|balancer| (balancer.frontend.key(), balancer))
+            .collect(),
         ..view(networks)
     }
 }

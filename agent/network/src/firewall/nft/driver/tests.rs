@@ -90,7 +90,9 @@ async fn objects(table: &str) -> BTreeSet<String> {
             // Some sets list their elements in the order of insertion.
             let (head, elements) = object.split_once("elements = {").unwrap_or((object, ""));
             let elements = elements.trim_end_matches('}').split(',');
-            all.extend(elements.map(|one| format!("{family} {} {}", head.trim(), one.trim())));
+            all.extend(
+                elements.map(|element| format!("{family} {} {}", head.trim(), element.trim())),
+            );
         }
     }
     all

@@ -57,7 +57,8 @@ pub(super) struct Balance {
 
 impl Balance {
     pub(super) fn new(balancers: &Balancers) -> Self {
-        let (mut balance, mut unused) = (Self::default(), Change::default());
+        let mut balance = Self::default();
+        let mut unused = Change::default();
         for (key, balancer) in balancers {
             let slot = balance.pools.acquire(selector(balancer), &mut unused);
             balance.slots.insert(*key, slot);
@@ -77,9 +78,12 @@ impl Balance {
 
     /// Moves from the `old` load balancers to the `new` ones.
     pub(super) fn update(&mut self, old: &Balancers, new: &Balancers, change: &mut Change) {
-        let (mut vacated, mut have_ranges_changed) = (Vec::new(), false);
+        let mut vacated = Vec::new();
+        let mut have_ranges_changed = false;
+
         for (key, old, new) in map_changes(old, new) {
-            let (mut kept, mut range) = (None, None);
+            let mut kept = None;
+            let mut range = None;
             if let Some((old, slot)) = old.zip(self.slots.remove(key)) {
                 change.record(elements(old, slot), false);
                 match new.is_some_and(|new| selector(new) == selector(old)) {
@@ -95,6 +99,7 @@ impl Balance {
             }
             have_ranges_changed |= self.ranges.set(*key, range, change);
         }
+
         if have_ranges_changed {
             self.ranges.add_chains(change);
         }
@@ -124,6 +129,7 @@ fn elements(balancer: &LoadBalancer, slot: Class) -> Vec<Element> {
             target.is_single().then_some(target.first),
         ),
     };
+
     let map = match port {
         Some(_) => "endpoint_ports",
         None if range.is_some_and(|range| range.is_shifted()) => "shifted_endpoints",
@@ -144,7 +150,8 @@ fn choices(balancer: &LoadBalancer, port: Option<u16>) -> Vec<IpAddr> {
         Selector::ClientHash(buckets) => {
             // These names are hashed, so nodes of all versions must spell them alike.
             let suffix = port.map(|port| format!(" . {port}")).unwrap_or_default();
-            let names: Vec<String> = targets.iter().map(|one| format!("{one}{suffix}")).collect();
+            let names: Vec<String> =
+                targets.iter().map(|target| format!("{target}{suffix}")).collect();
             let chosen = (0..buckets).filter_map(|bucket| session_affinity::choose(bucket, &names));
             chosen.map(|index| targets[index]).collect()
         }

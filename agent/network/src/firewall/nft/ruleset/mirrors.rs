@@ -12,7 +12,9 @@ use crate::model::name::InstanceNames;
 /// DRBD's sockets have no owner, unlike those of any process.
 pub(super) fn append(text: &mut String, names: &InstanceNames, view: &FirewallModel) {
     let overlay = names.overlay();
-    let (mut input, mut output) = (String::new(), String::new());
+    let mut input = String::new();
+    let mut output = String::new();
+
     for (port, peer) in view.mirrors() {
         for side in ["dport", "sport"] {
             let packet = format!("    ip daddr {NODE_SUBNET} tcp {side} {port}");
@@ -28,6 +30,7 @@ pub(super) fn append(text: &mut String, names: &InstanceNames, view: &FirewallMo
         }
         let _ = writeln!(input, "{packet} drop");
     }
+
     for (hook, rules) in [("prerouting", input), ("output", output)] {
         if !rules.is_empty() {
             let kind = format!("type filter hook {hook} priority mangle; policy accept;");

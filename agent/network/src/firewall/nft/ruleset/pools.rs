@@ -72,6 +72,7 @@ impl Pools {
             1 => SINGLE_SLOTS,
             choices => capacity.clamp(MIN_RULES, MAX_RULES).min(CLASSES_PER_POOL / choices),
         };
+
         let pool = Pool { selector, size, used: 0 };
         let mut unused = (0..self.pools.len()).filter(|index| self.pools[*index].used == 0);
         let index = unused.nth(MAX_UNUSED_POOLS - 1).unwrap_or(self.pools.len());
@@ -89,7 +90,8 @@ impl Pools {
 
 impl Pool {
     fn slots(&self, index: usize) -> impl Iterator<Item = Class> + use<> {
-        let (Class(first), step) = (first_class(index), self.selector.choices());
+        let Class(first) = first_class(index);
+        let step = self.selector.choices();
         (0..self.size).map(move |number| Class(first + number * step))
     }
 

@@ -106,7 +106,8 @@ pub(super) fn host_port(
     [all, at]: [&'static str; 2],
     (protocol, port, address): HostPort,
 ) -> Element {
-    let (protocol, port) = (Field::Protocol(protocol), Field::Port(port));
+    let protocol = Field::Protocol(protocol);
+    let port = Field::Port(port);
     match address {
         None => Element::new(all, [protocol, port]),
         Some(address) => Element::new(at, [Field::Address(address), protocol, port]),

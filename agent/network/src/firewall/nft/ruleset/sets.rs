@@ -76,6 +76,7 @@ pub(super) fn without_tasks(view: &FirewallModel) -> FirewallModel {
     rest.targets.clear();
     rest.source_ports.preserved.clear();
     rest.source_ports.published.clear();
+
     if let Some(backends) = &mut rest.http_backends {
         backends.clear();
     }
@@ -98,6 +99,7 @@ pub(super) fn topology(view: &FirewallModel) -> BTreeSet<Element> {
             Element::new("same_network", [Subnet(network.subnet), Subnet(network.subnet)]),
             Element::new("gateways", [gateway()]),
         ]);
+
         all.extend(network.internal.then(|| subnet("internal")));
         all.extend(network.policy.disable_icc.then(|| subnet("no_icc")));
         all.extend(network.policy.disable_masquerade.then(|| subnet("no_masquerade")));
@@ -107,12 +109,14 @@ pub(super) fn topology(view: &FirewallModel) -> BTreeSet<Element> {
             all.extend(keys.map(|key| key.with([gateway(), Port(port)])));
         }
     }
+
     for device in &view.restricted_devices {
         let name = || Interface(device.name.clone());
         all.insert(Element::new("no_forward", [name()]));
         all.extend(device.is_bridge.then(|| Element::new("bridges", [name(), name()])));
     }
     all.extend(view.blocked_metadata().map(|at| Element::new("cloud_metadata", [Address(at)])));
+
     if let Some(peers) = &view.peers {
         for &(peer, mark) in &peers.marks {
             all.extend([
@@ -137,30 +141,35 @@ pub(super) fn task_changes(old: &FirewallModel, new: &FirewallModel, change: &mu
     for (at, is_added) in changes(&old.throttled, &new.throttled) {
         record(Element::new("throttled", [Address(at)]), is_added);
     }
+
     for ((at, protocol, ports), is_added) in changes(&old.targets, &new.targets) {
         if ports.is_single() {
             let key = [Address(at), Protocol(protocol), Port(ports.first)];
             record(Element::new("targets", key), is_added);
         }
     }
+
     for (&(protocol, port), is_added) in set_changes(&old.forwarded_ports, &new.forwarded_ports) {
         record(Element::new("dnat_ports", [Protocol(protocol), Port(port)]), is_added);
     }
     for (&port, is_added) in set_changes(&old.refused, &new.refused) {
         record(host_port(["refused", "refused_at"], port), is_added);
     }
+
     let preserved = set_changes(&old.source_ports.preserved, &new.source_ports.preserved);
     for (&(at, ports), is_added) in preserved {
         if ports.is_single() {
             record(Element::new("preserved_ports", [Address(at), Port(ports.first)]), is_added);
         }
     }
+
     if let (Some(old), Some(new)) = (&old.http_backends, &new.http_backends) {
         for (backend, is_added) in set_changes(old, new) {
             let key = [Address(IpAddr::V4(*backend.ip())), Port(backend.port())];
             record(Element::new("http_backends", key), is_added);
         }
     }
+
     if let (Some(old), Some(new)) = (&old.peers, &new.peers) {
         for ((node, at), is_added) in changes(&old.stale_endpoints, &new.stale_endpoints) {
             record(Element::new("stale_endpoints", [Node(node), Address(at)]), is_added);

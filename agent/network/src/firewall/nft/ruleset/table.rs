@@ -103,6 +103,7 @@ impl Table {
         let family = self.family();
         let table = format!("{} {}", family.expand("FAMILY"), self.name);
         let mut text = format!("table {table} {{}}\ndelete table {table}\ntable {table} {{\n");
+
         for (name, rules) in &contents.chains {
             let _ = writeln!(text, "  chain {name} {{");
             for rule in rules {
@@ -111,11 +112,13 @@ impl Table {
             }
             text.push_str("  }\n");
         }
+
         for &(name, kind) in &self.sets {
             let keyword = if kind.contains(':') { "map" } else { "set" };
             let _ = writeln!(text, "  {keyword} {name} {{\n    {}", family.expand(kind));
             let following = contents.elements.range(Element::new(name, Vec::new())..);
-            let elements = following.map(|(element, _)| element).take_while(|one| one.set == name);
+            let elements =
+                following.map(|(element, _)| element).take_while(|element| element.set == name);
             let elements: Vec<String> = elements.map(ToString::to_string).collect();
             if !elements.is_empty() {
                 let _ = writeln!(text, "    elements = {{ {} }}", elements.join(", "));
@@ -149,6 +152,7 @@ impl Table {
         let old = std::mem::replace(&mut self.view, view.clone());
         sets::task_changes(&old, view, change);
         self.balance.update(&old.balancers, &view.balancers, change);
+
         let (before, after) = (&old.source_ports, &view.source_ports);
         let mut have_ports_changed = before.range != after.range;
         for (&(address, ports), is_added) in set_changes(&before.preserved, &after.preserved) {
@@ -160,6 +164,7 @@ impl Table {
         if have_ports_changed {
             change.chains.extend([self.source_ports()]);
         }
+
         if old.targets.symmetric_difference(&view.targets).any(|(_, _, ports)| !ports.is_single()) {
             change.chains.extend([self.target_ranges()]);
         }

@@ -562,7 +562,7 @@ fn script_is_independent_of_input_order() {
         container.attachments.reverse();
     }
     let (first, second) = (rules(&first), rules(&second));
-    let different = first.lines().zip(second.lines()).find(|(one, other)| one != other);
+    let different = first.lines().zip(second.lines()).find(|(left, right)| left != right);
     assert_eq!(different, None);
     assert_eq!(first, second);
 }

@@ -472,9 +472,9 @@ fn rejects_zone_transfers() {
 fn requires_exactly_one_question() {
     let mut none = query("web", RecordType::A);
     none.queries.clear();
-    let mut two = query("web", RecordType::A);
-    two.add_query(Query::query(Name::from_ascii("db").unwrap(), RecordType::A));
-    for request in [none, two] {
+    let mut two_questions = query("web", RecordType::A);
+    two_questions.add_query(Query::query(Name::from_ascii("db").unwrap(), RecordType::A));
+    for request in [none, two_questions] {
         let response = read(send(EDGE, &request));
         assert_eq!(response.metadata.response_code, ResponseCode::FormErr);
         assert!(response.answers.is_empty());

@@ -1,7 +1,7 @@
 //! Applies the agent's updates to the zones in the proxy process.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use super::records::Editor;
 use super::update::{Sources, ZoneUpdate};
@@ -24,20 +24,23 @@ impl Zones {
         // Add first, so that a name disappears only if the new state lacks it.
         self.edit_records(&added, true);
         let lost = self.edit_records(&removed, false);
+
         let are_clients_stale =
             networks.is_some() || !removed.containers.is_empty() || !added.containers.is_empty();
         if let Some(networks) = networks {
             self.set_networks(networks);
         }
         for container in &removed.containers {
-            if let Some(index) = self.containers.iter().position(|one| one == container) {
+            if let Some(index) = self.containers.iter().position(|other| other == container) {
                 self.containers.remove(index);
             }
         }
+
         self.containers.extend(added.containers);
         if are_clients_stale {
-            self.containers.sort_by(|one, other| one.id.cmp(&other.id));
-            let clients = self.containers.iter().flat_map(|one| self.clients_of(one)).collect();
+            self.containers.sort_by(|left, right| left.id.cmp(&right.id));
+            let clients =
+                self.containers.iter().flat_map(|container| self.clients_of(container)).collect();
             let before = std::mem::replace(&mut self.clients, clients);
             self.inherit_history(before);
         }
@@ -47,8 +50,10 @@ impl Zones {
     /// Returns the zones that a `complete` update describes. Running containers keep their removed
     /// names.
     pub(crate) fn replacement(&self, complete: ZoneUpdate) -> Self {
-        let (mut zones, mut lost) = (Self::default(), LostNames::new());
+        let mut zones = Self::default();
+        let mut lost = LostNames::new();
         zones.apply(complete);
+
         for (network, before) in &self.by_network {
             let now = zones.by_network.get(network);
             for (stack, names) in &before.by_stack {
@@ -59,6 +64,7 @@ impl Zones {
                 lost.entry(stack.clone()).or_default().extend(gone);
             }
         }
+
         zones.clients.values_mut().for_each(|client| client.last_stack = None);
         zones.inherit_history(self.clients.clone());
         zones.update_stacks(&lost);
@@ -89,10 +95,15 @@ impl Zones {
                 }
             }
         }
+
         for container in sources.containers.iter().chain(&sources.remote_containers) {
             // The DNS network only identifies clients. Its members do not share names.
-            for one in container.attachments.iter().filter(|one| one.network != DNS_NETWORK) {
-                self.edit_zone(&one.network, is_added, |editor| editor.container(container, one));
+            for attachment in
+                container.attachments.iter().filter(|attachment| attachment.network != DNS_NETWORK)
+            {
+                self.edit_zone(&attachment.network, is_added, |editor| {
+                    editor.container(container, attachment)
+                });
             }
         }
         lost
@@ -117,33 +128,42 @@ impl Zones {
 
     fn set_networks(&mut self, networks: Vec<Network>) {
         let open = networks.iter().filter(|network| !network.internal);
-        self.external_subnets = open.flat_map(Network::gateways).map(|one| one.trunc()).collect();
-        self.domains =
-            networks.iter().map(|one| (one.id.clone(), one.name.to_lowercase())).collect();
-        self.networks = networks.into_iter().map(|one| (one.id.clone(), one)).collect();
+        self.external_subnets =
+            open.flat_map(Network::gateways).map(|gateway| gateway.trunc()).collect();
+        self.domains = networks
+            .iter()
+            .map(|network| (network.id.clone(), network.name.to_lowercase()))
+            .collect();
+        self.networks = networks.into_iter().map(|network| (network.id.clone(), network)).collect();
     }
 
     /// Returns a client without a stack for each address of a container.
     fn clients_of(&self, container: &Container) -> Vec<(IpAddr, Client)> {
         let Container { attachments, links, dns, .. } = container;
-        let networks = || attachments.iter().filter_map(|one| self.networks.get(&one.network));
+        let networks =
+            || attachments.iter().filter_map(|attachment| self.networks.get(&attachment.network));
         let has_external_access = networks().any(|network| !network.internal);
+        let is_local = |ip: &Ipv4Addr| networks().any(|network| network.subnet.contains(ip));
         let is_allowed = |server: &IpAddr| {
-            has_external_access
-                || matches!(server, IpAddr::V4(ip) if networks().any(|one| one.subnet.contains(ip)))
+            has_external_access || matches!(server, IpAddr::V4(ip) if is_local(ip))
         };
+
         let client = || Client {
             container: container.id.clone(),
             service: container.service.clone(),
-            networks: attachments.iter().map(|one| one.network.clone()).collect(),
+            networks: attachments.iter().map(|attachment| attachment.network.clone()).collect(),
             resolvers: dns.iter().copied().filter(is_allowed).collect(),
             links: links.iter().map(|(own, to)| (own.to_lowercase(), to.to_lowercase())).collect(),
             has_external_access,
             ..Client::default()
         };
-        let addresses = attachments.iter().flat_map(|one| {
-            let ipv6 = self.networks.get(&one.network).and_then(|dual| dual.ipv6_for(one.address));
-            [Some(IpAddr::V4(one.address)), ipv6.map(IpAddr::V6)]
+
+        let addresses = attachments.iter().flat_map(|attachment| {
+            let ipv6 = self
+                .networks
+                .get(&attachment.network)
+                .and_then(|dual| dual.ipv6_for(attachment.address));
+            [Some(IpAddr::V4(attachment.address)), ipv6.map(IpAddr::V6)]
         });
         addresses.flatten().map(|address| (address, client())).collect()
     }
@@ -154,7 +174,8 @@ impl Zones {
             if let Some(new) = self.clients.get_mut(&address)
                 && new.container == old.container
             {
-                (new.removed_names, new.last_stack) = (old.removed_names, old.last_stack);
+                new.removed_names = old.removed_names;
+                new.last_stack = old.last_stack;
             }
         }
     }

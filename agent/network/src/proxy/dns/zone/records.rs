@@ -82,11 +82,13 @@ pub(super) fn addresses(records: &[Record]) -> impl Iterator<Item = Ipv4Addr> {
     // A hostname equal to a service name must not add to that service's records.
     let is_service = records.first().is_some_and(|first| first.kind == NameKind::Service);
     records
-        .chunk_by(|one, next| (one.kind, one.service) == (next.kind, next.service))
+        .chunk_by(|record, next| (record.kind, record.service) == (next.kind, next.service))
         // Of a service's tasks that share a name, ready tasks win.
-        .flat_map(|tasks| tasks.iter().filter(move |one| one.is_unready == tasks[0].is_unready))
-        .filter(move |one| !(is_service && one.kind == NameKind::Container))
-        .filter_map(|one| one.address)
+        .flat_map(|tasks| {
+            tasks.iter().filter(move |record| record.is_unready == tasks[0].is_unready)
+        })
+        .filter(move |record| !(is_service && record.kind == NameKind::Container))
+        .filter_map(|record| record.address)
 }
 
 impl Zone {
@@ -135,6 +137,7 @@ impl Editor<'_> {
                 self.service_names(service, member, Some(address));
             }
         }
+
         let Endpoint { task, slot, hostname, container_name, .. } = endpoint;
         let record = Record {
             kind: NameKind::Slot,
@@ -142,6 +145,7 @@ impl Editor<'_> {
             is_unready: !is_ready,
             address: Some(address),
         };
+
         self.short_name(service, &format!("{}.{slot}", service.short_name), record);
         let in_slot = format!("{}.{slot}", service.name);
         let short_id: String = task.chars().take(SHORT_ID_LEN).collect();
@@ -152,6 +156,7 @@ impl Editor<'_> {
                 self.name(name, Record { kind: NameKind::Container, ..record });
             }
         }
+
         let owner = match (member.is_attached, is_ready) {
             (true, true) => AddressOwner::ReadyTask,
             (true, false) => AddressOwner::UnreadyTask,
@@ -186,8 +191,8 @@ impl Editor<'_> {
     fn short_name(&mut self, service: &ServiceNames, name: &str, record: Record) {
         self.name(name, record);
         let Some(stack) = &service.stack else { return };
-        let (names, name) =
-            (self.zone.by_stack.entry(stack.clone()).or_default(), name.to_lowercase());
+        let names = self.zone.by_stack.entry(stack.clone()).or_default();
+        let name = name.to_lowercase();
         names.count(name.clone(), record, self.is_added);
         if !self.is_added && names.get(&name).is_none() {
             self.lost.push(name);

@@ -80,7 +80,7 @@ fn change(state: &mut u64, desired: &mut Desired) {
         (6, _) => _ = desired.remote_containers.remove(&id),
         (7, _) => _ = desired.remote_containers.insert(id.clone(), Arc::new(container(state, id))),
         (kind @ (8 | 9), _) => {
-            desired.containers.retain(|one| one.id != id);
+            desired.containers.retain(|container| container.id != id);
             desired.containers.extend((kind == 8).then(|| container(state, id)));
         }
         _ => desired.insert_service(service(state, id)),

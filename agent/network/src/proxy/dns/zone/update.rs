@@ -64,13 +64,16 @@ impl ZoneUpdate {
         let networks = (before.networks != now.networks).then(|| now.networks.clone());
         let mut update = Self { networks, ..Self::default() };
         (update.removed.containers, update.added.containers) =
-            differences(&before.containers, &now.containers, |one| one.id.as_str());
+            differences(&before.containers, &now.containers, |container| container.id.as_str());
         for (_, old, new) in map_changes(&before.remote_containers, &now.remote_containers) {
-            update.removed.remote_containers.extend(old.map(|one| Container::clone(one)));
-            update.added.remote_containers.extend(new.map(|one| Container::clone(one)));
+            update
+                .removed
+                .remote_containers
+                .extend(old.map(|container| Container::clone(container)));
+            update.added.remote_containers.extend(new.map(|container| Container::clone(container)));
         }
         for (_, old, new) in map_changes(&before.services, &now.services) {
-            update.change_service(old.map(|one| &**one), new.map(|one| &**one));
+            update.change_service(old.map(|service| &**service), new.map(|service| &**service));
         }
         update
     }
@@ -86,8 +89,10 @@ impl ZoneUpdate {
                 return;
             }
             Some((old, new)) => {
-                let ready = differences(&old.endpoints, &new.endpoints, |one| one.task.as_str());
-                let unready = differences(&old.unready, &new.unready, |one| one.task.as_str());
+                let ready =
+                    differences(&old.endpoints, &new.endpoints, |endpoint| endpoint.task.as_str());
+                let unready =
+                    differences(&old.unready, &new.unready, |endpoint| endpoint.task.as_str());
                 (
                     Tasks { ready: ready.0, unready: unready.0 },
                     Tasks { ready: ready.1, unready: unready.1 },
@@ -97,6 +102,7 @@ impl ZoneUpdate {
                 (old.map(Tasks::all).unwrap_or_default(), new.map(Tasks::all).unwrap_or_default())
             }
         };
+
         self.removed.services.extend(old_names.map(|names| (names, removed)));
         self.added.services.extend(new_names.map(|names| (names, added)));
     }
@@ -111,9 +117,10 @@ impl Tasks {
 impl ServiceNames {
     fn new(service: &Service) -> Self {
         let mut networks: BTreeSet<_> = service.vips.keys().chain(service.aliases.keys()).collect();
-        networks.extend(service.endpoints.iter().flat_map(|one| one.addresses.keys()));
+        networks.extend(service.endpoints.iter().flat_map(|endpoint| endpoint.addresses.keys()));
         let membership = |network: &NetworkId| {
-            let (vip, aliases) = (service.vips.get(network).copied(), service.aliases.get(network));
+            let vip = service.vips.get(network).copied();
+            let aliases = service.aliases.get(network);
             Membership {
                 is_attached: vip.is_some() || aliases.is_some(),
                 vip,
@@ -121,23 +128,31 @@ impl ServiceNames {
                 aliases: aliases.cloned().unwrap_or_default(),
             }
         };
+
         Self {
             id: service.id.clone(),
             name: service.name.clone(),
             short_name: service.short_name.clone(),
             stack: service.stack().map(str::to_owned),
-            networks: networks.into_iter().map(|one| (one.clone(), membership(one))).collect(),
+            networks: networks
+                .into_iter()
+                .map(|network| (network.clone(), membership(network)))
+                .collect(),
         }
     }
 }
 
 /// Returns the items to remove from `old`, and those to add to it, to get the items of `new`.
 fn differences<T: Clone + PartialEq>(old: &[T], new: &[T], id: fn(&T) -> &str) -> (Vec<T>, Vec<T>) {
-    let (mut removed, mut added, mut unmatched) = (Vec::new(), Vec::new(), BTreeMap::new());
+    let mut removed = Vec::new();
+    let mut added = Vec::new();
+    let mut unmatched = BTreeMap::new();
+
     // Most changes leave the start and the end of a list alone.
-    let start = old.iter().zip(new).take_while(|(one, other)| one == other).count();
+    let start = old.iter().zip(new).take_while(|(left, right)| left == right).count();
     let ends = old[start..].iter().rev().zip(new[start..].iter().rev());
-    let end = ends.take_while(|(one, other)| one == other).count();
+    let end = ends.take_while(|(left, right)| left == right).count();
+
     for item in &old[start..old.len() - end] {
         removed.extend(unmatched.insert(id(item), item).cloned());
     }
