@@ -17,7 +17,7 @@ mod unpack;
 
 use std::fs;
 use std::io::{self, Write};
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
@@ -178,9 +178,11 @@ impl ArchiveProcess {
         command.arg0(NAME).env_clear().current_dir("/").kill_on_drop(true);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn()?;
+
         // The PID cannot be reused until the child is reaped.
         let pid = child.id().and_then(|pid| i32::try_from(pid).ok()).unwrap_or_default();
         let copier = copies.add(layer, sys::Process::find(pid)?, claim)?;
+
         // Send the request on stdin, because arguments are limited in size and visible to local
         // users.
         let request = shim_protocol::frame(
@@ -216,11 +218,13 @@ impl ArchiveProcess {
             // Use whatever output could be read.
             let _ = stderr.read_to_end(&mut report).await;
         }
+
         let status = self
             .child
             .wait()
             .await
             .map_err(|error| ArchiveError::HelperFailed(error.to_string()))?;
+
         if status.success() {
             return Ok(());
         }
@@ -242,6 +246,7 @@ pub(crate) fn run_if_helper() {
         Ok((files, layer, archive, sources)) => run(&files, &layer, &archive, &sources),
         Err(error) => Err(ArchiveError::HelperFailed(error.to_string())),
     };
+
     let code = match done {
         Ok(()) => 0,
         Err(error) => {
@@ -271,6 +276,7 @@ fn run(
     let root = enter(files, layer, *archive == Archive::Export)
         .map_err(|error| ArchiveError::Unreachable(error.to_string()))?;
     let root = PathResolver::new(root).with_mounts(writable, &sources.unconfined);
+
     match archive {
         Archive::Pack { path, follow } => {
             pack::pack(&root, path, pack::entry_name(path), *follow, io::stdout().lock())
@@ -304,6 +310,7 @@ fn enter(files: &ContainerFs, layer: &Path, bare: bool) -> Result<SafeDir, Setup
     sys::prctl(libc::PR_SET_DUMPABLE, 0)?;
     // Hold the layer lock until this process exits, even if the agent exits first.
     std::mem::forget(upperdir_lock::share(layer)?);
+
     let mut bare_tree = None;
     let mut user = None;
     match files {
@@ -318,6 +325,7 @@ fn enter(files: &ContainerFs, layer: &Path, bare: bool) -> Result<SafeDir, Setup
             let Some(mounts) = mounts.filter(|found| inode(found).ok() == Some(*namespace)) else {
                 return Err(SetupError::ContainerExited);
             };
+
             bare_tree = opened.transpose()?;
             let is_same_root = |root: &fs::File| {
                 root_identity.is_some() && identity(root.metadata()) == *root_identity
@@ -325,11 +333,13 @@ fn enter(files: &ContainerFs, layer: &Path, bare: bool) -> Result<SafeDir, Setup
             if !bare_tree.as_ref().is_none_or(is_same_root) {
                 return Err(SetupError::ShimExited);
             }
+
             // The kernel may not support user namespaces.
             let own = sys::namespace_of("self", "user").and_then(|own| inode(&own)).ok();
             if own.is_some() {
                 user = Some(users?).filter(|users| inode(users).ok() != own);
             }
+
             setns(&mounts, CloneFlags::CLONE_NEWNS)?;
             nix::unistd::chdir("/")?;
         }
@@ -338,12 +348,31 @@ fn enter(files: &ContainerFs, layer: &Path, bare: bool) -> Result<SafeDir, Setup
             nix::unistd::chdir(at)?;
         }
     }
-    // A file can be swapped for a device after it was checked. Opening a device has side effects,
-    // and the container's device rules do not apply to this process, so remount everything `nodev`
-    // in a private mount namespace.
+
+    let tree = open_nodev_tree(bare_tree, bare)?;
+    nix::unistd::fchdir(tree.as_fd())?;
+    nix::unistd::chroot(".")?;
+    nix::unistd::chdir("/")?;
+
+    // Create files with exactly the requested mode.
+    nix::sys::stat::umask(nix::sys::stat::Mode::empty());
+    if let Some(handle) = user {
+        // Join the user namespace so that owners match the container's view.
+        enter_user_namespace(handle.as_fd())?;
+    }
+    Ok(SafeDir::from_path(Path::new("/"))?)
+}
+
+/// Returns the tree to use as the root: `bare_tree`, or else the working directory.
+///
+/// A file can be swapped for a device after it was checked. Opening a device has side effects, and
+/// the container's device rules do not apply to this process, so everything is remounted `nodev` in
+/// a private mount namespace.
+fn open_nodev_tree(bare_tree: Option<fs::File>, bare: bool) -> Result<OwnedFd, SetupError> {
     let none = None::<&str>;
     unshare(CloneFlags::CLONE_NEWNS)?;
     mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none)?;
+
     let tree = match (bare_tree, bare) {
         (Some(bare_tree), _) => bare_tree.into(),
         (None, true) => sys::clone_mount(Path::new("."), false)?,
@@ -352,16 +381,7 @@ fn enter(files: &ContainerFs, layer: &Path, bare: bool) -> Result<SafeDir, Setup
         (None, false) => fs::File::open(".")?.into(),
     };
     sys::restrict_mount(tree.as_fd(), MsFlags::MS_NODEV, true)?;
-    nix::unistd::fchdir(tree.as_fd())?;
-    nix::unistd::chroot(".")?;
-    nix::unistd::chdir("/")?;
-    // Create files with exactly the requested mode.
-    nix::sys::stat::umask(nix::sys::stat::Mode::empty());
-    if let Some(handle) = user {
-        // Join the user namespace so that owners match the container's view.
-        enter_user_namespace(handle.as_fd())?;
-    }
-    Ok(SafeDir::from_path(Path::new("/"))?)
+    Ok(tree)
 }
 
 /// Mounts a stopped container's filesystem as it would be at runtime. Returns the user namespace of
@@ -374,10 +394,12 @@ fn mount_stopped(
     let none = None::<&str>;
     unshare(CloneFlags::CLONE_NEWNS)?;
     mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none)?;
+
     if bare {
         clear_volatile_marker(&files.rootfs);
         return mount_overlay(at, &files.rootfs, "").map(|()| None);
     }
+
     let user = files.users.map(|ids| user_namespace::create(ids, 0)).transpose()?;
     let user = user.map(|created| created.user);
     let handle = user.as_ref().map(AsFd::as_fd);
@@ -386,6 +408,7 @@ fn mount_stopped(
         mount(Some("tmpfs"), at, Some("tmpfs"), MsFlags::empty(), none)?;
     }
     let root = mount_root(at, &files.rootfs, at, files.users.zip(handle), "")?;
+
     let mut nesting = MountTracker::new(&files.mounts);
     let mut in_memory = Vec::new();
     for mount in &files.mounts {
@@ -404,6 +427,7 @@ fn mount_stopped(
             Ok(tmpfs) => in_memory.extend(tmpfs),
         }
     }
+
     for tmpfs in in_memory {
         sys::restrict_mount(tmpfs.as_fd(), MsFlags::MS_RDONLY, false)?;
     }

@@ -36,6 +36,7 @@ pub fn protect_emulators() {
     let found = rules.filter_map(|rule| Some((rule.path(), rule.metadata().ok()?)));
     let found: Vec<_> = found.filter(|(_, found)| found.mode() & PROTECTED_BIT == 0).collect();
     examined.retain(|inode| found.iter().any(|(_, found)| found.ino() == *inode));
+
     // The newest rules are listed and matched first. Iterate in reverse to preserve that order.
     for (path, found) in found.iter().rev() {
         if examined.contains(&found.ino()) {
@@ -46,6 +47,7 @@ pub fn protect_emulators() {
         if text.starts_with("disabled") {
             continue;
         }
+
         match Rule::parse(&text).map_or(Ok(()), |rule| rule.protect(path)) {
             Ok(()) => {}
             // The file is read-only for now, so check again next time.
@@ -74,7 +76,8 @@ impl Rule {
     /// Parses a rule file. Returns `None` unless it is a rule with the `F` flag.
     fn parse(text: &str) -> Option<Self> {
         let field = |name: &str| text.lines().find_map(|line| line.strip_prefix(name));
-        let (interpreter, flags) = (field("interpreter ")?, field("flags: ")?);
+        let interpreter = field("interpreter ")?;
+        let flags = field("flags: ")?;
         let bytes = |name| {
             let digits = field(name).unwrap_or_default().as_bytes().chunks(2);
             digits.map(|pair| format!("\\x{}", String::from_utf8_lossy(pair))).collect()
@@ -101,6 +104,7 @@ impl Rule {
                 ));
             }
         }
+
         let in_private_ns = || {
             unshare(CloneFlags::CLONE_NEWNS)?;
             let none = None::<&str>;
@@ -110,6 +114,7 @@ impl Rule {
             attach_mount(copy.as_fd(), File::open(&self.interpreter)?.as_fd())?;
             self.reregister(path)
         };
+
         thread::scope(|scope| {
             let done = thread::Builder::new().spawn_scoped(scope, in_private_ns)?.join();
             done.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
@@ -127,12 +132,14 @@ impl Rule {
             write(&path.with_file_name("register"), &line)?;
             fs::set_permissions(path, Permissions::from_mode(0o644 | PROTECTED_BIT))
         };
+
         // Lock out other agents on this host. Unprivileged users cannot open this file.
         let lock = File::options().write(true).open(path.with_file_name("register"))?;
         lock.lock()?;
         if fs::metadata(path)?.mode() & PROTECTED_BIT != 0 {
             return Ok(());
         }
+
         let temp = path.with_file_name(TEMP_RULE);
         // A killed agent may have left its temporary rule behind.
         let _ = write(&temp, "-1");

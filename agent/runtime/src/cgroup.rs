@@ -95,15 +95,17 @@ impl Cgroups {
                 "no cgroup hierarchy is mounted; mount cgroup2 on /sys/fs/cgroup".to_owned(),
             ));
         }
+
         // On a v2-only host the hierarchy enforces limits, whichever controllers are delegated to
         // it.
         let is_unified = hierarchies.iter().all(|hierarchy| hierarchy.v2);
         let has_devices = hierarchies.iter().any(|hierarchy| hierarchy.controls_devices);
-        for one in hierarchies.iter_mut().filter(|hierarchy| hierarchy.v2) {
-            one.enforces_limits =
-                is_unified || ["memory", "cpu"].iter().any(|name| has_controller(&one.mount, name));
-            one.controls_devices = one.enforces_limits || !has_devices;
+        for hierarchy in hierarchies.iter_mut().filter(|hierarchy| hierarchy.v2) {
+            hierarchy.enforces_limits = is_unified
+                || ["memory", "cpu"].iter().any(|name| has_controller(&hierarchy.mount, name));
+            hierarchy.controls_devices = hierarchy.enforces_limits || !has_devices;
         }
+
         // Without device control, containers could open the host's disks.
         if !hierarchies.iter().any(|hierarchy| hierarchy.controls_devices) {
             return Err(RuntimeError::Invalid(
@@ -183,7 +185,11 @@ impl Cgroups {
         let parent = if parent.is_empty() { &self.parent } else { parent.trim_matches('/') };
         let path = |hierarchy: &Hierarchy| hierarchy.mount.join(parent).join(id);
         Group {
-            paths: self.hierarchies.iter().map(|one| (one.clone(), path(one))).collect(),
+            paths: self
+                .hierarchies
+                .iter()
+                .map(|hierarchy| (hierarchy.clone(), path(hierarchy)))
+                .collect(),
             mode: self.mode(),
         }
     }
@@ -209,7 +215,9 @@ impl Cgroups {
     /// Makes the memory reservations of containers that were started by 0.1.0 effective.
     pub(crate) fn adopt_reservations(&self) -> Result<(), RuntimeError> {
         let mut unified = self.hierarchies.iter().filter(|hierarchy| hierarchy.v2);
-        unified.try_for_each(|one| reservation::cover_children(&one.mount.join(&self.parent), 0))
+        unified.try_for_each(|hierarchy| {
+            reservation::cover_children(&hierarchy.mount.join(&self.parent), 0)
+        })
     }
 
     /// Removes the shared cgroups, the parent and the cgroup of detached shims, if they are empty.
@@ -233,6 +241,7 @@ fn hierarchy(
     if root != Path::new("/") || !mount_point.starts_with("/sys/fs/cgroup") {
         return None;
     }
+
     let mount = mount_point.clone();
     match fs_type.as_str() {
         "cgroup2" => Some(Hierarchy {
@@ -382,6 +391,7 @@ impl Group {
     pub(crate) fn delete(&self) -> Result<(), RuntimeError> {
         let deadline = Instant::now() + BUSY_TIMEOUT;
         let mut pause = Duration::from_millis(1);
+
         for (hierarchy, path) in &self.paths {
             if hierarchy.v2 {
                 reservation::release(&hierarchy.mount, path);
@@ -444,7 +454,13 @@ mod tests {
             };
             let mounts = MountTable::parse(names.iter().map(line).collect::<String>().as_bytes());
             let found = Cgroups::from_mounts(&mounts, "").ok()?;
-            Some(found.hierarchies.iter().map(|one| one.controls_devices).collect::<Vec<_>>())
+            Some(
+                found
+                    .hierarchies
+                    .iter()
+                    .map(|hierarchy| hierarchy.controls_devices)
+                    .collect::<Vec<_>>(),
+            )
         };
         assert_eq!(ruling(&["memory", "devices", "second"]), Some(vec![false, true, false]));
         assert_eq!(ruling(&["memory", "second"]), Some(vec![false, true]));

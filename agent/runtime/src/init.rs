@@ -67,11 +67,13 @@ pub(crate) fn run(
 ) -> ! {
     sys::set_name(c"init");
     sys::set_command_line("init");
+
     let (mut control, mut report) = (File::from(control), File::from(report));
     let (prepared, terminal) = match prepare(settings, &setup_socket, user, joined) {
         Ok(prepared) => prepared,
         Err(error) => fail(&mut setup_socket, FAILED, &error.to_string()),
     };
+
     let mut reply = [0];
     let handshake = setup_socket.write_all(&[READY]).and_then(|()| control.read_exact(&mut reply));
     if handshake.is_err() || reply[0] != START {
@@ -81,6 +83,7 @@ pub(crate) fn run(
     // Close these now: a tracer could take them, and a socket gives access to its creator
     // (SO_PEERPIDFD).
     drop((control, setup_socket));
+
     let pid_ns_entry =
         successor.map(|command| PidNsEntry { command, terminal: terminal.is_some() });
     if let Some(terminal) = terminal {
@@ -92,11 +95,13 @@ pub(crate) fn run(
             fail(&mut report, NOT_EXECUTABLE, &error.to_string());
         }
     }
+
     // Close host descriptors before resolving container paths, which other containers may control
     // through shared volumes.
     if let Err(error) = sys::close_others(&[report.as_fd()]) {
         fail(&mut report, NOT_EXECUTABLE, &format!("close host file descriptors: {error}"));
     }
+
     let ExecFailure { code, message } = prepared.exec(pid_ns_entry.as_ref());
     fail(&mut report, code, &message)
 }
@@ -123,6 +128,7 @@ fn prepare(
     if plan.cgroup_namespace {
         unshare(CloneFlags::CLONE_NEWCGROUP).context("new cgroup namespace")?;
     }
+
     let processes = joined.pids.as_ref().map(File::try_clone).transpose();
     let processes = processes.context("duplicate the shared PID namespace descriptor")?;
     let joins_processes = processes.is_some();
@@ -132,14 +138,11 @@ fn prepare(
     for namespace in user.iter().flat_map(|user| &user.others) {
         setns(namespace, CloneFlags::empty()).context("enter the container's namespace")?;
     }
-    if let Some(hostname) = plan.spec.hostname() {
-        nix::unistd::sethostname(hostname).context("set the host name")?;
-    }
-    if let Some(domain) = plan.spec.domainname() {
-        sys::set_domain_name(domain).context("set the domain name")?;
-    }
+    set_host_names(&plan)?;
+
     let (root, nesting) =
         mounts::set_up(dir, &plan, user.as_ref().map(|user| user.user.as_fd()), joined)?;
+
     let host = Root::current().context("open the host's root")?;
     // A shared /proc may be read-only and does not contain this process.
     set_sysctls(if joins_processes { &host } else { &root }, &plan)?;
@@ -147,22 +150,18 @@ fn prepare(
         .context("open the host's /proc")
         .and_then(|own| process::set_process_attrs(&plan, &own))?;
     drop(host);
+
     let prepared = process::prepare(&root, &plan)?;
     let terminal = match plan.terminal {
-        true => {
-            let Terminal { master, slave } = open_console(&root, &nesting, &plan, prepared.uid())?;
-            // Send while still host root. A mapped user can be blocked by other processes with the
-            // same UID that have too many descriptors in flight (unix(7), "ETOOMANYREFS").
-            sys::send_descriptor(report, TERMINAL, master.as_fd())
-                .context("send the terminal to the shim")?;
-            Some(slave)
-        }
+        true => Some(share_console(&root, &nesting, &plan, prepared.uid(), report)?),
         false => None,
     };
+
     masked_paths::protect(&root, &nesting, &plan)?;
     drop(nesting);
     mounts::switch_root(&root)?;
     send_rootfs(report).context("send the rootfs to the shim")?;
+
     // With a user namespace, mounts are locked further below. A container that may mount already
     // controls the host and may need to unmount.
     if user.is_none() && !prepared.may_mount() {
@@ -172,6 +171,7 @@ fn prepare(
         // a path.
         process::chown_stdio(&root, prepared.uid())?;
     }
+
     if let Some(processes) = processes {
         setns(processes, CloneFlags::CLONE_NEWPID).context("enter the shared PID namespace")?;
     }
@@ -181,6 +181,32 @@ fn prepare(
         unshare(CloneFlags::CLONE_NEWNS).context("unshare the mount namespace")?;
     }
     Ok((prepared, terminal.map(terminal::reopen_by_path)))
+}
+
+fn set_host_names(plan: &Plan) -> Result<(), SetupError> {
+    if let Some(hostname) = plan.spec.hostname() {
+        nix::unistd::sethostname(hostname).context("set the host name")?;
+    }
+    if let Some(domain) = plan.spec.domainname() {
+        sys::set_domain_name(domain).context("set the domain name")?;
+    }
+    Ok(())
+}
+
+/// Opens the container's terminal, sends its master side to the shim and returns the slave side.
+fn share_console(
+    root: &Root,
+    nesting: &MountTracker,
+    plan: &Plan,
+    uid: u32,
+    report: &UnixStream,
+) -> Result<OwnedFd, SetupError> {
+    let Terminal { master, slave } = open_console(root, nesting, plan, uid)?;
+    // Send while still host root. A mapped user can be blocked by other processes with the
+    // same UID that have too many descriptors in flight (unix(7), "ETOOMANYREFS").
+    sys::send_descriptor(report, TERMINAL, master.as_fd())
+        .context("send the terminal to the shim")?;
+    Ok(slave)
 }
 
 /// Sends the shim a mount of the rootfs without submounts, for exports. It cannot be obtained once

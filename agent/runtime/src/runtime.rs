@@ -84,12 +84,14 @@ impl Runtime {
         if apparmor::is_enabled() {
             thread::spawn(apparmor::is_default_loaded);
         }
+
         let dir = &config.run_dir;
         DirBuilder::new()
             .recursive(true)
             .mode(0o700)
             .create(dir)
             .map_err(RuntimeError::io("create", dir))?;
+
         let shared = Shared {
             spawner: Spawner::new()?,
             cgroups: Cgroups::detect(&config.cgroup_parent)?,
@@ -276,13 +278,16 @@ impl Runtime {
     ) -> Result<ArchiveProcess, RuntimeError> {
         let system = |what: &'static str| move |source| RuntimeError::System { what, source };
         let layer = upperdir_lock::upper_dir(rootfs);
+
         let deadline = Instant::now() + SETUP_TIMEOUT;
         let (running, claim) = loop {
-            let (this, name) = (self.clone(), id.to_owned());
-            let found = blocking(move || Ok(this.mounted_files(&name))).await?;
+            let runtime = self.clone();
+            let name = id.to_owned();
+            let found = blocking(move || Ok(runtime.mounted_files(&name))).await?;
             if found.is_some() {
                 break (found, None);
             }
+
             match upperdir_lock::claim(layer, Duration::ZERO) {
                 Err(error) if error.kind() == io::ErrorKind::TimedOut => {}
                 claim => break (None, Some(claim.map_err(RuntimeError::io("lock", layer))?)),
@@ -294,6 +299,7 @@ impl Runtime {
             // The container is starting or stopping, or another copy is in progress.
             tokio::time::sleep(POLL_INTERVAL).await;
         };
+
         let files = match running {
             Some(files) => files,
             None => {
@@ -301,6 +307,7 @@ impl Runtime {
                 ContainerFs::Stopped(files, self.shared.config.run_dir.clone())
             }
         };
+
         let program = self.shared.spawner.binary().path();
         let layer = (layer, claim);
         let started =
@@ -458,6 +465,7 @@ impl Runtime {
         if let Some(state) = recorded() {
             return Some(state);
         }
+
         match shim_protocol::connect(&self.dir(id)).map_err(|error| error.kind()) {
             // The shim has exited.
             Err(io::ErrorKind::ConnectionRefused) => {}
@@ -465,6 +473,7 @@ impl Runtime {
             Err(io::ErrorKind::NotFound) => return Some(ContainerState::Dead),
             _ => return None,
         }
+
         // The processes usually die with the shim. However, an execve that is setuid or changes the
         // AppArmor or SELinux label clears the parent-death signal. Kill any survivors, because the
         // caller will start a replacement.
@@ -488,8 +497,9 @@ impl Runtime {
                 return Ok(Some(exit));
             }
             self.check_exists(id)?;
-            let (this, name) = (self.clone(), id.to_owned());
-            match blocking(move || Ok(this.state_without_shim(&name))).await? {
+            let runtime = self.clone();
+            let name = id.to_owned();
+            match blocking(move || Ok(runtime.state_without_shim(&name))).await? {
                 Some(ContainerState::Exited(exit)) => return Ok(Some(exit)),
                 Some(_) => return Ok(None),
                 None => tokio::time::sleep(POLL_INTERVAL).await,
@@ -560,6 +570,7 @@ impl Runtime {
     fn remove_state(&self, id: &str) -> Result<(), RuntimeError> {
         let dir = self.dir(id);
         let group = self.group(id).delete();
+
         let until = Instant::now() + EXIT_RECORD_TIMEOUT;
         let removed = loop {
             match reclaim::dir(&dir, || fs::remove_dir_all(&dir)) {

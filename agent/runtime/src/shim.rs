@@ -30,6 +30,7 @@ use crate::exit::ExitStatus;
 use crate::launch::namespace_fds::SharedNamespaces;
 use crate::launch::settings::{Settings, StreamSettings};
 use crate::launch::signals::wait_for_signals;
+use crate::launch::user_namespace::UserNamespace;
 use crate::launch::{mount_lock, user_namespace};
 use crate::log::sink::Sink;
 use crate::mirror_fence::MirrorFence;
@@ -59,35 +60,14 @@ pub(crate) fn run_if_shim() {
     {
         return;
     }
-    // Daemonize so that init, not the agent, reaps the shim.
-    match sys::fork() {
-        Ok(Forked::Parent(_)) => sys::exit_now(0),
-        Ok(Forked::Child) => {}
-        Err(_) => sys::exit_now(1),
-    }
-    // Close descriptors leaked by the agent or its libraries, since the shim outlives the agent.
-    if sys::close_from(3).is_err() {
-        sys::exit_now(1);
-    }
-    // Stdin is the socket on which the agent requests shims. Duplicate it and point
-    // descriptors 0 to 2 at /dev/null, so that no later descriptor gets one of those numbers.
-    let inherited = sys::inherited(0);
-    let Ok(requests) = inherited.try_clone().map(UnixStream::from) else { sys::exit_now(1) };
-    let _ = inherited.into_raw_fd();
-    redirect_to_null();
-    // Stay non-dumpable so that container processes cannot access the memory or descriptors of a
-    // forked child before it calls `execve` (CVE-2016-9962).
-    if sys::prctl(libc::PR_SET_DUMPABLE, 0).is_err() {
-        sys::exit_now(1);
-    }
-    // Detach from the agent's terminal and its signals.
-    let _ = nix::unistd::setsid();
-    sys::set_name(c"shoal-shim");
+
+    let requests = daemonize();
     let mut agent = fork_server::serve(requests);
     let Ok((_, message)) = shim_protocol::read_frame(&mut agent) else { sys::exit_now(0) };
     let Some(settings) = Settings::decode(&message) else { sys::exit_now(2) };
     let Ok(joined) = SharedNamespaces::receive(&agent) else { sys::exit_now(2) };
     sys::set_command_line(&format!("{NAME} {}", settings.dir.display()));
+
     let failed = match Shim::create(&settings, joined, &agent) {
         Ok((shim, pid)) => {
             // If the agent has died, it discovers the container when it restarts.
@@ -100,6 +80,56 @@ pub(crate) fn run_if_shim() {
     };
     let _ = shim_protocol::reply(&mut agent, shim_protocol::FAILED, failed.as_bytes());
     sys::exit_now(1)
+}
+
+/// Detaches this process from the agent and returns the socket on which the agent requests shims.
+/// Exits on failure.
+fn daemonize() -> UnixStream {
+    // Daemonize so that init, not the agent, reaps the shim.
+    match sys::fork() {
+        Ok(Forked::Parent(_)) => sys::exit_now(0),
+        Ok(Forked::Child) => {}
+        Err(_) => sys::exit_now(1),
+    }
+
+    // Close descriptors leaked by the agent or its libraries, since the shim outlives the agent.
+    if sys::close_from(3).is_err() {
+        sys::exit_now(1);
+    }
+
+    // Stdin is the socket on which the agent requests shims. Duplicate it and point
+    // descriptors 0 to 2 at /dev/null, so that no later descriptor gets one of those numbers.
+    let inherited = sys::inherited(0);
+    let Ok(requests) = inherited.try_clone().map(UnixStream::from) else { sys::exit_now(1) };
+    let _ = inherited.into_raw_fd();
+    redirect_to_null();
+
+    // Stay non-dumpable so that container processes cannot access the memory or descriptors of a
+    // forked child before it calls `execve` (CVE-2016-9962).
+    if sys::prctl(libc::PR_SET_DUMPABLE, 0).is_err() {
+        sys::exit_now(1);
+    }
+
+    // Detach from the agent's terminal and its signals.
+    let _ = nix::unistd::setsid();
+    sys::set_name(c"shoal-shim");
+    requests
+}
+
+/// Locks the container's writable layer.
+fn claim_layer(settings: &Settings) -> Result<UpperdirLock, SetupError> {
+    upperdir_lock::claim(&settings.layer, LAYER_TIMEOUT).map_err(|error| match error.kind() {
+        io::ErrorKind::TimedOut => SetupError::LayerBusy,
+        _ => SetupError::during(format!("cannot lock {}", settings.layer.display()), error),
+    })
+}
+
+/// Creates the container's user namespace if it has one. Also returns the flags of the namespaces
+/// that remain to be created with init.
+fn create_user_namespace(settings: &Settings) -> Result<(Option<UserNamespace>, u64), SetupError> {
+    let Some(ids) = settings.ids else { return Ok((None, settings.namespaces)) };
+    let owned = user_namespace::owned(settings.namespaces);
+    Ok((Some(user_namespace::create(ids, owned)?), settings.namespaces & !owned))
 }
 
 struct Shim<'a> {
@@ -147,15 +177,12 @@ impl<'a> Shim<'a> {
             .context("cannot create a session keyring for the container")?;
         let signals = sys::signal_fd(&[libc::SIGCHLD, libc::SIGTERM, libc::SIGINT, libc::SIGHUP])
             .context("cannot block signals")?;
+
         let sink =
             Sink::open(&settings.log, settings.log_size, settings.log_files, &settings.journal)
                 .with_context(|| format!("cannot open the log {}", settings.log.display()))?;
-        let layer = upperdir_lock::claim(&settings.layer, LAYER_TIMEOUT).map_err(|error| {
-            match error.kind() {
-                io::ErrorKind::TimedOut => SetupError::LayerBusy,
-                _ => SetupError::during(format!("cannot lock {}", settings.layer.display()), error),
-            }
-        })?;
+        let layer = claim_layer(settings)?;
+
         let listener = shim_protocol::listen(&settings.dir).context("listen")?;
         let held_socket = settings.held_socket.as_ref().map(|socket| socket.bind(&settings.dir));
         let held_socket = held_socket.transpose().context("cannot create the API socket")?;
@@ -163,18 +190,12 @@ impl<'a> Shim<'a> {
         let (report, report_out) = UnixStream::pair().context("cannot create a socket")?;
         let (outcome, outcome_out) = make_pipe()?;
         let Pipes { inner, outer } = Pipes::new(settings.streams)?;
+
         let cgroup = settings.open_cgroup()?;
-        let mut namespaces = settings.namespaces;
-        let user = match settings.ids {
-            Some(ids) => {
-                let owned = user_namespace::owned(namespaces);
-                namespaces &= !owned;
-                Some(user_namespace::create(ids, owned)?)
-            }
-            None => None,
-        };
+        let (user, namespaces) = create_user_namespace(settings)?;
         let successor = joined.pids.is_some().then(Successor::new).transpose();
         let successor = successor.context("cannot map shared memory for the command's PID")?;
+
         let forked = sys::clone3(namespaces, cgroup.as_ref().map(AsFd::as_fd));
         let init = match forked.context("cannot create new namespaces")? {
             Forked::Child => {
@@ -194,6 +215,7 @@ impl<'a> Shim<'a> {
                 Process::find(pid).context("cannot open a pidfd for the container's init")?
             }
         };
+
         drop((start_reader, report_out, outcome_out, inner, user, joined));
         // Init has not been reaped, so its PID cannot have been reused.
         if namespaces & libc::CLONE_NEWNET as u64 != 0
@@ -202,6 +224,7 @@ impl<'a> Shim<'a> {
             // Without this message, the agent configures the network after the setup.
             let _ = sys::send_descriptor(agent, shim_protocol::NETWORK, network.as_fd());
         }
+
         let mut relay = Relay::new(outer, Some(sink)).context("cannot set up a pipe")?;
         relay.input_once = settings.streams.stdin_once;
         let mut shim = Self {
@@ -225,6 +248,7 @@ impl<'a> Shim<'a> {
             bare_root: None,
             layer,
         };
+
         match shim.finish_create() {
             Ok(()) => {
                 let pid = shim.init.pid();
@@ -286,7 +310,8 @@ impl<'a> Shim<'a> {
             let successor = Process::child(pid)?;
             // The original init exits as soon as it has forked its successor.
             sys::wait(self.init.pid())?;
-            (self.init, self.successor) = (successor, None);
+            self.init = successor;
+            self.successor = None;
         }
         Ok(())
     }
@@ -311,6 +336,7 @@ impl<'a> Shim<'a> {
                 // This fails only if init has already exited.
                 let _ = self.init.signal(libc::SIGKILL);
             }
+
             self.read_requests(&ready);
             if has(Token::Listener) {
                 self.accept();
@@ -359,7 +385,8 @@ impl<'a> Shim<'a> {
     /// Records the exit status and notifies attached and waiting clients. Returns the rootfs, if
     /// its unmount is deferred, and the lock on the layer.
     fn finish(mut self, end: Termination) -> (Option<OwnedFd>, UpperdirLock) {
-        (self.watchdog, self.mirror_watchdog) = (None, None);
+        self.watchdog = None;
+        self.mirror_watchdog = None;
         if !self.settings.dir.join(DEFER_UNMOUNT).exists() {
             // Unmounting syncs the filesystem, so a recorded exit implies durable data.
             self.bare_root = None;
@@ -369,11 +396,13 @@ impl<'a> Shim<'a> {
         if self.settings.namespaces & libc::CLONE_NEWPID as u64 == 0 {
             let _ = self.settings.kill_all(self.kill.as_ref());
         }
+
         let exit = exit_status(end, oom_kills(&self.settings.oom_file) > 0);
         let record = exit.encode();
         // Persist the status for a restarted agent. If the disk is full, the exit code is lost and
         // the shim appears to have died.
         let _ = atomic::replace_unsynced(&ExitStatus::path(&self.settings.dir), record.as_bytes());
+
         self.relay.finish(&exit);
         for mut connection in self.waiting.drain(..) {
             let _ = shim_protocol::reply(&mut connection, shim_protocol::OK, record.as_bytes());
@@ -428,12 +457,14 @@ impl Pipes {
                 outer: Streams { output: [None, None], input: None, is_terminal: true, peer: None },
             });
         }
+
         let (stdout, stdout_in) = make_pipe()?;
         let (stderr, stderr_in) = make_pipe()?;
         let (input, outer_input) = match settings.stdin {
             true => make_pipe().map(|(read, write)| (Some(read), Some(write)))?,
             false => (None, None),
         };
+
         Ok(Self {
             inner: ChildPipes { input, output: Some((stdout_in, stderr_in)) },
             outer: Streams {

@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 
 use oci_spec::OciSpecError;
 use oci_spec::runtime::{
-    BoxBuilder, LinuxBlockIo, LinuxBlockIoBuilder, LinuxBuilder, LinuxCpuBuilder, LinuxDevice,
-    LinuxDeviceBuilder, LinuxDeviceCgroup, LinuxDeviceCgroupBuilder, LinuxDeviceType,
-    LinuxMemoryBuilder, LinuxPidsBuilder, LinuxResources, LinuxResourcesBuilder,
+    BoxBuilder, Linux, LinuxBlockIo, LinuxBlockIoBuilder, LinuxBuilder, LinuxCpu, LinuxCpuBuilder,
+    LinuxDevice, LinuxDeviceBuilder, LinuxDeviceCgroup, LinuxDeviceCgroupBuilder, LinuxDeviceType,
+    LinuxMemory, LinuxMemoryBuilder, LinuxPidsBuilder, LinuxResources, LinuxResourcesBuilder,
     LinuxThrottleDeviceBuilder, LinuxWeightDeviceBuilder, Mount, MountBuilder, PosixRlimit,
-    PosixRlimitBuilder, PosixRlimitType, ProcessBuilder, RootBuilder, Spec, SpecBuilder,
+    PosixRlimitBuilder, PosixRlimitType, Process, ProcessBuilder, RootBuilder, Spec, SpecBuilder,
 };
 use rustix::fs::{FileType, RawDir};
 use shoal_files::{SafeDir, device};
@@ -210,6 +210,30 @@ pub fn build(options: ContainerOptions) -> Result<Spec, SpecError> {
             return Err(SpecError::Sysctl(name.clone()));
         }
     }
+
+    let process = process_spec(&options)?;
+    let mounts = all_mounts(&options)?;
+    let linux = linux_spec(&options)?;
+
+    let root = RootBuilder::default().path("rootfs").readonly(options.read_only).build()?;
+    let mut spec = SpecBuilder::default()
+        .version("1.2.0")
+        .process(process)
+        .root(root)
+        .mounts(mounts)
+        .linux(linux)
+        .build()?;
+
+    let some = |text: String| (!text.is_empty()).then_some(text);
+    spec.set_hostname(some(options.hostname));
+    spec.set_domainname(some(options.domainname));
+    if !options.annotations.is_empty() {
+        spec.set_annotations(Some(options.annotations.into_iter().collect()));
+    }
+    Ok(spec)
+}
+
+fn process_spec(options: &ContainerOptions) -> Result<Process, SpecError> {
     let limits: Vec<PosixRlimit> = options.ulimits.iter().map(ulimit).collect::<Result<_, _>>()?;
     let mut process = ProcessBuilder::default()
         .args(options.args.clone())
@@ -219,11 +243,17 @@ pub fn build(options: ContainerOptions) -> Result<Spec, SpecError> {
         .rlimits(limits)
         .build()?;
     process.set_oom_score_adj(options.oom_score_adj);
+
     let (columns, rows) = options.console_size;
     if columns > 0 && rows > 0 {
         let size = BoxBuilder::default().width(columns).height(rows).build()?;
         process.set_console_size(Some(size));
     }
+    Ok(process)
+}
+
+/// Returns the default mounts followed by the user's mounts.
+fn all_mounts(options: &ContainerOptions) -> Result<Vec<Mount>, SpecError> {
     let shm = if options.shm_size == 0 { SHM_SIZE } else { options.shm_size };
     let mut mounts = default_mounts(shm, options.privileged)?;
     mounts.retain(|own| !(options.no_shared_memory && is_shared_memory(own)));
@@ -231,6 +261,10 @@ pub fn build(options: ContainerOptions) -> Result<Spec, SpecError> {
     mounts
         .retain(|own| options.mounts.iter().all(|mount| mount.destination() != own.destination()));
     mounts.extend(options.mounts.iter().cloned());
+    Ok(mounts)
+}
+
+fn linux_spec(options: &ContainerOptions) -> Result<Linux, SpecError> {
     let open = options.privileged || options.unconfined_paths;
     let devices = options.devices.iter().map(device).collect::<Result<Vec<_>, _>>()?;
     let linux = LinuxBuilder::default()
@@ -242,23 +276,9 @@ pub fn build(options: ContainerOptions) -> Result<Spec, SpecError> {
         })
         .sysctl(options.sysctls.clone().into_iter().collect::<HashMap<_, _>>())
         .devices(devices)
-        .resources(resources(&options)?)
+        .resources(resources(options)?)
         .build()?;
-    let root = RootBuilder::default().path("rootfs").readonly(options.read_only).build()?;
-    let mut spec = SpecBuilder::default()
-        .version("1.2.0")
-        .process(process)
-        .root(root)
-        .mounts(mounts)
-        .linux(linux)
-        .build()?;
-    let some = |text: String| (!text.is_empty()).then_some(text);
-    spec.set_hostname(some(options.hostname));
-    spec.set_domainname(some(options.domainname));
-    if !options.annotations.is_empty() {
-        spec.set_annotations(Some(options.annotations.into_iter().collect()));
-    }
-    Ok(spec)
+    Ok(linux)
 }
 
 /// Returns all paths to mask on this host. They include each CPU's thermal throttle counters, which
@@ -294,6 +314,7 @@ fn read_only() -> io::Result<Vec<String>> {
     let mut buffer = Vec::with_capacity(1 << 10);
     let procfs = SafeDir::from_path(Path::new("/proc"))?;
     let mut entries = RawDir::new(&procfs, buffer.spare_capacity_mut());
+
     while let Some(entry) = entries.next() {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy();
@@ -383,7 +404,7 @@ pub fn add_option(mount: &mut Mount, option: &str) {
 }
 
 pub(crate) fn has_option(mount: &Mount, option: &str) -> bool {
-    mount.options().iter().flatten().any(|one| one == option)
+    mount.options().iter().flatten().any(|given| given == option)
 }
 
 /// Bind mount option that forbids symlinks in the source path.
@@ -473,25 +494,36 @@ pub(crate) fn is_shared_memory(mount: &Mount) -> bool {
 }
 
 fn default_mounts(shm_size: u64, privileged: bool) -> Result<Vec<Mount>, OciSpecError> {
-    let one = |kind: &str, source: &str, target: &str, options: &[&str]| {
+    let filesystem = |kind: &str, source: &str, target: &str, options: &[&str]| {
         mount(kind, Path::new(source), Path::new(target), options)
     };
     let shm = format!("size={shm_size}");
     let access = if privileged { "rw" } else { "ro" };
+
     Ok(vec![
-        one("proc", "proc", "/proc", &["nosuid", "noexec", "nodev"])?,
-        one("tmpfs", "tmpfs", "/dev", &["nosuid", "strictatime", "mode=755", "size=65536k"])?,
-        one(
+        filesystem("proc", "proc", "/proc", &["nosuid", "noexec", "nodev"])?,
+        filesystem(
+            "tmpfs",
+            "tmpfs",
+            "/dev",
+            &["nosuid", "strictatime", "mode=755", "size=65536k"],
+        )?,
+        filesystem(
             "devpts",
             "devpts",
             "/dev/pts",
             // Limit PTYs, because the whole host shares a few thousand (kernel.pty.max).
             &["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620", "gid=5", "max=512"],
         )?,
-        one("tmpfs", SHARED_MEMORY, "/dev/shm", &["nosuid", "noexec", "nodev", "mode=1777", &shm])?,
-        one("mqueue", "mqueue", "/dev/mqueue", &["nosuid", "noexec", "nodev"])?,
-        one("sysfs", "sysfs", "/sys", &["nosuid", "noexec", "nodev", access])?,
-        one("cgroup", "cgroup", "/sys/fs/cgroup", &[access, "nosuid", "noexec", "nodev"])?,
+        filesystem(
+            "tmpfs",
+            SHARED_MEMORY,
+            "/dev/shm",
+            &["nosuid", "noexec", "nodev", "mode=1777", &shm],
+        )?,
+        filesystem("mqueue", "mqueue", "/dev/mqueue", &["nosuid", "noexec", "nodev"])?,
+        filesystem("sysfs", "sysfs", "/sys", &["nosuid", "noexec", "nodev", access])?,
+        filesystem("cgroup", "cgroup", "/sys/fs/cgroup", &[access, "nosuid", "noexec", "nodev"])?,
     ])
 }
 
@@ -501,6 +533,18 @@ fn default_mounts(shm_size: u64, privileged: bool) -> Result<Vec<Mount>, OciSpec
 ///
 /// Returns an error if a device rule is invalid.
 pub fn resources(options: &ContainerOptions) -> Result<LinuxResources, SpecError> {
+    let mut resources = LinuxResourcesBuilder::default()
+        .devices(devices(options)?)
+        .memory(memory_limits(options)?)
+        .cpu(cpu_limits(options)?)
+        .block_io(block_io(&options.block_io)?);
+    if options.pids_limit != 0 {
+        resources = resources.pids(LinuxPidsBuilder::default().limit(options.pids_limit).build()?);
+    }
+    Ok(resources.build()?)
+}
+
+fn memory_limits(options: &ContainerOptions) -> Result<LinuxMemory, OciSpecError> {
     let mut memory = LinuxMemoryBuilder::default();
     if options.memory_limit > 0 {
         let swap = match options.memory_swap {
@@ -509,6 +553,7 @@ pub fn resources(options: &ContainerOptions) -> Result<LinuxResources, SpecError
         };
         memory = memory.limit(options.memory_limit).swap(swap);
     }
+
     if options.memory_reservation > 0 {
         memory = memory.reservation(options.memory_reservation);
     }
@@ -518,6 +563,10 @@ pub fn resources(options: &ContainerOptions) -> Result<LinuxResources, SpecError
     if let Some(percent) = options.memory_swappiness {
         memory = memory.swappiness(u64::from(percent));
     }
+    memory.build()
+}
+
+fn cpu_limits(options: &ContainerOptions) -> Result<LinuxCpu, OciSpecError> {
     let mut cpu = LinuxCpuBuilder::default();
     let period = if options.cpu_period == 0 { CPU_PERIOD } else { options.cpu_period };
     if options.nano_cpus > 0 {
@@ -530,6 +579,7 @@ pub fn resources(options: &ContainerOptions) -> Result<LinuxResources, SpecError
         let quota = if options.cpu_quota == 0 { -1 } else { options.cpu_quota };
         cpu = cpu.period(period).quota(quota);
     }
+
     if options.cpu_shares > 0 {
         cpu = cpu.shares(options.cpu_shares);
     }
@@ -539,36 +589,30 @@ pub fn resources(options: &ContainerOptions) -> Result<LinuxResources, SpecError
     if !options.cpuset_mems.is_empty() {
         cpu = cpu.mems(options.cpuset_mems.clone());
     }
-    let mut resources = LinuxResourcesBuilder::default()
-        .devices(devices(options)?)
-        .memory(memory.build()?)
-        .cpu(cpu.build()?)
-        .block_io(block_io(&options.block_io)?);
-    if options.pids_limit != 0 {
-        resources = resources.pids(LinuxPidsBuilder::default().limit(options.pids_limit).build()?);
-    }
-    Ok(resources.build()?)
+    cpu.build()
 }
 
 fn block_io(limits: &BlockIo) -> Result<LinuxBlockIo, OciSpecError> {
     let rates = |rates: &[DeviceRate]| {
-        let one = |rate: &DeviceRate| {
+        let throttle = |rate: &DeviceRate| {
             LinuxThrottleDeviceBuilder::default()
                 .major(rate.device.0)
                 .minor(rate.device.1)
                 .rate(rate.rate)
                 .build()
         };
-        rates.iter().map(one).collect::<Result<Vec<_>, _>>()
+        rates.iter().map(throttle).collect::<Result<Vec<_>, _>>()
     };
-    let weight = |one: &DeviceRate| {
-        let weight = u16::try_from(one.rate).unwrap_or(u16::MAX);
+
+    let weight = |rate: &DeviceRate| {
+        let weight = u16::try_from(rate.rate).unwrap_or(u16::MAX);
         LinuxWeightDeviceBuilder::default()
-            .major(one.device.0)
-            .minor(one.device.1)
+            .major(rate.device.0)
+            .minor(rate.device.1)
             .weight(weight)
             .build()
     };
+
     let mut built = LinuxBlockIoBuilder::default()
         .weight_device(limits.weights.iter().map(weight).collect::<Result<Vec<_>, _>>()?)
         .throttle_read_bps_device(rates(&limits.read_bytes)?)
@@ -592,6 +636,7 @@ fn rule(text: &str) -> Result<LinuxDeviceCgroup, SpecError> {
         "c" => LinuxDeviceType::C,
         _ => return Err(invalid()),
     };
+
     let number = |text: &str| match text {
         "*" => Ok(None),
         text => text.parse::<u32>().map(|number| Some(i64::from(number))).map_err(|_| invalid()),
@@ -633,6 +678,7 @@ fn devices(options: &ContainerOptions) -> Result<Vec<LinuxDeviceCgroup>, SpecErr
     if options.privileged {
         return Ok(vec![device_rule(true, LinuxDeviceType::A, None, None, "rwm")?]);
     }
+
     let character = LinuxDeviceType::C;
     let mut rules = vec![device_rule(false, LinuxDeviceType::A, None, None, "rwm")?];
     // Allow creating the placeholder that replaces devices in images. Overlayfs recreates the node
@@ -641,10 +687,12 @@ fn devices(options: &ContainerOptions) -> Result<Vec<LinuxDeviceCgroup>, SpecErr
     for kind in [character, LinuxDeviceType::B] {
         rules.push(device_rule(true, kind, placeholder_major, None, "m")?);
     }
+
     for (major, minor) in device::HARMLESS {
         rules.push(device_rule(true, character, Some(major.into()), Some(minor.into()), "rwm")?);
     }
     rules.push(device_rule(true, character, Some(device::PTS_MAJOR.into()), None, "rwm")?);
+
     for device in &options.devices {
         let kind = if device.block { LinuxDeviceType::B } else { character };
         let (major, minor) = device.number;

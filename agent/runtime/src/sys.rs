@@ -155,6 +155,7 @@ pub(crate) fn hard_rlimit(resource: u32) -> io::Result<u64> {
 fn load_program(kind: u32, program: &[u64]) -> io::Result<OwnedFd> {
     const BPF_PROG_LOAD: libc::c_int = 5;
     let license = c"Apache-2.0";
+
     // The first fields of `union bpf_attr` for the command; the kernel takes the rest as zero.
     #[repr(C)]
     struct Load {
@@ -163,6 +164,7 @@ fn load_program(kind: u32, program: &[u64]) -> io::Result<OwnedFd> {
         instructions: u64,
         license: u64,
     }
+
     let load = Load {
         kind,
         count: u32::try_from(program.len())
@@ -195,6 +197,7 @@ pub(crate) fn attach_device_program(cgroup: BorrowedFd<'_>, program: &[u64]) -> 
     const BPF_PROG_TYPE_CGROUP_DEVICE: u32 = 15;
     const BPF_CGROUP_DEVICE: u32 = 6;
     const BPF_F_ALLOW_MULTI: u32 = 2;
+
     #[repr(C)]
     struct Attach {
         target: u32,
@@ -202,6 +205,7 @@ pub(crate) fn attach_device_program(cgroup: BorrowedFd<'_>, program: &[u64]) -> 
         kind: u32,
         flags: u32,
     }
+
     let loaded = load_program(BPF_PROG_TYPE_CGROUP_DEVICE, program)?;
     let attach = Attach {
         target: cgroup.as_raw_fd() as u32,
@@ -344,8 +348,10 @@ pub(crate) fn set_controlling_terminal(terminal: BorrowedFd<'_>) -> io::Result<(
 /// Returns an error on kernels older than 6.16.
 pub fn refuse_descriptors(socket: BorrowedFd<'_>) -> io::Result<()> {
     const SO_PASSRIGHTS: libc::c_int = 83;
-    let (off, length) = (0 as libc::c_int, size_of::<libc::c_int>() as libc::socklen_t);
-    let (socket, off) = (socket.as_raw_fd(), (&raw const off).cast());
+    let off = 0 as libc::c_int;
+    let length = size_of::<libc::c_int>() as libc::socklen_t;
+    let socket = socket.as_raw_fd();
+    let off = (&raw const off).cast();
     // SAFETY: the kernel reads one number.
     check(
         unsafe { libc::setsockopt(socket, libc::SOL_SOCKET, SO_PASSRIGHTS, off, length) }.into(),
@@ -376,7 +382,8 @@ pub(crate) fn send_descriptor(
     byte: u8,
     descriptor: BorrowedFd<'_>,
 ) -> io::Result<()> {
-    let (bytes, descriptors) = ([byte], [descriptor.as_raw_fd()]);
+    let bytes = [byte];
+    let descriptors = [descriptor.as_raw_fd()];
     let parts = [io::IoSlice::new(&bytes)];
     let control = [ControlMessage::ScmRights(&descriptors)];
     sendmsg::<()>(socket.as_raw_fd(), &parts, &control, MsgFlags::empty(), None)?;
@@ -476,6 +483,7 @@ pub(crate) fn restrict_mount(
             attributes.set |= attribute;
         }
     }
+
     let access_time = if flags.contains(MsFlags::MS_NOATIME) {
         Some(libc::MOUNT_ATTR_NOATIME)
     } else if flags.contains(MsFlags::MS_STRICTATIME) {
@@ -487,6 +495,7 @@ pub(crate) fn restrict_mount(
         attributes.clear |= libc::MOUNT_ATTR__ATIME;
         attributes.set |= access_time;
     }
+
     let depth = if recursive { libc::AT_RECURSIVE } else { 0 };
     let set = set_mount_attributes(mounted, depth, &attributes);
     match set {

@@ -37,11 +37,13 @@ pub(super) fn pack(
         io::ErrorKind::NotFound => ArchiveError::Missing(path.display().to_string()),
         _ => failed(error),
     })?;
+
     let stat = fstat(&top).map_err(|error| failed(error.into()))?;
     let is_dir = kind(&stat) == FileType::Directory;
     if contents && !is_dir {
         return Err(ArchiveError::NotADir(path.display().to_string()));
     }
+
     let mut packer = Packer::new(io::BufWriter::with_capacity(256 << 10, output));
     if !name.as_os_str().is_empty() {
         let source = match kind(&stat) {
@@ -58,25 +60,39 @@ pub(super) fn pack(
         let stat = source.stat(&stat).map_err(&failed)?;
         packer.add(name, &stat, source).map_err(&failed)?;
     }
+
     if is_dir {
-        let (dir, bound) = root.open_walk_root(path).map_err(&failed)?;
-        let mut walk = Walk::new(&dir);
-        while let Some(entry) = walk.next().map_err(&failed)? {
-            // A direct open is safe because the mounts are `nodev`. Reopening through /proc would
-            // use the container's /proc.
-            let added = Source::from_entry(&entry).and_then(|source| {
-                let stat = source.stat(&entry.stat)?;
-                match (&bound, &source) {
-                    (Some(bound), Source::Dir(dir)) => bound.check(dir)?,
-                    (Some(bound), Source::File(file)) => bound.check(file)?,
-                    _ => {}
-                }
-                packer.add(&name.join(&entry.path), &stat, source)
-            });
-            added.map_err(ArchiveError::file(&path.join(&entry.path)))?;
-        }
+        pack_contents(root, path, name, &mut packer)?;
     }
     packer.finish().map(drop).map_err(ArchiveError::archive)
+}
+
+/// Adds everything below the directory `path` to the archive, under `name`.
+fn pack_contents(
+    root: &PathResolver,
+    path: &Path,
+    name: &Path,
+    packer: &mut Packer<impl Write>,
+) -> Result<(), ArchiveError> {
+    let failed = ArchiveError::file(path);
+    let (dir, bound) = root.open_walk_root(path).map_err(&failed)?;
+    let mut walk = Walk::new(&dir);
+
+    while let Some(entry) = walk.next().map_err(&failed)? {
+        // A direct open is safe because the mounts are `nodev`. Reopening through /proc would
+        // use the container's /proc.
+        let added = Source::from_entry(&entry).and_then(|source| {
+            let stat = source.stat(&entry.stat)?;
+            match (&bound, &source) {
+                (Some(bound), Source::Dir(dir)) => bound.check(dir)?,
+                (Some(bound), Source::File(file)) => bound.check(file)?,
+                _ => {}
+            }
+            packer.add(&name.join(&entry.path), &stat, source)
+        });
+        added.map_err(ArchiveError::file(&path.join(&entry.path)))?;
+    }
+    Ok(())
 }
 
 fn link(link: &OwnedFd) -> io::Result<PathBuf> {

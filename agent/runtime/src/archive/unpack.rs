@@ -32,6 +32,7 @@ pub(super) fn unpack(
         (PathBuf::from("/"), Rc::new(root.dir(Path::new("/")).map_err(ArchiveError::file(path))?));
     let keep_owners = keep_owners || owner.is_some();
     let mut unpacker = Unpacker { root, keep_owners, dirs: Vec::new(), open };
+
     while let Some(mut entry) =
         archive.next().map_err(|error| ArchiveError::Archive(error.to_string()))?
     {
@@ -48,10 +49,12 @@ pub(super) fn unpack(
             }
             continue;
         }
+
         let first =
             (entry.kind == Kind::HardLink).then(|| target.destination(&sanitize(entry.target())));
         unpacker.add(&target.destination(&relative), first, entry, &mut archive)?;
     }
+
     unpacker.finish_dirs(None)?;
     // Drain trailing data so that the sender does not get a broken pipe.
     let _ = archive.drain();
@@ -164,6 +167,7 @@ impl Unpacker<'_> {
         let is_dir = entry.kind == Kind::Directory;
         let (parent, name) = split(path);
         let dir = self.dir(parent)?;
+
         match dir.lstat(name) {
             // Never replace a directory with a file, or a file with a directory.
             Ok(found) if kind(&found) == FileType::Directory => {
@@ -176,6 +180,7 @@ impl Unpacker<'_> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(failed(error)),
         }
+
         if is_dir {
             match mkdirat(&*dir, name, Mode::RWXU) {
                 Ok(()) | Err(Errno::EXIST) => {}
@@ -184,12 +189,14 @@ impl Unpacker<'_> {
             let created =
                 dir.open_dir_nofollow(Path::new(name)).and_then(|created| identity(&created));
             let identity = created.map_err(failed)?;
+
             // Drop these fields: directories get no xattrs, and each pending entry could hold 1
             // MiB.
             (entry.xattrs, entry.path, entry.link) = Default::default();
             self.dirs.push(PendingDir { path: path.to_owned(), identity, entry });
             return Ok(());
         }
+
         let create = |temp_name: &OsStr| match &first {
             Some(first) => {
                 let (first, first_name) = split(first);
@@ -230,6 +237,7 @@ impl Unpacker<'_> {
         if self.open.0 == path {
             return Ok(self.open.1.clone());
         }
+
         let failed = ArchiveError::file(path);
         let dir = match self.root.dir(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound && path.parent().is_some() => {
@@ -242,6 +250,7 @@ impl Unpacker<'_> {
             found => found,
         };
         let dir = dir.map_err(&failed)?;
+
         if let Some(pending) = self.dirs.last().filter(|pending| pending.path == path) {
             pending.check(&dir).map_err(failed)?;
         }

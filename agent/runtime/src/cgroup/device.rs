@@ -22,6 +22,7 @@ pub(super) fn restrict(
     if hierarchy.v2 {
         return attach_program(path, &program(rules));
     }
+
     // Each rule needs its own write, in order. Consecutive rules of one kind share an open file.
     for rules in rules.chunk_by(|a, b| a.allow() == b.allow()) {
         let name = if rules[0].allow() { "devices.allow" } else { "devices.deny" };
@@ -66,12 +67,14 @@ fn program(rules: &[LinuxDeviceCgroup]) -> Vec<u64> {
         load(MAJOR, 4),
         load(MINOR, 8),
     ];
+
     let mut decided = false;
     for rule in rules.iter().rev() {
         // The verifier rejects unreachable instructions.
         if decided {
             break;
         }
+
         let mut checks: Vec<(u8, i32)> = Vec::new();
         match rule.typ() {
             Some(LinuxDeviceType::B) => checks.push((TYPE, 1)),
@@ -80,12 +83,14 @@ fn program(rules: &[LinuxDeviceCgroup]) -> Vec<u64> {
         }
         checks.extend(rule.major().filter(|n| *n >= 0).map(|number| (MAJOR, number as i32)));
         checks.extend(rule.minor().filter(|n| *n >= 0).map(|number| (MINOR, number as i32)));
+
         let access = rule.access().as_deref().unwrap_or("rwm");
         let bits = [('m', 1), ('r', 2), ('w', 4)];
         let allowed: i32 =
             bits.iter().filter(|(c, _)| access.contains(*c)).map(|(_, bit)| bit).sum();
         let some_access = (allowed != 7).then_some(allowed);
         decided = checks.is_empty() && some_access.is_none();
+
         // The rule's length in instructions, including two for the verdict.
         let length = checks.len() + if some_access.is_some() { 3 } else { 0 } + 2;
         let mut left = length as u16;
@@ -99,9 +104,11 @@ fn program(rules: &[LinuxDeviceCgroup]) -> Vec<u64> {
             code.push(instruction(0x57, 0, 0, 0, !allowed & 7)); // r0 &= !allowed
             code.push(instruction(0x55, 0, 0, 2, 0)); // if r0 != 0, next rule
         }
+
         code.push(instruction(0xb7, 0, 0, 0, rule.allow().into()));
         code.push(instruction(0x95, 0, 0, 0, 0));
     }
+
     if !decided {
         code.push(instruction(0xb7, 0, 0, 0, 0));
         code.push(instruction(0x95, 0, 0, 0, 0));

@@ -41,8 +41,9 @@ impl Freezer {
         if self.is_fenced() {
             return Err(RuntimeError::Fenced);
         }
-        let (deadline, mut delay) =
-            (Instant::now() + limit.min(FREEZE_TIMEOUT), Duration::from_micros(100));
+
+        let deadline = Instant::now() + limit.min(FREEZE_TIMEOUT);
+        let mut delay = Duration::from_micros(100);
         while Instant::now() < deadline {
             // Repeat the write, because v1 can miss a newly forked process.
             self.freeze().map_err(RuntimeError::io("write", &self.file))?;
@@ -52,6 +53,7 @@ impl Freezer {
             std::thread::sleep(delay);
             delay = (delay * 2).min(Duration::from_millis(50));
         }
+
         self.thaw().map_err(RuntimeError::io("write", &self.file))?;
         let message =
             "timed out pausing the container: one of its processes is blocked in the kernel";

@@ -43,64 +43,72 @@ fn check_controller(
 
 fn v1(controller: &str, path: &Path, limits: &LinuxResources) -> Result<(), RuntimeError> {
     match controller {
-        "memory" => {
-            let Some(memory) = limits.memory() else { return Ok(()) };
-            let limit = memory.limit().map(|limit| ("memory.limit_in_bytes", limit));
-            let both = "memory.memsw.limit_in_bytes";
-            let swap = memory.swap().filter(|_| path.join(both).exists()).map(|swap| (both, swap));
-            // The memory+swap limit must never be below the memory limit, so raise it first and
-            // lower it last.
-            let text = std::fs::read_to_string(path.join("memory.limit_in_bytes"));
-            let now: i64 = text.ok().and_then(|text| text.trim().parse().ok()).unwrap_or(i64::MAX);
-            let rises = limit.is_some_and(|(_, limit)| limit > now);
-            let order = if rises { [swap, limit] } else { [limit, swap] };
-            for (file, value) in order.into_iter().flatten() {
-                write(path, file, value)?;
-            }
-            if let Some(reservation) = memory.reservation() {
-                v1_reserve(path, reservation)?;
-            }
-            if memory.disable_oom_killer() == Some(true) {
-                write(path, "memory.oom_control", 1)?;
-            }
-            if let Some(percent) = memory.swappiness() {
-                write(path, "memory.swappiness", percent)?;
-            }
-            Ok(())
-        }
+        "memory" => v1_memory(path, limits),
         "blkio" => match limits.block_io() {
             Some(block_io) => v1_block_io(path, block_io),
             None => Ok(()),
         },
-        "cpu" => {
-            let Some(cpu) = limits.cpu() else { return Ok(()) };
-            if let Some(shares) = cpu.shares() {
-                write(path, "cpu.shares", shares)?;
-            }
-            if let Some(period) = cpu.period() {
-                write(path, "cpu.cfs_period_us", period)?;
-            }
-            match cpu.quota() {
-                Some(quota) => write(path, "cpu.cfs_quota_us", quota),
-                None => Ok(()),
-            }
-        }
-        "cpuset" => {
-            let Some(cpu) = limits.cpu() else { return Ok(()) };
-            if let Some(cpus) = cpu.cpus() {
-                write(path, "cpuset.cpus", cpus)?;
-            }
-            match cpu.mems() {
-                Some(mems) => write(path, "cpuset.mems", mems),
-                None => Ok(()),
-            }
-        }
+        "cpu" => v1_cpu(path, limits),
+        "cpuset" => v1_cpuset(path, limits),
         "pids" => match limits.pids().as_ref().map(oci_spec::runtime::LinuxPids::limit) {
             Some(limit) if limit > 0 => write(path, "pids.max", limit),
             Some(_) => write(path, "pids.max", "max"),
             None => Ok(()),
         },
         _ => Ok(()),
+    }
+}
+
+fn v1_memory(path: &Path, limits: &LinuxResources) -> Result<(), RuntimeError> {
+    let Some(memory) = limits.memory() else { return Ok(()) };
+    let limit = memory.limit().map(|limit| ("memory.limit_in_bytes", limit));
+    let both = "memory.memsw.limit_in_bytes";
+    let swap = memory.swap().filter(|_| path.join(both).exists()).map(|swap| (both, swap));
+
+    // The memory+swap limit must never be below the memory limit, so raise it first and
+    // lower it last.
+    let text = std::fs::read_to_string(path.join("memory.limit_in_bytes"));
+    let now: i64 = text.ok().and_then(|text| text.trim().parse().ok()).unwrap_or(i64::MAX);
+    let rises = limit.is_some_and(|(_, limit)| limit > now);
+    let order = if rises { [swap, limit] } else { [limit, swap] };
+    for (file, value) in order.into_iter().flatten() {
+        write(path, file, value)?;
+    }
+
+    if let Some(reservation) = memory.reservation() {
+        v1_reserve(path, reservation)?;
+    }
+    if memory.disable_oom_killer() == Some(true) {
+        write(path, "memory.oom_control", 1)?;
+    }
+    if let Some(percent) = memory.swappiness() {
+        write(path, "memory.swappiness", percent)?;
+    }
+    Ok(())
+}
+
+fn v1_cpu(path: &Path, limits: &LinuxResources) -> Result<(), RuntimeError> {
+    let Some(cpu) = limits.cpu() else { return Ok(()) };
+    if let Some(shares) = cpu.shares() {
+        write(path, "cpu.shares", shares)?;
+    }
+    if let Some(period) = cpu.period() {
+        write(path, "cpu.cfs_period_us", period)?;
+    }
+    match cpu.quota() {
+        Some(quota) => write(path, "cpu.cfs_quota_us", quota),
+        None => Ok(()),
+    }
+}
+
+fn v1_cpuset(path: &Path, limits: &LinuxResources) -> Result<(), RuntimeError> {
+    let Some(cpu) = limits.cpu() else { return Ok(()) };
+    if let Some(cpus) = cpu.cpus() {
+        write(path, "cpuset.cpus", cpus)?;
+    }
+    match cpu.mems() {
+        Some(mems) => write(path, "cpuset.mems", mems),
+        None => Ok(()),
     }
 }
 
@@ -126,12 +134,13 @@ fn v1_block_io(path: &Path, block_io: &LinuxBlockIo) -> Result<(), RuntimeError>
     {
         write(path, file, weight)?;
     }
-    for one in block_io.weight_device().iter().flatten() {
+    for device in block_io.weight_device().iter().flatten() {
         let files = ["blkio.bfq.weight_device", "blkio.weight_device"];
         let Some(file) = weight_file(path, &files) else { break };
-        let weight = one.weight().unwrap_or_default();
-        write(path, file, format!("{}:{} {weight}", one.major(), one.minor()))?;
+        let weight = device.weight().unwrap_or_default();
+        write(path, file, format!("{}:{} {weight}", device.major(), device.minor()))?;
     }
+
     for (file, rates) in [
         ("blkio.throttle.read_bps_device", block_io.throttle_read_bps_device()),
         ("blkio.throttle.write_bps_device", block_io.throttle_write_bps_device()),
@@ -160,10 +169,34 @@ fn weight_file<'a>(path: &Path, files: &[&'a str]) -> Option<&'a str> {
 
 fn v2(hierarchy: &Hierarchy, path: &Path, limits: &LinuxResources) -> Result<(), RuntimeError> {
     let has = |controller| check_controller(hierarchy, path, controller);
+
+    v2_memory(hierarchy, path, limits)?;
+    if let Some(block_io) = limits.block_io()
+        && sets_io_limit(block_io)
+        && has("io")?
+    {
+        v2_block_io(path, block_io)?;
+    }
+    v2_cpu(hierarchy, path, limits)?;
+    v2_cpuset(hierarchy, path, limits)?;
+
+    match limits.pids().as_ref().map(oci_spec::runtime::LinuxPids::limit) {
+        None => Ok(()),
+        Some(_) if !has("pids")? => Ok(()),
+        Some(limit) if limit > 0 => write(path, "pids.max", limit),
+        Some(_) => write(path, "pids.max", "max"),
+    }
+}
+
+fn v2_memory(
+    hierarchy: &Hierarchy,
+    path: &Path,
+    limits: &LinuxResources,
+) -> Result<(), RuntimeError> {
     let memory = limits.memory().as_ref();
-    let memory = memory.filter(|one| one.limit().is_some() || one.reservation().is_some());
+    let memory = memory.filter(|memory| memory.limit().is_some() || memory.reservation().is_some());
     if let Some(memory) = memory
-        && has("memory")?
+        && check_controller(hierarchy, path, "memory")?
     {
         if let Some(limit) = memory.limit() {
             write(path, "memory.max", limit)?;
@@ -178,10 +211,12 @@ fn v2(hierarchy: &Hierarchy, path: &Path, limits: &LinuxResources) -> Result<(),
                 }
             }
         }
+
         if let Some(reservation) = memory.reservation() {
             super::reservation::set(&hierarchy.mount, path, reservation)?;
         }
     }
+
     // As in Docker, settings without a v2 equivalent only cause a warning.
     if limits.memory().as_ref().is_some_and(|memory| {
         memory.disable_oom_killer() == Some(true) || memory.swappiness().is_some()
@@ -192,21 +227,20 @@ fn v2(hierarchy: &Hierarchy, path: &Path, limits: &LinuxResources) -> Result<(),
             "cgroup v2 supports neither per-cgroup swappiness nor disabling the OOM killer"
         );
     }
-    if let Some(block_io) = limits.block_io()
-        && sets_io_limit(block_io)
-        && has("io")?
-    {
-        v2_block_io(path, block_io)?;
-    }
+    Ok(())
+}
+
+fn v2_cpu(hierarchy: &Hierarchy, path: &Path, limits: &LinuxResources) -> Result<(), RuntimeError> {
     let cpu = limits.cpu().as_ref();
     // A weight is only a preference, and every build step has one, so it never prevents a start.
-    let has_cpu = |has_quota: bool| match has("cpu") {
+    let has_cpu = |has_quota: bool| match check_controller(hierarchy, path, "cpu") {
         Err(error) if !has_quota => {
             tracing::warn!(%error, "ignoring the CPU weight");
             Ok(false)
         }
         result => result,
     };
+
     if let Some(cpu) = cpu.filter(|cpu| cpu.shares().is_some() || cpu.quota().is_some())
         && has_cpu(cpu.quota().is_some())?
     {
@@ -220,8 +254,17 @@ fn v2(hierarchy: &Hierarchy, path: &Path, limits: &LinuxResources) -> Result<(),
             write(path, "cpu.max", format!("{quota} {}", cpu.period().unwrap_or(100_000)))?;
         }
     }
+    Ok(())
+}
+
+fn v2_cpuset(
+    hierarchy: &Hierarchy,
+    path: &Path,
+    limits: &LinuxResources,
+) -> Result<(), RuntimeError> {
+    let cpu = limits.cpu().as_ref();
     if let Some(cpu) = cpu.filter(|cpu| cpu.cpus().is_some() || cpu.mems().is_some())
-        && has("cpuset")?
+        && check_controller(hierarchy, path, "cpuset")?
     {
         if let Some(cpus) = cpu.cpus() {
             write(path, "cpuset.cpus", cpus)?;
@@ -230,12 +273,7 @@ fn v2(hierarchy: &Hierarchy, path: &Path, limits: &LinuxResources) -> Result<(),
             write(path, "cpuset.mems", mems)?;
         }
     }
-    match limits.pids().as_ref().map(oci_spec::runtime::LinuxPids::limit) {
-        None => Ok(()),
-        Some(_) if !has("pids")? => Ok(()),
-        Some(limit) if limit > 0 => write(path, "pids.max", limit),
-        Some(_) => write(path, "pids.max", "max"),
-    }
+    Ok(())
 }
 
 /// Converts a v1 block I/O weight (10 to 1000) to a v2 weight (1 to 10000).
@@ -266,12 +304,14 @@ fn v2_block_io(path: &Path, block_io: &LinuxBlockIo) -> Result<(), RuntimeError>
             _ => write(path, file, weight)?,
         }
     }
-    for one in block_io.weight_device().iter().flatten() {
+
+    for device in block_io.weight_device().iter().flatten() {
         let Some(file) = weight_file(path, &files) else { break };
-        let weight = one.weight().unwrap_or_default();
+        let weight = device.weight().unwrap_or_default();
         let weight = if file == "io.weight" { v2_weight(weight) } else { weight.into() };
-        write(path, file, format!("{}:{} {weight}", one.major(), one.minor()))?;
+        write(path, file, format!("{}:{} {weight}", device.major(), device.minor()))?;
     }
+
     for (name, rates) in [
         ("rbps", block_io.throttle_read_bps_device()),
         ("wbps", block_io.throttle_write_bps_device()),

@@ -13,13 +13,17 @@ use crate::error::RuntimeError;
 /// Returns an error if the host's cgroups cannot hold containers at all.
 pub fn missing_controllers() -> Result<Vec<&'static str>, RuntimeError> {
     let cgroups = Cgroups::detect("")?;
-    let has = |name: &str| cgroups.hierarchies.iter().any(|one| one.provides(name));
+    let has = |name: &str| cgroups.hierarchies.iter().any(|hierarchy| hierarchy.provides(name));
     let mut missing = vec!["memory", "cpu", "cpuset", "pids", "io"];
     missing.retain(|name| !has(name));
     if cgroups.mode() != CgroupMode::V2 && !has("freezer") {
         missing.push("freezer");
     }
-    if cgroups.hierarchies.iter().any(|one| one.provides("memory") && one.lacks_swap()) {
+    if cgroups
+        .hierarchies
+        .iter()
+        .any(|hierarchy| hierarchy.provides("memory") && hierarchy.lacks_swap())
+    {
         missing.push("swap");
     }
     Ok(missing)

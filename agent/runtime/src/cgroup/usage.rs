@@ -114,6 +114,7 @@ fn v1(controller: &str, path: &Path, usage: &mut Usage) {
                 else {
                     continue;
                 };
+
                 let count = count.parse().unwrap_or(0);
                 match kind {
                     "Read" => device_entry(usage, device).read += count,
@@ -127,7 +128,7 @@ fn v1(controller: &str, path: &Path, usage: &mut Usage) {
 }
 
 fn device_entry<'a>(usage: &'a mut Usage, device: &str) -> &'a mut DeviceUsage {
-    let index = match usage.devices.iter().position(|one| one.device == device) {
+    let index = match usage.devices.iter().position(|known| known.device == device) {
         Some(index) => index,
         None => {
             usage.devices.push(DeviceUsage { device: device.to_owned(), ..DeviceUsage::default() });
@@ -140,15 +141,19 @@ fn device_entry<'a>(usage: &'a mut Usage, device: &str) -> &'a mut DeviceUsage {
 fn v2(path: &Path, usage: &mut Usage) {
     let names = ["usage_usec", "system_usec", "nr_periods", "nr_throttled", "throttled_usec"];
     let [total, system, periods, throttled, held_back] = fields(path, "cpu.stat", names);
-    (usage.cpu, usage.cpu_system) = (total * 1000, system * 1000);
-    (usage.periods, usage.throttled) = (periods, throttled);
+    usage.cpu = total * 1000;
+    usage.cpu_system = system * 1000;
+    usage.periods = periods;
+    usage.throttled = throttled;
     usage.throttled_time = held_back * 1000;
+
     [usage.cache, usage.anonymous, usage.file] =
         fields(path, "memory.stat", ["inactive_file", "anon", "file"]);
     usage.memory = number(path, "memory.current").saturating_sub(usage.cache);
     usage.memory_limit = number(path, "memory.max");
     usage.pids = number(path, "pids.current");
     usage.pids_limit = number(path, "pids.max");
+
     let text = read_lossy(path.join("io.stat"));
     for line in text.lines() {
         let Some((device, counts)) = line.split_once(' ') else { continue };

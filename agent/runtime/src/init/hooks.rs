@@ -43,6 +43,7 @@ pub(super) fn run(dir: &Path, spec: &Spec) -> Result<(), SetupError> {
     if hooks.is_empty() {
         return Ok(());
     }
+
     // /proc is still the host's procfs, so this is the host PID.
     let pid = fs::read_link("/proc/self").ok().and_then(|link| link.to_str()?.parse::<i32>().ok());
     let id = dir.file_name().unwrap_or_default().to_string_lossy();
@@ -51,6 +52,7 @@ pub(super) fn run(dir: &Path, spec: &Spec) -> Result<(), SetupError> {
         "ociVersion": "1.1.0", "id": id, "status": "creating", "pid": pid, "bundle": dir,
         "annotations": annotations,
     });
+
     for hook in hooks {
         run_one(hook, &state.to_string())
             .with_context(|| format!("hook {}", hook.path().display()))?;
@@ -64,6 +66,7 @@ fn run_one(hook: &Hook, state: &str) -> Result<(), SetupError> {
     if let Some((name, rest)) = args.split_first() {
         command.arg0(name).args(rest);
     }
+
     let variables = hook.env().clone().unwrap_or_default();
     let mut child = command
         .env_clear()
@@ -72,10 +75,12 @@ fn run_one(hook: &Hook, state: &str) -> Result<(), SetupError> {
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .spawn()?;
+
     if let Some(mut stdin) = child.stdin.take() {
         // A hook may close its stdin without reading it.
         let _ = stdin.write_all(state.as_bytes());
     }
+
     let limit = hook.timeout().and_then(|seconds| u64::try_from(seconds).ok());
     let limit = limit.map_or(DEFAULT_TIMEOUT, Duration::from_secs);
     let handle = sys::Process::find(child.id() as libc::pid_t)?;
@@ -86,6 +91,7 @@ fn run_one(hook: &Hook, state: &str) -> Result<(), SetupError> {
         // The hook may have just exited.
         let _ = child.kill();
     }
+
     let status = child.wait()?;
     if !in_time {
         return Err(SetupError::HookTimeout);
@@ -93,6 +99,7 @@ fn run_one(hook: &Hook, state: &str) -> Result<(), SetupError> {
     if status.success() {
         return Ok(());
     }
+
     let mut output = String::new();
     if let Some(stderr) = child.stderr.take() {
         // Use whatever output could be read.

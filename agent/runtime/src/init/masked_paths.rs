@@ -25,6 +25,7 @@ pub(super) fn protect(root: &Root, nesting: &MountTracker, plan: &Plan) -> Resul
             .and_then(|target| target.as_ref().map_or(Ok(()), read_only))
             .with_context(|| format!("make {path} read-only"))?;
     }
+
     if let Some(paths) = linux.masked_paths().as_ref().filter(|paths| !paths.is_empty()) {
         // Verify that this is the real null device, because the image or a volume could replace it
         // (CVE-2025-31133).
@@ -35,6 +36,7 @@ pub(super) fn protect(root: &Root, nesting: &MountTracker, plan: &Plan) -> Resul
                 .with_context(|| format!("mask {path}"))?;
         }
     }
+
     if plan.spec.root().as_ref().is_some_and(|root| root.readonly().unwrap_or(false)) {
         restrict_mount(root.as_fd(), MsFlags::MS_RDONLY, false)
             .context("make the root read-only")?;
@@ -66,6 +68,7 @@ pub(crate) fn hide(root: &Root, nesting: &MountTracker, path: &Path) -> io::Resu
     if is_kernel_path(path) && !nesting.is_mounted(path) {
         return Ok(());
     }
+
     let is_missing = |error: &io::Error| {
         error.kind() == io::ErrorKind::NotFound
             || matches!(error.raw_os_error(), Some(libc::ENOTDIR | libc::ELOOP))
@@ -80,13 +83,15 @@ pub(crate) fn hide(root: &Root, nesting: &MountTracker, path: &Path) -> io::Resu
         Err(error) if !is_missing(&error) => return Err(error),
         Ok(None) | Err(_) => return Ok(()),
     };
+
     let flags = OFlags::PATH | OFlags::CLOEXEC;
     mask(&target, &rustix::fs::open("/dev/null", flags, rustix::fs::Mode::empty())?)
 }
 
 fn mask(target: &OwnedFd, null: &OwnedFd) -> io::Result<()> {
     if is_dir(target)? {
-        let (kind, size) = (Some("tmpfs"), Some("size=0k"));
+        let kind = Some("tmpfs");
+        let size = Some("size=0k");
         return Ok(mount(kind, &by_fd(target), kind, MsFlags::MS_RDONLY, size)?);
     }
     let tree = clone_opened(null.as_fd(), false)?;

@@ -53,6 +53,7 @@ impl Options {
             top_only: false,
             data: Vec::new(),
         };
+
         for option in options {
             let flag = match option {
                 // Restrictions are recursive by default, so both spellings are equivalent.

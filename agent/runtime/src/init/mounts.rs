@@ -64,79 +64,112 @@ pub(super) fn set_up(
     user: Option<BorrowedFd<'_>>,
     joined: SharedNamespaces,
 ) -> Result<(Root, MountTracker), SetupError> {
-    let context = |entry: &Mount, error: io::Error| {
-        let target = entry.destination().display();
-        let operation = match entry.source() {
-            Some(source) => format!("mount {} at {target}", source.display()),
-            None => format!("mount {target}"),
-        };
-        SetupError::during(operation, error)
-    };
-    let entries = || plan.spec.mounts().iter().flatten();
     // Clone the sources before making mounts private, because `rslave` and `rshared` need host
     // propagation.
-    let trees = entries().map(|entry| {
-        let options = Options::from_mount(entry);
-        let copy = || {
-            if let (Some(source), Some(wanted)) = (entry.source(), options.propagation) {
-                propagation::check(source, wanted)?;
-            }
-            clone_source(entry)
-        };
-        let is_procfs = entry.typ().as_deref() == Some("proc");
-        let tree = match (&joined.shared_memory, &joined.processes, &joined.pids) {
-            (Some(mounts), ..) if is_shared_memory(entry) => Some(shared_memory::clone_shm(mounts)),
-            (_, Some(mounts), Some(pids)) if is_procfs => {
-                Some(shared_procfs::clone_procfs(mounts, pids))
-            }
-            _ => options.is_bind(entry).then(copy),
-        };
-        tree.transpose().map_err(|error| context(entry, error))
-    });
+    let entries = || plan.spec.mounts().iter().flatten();
+    let trees = entries()
+        .map(|entry| clone_tree(entry, &joined).map_err(|error| mount_error(entry, error)));
     let mut trees: Vec<Option<OwnedFd>> = trees.collect::<Result<_, _>>()?;
     drop(joined);
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)
         .context("make mounts private")?;
+
     let at = dir.join("rootfs");
     let label = file_labels::mount_option(plan);
     let mut mounts: Vec<Mount> = entries().cloned().collect();
-    for ((number, entry), tree) in mounts.iter_mut().enumerate().zip(&mut trees) {
-        if let Some(tree) = tree.as_mut().filter(|_| has_option(entry, PRIVATE_DEVICE)) {
-            private_device::substitute(entry, tree, &at, plan.ids, &label)
-                .map_err(|error| context(entry, error))?;
-        }
-        if let Some(tree) = tree.as_ref() {
-            file_labels::relabel(entry, tree).with_context(|| {
-                format!("relabel {} for SELinux", entry.destination().display())
-            })?;
-        }
-        if image_mount::is_image_mount(entry) {
-            let mapped = dir.join(format!("image-{number}"));
-            let image = image_mount::tree(entry, &at, &mapped, user, &label);
-            *tree = Some(image.map_err(|error| context(entry, error))?);
-        }
-    }
+    prepare_sources(dir, plan, user, &at, &label, &mut mounts, &mut trees)?;
+
     let root = mount_root(&at, &plan.rootfs, &dir.join("layers"), plan.ids.zip(user), &label)?;
     create_marker_files(&root).context("create /.dockerenv and /etc/mtab")?;
+
     let mut nesting = MountTracker::new(&mounts);
     for (entry, tree) in mounts.iter().zip(trees) {
         let mounted = match tree {
             Some(tree) => attach(&root, &mut nesting, entry, &tree, user),
             None => mount_new(&root, &mut nesting, entry, plan, dir),
         };
-        mounted.map_err(|error| context(entry, error))?;
+        mounted.map_err(|error| mount_error(entry, error))?;
     }
     if nesting.has_shared {
         check_deferred_mounts(&root, &nesting, plan)?;
     }
-    create_default_devices(&root, &nesting).context("populate /dev")?;
-    let linux = plan.spec.linux().as_ref();
-    for device in linux.and_then(|linux| linux.devices().as_ref()).into_iter().flatten() {
-        create_device(&root, &nesting, device, plan.ids)
-            .with_context(|| format!("create device {}", device.path().display()))?;
-    }
+
+    create_devices(&root, &nesting, plan)?;
     hooks::run(dir, &plan.spec)?;
     Ok((root, nesting))
+}
+
+fn mount_error(entry: &Mount, error: io::Error) -> SetupError {
+    let target = entry.destination().display();
+    let operation = match entry.source() {
+        Some(source) => format!("mount {} at {target}", source.display()),
+        None => format!("mount {target}"),
+    };
+    SetupError::during(operation, error)
+}
+
+/// Clones the existing mount that `entry` refers to. Returns `None` if it needs a new filesystem.
+fn clone_tree(entry: &Mount, joined: &SharedNamespaces) -> io::Result<Option<OwnedFd>> {
+    let options = Options::from_mount(entry);
+    let copy = || {
+        if let (Some(source), Some(wanted)) = (entry.source(), options.propagation) {
+            propagation::check(source, wanted)?;
+        }
+        clone_source(entry)
+    };
+
+    let is_procfs = entry.typ().as_deref() == Some("proc");
+    let tree = match (&joined.shared_memory, &joined.processes, &joined.pids) {
+        (Some(mounts), ..) if is_shared_memory(entry) => Some(shared_memory::clone_shm(mounts)),
+        (_, Some(mounts), Some(pids)) if is_procfs => {
+            Some(shared_procfs::clone_procfs(mounts, pids))
+        }
+        _ => options.is_bind(entry).then(copy),
+    };
+    tree.transpose()
+}
+
+/// Substitutes private devices, relabels sources and mounts images. `trees` holds the source of
+/// each mount, and `at` is the future root.
+fn prepare_sources(
+    dir: &Path,
+    plan: &Plan,
+    user: Option<BorrowedFd<'_>>,
+    at: &Path,
+    label: &str,
+    mounts: &mut [Mount],
+    trees: &mut [Option<OwnedFd>],
+) -> Result<(), SetupError> {
+    for ((number, entry), tree) in mounts.iter_mut().enumerate().zip(trees) {
+        if let Some(tree) = tree.as_mut().filter(|_| has_option(entry, PRIVATE_DEVICE)) {
+            private_device::substitute(entry, tree, at, plan.ids, label)
+                .map_err(|error| mount_error(entry, error))?;
+        }
+
+        if let Some(tree) = tree.as_ref() {
+            file_labels::relabel(entry, tree).with_context(|| {
+                format!("relabel {} for SELinux", entry.destination().display())
+            })?;
+        }
+
+        if image_mount::is_image_mount(entry) {
+            let mapped = dir.join(format!("image-{number}"));
+            let image = image_mount::tree(entry, at, &mapped, user, label);
+            *tree = Some(image.map_err(|error| mount_error(entry, error))?);
+        }
+    }
+    Ok(())
+}
+
+/// Creates the default devices and those in the spec.
+fn create_devices(root: &Root, nesting: &MountTracker, plan: &Plan) -> Result<(), SetupError> {
+    create_default_devices(root, nesting).context("populate /dev")?;
+    let linux = plan.spec.linux().as_ref();
+    for device in linux.and_then(|linux| linux.devices().as_ref()).into_iter().flatten() {
+        create_device(root, nesting, device, plan.ids)
+            .with_context(|| format!("create device {}", device.path().display()))?;
+    }
+    Ok(())
 }
 
 /// Checks that masked paths, read-only paths and the console are not on a shared mount. A symlink
@@ -261,6 +294,7 @@ pub(super) fn open_subpath(
         true => shoal_files::resolve(open_no_symlinks(source)?, subpath, OFlags::PATH, resolve),
         false => SafeDir::from_path(source)?.resolve(subpath, OFlags::PATH, resolve),
     };
+
     opened.map_err(|error| match error.raw_os_error() {
         Some(libc::ELOOP) if options.refused_links == ResolveFlags::NO_SYMLINKS => {
             io::Error::other(format!("subpath {} now contains a symlink", subpath.display()))
@@ -315,6 +349,7 @@ fn attach(
             opened => opened?,
         };
     check_target(entry.destination(), &target, is_procfs(tree.as_fd())?)?;
+
     if let Some(user) = user.filter(|_| options.map_owners) {
         map_owners(tree.as_fd(), user)?;
     }
@@ -324,12 +359,14 @@ fn attach(
         let has_mounts = options.flags.contains(MsFlags::MS_REC) && !options.map_owners;
         nesting.add(entry.destination(), resolved, tree, has_mounts)?;
     }
+
     let propagation = options.propagation.unwrap_or(MsFlags::MS_PRIVATE | MsFlags::MS_REC);
     mount(NONE, &by_fd(tree), NONE, propagation, NONE)?;
     // Without MS_REC, submounts keep their propagation from the host.
     let is_isolated =
         propagation.contains(MsFlags::MS_REC) && !propagation.contains(MsFlags::MS_SHARED);
     nesting.has_shared |= !is_isolated;
+
     if options.flags.contains(MS_NOSYMFOLLOW) {
         forbid_symlinks(tree)?;
     }
@@ -370,11 +407,13 @@ fn mount_new(
             Err(error) => return Err(error),
         }
     }
+
     let (target, resolved) = open_mount_point(root, nesting, entry.destination(), false)?;
     check_target(entry.destination(), &target, kind == "proc")?;
     if !is_dir(&target)? {
         return Err(Errno::ENOTDIR.into());
     }
+
     if matches!(kind, "tmpfs" | "devpts") {
         data.extend(file_labels::mount_option(plan).strip_prefix(',').map(str::to_owned));
     }
@@ -384,6 +423,7 @@ fn mount_new(
         "cgroup" => mount_cgroups(scratch, plan, options.flags)?,
         _ => mount(Some(source), scratch, Some(kind), options.flags, data.as_deref())?,
     }
+
     let tree = Root::at(scratch)?.as_fd().try_clone_to_owned()?;
     file_labels::relabel(entry, &tree)?;
     attach_mount(tree.as_fd(), target.as_fd())?;
@@ -451,11 +491,13 @@ fn open_target(
     let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else {
         return root.open_no_symlinks(&path, OFlags::PATH);
     };
+
     let linked = |error: io::Error| match error.raw_os_error() {
         Some(libc::ELOOP) => image_symlink_error(),
         _ => error,
     };
     let dir = root.create_dir_all(dir).map_err(linked)?;
+
     let plain = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
     let within = SafeDir::from(dir.try_clone()?);
     let open = || within.resolve(Path::new(name), OFlags::PATH, plain).map_err(linked);
@@ -463,6 +505,7 @@ fn open_target(
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         other => return other,
     }
+
     let make = || match is_file {
         true => {
             let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
@@ -485,6 +528,7 @@ fn mount_cgroups(at: &Path, plan: &Plan, flags: MsFlags) -> io::Result<()> {
     if plan.cgroup_v1.is_empty() {
         return Ok(mount(Some("cgroup"), at, Some("cgroup2"), flags, Some(&*unified))?);
     }
+
     let mode = Some("mode=755,size=64k");
     let writable = flags - MsFlags::MS_RDONLY;
     mount(Some("tmpfs"), at, Some("tmpfs"), writable, mode)?;
@@ -495,6 +539,7 @@ fn mount_cgroups(at: &Path, plan: &Plan, flags: MsFlags) -> io::Result<()> {
             if options.is_empty() { ("cgroup2", &unified) } else { ("cgroup", options) };
         mount(Some("cgroup"), &at, Some(kind), flags, Some(data.as_str()))?;
     }
+
     let remount = flags | MsFlags::MS_REMOUNT | MsFlags::MS_BIND;
     Ok(mount(NONE, at, NONE, remount, NONE)?)
 }
@@ -540,6 +585,7 @@ fn create_default_devices(root: &Root, nesting: &MountTracker) -> io::Result<()>
             create_node(&dev, name, SFlag::S_IFCHR, mode, makedev(major, minor))
         })??;
     }
+
     for (name, target) in [
         ("fd", "/proc/self/fd"),
         ("stdin", "/proc/self/fd/0"),
@@ -568,6 +614,7 @@ fn create_device(
     };
     let (outer, dir) = nesting.within_for_create(root, &nesting.resolve(root, dir)?)?;
     let dir = outer.create_dir_all(&dir)?;
+
     let kind = match device.typ() {
         LinuxDeviceType::B => SFlag::S_IFBLK,
         _ => SFlag::S_IFCHR,
@@ -577,12 +624,14 @@ fn create_device(
     if !root.create_in(&dir, || create_node(&dir, name, kind, mode, number))?? {
         return Ok(());
     }
+
     let created =
         openat(&dir, name, OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC, NO_MODE)?;
     let stat = fstat(&created)?;
     if stat.st_mode & SFlag::S_IFMT.bits() != kind.bits() || stat.st_rdev != number {
         return Err(io::Error::other("the device node was replaced by another container"));
     }
+
     let owner = (device.uid().unwrap_or(0), device.gid().unwrap_or(0));
     let (uid, gid) = ids.map_or(owner, |ids| ids.to_host(owner));
     let empty_path = nix::fcntl::AtFlags::AT_EMPTY_PATH;

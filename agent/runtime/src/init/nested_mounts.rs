@@ -134,6 +134,7 @@ impl MountTracker {
             }
             found => (found?, false),
         };
+
         if resolved.parent().is_none() {
             return Err(io::Error::other(
                 "the target resolves to the container's root through symlinks in the image",
@@ -158,10 +159,12 @@ impl MountTracker {
                 "because of symlinks in the image, {what}; specify both targets without symlinks"
             )))
         };
+
         let mut within = self.mounted.iter().filter(|(_, other)| below(resolved, other).is_some());
         if let Some((hidden, _)) = within.find(|(requested, _)| !requested.starts_with(path)) {
             return refusal(format!("it would hide the mount at {}", hidden.display()));
         }
+
         let is_plain = |outer: &DirMount| resolved == path && outer.resolved == outer.path;
         let Some((outer, _)) = self.containing(resolved).filter(|(outer, _)| !is_plain(outer))
         else {
@@ -196,7 +199,8 @@ impl MountTracker {
     /// Fails if the target of a containing mount no longer resolves to that mount, if an untrusted
     /// symlink escapes its mount, or if [`MAX_STEPS`] is exceeded.
     pub(super) fn resolve(&self, root: &Root, path: &Path) -> io::Result<PathBuf> {
-        let (mut from, mut rest) = (Path::new("/"), path);
+        let mut from = Path::new("/");
+        let mut rest = path;
         for outer in &self.dir_mounts {
             let Ok(below) = path.strip_prefix(&outer.path) else { continue };
             let found = root.open(&outer.path, OFlags::PATH).and_then(identity);
@@ -210,6 +214,7 @@ impl MountTracker {
             // changed.
             (from, rest) = (&outer.resolved, below);
         }
+
         let mut walk = Walk {
             nesting: self,
             root,
@@ -347,6 +352,7 @@ impl Walk<'_> {
         if self.links > MAX_SYMLINKS {
             return Err(Errno::LOOP.into());
         }
+
         let outer = self.nesting.untrusted_mount(&self.current);
         let is_trusted = !is_kernel_path(self.requested)
             && outer.is_some_and(|outer| self.nesting.unconfined.contains(&outer.path));
@@ -357,6 +363,7 @@ impl Walk<'_> {
             None if is_kernel_path(self.requested) => return Err(image_symlink_error()),
             None => {}
         }
+
         // Symlinks in procfs can lead to this process's open files.
         if is_procfs(self.open_here()?.as_fd())? {
             return Err(inside_procfs_error());
@@ -366,6 +373,7 @@ impl Walk<'_> {
         if is_trusted {
             return Ok(());
         }
+
         // Do not create the target of a dangling symlink.
         self.open_here().map(drop).map_err(|error| match error.kind() {
             kind @ io::ErrorKind::NotFound => {

@@ -90,6 +90,7 @@ pub(crate) fn set_process_attrs(plan: &Plan, own: &Procfs) -> Result<(), SetupEr
     if let (Some(adjust), Err(error)) = (adjust, adjusted) {
         return Err(SetupError::during(format!("set oom_score_adj {adjust}"), error));
     }
+
     let confine = || {
         if let Some(mut attribute) = apparmor(&plan.apparmor, own, "exec")? {
             attribute.write_all(format!("exec {}", plan.apparmor).as_bytes())?;
@@ -170,6 +171,7 @@ pub(crate) fn prepare_exec(
             TrustScope::Nothing
         });
     }
+
     let process = plan.spec.process().as_ref().ok_or(SetupError::NoProcess)?;
     let own = process.env().clone().unwrap_or_default();
     let env = exec_env(own, plan.terminal, request);
@@ -177,6 +179,7 @@ pub(crate) fn prepare_exec(
     let cwd = if request.cwd.is_empty() { own_cwd } else { PathBuf::from(&request.cwd) };
     let user = if request.user.is_empty() { &plan.user } else { &request.user };
     let args = request.args.clone();
+
     let mut prepared = build(&root, plan, process, args, env, cwd, user, false)?;
     if request.privileged {
         prepared.capabilities = u64::MAX;
@@ -200,8 +203,10 @@ fn build(
     if args.is_empty() {
         return Err(SetupError::NoCommand);
     }
+
     let mounts = plan.spec.mounts().as_deref().unwrap_or_default();
     let identity = user::resolve(root, mounts, user, &plan.additional_groups)?;
+
     let has = |env: &[String], name: &str| {
         env.iter().any(|entry| entry.split_once('=').is_some_and(|(key, _)| key == name))
     };
@@ -211,18 +216,10 @@ fn build(
     if !has(&env, "PATH") {
         env.push(format!("PATH={DEFAULT_PATH}"));
     }
-    let limits = process.rlimits().iter().flatten();
-    for limit in limits.clone() {
-        sys::set_rlimit(resource(limit.typ()), limit.soft(), limit.hard())
-            .with_context(|| format!("set limit {:?}", limit.typ()))?;
-    }
-    if limits.clone().all(|limit| limit.typ() != PosixRlimitType::RlimitNofile) {
-        default_open_files().context("set the limit of open files")?;
-    }
-    if limits.clone().all(|limit| limit.typ() != PosixRlimitType::RlimitSigpending) {
-        default_pending().context("set the limit of pending signals")?;
-    }
+
+    set_rlimits(process)?;
     chown_stdio(root, plan.ids.map_or(identity.uid, |ids| ids.to_host((identity.uid, 0)).0))?;
+
     Ok(Prepared {
         args,
         env,
@@ -235,6 +232,23 @@ fn build(
         init,
         apparmor: plan.apparmor.clone(),
     })
+}
+
+/// Applies the process's resource limits, and the defaults for those that it does not set.
+fn set_rlimits(process: &Process) -> Result<(), SetupError> {
+    let limits = process.rlimits().iter().flatten();
+    for limit in limits.clone() {
+        sys::set_rlimit(resource(limit.typ()), limit.soft(), limit.hard())
+            .with_context(|| format!("set limit {:?}", limit.typ()))?;
+    }
+
+    if limits.clone().all(|limit| limit.typ() != PosixRlimitType::RlimitNofile) {
+        default_open_files().context("set the limit of open files")?;
+    }
+    if limits.clone().all(|limit| limit.typ() != PosixRlimitType::RlimitSigpending) {
+        default_pending().context("set the limit of pending signals")?;
+    }
+    Ok(())
 }
 
 /// Sets the soft open file limit to 1024, as in Docker 29, instead of inheriting the agent's. Some
@@ -259,12 +273,14 @@ pub(super) fn chown_stdio(root: &Root, uid: u32) -> Result<(), SetupError> {
     let context = |error: nix::Error| {
         SetupError::during(format!("chown the standard streams to user {uid}"), error)
     };
+
     let (input, output, errors) = (std::io::stdin(), std::io::stdout(), std::io::stderr());
     let streams: [(BorrowedFd<'_>, Replace); 3] = [
         (input.as_fd(), |null| dup2_stdin(null)),
         (output.as_fd(), |null| dup2_stdout(null)),
         (errors.as_fd(), |null| dup2_stderr(null)),
     ];
+
     for (stream, replace) in streams {
         let found = nix::sys::stat::fstat(stream).map_err(context)?;
         match found.st_mode & libc::S_IFMT {
@@ -289,6 +305,16 @@ fn open_null(root: &Root) -> nix::Result<OwnedFd> {
     match root.open_device("/dev/null", DEV_NULL) {
         Ok(null) => Ok(null),
         Err(_) => nix::unistd::pipe2(nix::fcntl::OFlag::O_CLOEXEC).map(|(read, _)| read),
+    }
+}
+
+fn execve_failure(error: Errno) -> Failure {
+    match error {
+        Errno::ENOENT => Failure::NotFound,
+        Errno::ENOEXEC => Failure::Denied(
+            "exec format error: the file is not executable on this machine".to_owned(),
+        ),
+        error => Failure::Denied(error.desc().to_lowercase()),
     }
 }
 
@@ -323,22 +349,15 @@ impl Prepared {
     }
 
     fn become_command(self, pid_ns_entry: Option<&PidNsEntry>) -> Result<ExecFailure, Failure> {
-        let denied = |what: &str| {
-            let what = what.to_owned();
-            move |error: Errno| Failure::Denied(format!("{what}: {}", error.desc()))
-        };
         let root =
             Root::current().map_err(|error| Failure::Denied(format!("open the root: {error}")))?;
         let image_cwd = root.resolve_trusted(&self.cwd);
         if let Some((root, relative)) = &image_cwd {
             self.enter_cwd(root, relative)?;
         }
-        for capability in
-            (0..=self.last_capability).filter(|n| self.capabilities & (1u64 << n) == 0)
-        {
-            sys::prctl(libc::PR_CAPBSET_DROP, capability.into())
-                .map_err(|error| Failure::Denied(format!("drop a capability: {error}")))?;
-        }
+
+        self.drop_bounding_capabilities()?;
+
         let current = || match self.init {
             true => apparmor(&self.apparmor, &root.procfs()?, "current"),
             false => Ok(None),
@@ -349,16 +368,11 @@ impl Prepared {
         // Open the file before seccomp can forbid it. When forking into another PID namespace, the
         // child must open its own.
         let opened = if pid_ns_entry.is_none() { current().map_err(confine)? } else { None };
-        let identity = &self.identity;
-        let (uid, gid) = (Uid::from_raw(identity.uid), Gid::from_raw(identity.gid));
-        let groups: Vec<Gid> = identity.groups.iter().map(|gid| Gid::from_raw(*gid)).collect();
-        sys::prctl(libc::PR_SET_KEEPCAPS, 1).map_err(|e| Failure::Denied(e.to_string()))?;
-        setgroups(&groups).map_err(denied("set groups"))?;
-        setresgid(gid, gid, gid).map_err(denied("set the group"))?;
-        setresuid(uid, uid, uid).map_err(denied("set the user"))?;
+
+        self.switch_user()?;
         let permitted = sys::permitted_capabilities()
             .map_err(|error| Failure::Denied(format!("read capabilities: {error}")))?;
-        let kept = if identity.uid == 0 { self.capabilities & permitted } else { 0 };
+        let kept = if self.identity.uid == 0 { self.capabilities & permitted } else { 0 };
         // As in Docker, a setuid program can regain the capabilities in the bounding set.
         let filter_needs_admin = self.seccomp.is_some() && !self.no_new_privileges;
         let admin = 1u64 << 21;
@@ -366,16 +380,19 @@ impl Prepared {
         // Drop CAP_CHECKPOINT_RESTORE for now: a container path could use it to reach the mapped
         // host libraries through /proc/self/map_files. Root regains it on execve.
         let in_use = kept & !CapabilitySet::CHECKPOINT_RESTORE.bits();
+
         let set_capabilities = |effective, permitted| {
             sys::set_capabilities(effective, permitted, 0)
                 .map_err(|error| Failure::Denied(format!("set capabilities: {error}")))
         };
         set_capabilities(in_use, before)?;
+
         if image_cwd.is_none() {
             self.enter_cwd(&root, &self.cwd)?;
         }
         let program = self.find_executable()?;
         set_capabilities(before, before)?;
+
         if self.no_new_privileges {
             sys::prctl(libc::PR_SET_NO_NEW_PRIVS, 1).map_err(|e| Failure::Denied(e.to_string()))?;
         }
@@ -385,6 +402,7 @@ impl Prepared {
         // Prevent container processes from inspecting this process. The user change may have reset
         // the flag (fs.suid_dumpable).
         sys::prctl(libc::PR_SET_DUMPABLE, 0).map_err(|error| Failure::Denied(error.to_string()))?;
+
         let args: Vec<CString> = strings(&self.args);
         let env: Vec<CString> = strings(&self.env);
         sys::close_from_on_exec(3).map_err(|e| Failure::Denied(e.to_string()))?;
@@ -394,11 +412,13 @@ impl Prepared {
         if before != in_use {
             set_capabilities(in_use, kept)?;
         }
+
         if let Some(pid_ns_entry) = pid_ns_entry {
             pid_ns_entry.enter().map_err(|error| {
                 Failure::Denied(format!("enter the container's PID namespace: {error}"))
             })?;
         }
+
         if self.init {
             let opened = if pid_ns_entry.is_some() { current().map_err(confine)? } else { opened };
             // The init process has the command's privileges and seccomp filter. It never execs, so
@@ -410,15 +430,40 @@ impl Prepared {
             }
             super::reaper::fork_command(pid_ns_entry.is_some());
         }
+
         sys::reset_signals();
         match nix::unistd::execve(&program, &args, &env) {
             Ok(never) => match never {},
-            Err(Errno::ENOENT) => Err(Failure::NotFound),
-            Err(Errno::ENOEXEC) => Err(Failure::Denied(
-                "exec format error: the file is not executable on this machine".to_owned(),
-            )),
-            Err(error) => Err(Failure::Denied(error.desc().to_lowercase())),
+            Err(error) => Err(execve_failure(error)),
         }
+    }
+
+    /// Removes the capabilities that the container may not have from the bounding set.
+    fn drop_bounding_capabilities(&self) -> Result<(), Failure> {
+        for capability in
+            (0..=self.last_capability).filter(|n| self.capabilities & (1u64 << n) == 0)
+        {
+            sys::prctl(libc::PR_CAPBSET_DROP, capability.into())
+                .map_err(|error| Failure::Denied(format!("drop a capability: {error}")))?;
+        }
+        Ok(())
+    }
+
+    /// Changes to the command's user and groups, and keeps the permitted capabilities.
+    fn switch_user(&self) -> Result<(), Failure> {
+        let denied = |what: &str| {
+            let what = what.to_owned();
+            move |error: Errno| Failure::Denied(format!("{what}: {}", error.desc()))
+        };
+        let identity = &self.identity;
+        let (uid, gid) = (Uid::from_raw(identity.uid), Gid::from_raw(identity.gid));
+        let groups: Vec<Gid> = identity.groups.iter().map(|gid| Gid::from_raw(*gid)).collect();
+
+        sys::prctl(libc::PR_SET_KEEPCAPS, 1).map_err(|e| Failure::Denied(e.to_string()))?;
+        setgroups(&groups).map_err(denied("set groups"))?;
+        setresgid(gid, gid, gid).map_err(denied("set the group"))?;
+        setresuid(uid, uid, uid).map_err(denied("set the user"))?;
+        Ok(())
     }
 
     fn enter_cwd(&self, root: &Root, relative: &Path) -> Result<(), Failure> {
@@ -431,6 +476,7 @@ impl Prepared {
             // getcwd fails if the directory is outside the root.
             std::env::current_dir().map(drop)
         };
+
         enter().map_err(|error| {
             let reason = match error.raw_os_error() {
                 Some(libc::ELOOP) => {
@@ -454,12 +500,14 @@ impl Prepared {
             CString::new(path.as_os_str().as_bytes())
                 .map_err(|_| Failure::Denied("the name contains a NUL byte".to_owned()))
         };
+
         if name.contains('/') {
             return match executable(Path::new(name)) {
                 Ok(()) => c_string(Path::new(name)),
                 Err(failure) => Err(failure),
             };
         }
+
         let path = self.env.iter().rev().find_map(|entry| entry.strip_prefix("PATH="));
         let mut failure = Failure::NotFound;
         for dir in path.unwrap_or(DEFAULT_PATH).split(':').filter(|dir| !dir.is_empty()) {

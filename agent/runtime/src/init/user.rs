@@ -74,6 +74,7 @@ fn resolve_in(
         Some((user, group)) => (user, Some(group)),
         None => (text, None),
     };
+
     let user = if user.is_empty() { "0" } else { user };
     let number = user.parse::<u32>().ok();
     let mut accounts = passwd.lines().filter_map(account);
@@ -85,6 +86,7 @@ fn resolve_in(
             return Err(UserError::UnknownUser(user.to_owned()));
         }
     };
+
     let gid = match requested_group {
         Some(requested) => group_id(group, requested)?,
         None => gid,
@@ -98,6 +100,7 @@ fn resolve_in(
     }
     groups.sort_unstable();
     groups.dedup();
+
     if let Some(id) = groups.iter().chain([&uid, &gid]).find(|id| **id > MAX_ID) {
         return Err(UserError::IdOutOfRange { id: *id, user: text.to_owned(), max: MAX_ID });
     }

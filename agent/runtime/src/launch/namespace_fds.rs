@@ -35,7 +35,9 @@ impl SharedNamespaces {
             (PROCESSES, self.processes.as_slice()),
             (SHARED_MEMORY, self.shared_memory.as_slice()),
         ] {
-            namespaces.iter().try_for_each(|one| sys::send_descriptor(shim, kind, one.as_fd()))?;
+            namespaces
+                .iter()
+                .try_for_each(|namespace| sys::send_descriptor(shim, kind, namespace.as_fd()))?;
         }
         shim.write_all(&[END])
     }
@@ -51,10 +53,10 @@ impl SharedNamespaces {
         loop {
             let (kind, namespace) = sys::receive_descriptor(agent)?;
             match (kind, namespace.map(File::from)) {
-                (Some(ENTERED), Some(one)) => joined.entered.push(one),
-                (Some(PIDS), Some(one)) => joined.pids = Some(one),
-                (Some(PROCESSES), Some(one)) => joined.processes = Some(one),
-                (Some(SHARED_MEMORY), Some(one)) => joined.shared_memory = Some(one),
+                (Some(ENTERED), Some(namespace)) => joined.entered.push(namespace),
+                (Some(PIDS), Some(namespace)) => joined.pids = Some(namespace),
+                (Some(PROCESSES), Some(namespace)) => joined.processes = Some(namespace),
+                (Some(SHARED_MEMORY), Some(namespace)) => joined.shared_memory = Some(namespace),
                 (Some(END), None) => return Ok(joined),
                 _ => return Err(io::ErrorKind::UnexpectedEof.into()),
             }

@@ -95,7 +95,8 @@ impl CursorReader {
                 return Ok(Some(entry));
             }
             if let Some(next) = self.next.take() {
-                (*file, self.is_after_gap) = (next.file, next.missed);
+                *file = next.file;
+                self.is_after_gap = next.missed;
                 continue;
             }
             // Do not switch yet: the current file may have gained lines before it was rotated.

@@ -13,30 +13,30 @@ pub(crate) struct Lines {
 }
 
 impl Lines {
-    /// Appends `bytes` and calls `each` for every completed line.
-    pub(crate) fn add(&mut self, bytes: &[u8], mut each: impl FnMut(&[u8])) {
+    /// Appends `bytes` and calls `on_line` for every completed line.
+    pub(crate) fn add(&mut self, bytes: &[u8], mut on_line: impl FnMut(&[u8])) {
         for chunk in bytes.split_inclusive(|byte| *byte == b'\n') {
             let ends = usize::from(chunk.ends_with(b"\n"));
             if ends > 0 && self.partial.is_empty() && chunk.len() <= MAX_LINE {
-                each(chunk);
+                on_line(chunk);
                 continue;
             }
             self.partial.extend_from_slice(chunk);
             while self.partial.len() - ends > MAX_LINE {
                 let end = character_start(&self.partial, MAX_LINE);
-                each(&self.partial[..end]);
+                on_line(&self.partial[..end]);
                 self.partial.drain(..end);
             }
             if ends > 0 {
-                self.flush(&mut each);
+                self.flush(&mut on_line);
             }
         }
     }
 
     /// Flushes the buffered line, even if it has no newline.
-    pub(crate) fn flush(&mut self, mut each: impl FnMut(&[u8])) {
+    pub(crate) fn flush(&mut self, mut on_line: impl FnMut(&[u8])) {
         if !self.partial.is_empty() {
-            each(&self.partial);
+            on_line(&self.partial);
         }
         shrink(&mut self.partial);
     }

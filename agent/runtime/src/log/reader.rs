@@ -74,7 +74,8 @@ impl LogReader {
     ///
     /// Fails if an existing log file cannot be read.
     pub fn open(path: &Path, query: LogQuery) -> io::Result<Self> {
-        let (tail, until_now) = (query.tail, query.until_now);
+        let tail = query.tail;
+        let until_now = query.until_now;
         let mut reader = Self {
             path: path.to_owned(),
             query,
@@ -83,6 +84,7 @@ impl LogReader {
             next: None,
             end: rotated_files::end(path)?,
         };
+
         if let Some(tail) = tail {
             let mut last = VecDeque::new();
             while let Some(entry) = reader.next_ready()? {
@@ -167,6 +169,7 @@ impl LogReader {
             }
             return Ok(true);
         }
+
         let Some(current) = &self.current else {
             self.current = LogFile::oldest(&self.path)?;
             return Ok(self.current.is_some());
@@ -197,6 +200,7 @@ pub(super) fn parse(line: &[u8]) -> Option<LogEntry> {
     let line: Line<'_> = serde_json::from_slice(line).ok()?;
     let mut text = line.log.into_bytes();
     let unfinished = text.pop_if(|last| *last == b'\n').is_none();
-    let (time, stderr) = (time::parse(line.time)?, line.stream == "stderr");
+    let time = time::parse(line.time)?;
+    let stderr = line.stream == "stderr";
     Some(LogEntry { time, stderr, line: text, unfinished, after: line.after })
 }

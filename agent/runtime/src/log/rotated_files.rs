@@ -44,7 +44,8 @@ pub(super) struct Position {
 
 /// Lists the log files as `(rotation number, inode)`, newest first.
 fn files(path: &Path) -> io::Result<Vec<(u32, u64)>> {
-    let (mut found, mut gaps) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut gaps = 0;
     for age in 0..MAX_AGE {
         match fs::metadata(rotated(path, age)) {
             Ok(file) => {
@@ -124,6 +125,7 @@ impl LogFile {
                     None => return Ok(Some(None)),
                 },
             };
+
             let file = Self::open(&rotated(path, next.0), next.1)?;
             Ok(file.map(|file| Some(Next { file, missed })))
         })

@@ -38,13 +38,16 @@ pub fn diff(
             _ => error,
         })?;
     changes.sort_by(|a, b| a.1.cmp(&b.1));
+
     let stubs = mount_points(rootfs)?;
     let is_stub = |path: &Path| stubs.iter().any(|own| path == Path::new("/").join(own));
     let (ours, mut changes): (Vec<_>, Vec<_>) =
         changes.into_iter().partition(|(letter, path)| *letter == 'A' && is_stub(path));
+
     // Omit directories that changed only because the runtime created mount points in them.
     let Rootfs::Overlay { lower, upper, .. } = rootfs;
-    let (upper, mut image) = (SafeDir::from_path(upper)?, Image::open(lower)?);
+    let upper = SafeDir::from_path(upper)?;
+    let mut image = Image::open(lower)?;
     let permissions = |stat: Stat| (stat.st_mode, stat.st_uid, stat.st_gid);
     for (_, path) in ours {
         for dir in path.ancestors().skip(1) {
@@ -94,6 +97,7 @@ fn changes(
     let Rootfs::Overlay { lower, upper, .. } = rootfs;
     let upper = SafeDir::from_path(upper)?;
     let mut image = Image::open(lower)?;
+
     let mut changes = Vec::new();
     let mut memory = MemoryBudget::new(max_bytes);
     let mut walk = Walk::new(&upper);
@@ -103,11 +107,13 @@ fn changes(
         if !should_continue() {
             return Err(io::Error::other("the diff was cancelled"));
         }
+
         let letter = match is_whiteout(&entry.stat) {
             true => 'D',
             false if image.lookup(&entry.path).is_some() => 'C',
             false => 'A',
         };
+
         if letter == 'C'
             && kind(&entry.stat) == FileType::Directory
             && let Ok(own) = entry.dir.open_dir_nofollow(Path::new(&entry.name))
@@ -123,6 +129,7 @@ fn changes(
                 }
             }
         }
+
         memory.reserve::<(char, PathBuf)>(&entry.path)?;
         changes.push((letter, Path::new("/").join(entry.path)));
     }

@@ -156,7 +156,9 @@ impl PathResolver {
         let nearest = current
             .ancestors()
             .find_map(|ancestor| self.open_no_symlinks(ancestor, OFlags::PATH).ok());
-        let (nearest, mut last) = (nearest.ok_or(Errno::NOENT)?, None);
+        let nearest = nearest.ok_or(Errno::NOENT)?;
+
+        let mut last = None;
         for (dir, link) in followed {
             let bound = MountBoundary { link, mount: mount_of(&dir)? };
             if bound.mount == mount_of(&self.root)? {
@@ -193,7 +195,9 @@ impl PathResolver {
 
     /// Resolves `path`, recording each symlink's parent directory and path in `followed`.
     fn walk(&self, path: &Path, followed: &mut Vec<(OwnedFd, PathBuf)>) -> io::Result<PathBuf> {
-        let (mut current, mut walk) = (PathBuf::from("/"), PathWalk::new(path));
+        let mut current = PathBuf::from("/");
+        let mut walk = PathWalk::new(path);
+
         while let Some(step) = walk.next() {
             match step {
                 Step::Root => current = "/".into(),

@@ -136,7 +136,9 @@ impl Root {
             openat(dir, name, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())
         };
         let file_id = |found: &FileStat| (found.st_dev, found.st_ino);
-        let (mut here, mut top) = (dir.try_clone()?, file_id(&fstat(self)?));
+
+        let mut here = dir.try_clone()?;
+        let mut top = file_id(&fstat(self)?);
         loop {
             let found = fstat(&here)?;
             if !is_own(&found) {
@@ -153,6 +155,7 @@ impl Root {
                 top = file_id(&found);
             }
         }
+
         if is_own(&fstat(dir)?) { Ok(create()) } else { without_file_caps(create) }
     }
 
@@ -197,6 +200,7 @@ impl Root {
         let path = Path::new(path);
         let own = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS | ResolveFlags::NO_XDEV;
         let (dir, name) = shoal_files::split(path);
+
         let open = |flags| match (mounts.contains(&path), mounts.contains(&dir)) {
             (true, _) => self.open_no_symlinks(path, flags),
             (false, true) => {
@@ -209,11 +213,13 @@ impl Root {
             }
             (false, false) => self.dir.resolve(path, flags, own),
         };
+
         let is_mounted = mounts.contains(&dir) || mounts.contains(&path);
         let open = |flags| match (self.trusted, is_mounted) {
             (TrustScope::All, _) | (TrustScope::Image, false) => open(flags),
             _ => without_file_caps(|| open(flags))?,
         };
+
         // The image could put a device here, and opening a device can have side effects.
         if !File::from(open(OFlags::PATH)?).metadata()?.is_file() {
             return Err(io::ErrorKind::InvalidData.into());
@@ -227,6 +233,7 @@ impl Root {
         if is_mounted && found.mode() & libc::S_IROTH == 0 {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
+
         let mut text = Vec::new();
         file.take(MAX_READ_SIZE).read_to_end(&mut text)?;
         // Names in these files may use any encoding.

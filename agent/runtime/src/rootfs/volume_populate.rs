@@ -130,6 +130,7 @@ pub(crate) fn populate_volumes(
             ),
         }
     };
+
     let mut due = Vec::new();
     for volume in volumes {
         if volume.is_due().map_err(describe(volume))? {
@@ -139,6 +140,7 @@ pub(crate) fn populate_volumes(
     if due.is_empty() {
         return Ok(());
     }
+
     // Lock the volumes so that concurrently created containers see them fully populated. Locking in
     // sorted order prevents deadlocks.
     let state_dir: BTreeSet<&Path> = due.iter().map(|volume| volume.state_dir.as_path()).collect();
@@ -146,8 +148,11 @@ pub(crate) fn populate_volumes(
         .into_iter()
         .map(|state_dir| lock(state_dir).with_context(|| format!("lock {}", state_dir.display())));
     let _locks = locks.collect::<Result<Vec<_>, _>>()?;
+
     on_dedicated_thread(|| {
-        let (mut image, mut space) = (None, FreeSpaceGuard::lenient());
+        let mut image = None;
+        let mut space = FreeSpaceGuard::lenient();
+
         for volume in due {
             let files = SafeDir::from_path(&volume.files).map_err(describe(volume))?;
             // Another container may have populated the volume before the lock was acquired.
@@ -164,6 +169,7 @@ pub(crate) fn populate_volumes(
                         .map_err(describe(volume))?
                 }
             };
+
             if let Some(staging) = copied {
                 staging.finish(remove).map_err(describe(volume))?;
             }
@@ -206,11 +212,13 @@ impl Image {
         // Create files with exactly the requested mode. After unshare, the umask is private to this
         // thread.
         nix::sys::stat::umask(nix::sys::stat::Mode::empty());
+
         let Rootfs::Overlay { lower, upper, .. } = rootfs;
         let mounted = upperdir_lock::claim(upper, LAYER_TIMEOUT)
             .with_context(|| format!("lock {}", upper.display()))?;
         let layers: Vec<PathBuf> = std::iter::once(upper).chain(lower).cloned().collect();
         mount_layers(at, &layers, "")?;
+
         let open = || -> io::Result<_> {
             let root = SafeDir::from_path(at)?;
             // Device nodes in the image must not open host devices.
@@ -247,6 +255,7 @@ fn stage_copy<'a>(
             _ => return Err(error),
         },
     };
+
     // Enforce the free space reserve only on the agent's own disk.
     let is_agent_disk = files.stat()?.st_dev == rustix::fs::stat(&volume.state_dir)?.st_dev;
     let space = is_agent_disk.then_some(space);
@@ -255,6 +264,7 @@ fn stage_copy<'a>(
     if is_empty(&from)? {
         return copy(&from, files, volume.is_private, space).map(|_| None);
     }
+
     let mut staging = Staging::create(&volume.state_dir, files)?;
     let copied = staging.files().and_then(|to| copy(&from, &to, volume.is_private, space));
     match copied.and_then(|names| staging.mark_complete(names)) {

@@ -53,6 +53,7 @@ impl Runtime {
             return Err(RuntimeError::Invalid(format!("invalid container ID {id:?}")));
         }
         crate::protect_emulators();
+
         let dir = self.dir(id);
         match DirBuilder::new().mode(0o700).create(&dir) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
@@ -60,6 +61,7 @@ impl Runtime {
             }
             other => other.map_err(RuntimeError::io("create", &dir))?,
         }
+
         let created = self.create_in(&dir, id, request, on_network);
         if created.is_err()
             && let Err(error) = self.remove_state(id)
@@ -80,6 +82,7 @@ impl Runtime {
         let shim = self.shared.spawner.fork()?;
         let rootfs = dir.join("rootfs");
         fs::create_dir(&rootfs).map_err(RuntimeError::io("create", &rootfs))?;
+
         let limits = request.spec.linux().as_ref().and_then(|linux| linux.resources().as_ref());
         let parent = &request.cgroup_parent;
         if !parent.is_empty() {
@@ -88,6 +91,7 @@ impl Runtime {
             fs::write(&path, parent).map_err(RuntimeError::io("write", &path))?;
         }
         let group = self.shared.cgroups.create(id, parent, limits)?;
+
         let joined = self.open_joined_namespaces(&request)?;
         let settings = Self::settings(dir, &group, &request);
         crate::init::hooks::write_bundle(dir, &request.spec)?;
@@ -97,6 +101,7 @@ impl Runtime {
             RuntimeError::Invalid(format!("cannot serialize container configuration: {error}"))
         })?;
         fs::write(&path, text).map_err(RuntimeError::io("write", &path))?;
+
         self.drain_copies(&settings.layer)?;
         let pid = self.shared.spawner.run(shim, &settings, &joined, on_network)?;
         Ok(Created { pid, netns: self.namespace(id, "net")? })
@@ -111,6 +116,7 @@ impl Runtime {
             (pid, libc::CLONE_NEWPID),
         ];
         let own = clone_flags.iter().filter(|(namespace, _)| **namespace == Namespace::Private);
+
         let log = &request.log;
         Settings {
             dir: dir.to_owned(),
@@ -164,14 +170,17 @@ impl Runtime {
             check_pid_namespace_join(request.capabilities)?;
             self.wait_for_start(other)?;
         }
+
         let open = |shared: &Namespace, kind| match shared {
             Namespace::Container(other) => self.namespace(other, kind).map(|opened| Some(opened.0)),
             Namespace::Private | Namespace::Host => Ok(None),
         };
-        let (pids, network) = (open(pid, "pid")?, open(network, "net")?);
+        let pids = open(pid, "pid")?;
+        let network = open(network, "net")?;
         if let (Some(network), None) = (&network, user) {
             check_network_owner(network, request.capabilities)?;
         }
+
         let mounts = |shared: &Namespace| match shared {
             Namespace::Container(other) => self.mounts_to_share(other).map(Some),
             Namespace::Private | Namespace::Host => Ok(None),
@@ -193,6 +202,7 @@ impl Runtime {
         let plan = Plan::read(&self.dir(id))?;
         let may_mount =
             CapabilitySet::from_bits_retain(plan.capabilities).contains(CapabilitySet::SYS_ADMIN);
+
         let is_trusted = || {
             // A user namespace created by the runtime is a direct child of the host's user
             // namespace.
@@ -201,6 +211,7 @@ impl Runtime {
                     && !may_mount
                     && sys::is_in_own_userns(&sys::owner_of(&mounts)?)?)
         };
+
         match is_trusted() {
             Ok(true) => Ok(mounts),
             Ok(false) => Err(RuntimeError::Invalid(
@@ -234,6 +245,7 @@ impl Runtime {
                 Err(RuntimeError::State { id: id.to_owned(), state: "not running" })
             }
         };
+
         let (pid, is_created) = init()?;
         let path = PathBuf::from(format!("/proc/{pid}/ns/{kind}"));
         let opened = sys::namespace_of(pid, kind).map_err(RuntimeError::io("open", &path));
@@ -256,11 +268,13 @@ impl Runtime {
                 shown.collect()
             }
         };
+
         let seccomp = match &request.seccomp {
             Seccomp::Default => self.filter(request.capabilities)?,
             Seccomp::Unconfined => None,
             Seccomp::Profile(text) => seccomp::program(text, request.capabilities)?,
         };
+
         Ok(Plan {
             spec: request.spec,
             secret_env: request.secret_env,

@@ -35,12 +35,15 @@ impl Runtime {
             .split_once(' ')
             .and_then(|(signal, grace)| signal.parse::<i32>().ok().zip(grace.parse::<u64>().ok()));
         let (signal, grace) = saved.unwrap_or(DEFAULTS);
-        let (this, name) = (self.clone(), id.to_owned());
+
+        let runtime = self.clone();
+        let name = id.to_owned();
         let send = move || {
-            this.signal(&name, signal)?;
+            runtime.signal(&name, signal)?;
             // A paused container cannot handle signals.
-            if this.is_paused(&name) { this.pause(&name, false) } else { Ok(()) }
+            if runtime.is_paused(&name) { runtime.pause(&name, false) } else { Ok(()) }
         };
+
         let stop = async {
             blocking(send).await?;
             self.wait(id).await

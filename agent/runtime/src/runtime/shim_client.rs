@@ -62,10 +62,10 @@ impl Runtime {
         id: &str,
         flags: [bool; 3],
     ) -> Result<(ConsoleReader, ConsoleWriter), RuntimeError> {
-        let this = self.clone();
+        let runtime = self.clone();
         let name = id.to_owned();
         let opened =
-            blocking(move || this.open_stream(&name, Request::Attach, &flags.map(u8::from)));
+            blocking(move || runtime.open_stream(&name, Request::Attach, &flags.map(u8::from)));
         let (connection, _) = opened.await?;
         console::split(connection)
             .map_err(|source| RuntimeError::Shim { id: id.to_owned(), source })
@@ -87,10 +87,11 @@ impl Runtime {
         let payload = serde_json::to_vec(&request).map_err(|error| {
             RuntimeError::Invalid(format!("cannot serialize exec request: {error}"))
         })?;
-        let this = self.clone();
+
+        let runtime = self.clone();
         let name = id.to_owned();
         let opened = blocking(move || {
-            let (connection, pid) = this.open_stream(&name, Request::Exec, &payload)?;
+            let (connection, pid) = runtime.open_stream(&name, Request::Exec, &payload)?;
             let handle = match sys::receive_descriptor(&connection) {
                 Ok((Some(shim_protocol::PROCESS), Some(handle))) => Ok(handle),
                 Ok(_) => Err(io::ErrorKind::InvalidData.into()),
@@ -99,6 +100,7 @@ impl Runtime {
             let handle = handle.map_err(|source| RuntimeError::Shim { id: name, source })?;
             Ok((connection, pid, handle))
         });
+
         let (connection, pid, handle) = opened.await?;
         let (reader, writer) = console::split(connection)
             .map_err(|source| RuntimeError::Shim { id: id.to_owned(), source })?;

@@ -46,6 +46,7 @@ pub(super) fn run(
     sys::set_name(c"shoal-exec");
     sys::set_command_line("exec");
     let outcome = exec_once(settings, init, &mut connection, payload);
+
     // Ignore errors: the client may have disconnected.
     let _ = match outcome {
         Ok(None) => Ok(()),
@@ -134,6 +135,7 @@ fn exec_once(
     let Some(key) = &request.idempotency_key else {
         return exec(settings, init, connection, &request);
     };
+
     let path = settings.dir.join(format!("exec-{key}"));
     let record = fs::File::options().append(true).create(true).open(&path);
     let mut record = record.context("cannot create the exec record")?;
@@ -141,6 +143,7 @@ fn exec_once(
     if let Some(exit_code) = fs::read_to_string(&path).ok().and_then(|text| text.parse().ok()) {
         return Ok(Some(ExecResult { exit_code, output: Vec::new(), timed_out: false }));
     }
+
     let result = exec(settings, init, connection, &request)?;
     if let Some(result) = &result {
         // Without the record, a repeated request runs the command again.
@@ -158,10 +161,12 @@ fn exec(
     let begun = Instant::now();
     let limit = (request.timeout_ms > 0).then(|| Duration::from_millis(request.timeout_ms));
     let until = limit.and_then(|limit| begun.checked_add(limit));
+
     let plan = Plan::read(&settings.dir)?.with_secret_env()?;
     let own = Root::current().and_then(|host| host.procfs()).map_err(SetupError::Io)?;
     let container = enter(settings, init, &plan)?;
     let starting = start(&container, &plan, request, own)?;
+
     // An empty report means success, because the pipe is close-on-exec.
     let Some(failed) = read_until(&starting.failure, until.unwrap_or(begun + EXEC_TIMEOUT)) else {
         starting.abort();
@@ -171,6 +176,7 @@ fn exec(
         }
         return Err(SetupError::ExecTimeout.into());
     };
+
     let command = starting.command()?;
     if let Some(ExecFailure { code, message }) = exec_status::failure(&failed) {
         if let Some(command) = command {
@@ -179,11 +185,13 @@ fn exec(
             let _ = sys::wait_reaping_others(command.pid());
         }
         if request.mode == ExecMode::Collect {
-            let (exit_code, output) = (i32::from(code), message.into_bytes());
+            let exit_code = i32::from(code);
+            let output = message.into_bytes();
             return Ok(Some(ExecResult { exit_code, output, timed_out: false }));
         }
         return Err(Failure { kind: code, message });
     }
+
     let Some(process) = command else {
         return Err(SetupError::ExecKilled.into());
     };
@@ -194,30 +202,34 @@ fn exec(
     match request.mode {
         ExecMode::Collect => collect(running, request, until).map(Some).map_err(Failure::from),
         ExecMode::Attach | ExecMode::Detach => {
-            let pid = running.process.pid().to_string();
-            // The command runs even if the client has disconnected.
-            let _ = shim_protocol::reply(connection, shim_protocol::OK, pid.as_bytes()).and_then(
-                |()| {
-                    sys::send_descriptor(
-                        connection,
-                        shim_protocol::PROCESS,
-                        running.process.as_fd(),
-                    )
-                },
-            );
-            let client = match request.mode {
-                ExecMode::Attach => connection.try_clone().ok(),
-                ExecMode::Collect | ExecMode::Detach => None,
-            };
-            // Return to the host's namespaces. A stalled client can keep this process alive after
-            // the container exits, which must not pin its mounts. If the shim has exited, the
-            // parent is the host's init.
-            let parent = Process::find(nix::unistd::getppid().as_raw());
-            let _ = parent.map(|parent| setns(&parent, ENTERED));
-            relay_streams(running, request, client)?;
+            serve_client(running, request, connection)?;
             Ok(None)
         }
     }
+}
+
+/// Reports the started command to the client and relays its streams until it exits.
+fn serve_client(
+    running: RunningExec,
+    request: &ExecRequest,
+    connection: &mut UnixStream,
+) -> Result<(), SetupError> {
+    let pid = running.process.pid().to_string();
+    // The command runs even if the client has disconnected.
+    let _ = shim_protocol::reply(connection, shim_protocol::OK, pid.as_bytes()).and_then(|()| {
+        sys::send_descriptor(connection, shim_protocol::PROCESS, running.process.as_fd())
+    });
+    let client = match request.mode {
+        ExecMode::Attach => connection.try_clone().ok(),
+        ExecMode::Collect | ExecMode::Detach => None,
+    };
+
+    // Return to the host's namespaces. A stalled client can keep this process alive after the
+    // container exits, which must not pin its mounts. If the shim has exited, the parent is the
+    // host's init.
+    let parent = Process::find(nix::unistd::getppid().as_raw());
+    let _ = parent.map(|parent| setns(&parent, ENTERED));
+    relay_streams(running, request, client)
 }
 
 fn start(
@@ -237,10 +249,12 @@ fn start(
         }
         false => None,
     };
+
     let cgroup = container.cgroup.as_ref().map(AsFd::as_fd);
     let fork_error =
         |error: std::io::Error| SetupError::during("cannot fork the exec process", error);
     let command = Successor::new().map_err(fork_error)?;
+
     let Forked::Parent(helper) = sys::clone3(0, cgroup).map_err(fork_error)? else {
         drop((outer, failure));
         let crossing = PidNsEntry { command, terminal: terminal.is_some() };
@@ -257,22 +271,14 @@ fn start(
             }
             None => inner.install(),
         }
-        let prepare = || -> Result<_, SetupError> {
-            // Start a new session. The command inherits this process group and could signal all of
-            // it from any PID namespace.
-            nix::unistd::setsid().context("cannot create a session")?;
-            process::set_process_attrs(plan, &own)?;
-            container.drop_host_access(&failure_in)?;
-            let prepared = process::prepare_exec(plan, request, container.root)?;
-            container.enter_pid_and_user_ns()?;
-            Ok(prepared)
-        };
-        let failed = match prepare() {
+
+        let failed = match prepare_command(container, plan, request, &own, &failure_in) {
             Ok(prepared) => prepared.exec(Some(&crossing)),
             Err(error) => ExecFailure { code: NOT_EXECUTABLE, message: error.to_string() },
         };
         fail(failure_in, &failed)
     };
+
     drop((inner, failure_in));
     if let Some(terminal) = terminal {
         let master = terminal.master;
@@ -282,6 +288,25 @@ fn start(
     }
     let helper = Process::find(helper).map_err(fork_error)?;
     Ok(PendingExec { helper, command, streams: outer, failure })
+}
+
+/// Runs in the forked child: gives up access to the host and prepares the command. Closes all
+/// descriptors of the host except `report`, so the caller must exec or exit without dropping them.
+fn prepare_command(
+    container: &ContainerHandles,
+    plan: &Plan,
+    request: &ExecRequest,
+    own: &Procfs,
+    report: &OwnedFd,
+) -> Result<process::Prepared, SetupError> {
+    // Start a new session. The command inherits this process group and could signal all of it from
+    // any PID namespace.
+    nix::unistd::setsid().context("cannot create a session")?;
+    process::set_process_attrs(plan, own)?;
+    container.drop_host_access(report)?;
+    let prepared = process::prepare_exec(plan, request, container.root)?;
+    container.enter_pid_and_user_ns()?;
+    Ok(prepared)
 }
 
 fn fail(report: OwnedFd, failure: &ExecFailure) -> ! {
@@ -311,6 +336,7 @@ fn enter(settings: &Settings, init: &Process, plan: &Plan) -> Result<ContainerHa
     let cgroup = settings.open_cgroup_of(init.pid())?;
     let root = rustix::fs::stat(settings.dir.join(super::BARE_ROOT)).ok();
     let root = root.map(|found| (found.st_dev, found.st_ino));
+
     let enter = || {
         let open = |kind| sys::namespace_of(init.pid(), kind);
         let users = plan.ids.map(|_| open("user")).transpose()?;
@@ -325,12 +351,14 @@ fn enter(settings: &Settings, init: &Process, plan: &Plan) -> Result<ContainerHa
                  namespace; run the container with --init",
             ));
         }
+
         let now = [open("uts")?, open("ipc")?, open("net")?, mounts];
         // Verify that init's PID was not reused while the files were opened.
         init.signal(0)?;
         now.iter().try_for_each(|namespace| setns(namespace, CloneFlags::empty()))?;
         Ok(entered)
     };
+
     enter().context("cannot enter the container")
 }
 
@@ -373,6 +401,7 @@ fn collect(
         // after `poll`.
         fcntl(pipe, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
     }
+
     let mut collected = Vec::new();
     let mut timed_out = false;
     let end = loop {
@@ -381,12 +410,14 @@ fn collect(
             timed_out = true;
             kill(&running.process);
         }
+
         let wait = match (timed_out, left) {
             (false, Some(left)) => {
                 PollTimeout::try_from(left + Duration::from_millis(1)).unwrap_or(PollTimeout::MAX)
             }
             _ => PollTimeout::NONE,
         };
+
         let mut fds = vec![PollFd::new(running.signals.as_fd(), PollFlags::POLLIN)];
         let mut tokens = vec![Token::Signals];
         for (index, fd) in output.iter().enumerate() {
@@ -397,6 +428,7 @@ fn collect(
         }
         let ready = wait_for(&mut fds, &tokens, wait);
         drop(fds);
+
         let ended = ready.iter().any(|(token, _)| *token == Token::Signals);
         for (token, _) in &ready {
             if let Token::Output(index) = token {
@@ -407,18 +439,22 @@ fn collect(
             break end;
         }
     };
-    // Drain only the output that is already buffered, since child processes may keep the pipes
-    // open.
-    for fd in &mut output {
+
+    drain(&mut output, &mut collected, capacity);
+    Ok(ExecResult { exit_code: end.code(), output: collected, timed_out })
+}
+
+/// Reads only the output that is already buffered, since child processes may keep the pipes open.
+fn drain(output: &mut [Option<OwnedFd>], collected: &mut Vec<u8>, capacity: usize) {
+    for fd in output {
         // Bound the loop, because they may also keep writing.
         for _ in 0..MAX_PIPE_SIZE / 4096 {
             if !fd.as_ref().is_some_and(is_ready) {
                 break;
             }
-            read_into(fd, &mut collected, capacity);
+            read_into(fd, collected, capacity);
         }
     }
-    Ok(ExecResult { exit_code: end.code(), output: collected, timed_out })
 }
 
 fn is_ready(fd: &OwnedFd) -> bool {
@@ -452,12 +488,14 @@ fn relay_streams(
         relay.follows_client = Some(process?);
         relay.attach(client);
     }
+
     loop {
         let mut fds = vec![PollFd::new(running.signals.as_fd(), PollFlags::POLLIN)];
         let mut tokens = vec![Token::Signals];
         let timeout = relay.register(&mut fds, &mut tokens);
         let ready = wait_for(&mut fds, &tokens, timeout);
         drop(fds);
+
         relay.handle(&ready);
         if ready.iter().any(|(token, _)| *token == Token::Signals)
             && let Some(end) = reap(&running.process, &running.signals)

@@ -115,6 +115,7 @@ impl Relay {
             fds.push(PollFd::new(fd, flags));
             tokens.push(token);
         };
+
         let log_is_full = self.sink.as_ref().is_some_and(Sink::is_blocked);
         let held_back = log_is_full || self.clients.iter().any(Client::is_full);
         for (index, output) in self.streams.output.iter().enumerate() {
@@ -124,11 +125,13 @@ impl Relay {
                 add(output.as_fd(), PollFlags::POLLIN, Token::Output(index));
             }
         }
+
         if let Some(input) = &self.streams.input
             && !self.pending.is_empty()
         {
             add(input.as_fd(), PollFlags::POLLOUT, Token::Input);
         }
+
         for (index, client) in self.clients.iter().enumerate() {
             let mut flags = PollFlags::empty();
             if self.pending.len() < INPUT_LIMIT {
@@ -139,12 +142,19 @@ impl Relay {
             }
             add(client.fd(), flags, Token::Client(index));
         }
+
         if log_is_full {
             return PollTimeout::from(LOG_POLL_INTERVAL_MS);
         }
+        self.stall_timeout()
+    }
+
+    /// Returns the time until the first slow client must be disconnected.
+    fn stall_timeout(&self) -> PollTimeout {
         if self.follows_client.is_some() {
             return PollTimeout::NONE;
         }
+
         let now = Instant::now();
         let waiting =
             self.clients.iter().filter(|client| client.has_output() && !client.is_lossless);
@@ -162,6 +172,7 @@ impl Relay {
         if let Some(sink) = &mut self.sink {
             sink.try_unblock();
         }
+
         for (token, flags) in ready {
             match *token {
                 Token::Output(index) => drop(self.read_output(index)),
@@ -179,8 +190,10 @@ impl Relay {
                 Token::Listener | Token::Signals | Token::Request(_) => {}
             }
         }
+
         let now = Instant::now();
-        let (mut input_ended, mut left) = (false, false);
+        let mut input_ended = false;
+        let mut left = false;
         self.clients.retain_mut(|client| {
             if self.follows_client.is_none() {
                 client.disconnect_if_stalled(now);
@@ -190,6 +203,7 @@ impl Relay {
             input_ended |= client.is_gone() && client.has_stdin;
             !client.is_gone()
         });
+
         if input_ended && self.input_once {
             self.close_input = true;
         }
@@ -230,6 +244,7 @@ impl Relay {
             self.pending = Vec::new();
             return;
         };
+
         let mut written = 0;
         while written < self.pending.len() {
             match nix::unistd::write(input, &self.pending[written..]) {
@@ -244,6 +259,7 @@ impl Relay {
                 }
             }
         }
+
         self.pending.drain(..written);
         if self.pending.is_empty() {
             self.pending = Vec::new();
@@ -259,6 +275,7 @@ impl Relay {
     fn read_output(&mut self, index: usize) -> usize {
         let stream = if index == 0 { Stream::Stdout } else { Stream::Stderr };
         let Some(output) = &self.streams.output[index] else { return 0 };
+
         let mut buffer = [0u8; 16 << 10];
         match nix::unistd::read(output, &mut buffer) {
             Ok(count @ 1..) => {
@@ -296,6 +313,7 @@ impl Relay {
                 }
             }
         }
+
         if let Some(sink) = &mut self.sink {
             sink.flush_partial(Stream::Stdout);
             sink.flush_partial(Stream::Stderr);
@@ -324,6 +342,7 @@ impl Relay {
             if self.clients.iter().all(&done) {
                 return;
             }
+
             let waiting = self.clients.iter().filter(|client| !done(client));
             let mut fds: Vec<PollFd<'_>> =
                 waiting.map(|client| PollFd::new(client.fd(), PollFlags::POLLOUT)).collect();

@@ -79,7 +79,8 @@ pub(crate) struct Successor(&'static AtomicI32);
 impl Successor {
     /// Maps the shared memory. Call it before forking the intermediate child.
     pub(crate) fn new() -> io::Result<Self> {
-        let (size, protection) = (size_of::<AtomicI32>(), libc::PROT_READ | libc::PROT_WRITE);
+        let size = size_of::<AtomicI32>();
+        let protection = libc::PROT_READ | libc::PROT_WRITE;
         let kind = libc::MAP_SHARED | libc::MAP_ANONYMOUS;
         // SAFETY: creates a new anonymous mapping at an address chosen by the kernel.
         let memory = unsafe { libc::mmap(std::ptr::null_mut(), size, protection, kind, -1, 0) };
@@ -107,8 +108,10 @@ impl Successor {
             libc::madvise(self.0.as_ptr().cast(), size_of::<AtomicI32>(), libc::MADV_DONTFORK)
                 .into()
         })?;
+
         let flags = libc::CLONE_PARENT | libc::CLONE_PARENT_SETTID | libc::SIGCHLD;
-        let (no_stack, number) = (std::ptr::null::<u8>(), self.0.as_ptr());
+        let no_stack = std::ptr::null::<u8>();
+        let number = self.0.as_ptr();
         let none = std::ptr::null::<u8>();
         // SAFETY: no memory is shared with the child, and the process is single-threaded, as for
         // `fork`.

@@ -77,20 +77,24 @@ impl Copier<'_> {
     }
 
     fn copy(&mut self, from: &SafeDir) -> io::Result<usize> {
-        let (source, inode) = (self.sanitize_mode(from.stat()?), self.to.stat()?.st_ino);
+        let source = self.sanitize_mode(from.stat()?);
+        let inode = self.to.stat()?.st_ino;
         let mut dirs = vec![PendingDir { path: PathBuf::new(), source, inode }];
         let mut names = 0;
         let mut walk = Walk::new(from);
+
         while let Some(mut entry) = walk.next()? {
             entry.stat = self.sanitize_mode(entry.stat);
             while let Some(pending) = dirs.pop_if(|pending| !entry.path.starts_with(&pending.path))
             {
                 self.finish(from, &pending)?;
             }
+
             let parent = split(&entry.path).0;
             names += usize::from(parent.as_os_str().is_empty());
             self.charge(FreeSpaceGuard::ENTRY_COST)?;
             let target = self.dir(parent)?;
+
             let is_dir = kind(&entry.stat) == FileType::Directory;
             let created = match is_dir {
                 true => mkdirat(&*target, &entry.name, mode(&entry.stat)).map_err(Into::into),
@@ -105,6 +109,7 @@ impl Copier<'_> {
                 dirs.push(PendingDir { path: entry.path, source: entry.stat, inode });
             }
         }
+
         for pending in dirs.iter().rev() {
             self.finish(from, pending)?;
         }
@@ -166,6 +171,7 @@ impl Copier<'_> {
         if is_skipped {
             return Ok(());
         }
+
         if stat.st_nlink > 1 {
             if let Some(first) = self.links.find(stat) {
                 let (first, first_name) = split(&first);
@@ -174,6 +180,7 @@ impl Copier<'_> {
             }
             self.links.add(stat, path)?;
         }
+
         let link;
         let special = match kind(stat) {
             FileType::RegularFile => {
@@ -186,6 +193,7 @@ impl Copier<'_> {
                     }
                     created => (created?, false),
                 };
+
                 copy_content(&mut source, &mut created, stat, |bytes| self.charge(bytes))?;
                 self.apply_metadata(source, &created, stat)?;
                 return if is_named { Ok(()) } else { target.link_tmpfile(&created, name) };
@@ -196,6 +204,7 @@ impl Copier<'_> {
             }
             other => SpecialFile::Node(other, stat.st_rdev),
         };
+
         special.create(target, name, mode(stat))?;
         special.finish_in_shared_dir(target, name, &Metadata::from_stat(stat))
     }
@@ -218,10 +227,12 @@ fn copy_content(
         }
         Ok(())
     };
+
     // `st_blocks` is in 512-byte units (stat(2)).
     if stat.st_blocks as u64 * 512 >= size {
         return copy_range(source, created, size);
     }
+
     let mut at = 0;
     loop {
         let start = match seek(&*source, SeekFrom::Data(at)) {
@@ -254,10 +265,13 @@ fn copy_attributes(from: impl AsFd, to: impl AsFd, policy: XattrPolicy) -> io::R
         Ok(0) | Err(Errno::OPNOTSUPP) => return Ok(0),
         length => length?,
     };
+
     // 64 KiB is the kernel's maximum xattr value size (limits.h).
-    let (mut names, mut value) = (vec![0u8; length], vec![0u8; 64 << 10]);
+    let mut names = vec![0u8; length];
+    let mut value = vec![0u8; 64 << 10];
     let length = flistxattr(&from, &mut names[..])?;
     let is_kept = |name: &&[u8]| !name.is_empty() && policy.keeps(name);
+
     let mut bytes = 0;
     for name in names[..length].split(|byte| *byte == 0).filter(is_kept) {
         let length = fgetxattr(&from, name, &mut value[..])?;

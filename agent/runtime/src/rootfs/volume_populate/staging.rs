@@ -68,6 +68,7 @@ impl<'a> Staging<'a> {
                 Err(_) => return remove_state(state_dir).map(|()| None),
             },
         };
+
         let dir = match volume.open_dir_nofollow(Path::new(&state.name)) {
             Ok(dir) => dir,
             Err(error) => match Errno::from_io_error(&error) {
@@ -77,6 +78,7 @@ impl<'a> Staging<'a> {
                 _ => return Err(error),
             },
         };
+
         let is_own = state.inode.is_none_or(|inode| dir.stat().is_ok_and(|at| at.st_ino == inode));
         if is_own && dir.lstat(OsStr::new(FILES)).is_ok() && state.inode.is_some() {
             return Ok(Some(Self { state_dir, volume, dir, state }));
@@ -95,6 +97,7 @@ impl<'a> Staging<'a> {
         let name = format!(".shoal-{:016x}", RandomState::new().build_hasher().finish());
         let mut state = StagingState { name, inode: None, whole: None };
         state.write(state_dir)?;
+
         let created = mkdirat(volume, state.name.as_str(), Mode::RWXU).map_err(io::Error::from);
         let created = created.and_then(|()| {
             let dir = volume.open_dir_nofollow(Path::new(&state.name))?;
@@ -104,6 +107,7 @@ impl<'a> Staging<'a> {
             mkdirat(&dir, FILES, Mode::RWXU)?;
             Ok(dir)
         });
+
         match created {
             Ok(dir) => Ok(Self { state_dir, volume, dir, state }),
             Err(error) => {
@@ -133,10 +137,12 @@ impl<'a> Staging<'a> {
 
     /// Moves the copied files into the volume without replacing existing files.
     pub(super) fn finish(self, remove: Remove) -> io::Result<()> {
-        let (from, volume) = (self.files()?, self.volume);
+        let from = self.files()?;
+        let volume = self.volume;
         let stat = from.stat()?;
         let mut left =
             self.state.whole.unwrap_or_default().saturating_add(1) * MAX_VISITS_PER_ENTRY;
+
         let mut has_moved = true;
         while has_moved {
             has_moved = false;
@@ -146,6 +152,7 @@ impl<'a> Staging<'a> {
                 if name == c"." || name == c".." {
                     continue;
                 }
+
                 left = left.checked_sub(1).ok_or_else(|| {
                     io::Error::other(
                         "another container is moving files back as fast as they are moved into \
@@ -155,6 +162,7 @@ impl<'a> Staging<'a> {
                 has_moved |= move_noreplace(&from, volume, name)?;
             }
         }
+
         // Privileged metadata was already filtered during the copy.
         copy_metadata(&from, volume, &stat, true)?;
         self.remove(remove)?;

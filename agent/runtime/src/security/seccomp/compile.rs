@@ -37,6 +37,7 @@ pub(super) fn compile(profile: &Profile, host: &Host) -> Result<Vec<SockFilter>,
             rules.push((rule, verdict(rule.action, rule.errno_ret)?));
         }
     }
+
     let mut ranges = BTreeMap::<u32, Vec<Range>>::new();
     let abis = profile.abis(host.native)?;
     for abi in &abis {
@@ -46,6 +47,7 @@ pub(super) fn compile(profile: &Profile, host: &Host) -> Result<Vec<SockFilter>,
         let refused = Range { first: Abi::X32_BIT, code: vec![op(RETURN, KILL)] };
         ranges.entry(host.native.audit()).or_default().push(refused);
     }
+
     let mut program = vec![op(LOAD, OFFSET_ARCH)];
     // Check the native architecture first because it is the common case.
     let native = host.native.audit();
@@ -58,6 +60,7 @@ pub(super) fn compile(profile: &Profile, host: &Host) -> Result<Vec<SockFilter>,
         program.push(op(LOAD, OFFSET_NR));
         program.extend(search);
     }
+
     program.push(op(RETURN, KILL));
     match program.len() {
         ..=MAX_LENGTH => Ok(program),
@@ -77,6 +80,47 @@ fn compile_ranges(
     rules: &[(&Rule, u32)],
     (default_action, default): (Action, u32),
 ) -> Result<Vec<Range>, ProfileError> {
+    let (calls, last) = collect_calls(abi, rules, default)?;
+    let newer = match default_action {
+        Action::Allow | Action::Log | Action::Trace => default,
+        // The profile lists no system calls.
+        _ if last == abi.first() => default,
+        _ => errno(ENOSYS),
+    };
+
+    let mut ranges: Vec<Range> = Vec::new();
+    let mut add = |first: u32, code: Vec<SockFilter>| {
+        if ranges.last().is_none_or(|range| range.code != code) {
+            ranges.push(Range { first, code });
+        }
+    };
+
+    let mut next = abi.first();
+    for (number, cases) in calls {
+        if next < number && next <= last {
+            add(next, vec![op(RETURN, default)]);
+        }
+        if next.max(last + 1) < number {
+            add(next.max(last + 1), vec![op(RETURN, newer)]);
+        }
+        add(number, decide(cases, default));
+        next = number + 1;
+    }
+
+    if next <= last {
+        add(next, vec![op(RETURN, default)]);
+    }
+    add(next.max(last + 1), vec![op(RETURN, newer)]);
+    Ok(ranges)
+}
+
+/// Compiles the rules whose verdict is not `default`, by system call. Also returns the highest
+/// sequential number that any rule names.
+fn collect_calls(
+    abi: Abi,
+    rules: &[(&Rule, u32)],
+    default: u32,
+) -> Result<(Calls, u32), ProfileError> {
     let mut calls = Calls::new();
     let mut last = abi.first();
     for (rule, verdict) in rules {
@@ -89,9 +133,11 @@ fn compile_ranges(
             if *verdict == default {
                 continue;
             }
+
             let narrow = |index| !abi.is_wide() || arg_width::is_narrow(name, index);
             let cases = cases(&rule.args, narrow, *verdict)?;
             calls.entry(number).or_default().extend(cases);
+
             if let Some(multiplexed) = abi.multiplexed(name) {
                 // A multiplexed call passes its arguments in memory, which seccomp cannot inspect.
                 // Fail closed: apply conditional deny rules unconditionally and skip conditional
@@ -111,34 +157,7 @@ fn compile_ranges(
             }
         }
     }
-    let newer = match default_action {
-        Action::Allow | Action::Log | Action::Trace => default,
-        // The profile lists no system calls.
-        _ if last == abi.first() => default,
-        _ => errno(ENOSYS),
-    };
-    let mut ranges: Vec<Range> = Vec::new();
-    let mut add = |first: u32, code: Vec<SockFilter>| {
-        if ranges.last().is_none_or(|range| range.code != code) {
-            ranges.push(Range { first, code });
-        }
-    };
-    let mut next = abi.first();
-    for (number, cases) in calls {
-        if next < number && next <= last {
-            add(next, vec![op(RETURN, default)]);
-        }
-        if next.max(last + 1) < number {
-            add(next.max(last + 1), vec![op(RETURN, newer)]);
-        }
-        add(number, decide(cases, default));
-        next = number + 1;
-    }
-    if next <= last {
-        add(next, vec![op(RETURN, default)]);
-    }
-    add(next.max(last + 1), vec![op(RETURN, newer)]);
-    Ok(ranges)
+    Ok((calls, last))
 }
 
 /// Compiles a rule for one system call into one instruction sequence per alternative.
@@ -150,11 +169,13 @@ fn cases(
     if let Some(argument) = arguments.iter().find(|argument| argument.index > 5) {
         return Err(ProfileError::Argument(argument.index));
     }
+
     let has_repeated_index = arguments.iter().enumerate().any(|(position, argument)| {
         arguments[..position].iter().any(|other| other.index == argument.index)
     });
     let alternatives: Vec<&[Argument]> =
         if has_repeated_index { arguments.chunks(1).collect() } else { vec![arguments] };
+
     let case = |arguments: &[Argument]| {
         let mut code = Vec::new();
         for argument in arguments {
@@ -164,6 +185,7 @@ fn cases(
                 Condition::Check(check) => code.extend(check),
             }
         }
+
         // A failed check jumps past the verdict.
         let length = code.len();
         for (index, filter) in code.iter_mut().enumerate() {

@@ -30,6 +30,7 @@ fn compare_32(argument: &Argument, offset: u32) -> Condition {
         Operator::MaskedEqual => argument.value_two,
         _ => argument.value,
     };
+
     let (high, low) = split(value);
     if high != 0 && (high != u32::MAX || low >> 31 == 0) {
         return match argument.op {
@@ -37,6 +38,7 @@ fn compare_32(argument: &Argument, offset: u32) -> Condition {
             _ => Condition::Never,
         };
     }
+
     let comparison = match argument.op {
         Operator::Equal | Operator::MaskedEqual => jump(JUMP_EQ, low, 0, FAIL),
         Operator::NotEqual => jump(JUMP_EQ, low, FAIL, 0),
@@ -45,6 +47,7 @@ fn compare_32(argument: &Argument, offset: u32) -> Condition {
         Operator::Less => jump(JUMP_GE, low, FAIL, 0),
         Operator::LessOrEqual => jump(JUMP_GT, low, FAIL, 0),
     };
+
     Condition::Check(match argument.op {
         Operator::MaskedEqual => {
             vec![op(LOAD, offset), op(AND, split(argument.value).1), comparison]
@@ -67,6 +70,7 @@ fn compare_64(argument: &Argument, low: u32) -> Vec<SockFilter> {
             jump(code, value_low, low_true, low_false),
         ]
     };
+
     match argument.op {
         Operator::Equal => vec![
             op(LOAD, high),

@@ -228,10 +228,10 @@ fn arguments_are_compared_as_the_kernel_reads_them() {
         for (operator, value) in
             operators.iter().flat_map(|operator| VALUES.map(|value| (operator, value)))
         {
-            let two = value & 0x7e02_0008;
+            let value_two = value & 0x7e02_0008;
             let args = json!([
                 { "index": index, "op": format!("SCMP_CMP_{operator}"),
-                  "value": value, "valueTwo": two }
+                  "value": value, "valueTwo": value_two }
             ]);
             let profile = json!({
                 "defaultAction": "SCMP_ACT_ERRNO",
