@@ -114,6 +114,7 @@ async fn download(
         }
         _ => paths.iter().map(|path| format!("--include={root}/{path}")).collect(),
     };
+
     let mut args = vec!["restore", "--no-lock", "--quiet", "--verify", "--target=/"];
     args.extend(includes.iter().map(String::as_str));
     // Available since restic 0.15.
@@ -121,6 +122,7 @@ async fn download(
         args.push("--sparse");
     }
     args.extend(["--", id]);
+
     tokio::select! {
         done = restic.output(&args, Some((dir, root, MountAccess::Write))) => done?.success().map(drop),
         () = until_disk_full(dir) => Err(BackupError::DiskFull),
@@ -136,7 +138,7 @@ pub(crate) async fn delete(
 ) -> Result<(), BackupError> {
     let restic = Restic::new(node, location, secrets, MountAccess::Write)?;
     let listed = snapshots::list(&restic).await?;
-    if let Some(id) = ids.iter().find(|id| listed.iter().all(|one| one.id != **id)) {
+    if let Some(id) = ids.iter().find(|id| listed.iter().all(|snapshot| snapshot.id != **id)) {
         return Err(BackupError::NoSnapshot(id.clone()));
     }
     snapshots::delete(&restic, ids).await
@@ -157,15 +159,17 @@ pub(crate) async fn check(
     if before.is_empty() {
         return Err(SelectError::Empty.into());
     }
+
     let args =
         ["check", "--no-lock", "--quiet", if read_all { "--read-data" } else { READ_SAMPLE }];
     let done = restic.output(&args, None).await?;
     if done.code != restic::EXIT_FAILURE {
         return done.success().map(|_| None);
     }
+
     // The check also fails if the server has gone away, or if another node has deleted data.
     let after = snapshots::list(&restic).await?;
-    match before.iter().all(|one| after.contains(one)) {
+    match before.iter().all(|snapshot| after.contains(snapshot)) {
         true => Ok(Some(done.message)),
         false => Err(BackupError::Busy),
     }

@@ -118,7 +118,8 @@ impl HelperProcess {
     /// Returns a function that measures the program's activity. It returns `None` once the program
     /// has exited, or if the kernel has no I/O accounting (proc_pid_io(5)).
     pub(crate) fn meter(&self) -> impl Fn() -> Option<Activity> + use<> {
-        let (runtime, id) = (self.container.node.runtime.clone(), self.container.id.clone());
+        let runtime = self.container.node.runtime.clone();
+        let id = self.container.id.clone();
         let path = format!("/proc/{}/io", self.pid);
         move || {
             let counters = fs::read_to_string(&path).ok()?;
@@ -139,7 +140,8 @@ impl HelperProcess {
 
 impl Container {
     async fn start(self, mut command: HelperCommand) -> Result<HelperProcess, HelperError> {
-        let (node, id) = (self.node.clone(), self.id.clone());
+        let node = self.node.clone();
+        let id = self.id.clone();
         let create = move || {
             let secret_env = Some(write_env(&node, &id, &command.env)?);
             write_files(&node.payloads.task_dir(&id), &mut command)?;
@@ -149,7 +151,8 @@ impl Container {
         };
         shoal_spawn::blocking(create).await.map_err(io::Error::other)??;
         let console = self.node.runtime.attach_as_owner(&self.id).await?;
-        let (runtime, id) = (self.node.runtime.clone(), self.id.clone());
+        let runtime = self.node.runtime.clone();
+        let id = self.id.clone();
         let pid = blocking(move || runtime.start(&id)).await?;
         Ok(HelperProcess { console, pid, container: self })
     }
@@ -157,7 +160,8 @@ impl Container {
 
 impl Drop for Container {
     fn drop(&mut self) {
-        let (node, id) = (self.node.clone(), std::mem::take(&mut self.id));
+        let node = self.node.clone();
+        let id = std::mem::take(&mut self.id);
         // Without a runtime, the agent is stopping, and its successor cleans up.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move { release_run(&node, &id).await });
@@ -176,10 +180,12 @@ pub(crate) fn request(
     for subprogram in &command.subprograms {
         trusted.extend(host_files::needed_by(subprogram, false)?);
     }
+
     // The resource limit also works on a host without the memory controller.
     let max_data =
         command.max_memory.map(|limit| limit.bytes.saturating_add(command.unused_mapping_bytes));
     let ulimit = max_data.map(|max| ("data".to_owned(), max, max));
+
     let trusted = trusted.iter().map(|path| spec::mount("bind", path, path, &["bind", "ro"]));
     let untrusted = mounts.iter().map(|(source, target, access)| {
         let access = if *access == MountAccess::Write { "rw" } else { "ro" };
@@ -189,6 +195,7 @@ pub(crate) fn request(
         spec::mount("bind", source, target, &options)
     });
     let mounts = trusted.chain(untrusted).collect::<Result<_, _>>().map_err(SpecError::from)?;
+
     let spec = spec::build(ContainerOptions {
         args: [program.display().to_string()].into_iter().chain(args).collect(),
         cwd: "/".into(),
@@ -203,6 +210,7 @@ pub(crate) fn request(
         oom_score_adj: Some(OOM_SCORE_ADJ),
         ..ContainerOptions::default()
     })?;
+
     let added: Vec<String> = capabilities.iter().map(|&name| name.to_owned()).collect();
     let network = if has_network { Namespace::Host } else { Namespace::Private };
     Ok(CreateRequest {

@@ -62,7 +62,8 @@ impl Mirrors {
 
     async fn run(self) {
         let volumes = &self.node.volumes;
-        let (mut records, mut steps) = (volumes.records(), self.node.volume_steps.subscribe());
+        let mut records = volumes.records();
+        let mut steps = self.node.volume_steps.subscribe();
         loop {
             let this = self.clone();
             if let Err(error) = shoal_spawn::blocking(move || this.settle()).await {
@@ -82,6 +83,7 @@ impl Mirrors {
         // Steps are published after the records, so the records are at least as new.
         let steps = self.node.volume_steps.borrow().clone();
         let mut goals = self.node.volumes.settle_devices(&self.node.id.to_string(), steps.as_ref());
+
         let mut table = self.table.lock();
         if table.is_shut_down {
             return;
@@ -90,6 +92,7 @@ impl Mirrors {
         for id in table.entries.keys() {
             goals.entry(id.clone()).or_insert(Goal::Stop);
         }
+
         self.node.volumes.devices.states.modify_if(|states| {
             let before = states.len();
             states.retain(|id, _| goals.contains_key(id));
@@ -105,7 +108,8 @@ impl Mirrors {
             Some(entry) if entry.goal == goal => return,
             Some(entry) if entry.is_supervised => _ = self.goal_changed.notify_all(),
             _ => {
-                let (this, own) = (self.clone(), id.clone());
+                let this = self.clone();
+                let own = id.clone();
                 let runtime = tokio::runtime::Handle::current();
                 let spawned = thread::Builder::new().name("mirror".to_owned()).spawn(move || {
                     let _runtime = runtime.enter();
@@ -116,6 +120,7 @@ impl Mirrors {
                 }
             }
         }
+
         table.entries.insert(id, Entry { goal, is_supervised: true });
     }
 
@@ -162,11 +167,13 @@ impl Mirrors {
     /// Returns whether this node is the primary of a mirror in `state` whose standby is up.
     #[must_use]
     pub fn has_live_standby(&self, state: MirrorState) -> bool {
-        let (own, assigned) = (self.node.id.to_string(), self.node.statuses.assignments());
+        let own = self.node.id.to_string();
+        let assigned = self.node.statuses.assignments();
         let records = assigned.volumes.values().filter(|record| record.node_id == own);
-        let mirrors = records.flat_map(|record| &record.mirror).filter(|one| one.state() == state);
+        let mirrors =
+            records.flat_map(|record| &record.mirror).filter(|mirror| mirror.state() == state);
         let mut standbys =
-            mirrors.filter_map(|one| assigned.peers.get(&one.standby.as_ref()?.node_id));
+            mirrors.filter_map(|mirror| assigned.peers.get(&mirror.standby.as_ref()?.node_id));
         standbys.any(|peer| !peer.heartbeat_expired)
     }
 

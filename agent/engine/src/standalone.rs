@@ -248,6 +248,7 @@ impl StandaloneContainers {
         let durable = node.data_dir.join("containers/made");
         let durable = StateFiles::open(durable, node.run_dir.join("records/made"))?;
         let store = Store::new(newest, durable);
+
         if has_booted {
             store.abandon_pending_starts()?;
         }
@@ -256,12 +257,14 @@ impl StandaloneContainers {
             let image = serde_json::from_str(&record.image_config).unwrap_or_default();
             node.events.set_image_labels(&record.id, &image);
         }
+
         let list = loaded.records.into_iter();
         let list = list.map(|record| (record.id.clone(), StandaloneContainer::new(record, false)));
         let list: BTreeMap<String, Arc<StandaloneContainer>> = list.collect();
         for container in list.values().filter(|container| container.may_run()) {
             node.ports.insert(&container.id, container.record().ports);
         }
+
         let shared = Shared {
             node,
             manager_payload,
@@ -313,7 +316,7 @@ impl StandaloneContainers {
     pub fn find_exact(&self, text: &str) -> Option<Arc<StandaloneContainer>> {
         let text = text.trim_start_matches('/');
         let by_id = lock(&self.shared.list).get(shoal_proto::native_id(text)).cloned();
-        by_id.or_else(|| self.all().into_iter().find(|one| one.name() == text))
+        by_id.or_else(|| self.all().into_iter().find(|container| container.name() == text))
     }
 
     /// Looks up a container by name, ID or unique ID prefix.
@@ -323,7 +326,8 @@ impl StandaloneContainers {
         }
         let text = text.trim_start_matches('/');
         let all = self.all();
-        let mut matching = all.iter().filter(|one| !text.is_empty() && one.id.starts_with(text));
+        let mut matching =
+            all.iter().filter(|container| !text.is_empty() && container.id.starts_with(text));
         match (matching.next(), matching.next()) {
             (Some(found), None) => Ok(found.clone()),
             (Some(_), Some(_)) => Err(StandaloneError::Invalid(format!(
@@ -379,6 +383,7 @@ impl StandaloneContainers {
                 standalone.last_exit.send_replace(new.exit_code);
             }
         });
+
         let after = standalone.state();
         if after.status() != before {
             tracing::info!(

@@ -166,6 +166,7 @@ impl Volumes {
             trash_counter: AtomicU64::default(),
             devices: mirrored::Devices::default(),
         };
+
         volumes.finish_removals()?;
         volumes.rescan()?;
         for name in entries(&volumes.dir)?.iter().filter(|name| !is_hidden(name)) {
@@ -211,11 +212,13 @@ impl Volumes {
             // Ignore errors, so that a container can still start on a full volume to free space.
             let _ = self.replicate_labels(name);
         }
+
         let failed = |error| VolumeError::Mount { name: name.to_owned(), error };
         if is_renewed {
             self.mounts.detach_for_remount(&files, name).map_err(failed)?;
         }
         self.mounts.acquire(&files, (name, holder), &source).map_err(failed)?;
+
         if source.kind != Kind::Bind {
             return Ok(files);
         }
@@ -244,6 +247,7 @@ impl Volumes {
         self.check_not_held(name)?;
         self.check_not_standby(name)?;
         let exists = self.dir(name).exists();
+
         if mount.external && !exists {
             return Err(VolumeError::External(name.to_owned()));
         }
@@ -258,6 +262,7 @@ impl Volumes {
                 written?;
             }
         }
+
         let (source, is_renewed) = match requested_options(mount) {
             Some(wanted) => self.declare(name, &wanted.options, holder)?,
             None => (self.source(name)?, false),
@@ -284,7 +289,10 @@ impl Volumes {
     /// Releases the holders from a previous run that are not in `running`.
     pub(crate) fn release_others(&self, running: &BTreeSet<String>) {
         let holders = &self.mounts.holders() | &self.dir_holders.all();
-        holders.iter().filter(|one| !running.contains(*one)).for_each(|one| self.release(one));
+        holders
+            .iter()
+            .filter(|holder| !running.contains(*holder))
+            .for_each(|holder| self.release(holder));
     }
 
     fn write(&self, name: &str, file: &str, value: &impl Serialize) -> Result<(), VolumeError> {
@@ -327,6 +335,7 @@ impl Volumes {
         options::parse(name, options)?;
         let _changing = self.changing();
         self.check_not_standby(name)?;
+
         if !self.dir(name).exists() {
             self.create_dir(name)?;
             if !labels.is_empty() {
@@ -378,6 +387,7 @@ impl Volumes {
         // A replaced standby has the identity of the current copy.
         let record = self.record_of(&identity.copy_id).filter(|_| !identity.stale);
         let users = record.into_iter().flat_map(|record| record.users);
+
         Volume {
             services: users.filter(|user| !user.former).map(|user| user.service).collect(),
             copy_id: identity.copy_id,
@@ -413,7 +423,9 @@ impl Volumes {
             if !users.is_empty() {
                 return Err(VolumeError::InUse { name: name.to_owned(), users });
             }
-            let (path, identity) = (self.dir.join(name), self.identity(name));
+
+            let path = self.dir.join(name);
+            let identity = self.identity(name);
             if let Some(id) = self.device(name) {
                 self.disown(&id).map_err(self.failed(name))?;
             }
@@ -425,6 +437,7 @@ impl Volumes {
             let recorded = self.add_tombstone(&identity);
             (identity, recorded)
         };
+
         self.devices.changed.notify_one();
         remove_tree(&trash).map_err(|source| VolumeError::Files { path: trash, source })?;
         // On a full disk, the tombstone fits only now.
@@ -528,7 +541,8 @@ mod tests {
             assert!(matches!(refused, Err(VolumeError::Name(_))), "{wrong}: {refused:?}");
         }
         let all = open().all().unwrap();
-        let all: Vec<_> = all.iter().map(|one| (one.name.as_str(), one.is_anonymous)).collect();
+        let all: Vec<_> =
+            all.iter().map(|volume| (volume.name.as_str(), volume.is_anonymous)).collect();
         assert_eq!(all, [(anonymous.as_str(), true), ("data", false)]);
 
         let used = volumes.remove("data", || Ok(vec!["web".to_owned(), "app_db.1".to_owned()]));

@@ -27,6 +27,7 @@ pub(super) async fn write(
     let task = task.ok_or_else(|| BackupError::NoTask(dump.service.clone()))?;
     let unwritable = |source| BackupError::Write { path: path.to_owned(), source };
     let mut file = tokio::fs::File::create(path).await.map_err(unwritable)?;
+
     let request = ExecRequest {
         args: dump.command.clone(),
         user: dump.user.clone(),
@@ -37,7 +38,10 @@ pub(super) async fn write(
     // Dropping the streams hangs up the command.
     let started = node.runtime.exec_attached(&task.id, request).await;
     let (_, mut output, _input) = started.map_err(|error| BackupError::Dump(error.to_string()))?;
-    let (mut space, mut errors, mut is_empty) = (FreeSpaceGuard::new(), Vec::new(), true);
+
+    let mut space = FreeSpaceGuard::new();
+    let mut errors = Vec::new();
+    let mut is_empty = true;
     let reason = loop {
         match output.next().await {
             Ok(Some(ConsoleEvent::Stdout(data))) => {
@@ -57,6 +61,7 @@ pub(super) async fn write(
             Ok(None) | Err(_) => break "lost the connection to the container".to_owned(),
         }
     };
+
     Err(BackupError::Dump(reason))
 }
 

@@ -175,10 +175,15 @@ impl<'a> Restic<'a> {
     async fn watch(&self, name: &str, mut process: HelperProcess) -> Result<Output, BackupError> {
         let limit =
             if matches!(name, "snapshots" | "init") { CONNECT_TIMEOUT } else { STALL_TIMEOUT };
-        let (start, meter, mut watchdog) = (Instant::now(), process.meter(), Watchdog::default());
+        let start = Instant::now();
+        let meter = process.meter();
+        let mut watchdog = Watchdog::default();
         let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
-        let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
+
+        let mut stdout = Vec::new();
+        let mut stderr = Vec::new();
         let mut allocation_failed = false;
+
         let status = loop {
             let stalled = async {
                 loop {
@@ -194,13 +199,13 @@ impl<'a> Restic<'a> {
                 event = process.next() => event?,
                 () = stalled => return Err(self.unreachable(&stderr, limit)),
             };
+
             match event {
                 ConsoleEvent::Stdout(data) => keep_tail(&mut stdout, data, MAX_STDOUT_BYTES),
                 ConsoleEvent::Stderr(data) => {
+                    let text = String::from_utf8_lossy(&data);
                     // A check also retries damaged files, and must get to report them.
-                    if name != "check"
-                        && watchdog.is_refused(start.elapsed(), &String::from_utf8_lossy(&data))
-                    {
+                    if name != "check" && watchdog.is_refused(start.elapsed(), &text) {
                         let message = self.summary(&stderr).unwrap_or_default();
                         return Err(BackupError::Refused {
                             location: self.location.clone(),
@@ -208,7 +213,7 @@ impl<'a> Restic<'a> {
                         });
                     }
                     // Go's stack traces would push this message out of the tail.
-                    allocation_failed |= reports_failed_allocation(&String::from_utf8_lossy(&data));
+                    allocation_failed |= reports_failed_allocation(&text);
                     keep_tail(&mut stderr, data, MAX_STDERR_BYTES);
                 }
                 ConsoleEvent::Exited(status) => break status,
@@ -219,19 +224,24 @@ impl<'a> Restic<'a> {
         let was_killed = status.oom_killed && code != 0;
         let has_given_up = allocation_failed && code == EXIT_GO_FATAL;
         if was_killed || has_given_up {
-            return Err(BackupError::OutOfMemory {
-                location: self.location.clone(),
-                command: name.to_owned(),
-                node: self.node.name.clone(),
-                limit: self.memory_limit(name),
-            });
+            return Err(self.out_of_memory(name));
         }
+
         Ok(Output {
             command: name.to_owned(),
             code,
             stdout: String::from_utf8_lossy(&stdout).into_owned(),
             message: self.summary(&stderr).unwrap_or_else(|| format!("exit code {code}")),
         })
+    }
+
+    fn out_of_memory(&self, command: &str) -> BackupError {
+        BackupError::OutOfMemory {
+            location: self.location.clone(),
+            command: command.to_owned(),
+            node: self.node.name.clone(),
+            limit: self.memory_limit(command),
+        }
     }
 
     /// Returns the memory limit of the command `name`. Anyone who can write to the repository
@@ -295,10 +305,11 @@ impl<'a> Restic<'a> {
 fn open_error(done: &Output, location: &str) -> Option<BackupError> {
     let says = |text: &str| done.code == EXIT_FAILURE && done.message.contains(text);
     let has_no_config = says("unable to open config file");
-    let (location, message) = (location.to_owned(), done.message.clone());
-    if done.code == 10
-        || has_no_config && (says("key does not exist") || says("bucket does not exist"))
-    {
+    let is_absent = has_no_config && (says("key does not exist") || says("bucket does not exist"));
+    let location = location.to_owned();
+    let message = done.message.clone();
+
+    if done.code == 10 || is_absent {
         Some(BackupError::NoRepository { location })
     } else if done.code == 11 || says("already locked") {
         Some(BackupError::Locked(message))

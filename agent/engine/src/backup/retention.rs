@@ -20,28 +20,31 @@ pub(super) fn expired(
     if policy.keep.is_empty() {
         return Vec::new();
     }
-    let older = listed.iter().rev().filter(|one| {
-        one.instance == new.instance
-            && one.retention_group == new.retention_group
-            && !one.id.starts_with(&new.id)
+
+    let older = listed.iter().rev().filter(|snapshot| {
+        snapshot.instance == new.instance
+            && snapshot.retention_group == new.retention_group
+            && !snapshot.id.starts_with(&new.id)
     });
     // The new snapshot comes first even if the clock was set back.
     let own: Vec<&VolumeSnapshot> = [new].into_iter().chain(older).collect();
-    let consistent: Vec<_> = own.iter().copied().filter(|one| !one.inconsistent).collect();
+    let consistent: Vec<_> =
+        own.iter().copied().filter(|snapshot| !snapshot.inconsistent).collect();
+
     let zone = TimeZone::get(&policy.time_zone).unwrap_or(TimeZone::UTC);
     let mut kept = BTreeSet::new();
     for snapshots in [&own, &consistent] {
-        kept.extend(newest_by(snapshots, |one| one.history.clone()));
+        kept.extend(newest_by(snapshots, |snapshot| snapshot.history.clone()));
         for (rule, count) in &policy.keep {
-            let newest = newest_by(snapshots, |one| period(rule, one, &zone));
+            let newest = newest_by(snapshots, |snapshot| period(rule, snapshot, &zone));
             kept.extend(newest.into_iter().take(*count as usize));
         }
     }
-    let expired = own
-        .iter()
-        .rev()
-        .filter(|one| !kept.contains(one.id.as_str()) && !keep_runs.contains(&one.run_id));
-    expired.map(|one| one.id.clone()).collect()
+
+    let expired = own.iter().rev().filter(|snapshot| {
+        !kept.contains(snapshot.id.as_str()) && !keep_runs.contains(&snapshot.run_id)
+    });
+    expired.map(|snapshot| snapshot.id.clone()).collect()
 }
 
 /// Returns the ID of the first snapshot for each value of `key`.
@@ -53,8 +56,8 @@ fn newest_by<'a>(
     snapshots
         .iter()
         .copied()
-        .filter(|one| seen.insert(key(one)))
-        .map(|one| one.id.as_str())
+        .filter(|snapshot| seen.insert(key(snapshot)))
+        .map(|snapshot| snapshot.id.as_str())
         .collect()
 }
 
@@ -130,7 +133,7 @@ mod tests {
     #[test]
     fn inconsistent_snapshots_expire_only_each_other() {
         let mut all = at(&["01T01"; 5]);
-        all[2..].iter_mut().for_each(|one| one.inconsistent = true);
+        all[2..].iter_mut().for_each(|snapshot| snapshot.inconsistent = true);
         assert_eq!(deleted(&all, &[("last", 2)]), "c");
     }
 

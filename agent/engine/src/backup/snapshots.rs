@@ -49,10 +49,12 @@ pub(super) fn options(snapshot: &VolumeSnapshot) -> Vec<String> {
         ("size", size.as_str()),
         ("inconsistent", flag(snapshot.inconsistent)),
     ];
+
     let labels = snapshot.labels.iter().map(|(key, value)| (key.as_str(), value.as_str()));
     let tags = known.into_iter().chain(labels).filter(|(_, value)| !value.is_empty());
     // A comma would start another tag.
     let tags = tags.map(|(key, value)| format!("--tag={key}={value}").replace(',', "_"));
+
     // restic compares files with the host's last snapshot. Shoal 0.1 expires those of "shoal".
     let host = match snapshot.instance.as_str() {
         "" => "--host=shoal".to_owned(),
@@ -81,13 +83,13 @@ pub(super) async fn delete(restic: &Restic<'_>, ids: &[String]) -> Result<(), Ba
 fn parse(output: &str) -> Result<Vec<VolumeSnapshot>, BackupError> {
     let listed: Option<Vec<Listed>> = serde_json::from_str(output)?;
     // Restoring a snapshot of other paths would produce an empty volume.
-    let own = listed.into_iter().flatten().filter(|one| {
-        one.paths == [FILES_DIR]
-            || one.paths == [FILES_DIR, super::METADATA_DIR]
-            || one.paths == [DUMP_DIR]
+    let own = listed.into_iter().flatten().filter(|snapshot| {
+        snapshot.paths == [FILES_DIR]
+            || snapshot.paths == [FILES_DIR, super::METADATA_DIR]
+            || snapshot.paths == [DUMP_DIR]
     });
     let mut snapshots: Vec<_> = own.map(convert).collect();
-    snapshots.sort_by_key(|one| one.created_at.map(|time| (time.seconds, time.nanos)));
+    snapshots.sort_by_key(|snapshot| snapshot.created_at.map(|time| (time.seconds, time.nanos)));
     Ok(snapshots)
 }
 
@@ -96,6 +98,7 @@ fn convert(listed: Listed) -> VolumeSnapshot {
     let mut tags: BTreeMap<_, _> =
         pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
     let mut take = |key: &str| tags.remove(key).unwrap_or_default();
+
     VolumeSnapshot {
         id: listed.id,
         created_at: listed.time.parse().ok(),
@@ -126,7 +129,9 @@ mod tests {
             {"id": "cc", "time": "2026-01-02T00:00:00Z", "paths": ["/home"]}
         ]"#;
         let all = parse(output).unwrap();
-        let found = Vec::from_iter(all.iter().map(|one| (&*one.id, one.dump, &*one.node)));
+        let found = Vec::from_iter(
+            all.iter().map(|snapshot| (&*snapshot.id, snapshot.dump, &*snapshot.node)),
+        );
         assert_eq!(found, [("ab", false, ""), ("aa", true, "n1")]);
         assert!(parse("null").unwrap().is_empty());
     }

@@ -135,6 +135,7 @@ impl StateRepository {
             Err(StateError::WrongKey(_)) => (false, true),
             Err(error) => return Err(error),
         };
+
         if !wrong_password && !self.location.starts_with('/') {
             let restic =
                 Restic::new(&self.node, &self.location, &self.secrets, MountAccess::Write)?;
@@ -147,6 +148,7 @@ impl StateRepository {
                 Err(error) => return Err(StateError::ReadOnly(Box::new(error))),
             }
         }
+
         if missing && self.location.starts_with('/') {
             // A node of release 0.1 that shares the mount does not create this directory. If it
             // cannot be created, the first backup reports why.
@@ -171,7 +173,8 @@ impl StateRepository {
         let dir = scratch.subdir("state").map_err(BackupError::from)?;
         let mut saved = images::write(&self.node, &job, &dir).await?;
         tokio::fs::write(dir.join(STATE_FILE), state).await?;
-        let missing = job.images.iter().filter(|one| saved.missing_images.contains_key(&one.name));
+        let missing =
+            job.images.iter().filter(|image| saved.missing_images.contains_key(&image.name));
         summary.incomplete_stacks.extend(missing.flat_map(|image| image.stacks.clone()));
         let mut source = Source::new(&dir);
         source.labels = labels::of(&summary);
@@ -183,11 +186,14 @@ impl StateRepository {
         }
         let mut result = backup.save(source).await?;
 
-        let deleted = earlier.extract_if(.., |one| result.deleted.contains(&one.snapshot_id));
-        result.deleted = deleted.map(|one| one.id).collect();
+        let deleted = earlier.extract_if(.., |backup| result.deleted.contains(&backup.snapshot_id));
+        result.deleted = deleted.map(|backup| backup.id).collect();
         if job.policy.is_some_and(|policy| !policy.keep.is_empty()) {
-            earlier.retain(|one| one.instance == summary.instance && one.stack == summary.stack);
-            saved.retained = earlier.into_iter().map(|one| one.id).chain([summary.id]).collect();
+            earlier.retain(|backup| {
+                backup.instance == summary.instance && backup.stack == summary.stack
+            });
+            saved.retained =
+                earlier.into_iter().map(|backup| backup.id).chain([summary.id]).collect();
         }
         Ok(SavedState { result: Some(result), ..saved })
     }

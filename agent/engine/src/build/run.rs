@@ -29,7 +29,7 @@ use crate::container::{self, CreateParams, Sandbox, StartError};
 use crate::host::memory_limits::{Helper, MemoryLimit};
 use crate::host::random_bits;
 use crate::node::Node;
-use crate::standalone::StandaloneContainers;
+use crate::standalone::{Attachment, StandaloneContainers};
 
 /// Default hostname of build containers. Fixed, so that build output is reproducible.
 const HOSTNAME: &str = "build";
@@ -137,9 +137,11 @@ impl CommandRunner {
             Ok(StartOutcome::Failed(code)) => Ok(code),
             Err(error) => Err(error),
         };
+
         self.remove_container(&command.id).await;
         // Release the remaining host resources while the next command runs.
-        let (standalone, id) = (self.standalone.clone(), command.id.clone());
+        let standalone = self.standalone.clone();
+        let id = command.id.clone();
         let released = self.in_flight.spawn(async move { release(&standalone, &id).await });
         // Scripts remove a build's network right after the build.
         if matches!(command.network, NetworkMode::Named(_)) {
@@ -152,7 +154,8 @@ impl CommandRunner {
     /// afterwards.
     async fn remove_container(&self, id: &str) {
         loop {
-            let (runtime, name) = (self.node().runtime.clone(), id.to_owned());
+            let runtime = self.node().runtime.clone();
+            let name = id.to_owned();
             let Err(error) = container::blocking(move || runtime.delete(&name)).await else {
                 break;
             };
@@ -174,29 +177,27 @@ impl CommandRunner {
     ) -> Result<StartOutcome, CommandError> {
         let node = self.node();
         let failed = |error: &dyn std::fmt::Display| CommandError(error.to_string());
-        let attachments = match &command.network {
-            NetworkMode::Default => self.standalone.lease_address(&command.id, None).await,
-            NetworkMode::Named(name) => {
-                self.standalone.lease_address(&command.id, Some(name)).await
-            }
-            NetworkMode::Host | NetworkMode::None | NetworkMode::Container(_) => Ok(Vec::new()),
-        };
-        let attachments = attachments.map_err(|error| failed(&error))?;
+
+        let attachments = self.lease_addresses(command).await?;
         // Apply the network state while the container is created.
         let known = (!attachments.is_empty()).then(|| {
             let standalone = self.standalone.clone();
             shoal_spawn::task(async move { standalone.require_network().await })
         });
+
         let memory_bytes = self.memory_limit().map_or(0, MemoryLimit::signed_bytes);
         let mut spec = container_spec(command, memory_bytes);
         if self.is_for_git_source {
             self.share_source_limits(&mut spec).await.map_err(|error| failed(&error))?;
         }
         self.standalone.pin_namespaces(&mut spec);
-        let networks = attachments.iter().map(|one| (&one.network, one.address));
+
+        let networks =
+            attachments.iter().map(|attachment| (&attachment.network, attachment.address));
         let mut sandbox = Sandbox::new(hostname(command).to_owned(), networks);
         sandbox.namespaces = self.standalone.namespaces(&spec).map_err(|error| failed(&error))?;
         sandbox.files = mounts(node, command, relays).map_err(|error| failed(&error))?;
+
         let image = ImageConfiguration::default();
         let wanted = CreateParams {
             id: &command.id,
@@ -208,6 +209,7 @@ impl CommandRunner {
             sandbox: &sandbox,
             console_size: (0, 0),
         };
+
         let interfaces =
             self.standalone.interfaces(&attachments).await.map_err(|error| failed(&error))?;
         let attached = async {
@@ -217,6 +219,7 @@ impl CommandRunner {
             }
             Ok::<_, StartError>(node.runtime.attach(&command.id, false).await?)
         };
+
         let snapshot = command.snapshot().clone();
         match container::start(node, &wanted, snapshot, &interfaces, attached).await {
             Ok(started) => Ok(StartOutcome::Running(started.prepared)),
@@ -227,6 +230,18 @@ impl CommandRunner {
             }
             Err(StartError::Setup(message)) => Err(CommandError(message)),
         }
+    }
+
+    /// Leases the addresses of the command's container.
+    async fn lease_addresses(&self, command: &Command) -> Result<Vec<Attachment>, CommandError> {
+        let attachments = match &command.network {
+            NetworkMode::Default => self.standalone.lease_address(&command.id, None).await,
+            NetworkMode::Named(name) => {
+                self.standalone.lease_address(&command.id, Some(name)).await
+            }
+            NetworkMode::Host | NetworkMode::None | NetworkMode::Container(_) => Ok(Vec::new()),
+        };
+        attachments.map_err(|error| CommandError(error.to_string()))
     }
 
     async fn stream_output(
@@ -253,6 +268,7 @@ impl CommandRunner {
                 }
             }
         };
+
         match exit {
             Some(exit) if exit.oom_killed => Err(self.out_of_memory()),
             Some(exit) => Ok(exit.code),
@@ -371,6 +387,7 @@ fn container_spec(command: &Command, memory_bytes: i64) -> ContainerSpec {
     if matches!(command.network, NetworkMode::Host | NetworkMode::None) {
         extra_hosts.push(format!("{}={}", hostname(command), Ipv4Addr::LOCALHOST));
     }
+
     ContainerSpec {
         command: command.args.clone(),
         set_command: true,

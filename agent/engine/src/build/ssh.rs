@@ -58,6 +58,7 @@ impl Relays {
                 "a command can mount at most {MAX_SOCKETS} ssh sockets"
             )));
         }
+
         let agent = to.clone();
         let dir = File::open(socket_path.parent().unwrap_or(Path::new("/")))?;
         let listener = std::os::unix::net::UnixListener::bind(
@@ -68,6 +69,7 @@ impl Relays {
         listener.set_nonblocking(true)?;
         // On older kernels, the dedicated thread limits the damage.
         let _ = shoal_runtime::refuse_descriptors(listener.as_fd());
+
         let cancel = CancellationToken::new();
         let released = cancel.clone();
         let thread = std::thread::Builder::new().name("ssh-relay".to_owned()).spawn(move || {
@@ -80,6 +82,7 @@ impl Relays {
                 io::Result::Ok(())
             })
         })?;
+
         self.0.push(cancel.clone().drop_guard());
         shoal_spawn::task(async move {
             cancel.cancelled().await;
@@ -127,7 +130,8 @@ async fn serve(listener: UnixListener, agent: SshAgent) {
 
 /// Relays one length-prefixed request and its response. Returns `None` if either side has closed.
 async fn relay_request(client: &mut UnixStream, agent: &SshAgent, connection: u64) -> Option<()> {
-    let length = client.read_u32().await.ok().filter(|it| (1..=MAX_REQUEST_BYTES).contains(it))?;
+    let length =
+        client.read_u32().await.ok().filter(|length| (1..=MAX_REQUEST_BYTES).contains(length))?;
     let mut request = vec![0; length as usize];
     client.read_exact(&mut request).await.ok()?;
     let response = send(agent, connection, request).await?.await.ok()?.data;

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use anyhow::{anyhow, bail};
+use anyhow::anyhow;
 use serde::Deserialize;
 use shoal_proto::v1::{Mount, MountType};
 
@@ -71,7 +71,8 @@ pub(super) struct Bind {
 impl Bind {
     /// Converts to a mount, keeping only what determines write access and visibility.
     pub(super) fn as_mount(&self) -> Mount {
-        let has = |words: &[&str]| self.options.iter().find(|one| words.contains(&one.as_str()));
+        let has =
+            |words: &[&str]| self.options.iter().find(|option| words.contains(&option.as_str()));
         Mount {
             r#type: MountType::Bind.into(),
             source: self.host_path.clone(),
@@ -122,23 +123,14 @@ fn edits_from(dirs: &[&Path], names: &[String]) -> anyhow::Result<ContainerEdits
             Err(error) => unreadable.push(format!("{}: {error}", path.display())),
         }
     }
+
     let mut all = ContainerEdits::default();
     let mut kinds = Vec::new();
     for name in names.iter().flat_map(|name| expand_name(&known, &by_kind, name)) {
         let (kind, _) = name.split_once('=').unwrap_or((&name, ""));
-        let Some(edits) = known.get(&name) else {
-            let mut available: Vec<&str> = known.keys().map(String::as_str).collect();
-            if available.is_empty() {
-                available.push("none");
-            }
-            let available = available.join(", ");
-            let unreadable: String = unreadable.iter().map(|error| format!("; {error}")).collect();
-            bail!(
-                "CDI device {name:?} is not known on this node (/etc/cdi, /var/run/cdi); \
-                 available devices: {available}{unreadable}"
-            );
-        };
+        let edits = known.get(&name).ok_or_else(|| unknown_device(&name, &known, &unreadable))?;
         all.add(edits);
+
         // Apply each kind's common edits only once.
         if !kinds.iter().any(|known| known == kind) {
             kinds.push(kind.to_owned());
@@ -147,6 +139,7 @@ fn edits_from(dirs: &[&Path], names: &[String]) -> anyhow::Result<ContainerEdits
             }
         }
     }
+
     match all.hooks.iter().find(|hook| hook.hook_name != "createContainer") {
         Some(hook) => Err(anyhow!(
             "a CDI device requires running {} as a {} hook; only createContainer is supported",
@@ -155,6 +148,24 @@ fn edits_from(dirs: &[&Path], names: &[String]) -> anyhow::Result<ContainerEdits
         )),
         None => Ok(all),
     }
+}
+
+/// Returns the error for a missing device, with the `known` devices and the unreadable files.
+fn unknown_device(
+    name: &str,
+    known: &BTreeMap<String, ContainerEdits>,
+    unreadable: &[String],
+) -> anyhow::Error {
+    let mut available: Vec<&str> = known.keys().map(String::as_str).collect();
+    if available.is_empty() {
+        available.push("none");
+    }
+    let available = available.join(", ");
+    let unreadable: String = unreadable.iter().map(|error| format!("; {error}")).collect();
+    anyhow!(
+        "CDI device {name:?} is not known on this node (/etc/cdi, /var/run/cdi); \
+                 available devices: {available}{unreadable}"
+    )
 }
 
 /// Expands a name to fully qualified device names. A missing vendor defaults to the first one with

@@ -21,6 +21,28 @@ pub(crate) fn configuration(
         Some(Value::Object(run)) => run,
         _ => Map::new(),
     };
+
+    set_options(&mut run, spec);
+    let env = environment(&run, &spec.env);
+    run.insert("Env".to_owned(), env.into());
+
+    let ports = ports
+        .iter()
+        .flat_map(PortSpec::individual_ports)
+        .map(|port| format!("{}/{}", port.target_port, port.protocol()));
+    let labels = spec.labels.iter().map(|(name, value)| (name.clone(), json!(value)));
+    let ports = ports.map(|port| (port, json!({})));
+    for (name, entries) in [("Labels", labels.collect()), ("ExposedPorts", ports.collect())] {
+        add(&mut run, name, entries);
+    }
+
+    apply_overrides(&mut run, overrides)?;
+    document.insert("config".to_owned(), run.into());
+    serde_json::to_string(&document)
+}
+
+/// Replaces the image's settings in `run` with those that the container sets.
+fn set_options(run: &mut Map<String, Value>, spec: &ContainerSpec) {
     let mut set = |name: &str, value: Value| drop(run.insert(name.to_owned(), value));
     if spec.overrides_command() {
         set("Entrypoint", json!(spec.command));
@@ -28,6 +50,7 @@ pub(crate) fn configuration(
     if spec.overrides_args() || spec.overrides_command() {
         set("Cmd", json!(spec.args));
     }
+
     for (name, text) in
         [("WorkingDir", &spec.working_dir), ("User", &spec.user), ("StopSignal", &spec.stop_signal)]
     {
@@ -38,20 +61,6 @@ pub(crate) fn configuration(
     if let Some(check) = spec.healthcheck.as_ref().filter(|check| !check.test.is_empty()) {
         set("Healthcheck", health_check(check));
     }
-    let env = environment(&run, &spec.env);
-    run.insert("Env".to_owned(), env.into());
-    let ports = ports
-        .iter()
-        .flat_map(PortSpec::individual_ports)
-        .map(|port| format!("{}/{}", port.target_port, port.protocol()));
-    let labels = spec.labels.iter().map(|(name, value)| (name.clone(), json!(value)));
-    let ports = ports.map(|port| (port, json!({})));
-    for (name, entries) in [("Labels", labels.collect()), ("ExposedPorts", ports.collect())] {
-        add(&mut run, name, entries);
-    }
-    apply_overrides(&mut run, overrides)?;
-    document.insert("config".to_owned(), run.into());
-    serde_json::to_string(&document)
 }
 
 /// Merges maps and the environment, and replaces other settings. Null and "" change nothing.

@@ -79,10 +79,12 @@ fn replacement(node: &Node, mount: &Mount) -> Option<Mount> {
         create_host_path: !subpath.is_empty(),
         ..Mount::default()
     };
+
     if mount.r#type() != MountType::Bind || mount.docker_socket_role().is_some() {
         return may_be_shared(node, mount)
             .then(|| local(drill::substitute(&mount.source), &mount.subpath));
     }
+
     let path: PathBuf = Path::new(&mount.source).components().collect();
     let read_only = Mount { read_only: true, recursive: String::new(), ..mount.clone() };
     // A read-only mount does not protect sockets and devices.
@@ -95,6 +97,7 @@ fn replacement(node: &Node, mount: &Mount) -> Option<Mount> {
     if !is_data_path(mount) && !has_sockets {
         return Some(read_only);
     }
+
     // The leader has restored the backup of the path, or of a directory above it.
     for root in path.ancestors() {
         let name = drill::substitute(root.to_str()?);
@@ -106,8 +109,10 @@ fn replacement(node: &Node, mount: &Mount) -> Option<Mount> {
             return Some(local(name, path.strip_prefix(root).ok()?.to_str()?));
         }
     }
+
     let is_usable = |real: PathBuf| {
-        (mount.read_only || !real.is_dir()) && super::host_sockets::find(&real).is_none()
+        let needs_no_copy = mount.read_only || !real.is_dir();
+        needs_no_copy && super::host_sockets::find(&real).is_none()
     };
     match !has_sockets && path.canonicalize().is_ok_and(is_usable) {
         true => Some(read_only),

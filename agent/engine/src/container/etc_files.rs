@@ -61,6 +61,7 @@ pub(crate) fn write(dir: &Path, names: &EtcConfig<'_>) -> io::Result<Vec<(PathBu
 pub(crate) fn share(source: &Path, own: &Path) -> io::Result<Vec<(PathBuf, &'static str)>> {
     fs::create_dir_all(own)?;
     let mut shared = Vec::new();
+
     for (name, target) in [
         ("hostname", "/etc/hostname"),
         ("hosts", "/etc/hosts"),
@@ -150,6 +151,7 @@ fn hosts(names: &EtcConfig<'_>) -> String {
         true => crate::host::read_lossy("/etc/hosts"),
         false => "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n".to_owned(),
     };
+
     for extra in names.extra_hosts {
         if let Some((name, address)) = extra.split_once('=') {
             // The node's address from the container's point of view.
@@ -164,8 +166,12 @@ fn hosts(names: &EtcConfig<'_>) -> String {
             text.push_str(&format!("{address}\t{name}\n"));
         }
     }
+
     let first = |of: fn(&&IpAddr) -> bool| names.addresses.iter().find(of);
-    for own in [first(|one| one.is_ipv4()), first(|one| one.is_ipv6())].into_iter().flatten() {
+    for own in [first(|address| address.is_ipv4()), first(|address| address.is_ipv6())]
+        .into_iter()
+        .flatten()
+    {
         let hostname = names.hostname;
         // As in Docker, list both the full name and its first label.
         match (names.domainname, hostname.split_once('.')) {
@@ -190,6 +196,7 @@ fn resolv_conf(names: &EtcConfig<'_>, host: &str) -> String {
         Some(server) => push(&mut text, &format!("nameserver {server}")),
         None => names.dns.iter().for_each(|dns| push(&mut text, &format!("nameserver {dns}"))),
     }
+
     let inherited = match names.search.is_empty() && !names.host_network {
         true => search_domains(host),
         false => Vec::new(),
@@ -199,6 +206,7 @@ fn resolv_conf(names: &EtcConfig<'_>, host: &str) -> String {
     if !domains.is_empty() {
         push(&mut text, &format!("search {}", domains.join(" ")));
     }
+
     if !names.options.is_empty() {
         push(&mut text, &format!("options {}", names.options.join(" ")));
     } else if !names.host_network {

@@ -70,6 +70,7 @@ impl Check {
             }
             _ => return None,
         };
+
         let or = |own: &Option<shoal_proto::ProtoDuration>, image: Duration, default| {
             let own = own.as_ref().map(std_duration);
             let set = own.into_iter().chain([image]).find(|set| !set.is_zero());
@@ -79,6 +80,7 @@ impl Check {
             if requested.is_zero() { requested } else { requested.max(MIN_IMAGE_INTERVAL) }
         };
         let retries = [check.retries, image.retries].into_iter().find(|retries| *retries > 0);
+
         Some(Self {
             args,
             interval: or(&check.interval, clamped(image.interval), DEFAULT_INTERVAL),
@@ -134,7 +136,8 @@ impl LastReport {
     /// later check.
     fn should_report(&mut self, output: &str, now: Instant) -> bool {
         let too_soon = self.at.is_some_and(|at| now.duration_since(at) < MIN_REPORT_INTERVAL);
-        if too_soon || (self.at.is_some() && self.text == output) {
+        let is_repeated = self.at.is_some() && self.text == output;
+        if too_soon || is_repeated {
             return false;
         }
         self.text = output.to_owned();
@@ -152,6 +155,7 @@ pub(crate) async fn run(node: Node, id: String, check: Check, updates: mpsc::Sen
     let mut failures = 0;
     let mut early = INITIAL_INTERVAL;
     let mut last_report = LastReport::default();
+
     loop {
         match probe(&node, &id, &check).await {
             Ok(()) => {
@@ -163,13 +167,14 @@ pub(crate) async fn run(node: Node, id: String, check: Check, updates: mpsc::Sen
             }
             Err(output) => {
                 failures += u32::from(check.counts(started.elapsed(), was_healthy));
-                if !was_healthy
-                    && failures < check.retries
+                let is_starting = !was_healthy && failures < check.retries;
+                if is_starting
                     && last_report.should_report(&output, Instant::now())
                     && updates.send(HealthUpdate::Starting(output.clone())).await.is_err()
                 {
                     return;
                 }
+
                 // Report every failure with its output, although most receivers stop after the
                 // first.
                 if failures >= check.retries {
@@ -180,6 +185,7 @@ pub(crate) async fn run(node: Node, id: String, check: Check, updates: mpsc::Sen
                 }
             }
         }
+
         // Limit the rate, because each update is written to disk.
         let min_delay =
             if failures >= check.retries { MIN_REPORT_INTERVAL } else { Duration::ZERO };
@@ -213,12 +219,14 @@ pub(crate) async fn probe(node: &Node, id: &str, check: &Check) -> Result<(), St
             () = until_paused(node, id, true) => drop(running.await),
         }
     };
+
     let (exit_code, output) = match &outcome {
         Ok((exit_code, output)) => (*exit_code, output.clone()),
         Err(words) => (-1, words.clone()),
     };
     let finished_at = Some(timestamp(SystemTime::now()));
     node.health_results.add(id, HealthResult { started_at, finished_at, exit_code, output });
+
     match outcome? {
         (0, _) => Ok(()),
         (code, output) => Err(failure(code, &output)),
@@ -239,8 +247,11 @@ async fn exec_check(node: &Node, id: &str, check: &Check) -> Result<(i32, String
         max_output: MAX_OUTPUT,
         ..ExecRequest::default()
     };
+
     let result = loop {
-        let (runtime, id, request) = (node.runtime.clone(), id.to_owned(), request.clone());
+        let runtime = node.runtime.clone();
+        let id = id.to_owned();
+        let request = request.clone();
         match span::spawn_blocking(move || runtime.exec(&id, &request)).await {
             // The agent running out of descriptors does not make the container unhealthy.
             Ok(Err(shoal_runtime::RuntimeError::Shim { source, .. }))
@@ -251,6 +262,7 @@ async fn exec_check(node: &Node, id: &str, check: &Check) -> Result<(i32, String
             result => break result,
         }
     };
+
     match result {
         Ok(Ok(result)) if result.timed_out => Err(format!("timed out after {:?}", check.timeout)),
         Ok(Ok(result)) => Ok((result.exit_code, node.payloads.redact(id, &result.output))),

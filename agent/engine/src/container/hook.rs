@@ -35,26 +35,18 @@ pub(crate) async fn run(
         // Viewers can read task errors, and the arguments may contain credentials.
         let name =
             format!("{kind} hook {number} ({})", hook.command.first().map_or("", String::as_str));
-        let request = ExecRequest {
-            args: hook.command.clone(),
-            // Ignore names without a value: hooks cannot unset the container's variables.
-            env: hook.env.iter().filter(|one| one.contains('=')).cloned().collect(),
-            cwd: hook.working_dir.clone(),
-            user: hook.user.clone(),
-            privileged: hook.privileged,
-            timeout_ms: limit.map_or(0, |limit| limit.as_millis().try_into().unwrap_or(u64::MAX)),
-            max_output: MAX_OUTPUT,
-            idempotency_key: Some(format!("{kind}-{number}")),
-            ..ExecRequest::default()
-        };
+        let request = exec_request(hook, format!("{kind}-{number}"), limit);
+
         stays_paused(&node.runtime, id).await;
-        let (runtime, own) = (node.runtime.clone(), id.to_owned());
+        let runtime = node.runtime.clone();
+        let own = id.to_owned();
         let result = async {
             if hook.privileged {
                 dns_clients::register_running(node, id).await?;
             }
             blocking(move || runtime.exec(&own, &request)).await
         };
+
         // Enforce the timeout here too, because the container can stall the process that normally
         // does.
         let timeout = limit.map_or(Duration::MAX, |limit| limit.saturating_add(RESULT_TIMEOUT));
@@ -66,6 +58,7 @@ pub(crate) async fn run(
                 bail!("{name}: the container has exited");
             }
         };
+
         let reason = match result {
             Err(_) | Ok(Ok(ExecResult { timed_out: true, .. })) => "timed out".to_owned(),
             Ok(Ok(result)) if result.exit_code == 0 => continue,
@@ -75,4 +68,20 @@ pub(crate) async fn run(
         bail!("{name}: {reason}");
     }
     Ok(())
+}
+
+/// Returns the request that runs `hook` at most once for each `key`.
+fn exec_request(hook: &Hook, key: String, limit: Option<Duration>) -> ExecRequest {
+    ExecRequest {
+        args: hook.command.clone(),
+        // Ignore names without a value: hooks cannot unset the container's variables.
+        env: hook.env.iter().filter(|variable| variable.contains('=')).cloned().collect(),
+        cwd: hook.working_dir.clone(),
+        user: hook.user.clone(),
+        privileged: hook.privileged,
+        timeout_ms: limit.map_or(0, |limit| limit.as_millis().try_into().unwrap_or(u64::MAX)),
+        max_output: MAX_OUTPUT,
+        idempotency_key: Some(key),
+        ..ExecRequest::default()
+    }
 }

@@ -47,7 +47,9 @@ pub(super) fn find(root: &Path) -> Option<PathBuf> {
         }
         if kind.is_dir() && !budget.is_empty() {
             let entries = fs::read_dir(path).into_iter().flatten().flatten().zip(&mut budget);
-            queue.extend(entries.filter_map(|(one, _)| Some((one.path(), one.file_type().ok()?))));
+            queue.extend(
+                entries.filter_map(|(entry, _)| Some((entry.path(), entry.file_type().ok()?))),
+            );
         }
     }
     None

@@ -82,7 +82,7 @@ pub(super) async fn pin(
     limits: &[ImageLimit],
 ) -> anyhow::Result<()> {
     for mount in
-        effective_mounts(spec, image)?.iter().filter(|one| one.r#type() == MountType::Image)
+        effective_mounts(spec, image)?.iter().filter(|mount| mount.r#type() == MountType::Image)
     {
         // A task's images were already pulled with the service's credentials.
         let credentials = limited(node.registry_auth(None), limits, &mount.source);

@@ -30,6 +30,7 @@ pub(crate) fn apply_limits(
     if limits.nano_cpus > 0 && limits.cpu_quota > 0 {
         bail!("cpus and cpu-quota cannot both be set");
     }
+
     options.memory_limit = limits.memory_bytes;
     options.memory_swap = swap;
     options.memory_reservation = limits.memory_reservation_bytes;
@@ -42,6 +43,7 @@ pub(crate) fn apply_limits(
     options.cpuset_mems.clone_from(&limits.cpuset_mems);
     options.oom_kill_disable = limits.oom_kill_disable;
     options.memory_swappiness = limits.memory_swappiness;
+
     let block_io = limits.block_io.clone().unwrap_or_default();
     if block_io.weight != 0 && !(10..=1000).contains(&block_io.weight) {
         bail!("block I/O weight {} is not between 10 and 1000", block_io.weight);
@@ -58,9 +60,9 @@ pub(crate) fn apply_limits(
 }
 
 fn rates(limits: &[DeviceLimit]) -> anyhow::Result<Vec<DeviceRate>> {
-    let one = |limit: &DeviceLimit| {
+    let convert = |limit: &DeviceLimit| {
         let number = devices::number(Path::new(&limit.path))?;
         Ok(DeviceRate { device: number, rate: limit.rate })
     };
-    limits.iter().map(one).collect()
+    limits.iter().map(convert).collect()
 }

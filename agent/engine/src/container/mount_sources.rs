@@ -75,7 +75,7 @@ impl HostSource<'_> {
         };
         [location.clone(), location.join(&self.mount.subpath)]
             .into_iter()
-            .find(|one| !is_system_dir(one))
+            .find(|dir| !is_system_dir(dir))
     }
 }
 
@@ -99,12 +99,14 @@ impl<'a> MountSources<'a> {
             Some(HostSource { mount, traced: walk(&path), path })
         };
         let host_sources: Vec<HostSource<'_>> = all.iter().filter_map(source).collect();
+
         let dirs: Vec<PathBuf> = host_sources.iter().filter_map(HostSource::writable_dir).collect();
         let leaves_links = !dirs.is_empty() || all.iter().any(is_listed);
         let host = if leaves_links { MountTable::read() } else { Ok(MountTable::default()) };
         let host = host.map_err(|error| anyhow!("cannot read {}: {error}", MountTable::FILE))?;
         let real = dirs.iter().filter_map(|dir| dir.canonicalize().ok());
         let aliases: Vec<PathBuf> = real.flat_map(|dir| mount_aliases(&host, &dir)).collect();
+
         let files =
             secret_config_paths::targets(spec).chain(ETC_FILES.map(PathBuf::from)).collect();
         let is_top_alone = |mount: &Mount| {
@@ -112,8 +114,10 @@ impl<'a> MountSources<'a> {
                 volume(&node.volumes, container, mount).map(|name| node.volumes.source(&name));
             source.is_some_and(|source| source.is_ok_and(|source| source.is_non_recursive_bind()))
         };
-        let tops = host_sources.iter().filter(|one| is_top_alone(one.mount));
-        let omitted = tops.flat_map(|one| mounts_below(&host, &one.path, one.mount)).collect();
+        let tops = host_sources.iter().filter(|source| is_top_alone(source.mount));
+        let omitted =
+            tops.flat_map(|source| mounts_below(&host, &source.path, source.mount)).collect();
+
         Ok(Self {
             node,
             all,
@@ -136,8 +140,9 @@ impl<'a> MountSources<'a> {
     /// container could have created points beyond that container's access.
     pub(super) fn find(&self, mount: &Mount) -> anyhow::Result<Option<TracedPath>> {
         // Also compare the source, because a CDI mount may have the same target.
-        let is_it = |one: &Mount| (&one.target, &one.source) == (&mount.target, &mount.source);
-        let source = self.host_sources.iter().find(|one| is_it(one.mount));
+        let is_it =
+            |other: &Mount| (&other.target, &other.source) == (&mount.target, &mount.source);
+        let source = self.host_sources.iter().find(|source| is_it(source.mount));
         let checked = source.map(|source| match &source.traced {
             Ok(traced) => self.check(&source.path, traced.clone()),
             Err(error) => Err(anyhow!("{error}")),
@@ -181,6 +186,7 @@ impl<'a> MountSources<'a> {
                 "a symlink points outside {shown}, which the container can write to"
             ));
         }
+
         // With nested mounts or a user namespace, the container may have less access to the
         // directory than its mount suggests.
         let is_nested = around.next().is_some();
@@ -215,6 +221,7 @@ impl<'a> MountSources<'a> {
                 .filter(|_| !is_known)
                 .find_map(|link| Some((link, escaped_dir(list, link, traced)?)))
         });
+
         let Some((link, dir)) = escape else {
             self.allowed.borrow_mut().extend(entry);
             return None;
@@ -259,11 +266,13 @@ impl<'a> MountSources<'a> {
         let refuse =
             |reason: &str| anyhow!("volume at {}: {} {reason}", mount.target, mount.subpath);
         let top = walk(files)?.resolved;
+
         let traced = TracedPath::trace(&top.join(&mount.subpath));
         let traced = traced
             .map_err(|error| refuse(&format!("cannot be resolved in the volume: {error}")))?;
         let part = traced.resolved.strip_prefix(&top).ok().filter(|_| !traced.is_magic);
         let part = part.ok_or_else(|| refuse("resolves outside the volume"))?;
+
         let is_own =
             traced.links.iter().any(|link| self.is_writable_via_other_mount(&link.path, mount));
         if is_own || self.check_foreign_symlinks(&top.join(&mount.subpath), &traced).is_some() {
@@ -272,6 +281,7 @@ impl<'a> MountSources<'a> {
                  specify its target instead",
             ));
         }
+
         if mount.create_host_path && !traced.resolved.exists() {
             traced.create_dirs().map_err(|error| refuse(&format!("cannot be created: {error}")))?;
         }
@@ -283,11 +293,12 @@ impl<'a> MountSources<'a> {
     /// Returns whether the container could have created `link` in this mount's volume through
     /// another mount.
     fn is_writable_via_other_mount(&self, link: &Path, mount: &Mount) -> bool {
-        let is_same = |one: &&Mount| (one.r#type, &one.source) == (mount.r#type, &mount.source);
+        let is_same =
+            |other: &&Mount| (other.r#type, &other.source) == (mount.r#type, &mount.source);
         let mut same = self.all.iter().filter(is_same);
-        let others = self.host_sources.iter().filter(|one| one.mount.target != mount.target);
+        let others = self.host_sources.iter().filter(|other| other.mount.target != mount.target);
         let others = SharedDirs::from_paths(others.filter_map(HostSource::writable_dir));
-        same.any(|one| one.target != mount.target && can_plant_symlinks(one))
+        same.any(|other| other.target != mount.target && can_plant_symlinks(other))
             || link.ancestors().skip(1).any(|dir| others.contains(dir))
     }
 
@@ -298,11 +309,11 @@ impl<'a> MountSources<'a> {
         let within = self
             .host_sources
             .iter()
-            .filter(|one| one.traced.iter().any(|traced| dir.is_traversed_by(traced)));
+            .filter(|source| source.traced.iter().any(|traced| dir.is_traversed_by(traced)));
         // A read-only volume counts as fully protected, although it can contain the image's
         // symlinks.
         let is_filled_alone = |outer| can_plant_symlinks(outer) && !is_writable(outer);
-        let mut within = within.map(|one| one.mount);
+        let mut within = within.map(|source| source.mount);
         within.any(|outer| is_filled_alone(outer) || !self.guarded_parts(outer).is_empty())
     }
 
@@ -314,12 +325,11 @@ impl<'a> MountSources<'a> {
         }
         // Targets are normalized, so prefilter with a string comparison, which is much faster than
         // comparing components.
-        let others = self
-            .all
-            .iter()
-            .filter(|one| one.target != outer.target && one.target.starts_with(&outer.target));
+        let others = self.all.iter().filter(|other| {
+            other.target != outer.target && other.target.starts_with(&outer.target)
+        });
         let further = self.files.iter().chain(&self.omitted).map(PathBuf::as_path);
-        let locations = others.map(|one| Path::new(&one.target)).chain(further);
+        let locations = others.map(|other| Path::new(&other.target)).chain(further);
         locations
             .filter_map(|location| Some(location.strip_prefix(&outer.target).ok()?.to_owned()))
             .collect()
@@ -332,7 +342,8 @@ impl<'a> MountSources<'a> {
 ///
 /// Fails if a container could have redirected the path, even without `strict-mounts`.
 pub(crate) fn trusted_path(node: &Node, path: &Path) -> anyhow::Result<TracedPath> {
-    let (path, spec) = (normalize(path.to_owned()), ContainerSpec::default());
+    let path = normalize(path.to_owned());
+    let spec = ContainerSpec::default();
     let traced = walk(&path)?;
     match MountSources::resolve(node, "", &[], &spec)?.check_foreign_symlinks(&path, &traced) {
         Some((link, reason)) => Err(anyhow!(
@@ -357,7 +368,7 @@ fn escaped_dir(list: &WritableDirs, link: &Symlink, traced: &TracedPath) -> Opti
         return Some(volume.to_owned());
     }
     let is_prior =
-        pair(&link.path, &link.target).is_some_and(|one| list.prior_links.contains(&one));
+        pair(&link.path, &link.target).is_some_and(|entry| list.prior_links.contains(&entry));
     let is_within = !traced.is_magic && list.allows_symlink(&link.path, &traced.resolved);
     list.enclosing_dir(&link.path).filter(|_| !is_prior && !is_within).map(Path::to_owned)
 }
@@ -383,8 +394,9 @@ pub(crate) fn origins(
         Some((PathBuf::from(&mount.target), clean(&source).join(&mount.subpath)))
     };
     let mounts = spec.mounts.iter().filter_map(origin).collect();
-    let binds = spec.mounts.iter().filter(|one| one.r#type() == MountType::Bind);
-    let unconfined = binds.filter(|_| !node.strict_mounts).map(|one| PathBuf::from(&one.target));
+    let binds = spec.mounts.iter().filter(|mount| mount.r#type() == MountType::Bind);
+    let unconfined =
+        binds.filter(|_| !node.strict_mounts).map(|mount| PathBuf::from(&mount.target));
     let list = node.writable_dirs.copy_path().to_owned();
     shoal_runtime::MountSources { list, mounts, unconfined: unconfined.collect() }
 }
@@ -418,8 +430,8 @@ fn mount_aliases(host: &MountTable, dir: &Path) -> Vec<PathBuf> {
 /// Returns the container paths that the host's submounts under `dir` would have.
 fn mounts_below(host: &MountTable, dir: &Path, mount: &Mount) -> Vec<PathBuf> {
     let Ok(dir) = dir.canonicalize() else { return Vec::new() };
-    let others = host.entries().iter().filter(|one| one.mount_point != dir);
-    let parts = others.filter_map(|one| one.mount_point.strip_prefix(&dir).ok());
+    let others = host.entries().iter().filter(|entry| entry.mount_point != dir);
+    let parts = others.filter_map(|entry| entry.mount_point.strip_prefix(&dir).ok());
     parts.map(|part| Path::new(&mount.target).join(part)).collect()
 }
 

@@ -22,15 +22,18 @@ pub(crate) fn namespaces<E: From<UnknownMode>>(
     spec: &ContainerSpec,
     id_of: impl Fn(&str) -> Result<String, E>,
 ) -> Result<Namespaces, E> {
-    let one = |mode: &str, what, known| match NamespaceMode::parse(mode) {
+    let resolve = |mode: &str, what, known| match NamespaceMode::parse(mode) {
         NamespaceMode::Other("" | "private") => Ok(Namespace::Private),
         NamespaceMode::Host => Ok(Namespace::Host),
         NamespaceMode::Container(other) => id_of(other).map(Namespace::Container),
         _ => Err(UnknownMode { what, mode: mode.to_owned(), known }.into()),
     };
+
     let network = match spec.network_mode.as_str() {
         "default" | "bridge" | "none" => Namespace::Private,
-        mode => one(mode, "network", "bridge, host, none, container:NAME or a cluster network")?,
+        mode => {
+            resolve(mode, "network", "bridge, host, none, container:NAME or a cluster network")?
+        }
     };
     let ipc = match spec.ipc_mode.as_str() {
         // Every private IPC namespace is shareable in Shoal, and `none` only omits /dev/shm.
@@ -38,12 +41,13 @@ pub(crate) fn namespaces<E: From<UnknownMode>>(
         mode => mode,
     };
     let known = "private, host and container:NAME";
+
     Ok(Namespaces {
         network,
-        ipc: one(ipc, "ipc", "private, shareable, none, host and container:NAME")?,
-        pid: one(&spec.pid_mode, "pid", known)?,
-        uts: one(&spec.uts_mode, "uts", known)?,
-        cgroup: one(&spec.cgroup_mode, "cgroup namespace", known)?,
+        ipc: resolve(ipc, "ipc", "private, shareable, none, host and container:NAME")?,
+        pid: resolve(&spec.pid_mode, "pid", known)?,
+        uts: resolve(&spec.uts_mode, "uts", known)?,
+        cgroup: resolve(&spec.cgroup_mode, "cgroup namespace", known)?,
         user: None,
     })
 }

@@ -51,10 +51,11 @@ impl Labels {
                 )?,
             None => return Ok(Self::default()),
         };
+
         [&labels.process]
             .into_iter()
             .chain(&labels.private)
-            .try_for_each(|one| policy::check(one))?;
+            .try_for_each(|label| policy::check(label))?;
         policy::check_transition(&labels.process)?;
         Ok(labels)
     }
@@ -92,6 +93,7 @@ impl Labels {
             let is_own = volume.is_some_and(|name| !node.volumes.is_host_visible(&name));
             return Ok(self.shared.as_deref().filter(|_| is_own));
         }
+
         if let Some(traced) = sources.find(mount)? {
             let path = traced.resolved.join(&mount.subpath);
             if is_protected(&path) || node.data_dir.starts_with(&path) {
@@ -123,9 +125,10 @@ fn is_protected(path: &Path) -> bool {
 /// Derives two categories from the container's ID, or from its `Z` sources if it has any. Otherwise
 /// a second replica or a start-first update would lock the running task out of those sources.
 fn default_level(id: &str, spec: &ContainerSpec) -> String {
-    let private = spec.mounts.iter().filter(|one| one.relabel == "Z" && !one.source.is_empty());
+    let private =
+        spec.mounts.iter().filter(|mount| mount.relabel == "Z" && !mount.source.is_empty());
     let sources: BTreeSet<_> =
-        private.map(|one| format!("{}\0{}\0", one.source, one.subpath)).collect();
+        private.map(|mount| format!("{}\0{}\0", mount.source, mount.subpath)).collect();
     let hash =
         stable_hash(if sources.is_empty() { id.to_owned() } else { String::from_iter(sources) });
     let first = hash % CATEGORIES;

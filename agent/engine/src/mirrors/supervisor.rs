@@ -50,13 +50,16 @@ struct Teardown {
 impl Supervisor {
     pub(super) fn new(node: Node, id: &str) -> Self {
         let volume = Arc::new(Mutex::new(String::new()));
-        let (owner, device, name) = (node.clone(), id.to_owned(), Arc::clone(&volume));
+        let owner = node.clone();
+        let device = id.to_owned();
+        let name = Arc::clone(&volume);
         let driver = Drbd::new(&node.volumes.device_dir(id), id, move || {
             let volumes = &owner.volumes;
             volumes.devices.revoke(&device);
             let known = volumes.device_holders(&name.lock(), &device);
             holders::kill(&owner.runtime, &volumes.device_dir(&device), &known)
         });
+
         Self {
             node,
             id: id.to_owned(),
@@ -74,9 +77,9 @@ impl Supervisor {
         let has_role = matches!(goal, Goal::Run(_));
         let name = if let Goal::Run(record) = goal { record.name.as_str() } else { "" };
         name.clone_into(&mut self.volume.lock());
-        if has_role != self.node.volumes.devices.state(&self.id).has_role
-            || matches!(goal, Goal::Stop | Goal::Delete)
-        {
+
+        let role_changed = has_role != self.node.volumes.devices.state(&self.id).has_role;
+        if role_changed || matches!(goal, Goal::Stop | Goal::Delete) {
             self.layout = LayoutCheck::Due;
         }
 
@@ -96,17 +99,20 @@ impl Supervisor {
             error: error.to_string(),
             ..DeviceState::default()
         });
+
         let delay = match goal {
             _ if !state.error.is_empty() => Some(RETRY_INTERVAL),
             Goal::Run(_) | Goal::Read => Some(POLL_INTERVAL),
             Goal::Stop | Goal::Delete => None,
         };
+
         let volumes = &self.node.volumes;
         if !has_role && volumes.devices.reports.modify_if(|all| all.remove(&self.id).is_some()) {
             tracing::info!(mirror = self.id, "mirror no longer runs on this node");
             // DRBD writes the copy's consistency to disk when the device stops.
             drop(volumes.inventory());
         }
+
         self.check_space(name, state.is_mounted);
         self.publish(name, state);
         delay
@@ -151,7 +157,8 @@ impl Supervisor {
         } else if !report.suspended
             && let Err(error) = self.check_layout()
         {
-            (report.mounted, report.error) = (false, error.to_string());
+            report.mounted = false;
+            report.error = error.to_string();
         }
 
         // The managers do not know a staged device as a mirror yet.
@@ -210,7 +217,8 @@ impl Supervisor {
         let address = |id: &str| -> Option<Ipv4Addr> {
             self.node.peers.borrow().get(id)?.overlay_address.parse().ok()
         };
-        let (local, peer) = (address(assignment.node_id)?, address(assignment.peer_id()?)?);
+        let local = address(assignment.node_id)?;
+        let peer = address(assignment.peer_id()?)?;
         let port = u16::try_from(assignment.mirror.standby.as_ref()?.port).ok()?;
         self.node.network.guards_mirror(port, peer).then_some((local.into(), peer.into()))
     }
@@ -249,10 +257,12 @@ impl Supervisor {
                 "cannot update the mirror"
             );
         }
+
         let is_new = state.is_mounted && !old.is_mounted;
         devices.states.modify_if(|all| all.insert(self.id.clone(), state.clone()) != Some(state));
         if is_new && !volume.is_empty() {
-            let (node, volume) = (self.node.clone(), volume.to_owned());
+            let node = self.node.clone();
+            let volume = volume.to_owned();
             // If this fails, the next container that mounts the volume tries again.
             shoal_spawn::blocking(move || node.volumes.replicate_labels(&volume));
         }
@@ -265,7 +275,8 @@ fn stop(driver: &mut Drbd) -> io::Result<()> {
 
 /// Stops the device whose directory is `entry` while no agent runs.
 pub(super) fn stop_unsupervised(runtime: &Runtime, entry: &DirEntry) -> io::Result<()> {
-    let (runtime, dir) = (runtime.clone(), entry.path());
+    let runtime = runtime.clone();
+    let dir = entry.path();
     let kill = move || holders::kill(&runtime, &dir, &BTreeSet::new());
     stop(&mut Drbd::new(&entry.path(), &entry.file_name().to_string_lossy(), kill))
 }

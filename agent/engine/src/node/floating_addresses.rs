@@ -67,6 +67,7 @@ async fn supervise(node: &Node) {
         }
         sleep(RETRY_INTERVAL).await;
     };
+
     let mut assignments = node.addresses.assignments.subscribe();
     loop {
         let current = assignments.borrow_and_update().clone();
@@ -87,27 +88,31 @@ async fn apply(
     keeper: &mut AddressKeeper,
     all: Vec<AddressAssignment>,
 ) -> Vec<AddressReport> {
-    let unavailable = |one: &AddressAssignment, error: String| AddressReport {
-        address: one.address.clone(),
+    let unavailable = |assignment: &AddressAssignment, error: String| AddressReport {
+        address: assignment.address.clone(),
         state: AddressState::Unavailable.into(),
         error,
         ..AddressReport::default()
     };
+
     // The managers know the subnets of all other networks.
     let subnet = node.fabric.network().subnet;
-    let (local, usable): (Vec<_>, Vec<_>) = all
-        .into_iter()
-        .partition(|one| one.address.parse::<Ipv4Addr>().is_ok_and(|ip| subnet.contains(&ip)));
+    let (local, usable): (Vec<_>, Vec<_>) = all.into_iter().partition(|assignment| {
+        assignment.address.parse::<Ipv4Addr>().is_ok_and(|ip| subnet.contains(&ip))
+    });
+
     let mut reports =
         keeper.apply(&node.id.to_string(), usable.clone()).await.unwrap_or_else(|error| {
             usable
                 .iter()
-                .map(|one| unavailable(one, format!("shoal-address has failed: {error}")))
+                .map(|assignment| {
+                    unavailable(assignment, format!("shoal-address has failed: {error}"))
+                })
                 .collect()
         });
-    reports.extend(
-        local.iter().map(|one| unavailable(one, format!("it is in the container subnet {subnet}"))),
-    );
+    reports.extend(local.iter().map(|assignment| {
+        unavailable(assignment, format!("it is in the container subnet {subnet}"))
+    }));
     for report in &mut reports {
         report.proxy_unresponsive = *node.addresses.is_proxy_hung.borrow();
     }

@@ -88,44 +88,44 @@ impl LeaderClient {
         let deadline = Instant::now() + LEADER_TIMEOUT;
         let mut channels = self.channel.subscribe();
         let mut last = "no manager is reachable".to_owned();
+
         loop {
             let Ok(channel) = timeout_at(deadline, channels.wait_for(Option::is_some)).await else {
                 return Err(LeaderError::Failed(last));
             };
             // The sender is in `self`.
             let Some(channel) = channel.ok().and_then(|channel| channel.clone()) else { continue };
+
             match timeout_at(deadline, send(DispatcherClient::new(channel))).await {
                 Ok(Ok(response)) => return Ok(response.into_inner()),
-                Ok(Err(status))
-                    if matches!(
-                        status.code(),
-                        Code::Unavailable | Code::Aborted | Code::Cancelled | Code::Unknown
-                    ) =>
-                {
-                    status.message().clone_into(&mut last);
-                }
-                Ok(Err(status)) => {
-                    let message = status.message().to_owned();
-                    let object = status.error_info().unwrap_or_default();
-                    return Err(match status.code() {
-                        Code::NotFound if object.kind == "network" => {
-                            LeaderError::NetworkNotFound(object.name)
-                        }
-                        Code::NotFound | Code::InvalidArgument => LeaderError::Invalid(message),
-                        Code::FailedPrecondition | Code::AlreadyExists => {
-                            LeaderError::Conflict(message)
-                        }
-                        _ => LeaderError::Failed(message),
-                    });
-                }
+                Ok(Err(status)) if is_transient(&status) => status.message().clone_into(&mut last),
+                Ok(Err(status)) => return Err(rejection(&status)),
                 Err(_) => {
                     return Err(LeaderError::Failed("the managers are not responding".to_owned()));
                 }
             }
+
             if Instant::now() > deadline {
                 return Err(LeaderError::Failed(last));
             }
             sleep(RETRY_INTERVAL).await;
         }
+    }
+}
+
+/// Returns whether a request that failed with `status` may succeed when it is repeated.
+fn is_transient(status: &Status) -> bool {
+    matches!(status.code(), Code::Unavailable | Code::Aborted | Code::Cancelled | Code::Unknown)
+}
+
+/// Converts the leader's rejection of a request.
+fn rejection(status: &Status) -> LeaderError {
+    let message = status.message().to_owned();
+    let object = status.error_info().unwrap_or_default();
+    match status.code() {
+        Code::NotFound if object.kind == "network" => LeaderError::NetworkNotFound(object.name),
+        Code::NotFound | Code::InvalidArgument => LeaderError::Invalid(message),
+        Code::FailedPrecondition | Code::AlreadyExists => LeaderError::Conflict(message),
+        _ => LeaderError::Failed(message),
     }
 }

@@ -74,6 +74,7 @@ impl NodeNetwork {
                     // Ignore the default route, which overlaps everything.
                     taken.iter().filter(|net| net.prefix_len() > 0).any(other)
                 };
+
                 let free = SUBNETS.into_iter().find(|subnet| !overlaps(subnet));
                 let subnet = free.unwrap_or(SUBNETS[0]);
                 if let Err(error) = shoal_files::atomic::write(file, subnet.to_string()) {
@@ -82,6 +83,7 @@ impl NodeNetwork {
                 subnet
             }
         };
+
         let network = Network {
             id: Network::LOCAL_ID.to_owned(),
             name: NAME.to_owned(),
@@ -122,8 +124,10 @@ impl NodeNetwork {
         is_short_lived: bool,
     ) -> Option<Ipv4Addr> {
         let hosts = self.network.subnet.hosts();
-        let mut free = hosts.filter(|one| *one != self.network.gateway && !used.contains(one));
-        let is_preferred = |one: &Ipv4Addr| !is_short_lived || !self.engine.awaits_cleanup(*one);
+        let mut free =
+            hosts.filter(|address| *address != self.network.gateway && !used.contains(address));
+        let is_preferred =
+            |address: &Ipv4Addr| !is_short_lived || !self.engine.awaits_cleanup(*address);
         free.clone().find(is_preferred).or_else(|| free.next())
     }
 
@@ -139,7 +143,8 @@ impl NodeNetwork {
             [IpNet::V4(network.subnet)].into_iter().chain(ipv6)
         });
         *self.subnets.write() = subnets.collect();
-        (parts.cluster, parts.is_isolated) = (cluster, is_isolated);
+        parts.cluster = cluster;
+        parts.is_isolated = is_isolated;
         self.apply(&mut parts).await
     }
 
@@ -184,6 +189,7 @@ impl NodeNetwork {
             // Containers still get their default routes, so published ports keep working.
             desired.networks.iter_mut().for_each(|network| network.internal = true);
         }
+
         parts.is_applied = false;
         let report = self.engine.apply(&desired).await?;
         parts.is_applied = true;

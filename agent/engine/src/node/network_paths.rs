@@ -23,12 +23,14 @@ const FAILURE_THRESHOLD: u32 = 3;
 pub(crate) async fn check(node: &Node, focus: &str) -> Vec<NetworkPath> {
     let peers = select(&node.peers.borrow(), &node.id.to_string(), focus);
     let address = |peer: &Peer| node.peer_addresses.address(&peer.address);
+
     let target = |peer: &Peer| {
         let port = peer.address.rsplit(':').next()?.parse().ok()?;
         Some((address(peer)?, net::Peer { port, is_unresponsive: false }))
     };
     let targets: BTreeMap<_, _> = peers.iter().filter_map(target).collect();
     let reports = node.network.check_paths(&targets).await;
+
     let path = |peer: &Peer| {
         let report = address(peer).and_then(|address| reports.peers.get(&address).copied());
         let report = report.unwrap_or_default();
@@ -49,6 +51,7 @@ pub(crate) async fn check(node: &Node, focus: &str) -> Vec<NetworkPath> {
             ..NetworkPath::default()
         }
     };
+
     // Agents on the same host need no overlay.
     let is_remote = |peer: &&Peer| address(peer).is_none_or(|ip| Some(ip) != node.address());
     peers.iter().filter(is_remote).map(path).collect()
@@ -59,7 +62,7 @@ pub(crate) async fn check(node: &Node, focus: &str) -> Vec<NetworkPath> {
 fn select(peers: &BTreeMap<String, Peer>, own: &str, focus: &str) -> Vec<Peer> {
     let ring = peers.range(own.to_owned()..).chain(peers.range(..own.to_owned()));
     let ring =
-        ring.map(|(_, peer)| peer).filter(|one| one.node_id != own && !one.heartbeat_expired);
+        ring.map(|(_, peer)| peer).filter(|peer| peer.node_id != own && !peer.heartbeat_expired);
     match focus {
         "" => ring.take(MAX_PROBED_PEERS).cloned().collect(),
         _ => ring.filter(|peer| focus == own || focus == peer.node_id).cloned().collect(),
@@ -68,22 +71,26 @@ fn select(peers: &BTreeMap<String, Peer>, own: &str, focus: &str) -> Vec<Peer> {
 
 /// Reports the paths that keep failing in the node's warnings. Never returns.
 pub(crate) async fn monitor(node: &Node) {
-    let (own, mut peers) = (node.id.to_string(), node.peers.subscribe());
+    let own = node.id.to_string();
+    let mut peers = node.peers.subscribe();
     let mut failures: BTreeMap<String, u32> = BTreeMap::new();
+
     loop {
         if failures.is_empty() {
             // The sender is in `node`.
             let _ = peers.wait_for(|peers| peers.keys().any(|id| *id != own)).await;
         }
         sleep(if failures.is_empty() { CHECK_INTERVAL } else { RECHECK_INTERVAL }).await;
+
         let mut failed = check(node, "").await;
         failed.retain(|path| {
             matches!(path.state(), NetworkPathState::Blocked | NetworkPathState::Unreachable)
         });
         let count = |id: &String| failures.get(id).map_or(1, |count| count.saturating_add(1));
         failures =
-            failed.iter().map(|one| (one.target_id.clone(), count(&one.target_id))).collect();
+            failed.iter().map(|path| (path.target_id.clone(), count(&path.target_id))).collect();
         failed.retain(|path| failures[&path.target_id] >= FAILURE_THRESHOLD);
+
         node.warnings.modify_if(|warnings| {
             let before = warnings.clone();
             warnings.overlay_port = failed.first().map_or(0, |path| path.udp_port);

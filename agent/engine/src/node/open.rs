@@ -92,34 +92,22 @@ async fn open(config: NodeConfig) -> anyhow::Result<Node> {
     let NodeConfig { runtime, network, advertised, .. } = config;
     let images = ImageStore::open(&config.data_dir.join("images"), config.registries).await?;
     let builder = Builder::new(images.clone()).await?;
-    let records = |name: &str, spare: &str| {
-        let spare = config.run_dir.join("records").join(spare);
-        StateFiles::open(config.data_dir.join(name), spare)
-            .with_context(|| format!("cannot use {}", config.data_dir.join(name).display()))
-    };
-    let statuses = StatusStore::open(records("agent", "agent")?, records("agent/tasks", "tasks")?)
-        .context("cannot read the tasks' statuses")?;
+    let statuses = open_statuses(&config.data_dir, &config.run_dir)?;
+
     let subnet = config.data_dir.join("agent/subnet");
     let fabric = NodeNetwork::open(network.clone(), &subnet).await?;
-    // Unlike build commands, registry requests are also blocked from the node-local network (SSRF).
-    let (is_isolated, own) =
-        (fabric.cluster_address_filter(), ipnet::IpNet::from(fabric.network().subnet));
-    images.set_isolated_addresses(move |address| is_isolated(address) || own.contains(&address));
+    isolate_registry_requests(&images, &fabric);
+
     let peer_addresses = PeerAddresses::open(config.data_dir.join("agent/hosts"));
     peer_addresses.resolve_own(&advertised.borrow());
-    let written = WritableDirStore::open(
-        config.data_dir.join("agent/written.list"),
-        config.run_dir.join(shoal_files::writable_dirs::FILE),
-        ["images", "files", "copies", "logs", "containers"]
-            .map(|name| config.data_dir.join(name))
-            .into_iter()
-            // With `--ipc host`, containers can write to /dev/shm without an explicit mount.
-            .chain([config.run_dir.clone(), "/dev/shm".into()]),
-    );
+    let writable_dirs = open_writable_dirs(&config.data_dir, &config.run_dir);
+
     let mut ports = Ports::open(&statuses);
-    let (api, metrics, registry) =
-        (config.api_listen, config.metrics_listen, config.registry_listen);
+    let api = config.api_listen;
+    let metrics = config.metrics_listen;
+    let registry = config.registry_listen;
     ports.reserve_for_agent(&network, config.listen, api, metrics, registry).await;
+
     let warnings = watch::Sender::default();
     let running = runtime.list()?;
     let log_shipper = LogShipper::open(config.data_dir.join("logs"), &running, warnings.clone());
@@ -131,6 +119,7 @@ async fn open(config: NodeConfig) -> anyhow::Result<Node> {
         warnings.clone(),
     )
     .await?;
+
     let shared = Shared {
         id: config.id,
         name: config.name,
@@ -158,7 +147,7 @@ async fn open(config: NodeConfig) -> anyhow::Result<Node> {
         local_copies: LocalCopies::new(&config.data_dir),
         volumes: Volumes::open(config.data_dir.join("volumes"))?,
         volume_steps: watch::Sender::default(),
-        writable_dirs: written.context("cannot open the list of container-writable directories")?,
+        writable_dirs: writable_dirs?,
         strict_mounts: config.strict_mounts,
         default_ulimits: config.default_ulimits,
         memory_limits: config.memory_limits,
@@ -185,6 +174,37 @@ async fn open(config: NodeConfig) -> anyhow::Result<Node> {
         leaving: Mutex::default(),
     };
     Ok(Node { shared: OpaqueArc::new(shared) })
+}
+
+fn open_statuses(data_dir: &Path, run_dir: &Path) -> anyhow::Result<StatusStore> {
+    let records = |name: &str, spare: &str| {
+        let spare = run_dir.join("records").join(spare);
+        StateFiles::open(data_dir.join(name), spare)
+            .with_context(|| format!("cannot use {}", data_dir.join(name).display()))
+    };
+    StatusStore::open(records("agent", "agent")?, records("agent/tasks", "tasks")?)
+        .context("cannot read the tasks' statuses")
+}
+
+/// Blocks registry requests to the cluster's networks. Unlike build commands, they are also blocked
+/// from the node-local network (SSRF).
+fn isolate_registry_requests(images: &ImageStore, fabric: &NodeNetwork) {
+    let is_isolated = fabric.cluster_address_filter();
+    let own = ipnet::IpNet::from(fabric.network().subnet);
+    images.set_isolated_addresses(move |address| is_isolated(address) || own.contains(&address));
+}
+
+fn open_writable_dirs(data_dir: &Path, run_dir: &Path) -> anyhow::Result<WritableDirStore> {
+    let opened = WritableDirStore::open(
+        data_dir.join("agent/written.list"),
+        run_dir.join(shoal_files::writable_dirs::FILE),
+        ["images", "files", "copies", "logs", "containers"]
+            .map(|name| data_dir.join(name))
+            .into_iter()
+            // With `--ipc host`, containers can write to /dev/shm without an explicit mount.
+            .chain([run_dir.to_owned(), "/dev/shm".into()]),
+    );
+    opened.context("cannot open the list of container-writable directories")
 }
 
 async fn open_ingress(

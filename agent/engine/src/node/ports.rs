@@ -96,6 +96,7 @@ impl Ports {
     ) {
         network.set_agent_ports(listen, &[api, metrics, registry]);
         let everywhere = |port| Some(SocketAddr::from(([0; 4], port)));
+
         for (purpose, protocol, address) in [
             ("cluster port", PortProtocol::Tcp, Some(listen)),
             ("overlay network", PortProtocol::Udp, everywhere(OVERLAY_PORT)),
@@ -162,19 +163,55 @@ impl Ports {
             return Ok(Vec::new());
         }
         let _guard = self.allocating.lock().await;
+
         let numbered = || wanted.iter().filter(|port| port.published_port != 0);
+        let mut taken = self.wait_until_free(node, owner, wanted, before).await?;
+        let sockets: Vec<PublishedPort> = numbered().filter_map(host_port).collect();
+        node.network.claim_ports(owner, holder, &sockets).await?;
+        numbered().for_each(|port| taken.add(owner, port));
+
+        let is_picked = |port: &PortSpec| port.published_port == 0 && is_udp(port);
+        let in_use = match wanted.iter().any(is_picked) {
+            true => node.network.udp_source_ports().await,
+            false => BTreeSet::new(),
+        };
+
+        let mut allocated = Vec::with_capacity(wanted.len());
+        for spec in wanted {
+            let mut spec = spec.clone();
+            if spec.published_port == 0 {
+                spec = pick(node, owner, holder, &taken, &in_use, &spec).await?;
+                taken.add(owner, &spec);
+            }
+            allocated.push(spec);
+        }
+
+        self.insert(owner, allocated.clone());
+        Ok(allocated)
+    }
+
+    /// Checks that the numbered ports in `wanted` are free, and returns the ports that others use.
+    async fn wait_until_free(
+        &self,
+        node: &Node,
+        owner: &str,
+        wanted: &[PortSpec],
+        before: &[PortSpec],
+    ) -> Result<UsedPorts, PortError> {
         let own = node.id.to_string();
         let used = |assigned| UsedPorts::by_others(&self.allocations.lock(), assigned, &own, owner);
         let of_containers = used(Arc::default());
         let deadline = Instant::now() + SERVICE_REMOVAL_TIMEOUT;
-        let mut taken = loop {
+
+        loop {
             let taken = used(node.statuses.assignments());
-            let checked = numbered().try_for_each(|one| {
-                let was_its_own = before.iter().any(|own| own.overlaps(one));
-                if was_its_own { &of_containers } else { &taken }.check(one)
-            });
+            let checked =
+                wanted.iter().filter(|port| port.published_port != 0).try_for_each(|port| {
+                    let was_its_own = before.iter().any(|own| own.overlaps(port));
+                    if was_its_own { &of_containers } else { &taken }.check(port)
+                });
             match checked {
-                Ok(()) => break taken,
+                Ok(()) => return Ok(taken),
                 // The service may just have been removed, before this node was notified.
                 Err(PortError::Published { publisher: Publisher::Service(_), .. })
                     if Instant::now() < deadline =>
@@ -183,26 +220,7 @@ impl Ports {
                 }
                 Err(error) => return Err(error),
             }
-        };
-        let sockets: Vec<PublishedPort> = numbered().filter_map(host_port).collect();
-        node.network.claim_ports(owner, holder, &sockets).await?;
-        numbered().for_each(|one| taken.add(owner, one));
-        let is_picked = |one: &PortSpec| one.published_port == 0 && is_udp(one);
-        let in_use = match wanted.iter().any(is_picked) {
-            true => node.network.udp_source_ports().await,
-            false => BTreeSet::new(),
-        };
-        let mut allocated = Vec::with_capacity(wanted.len());
-        for one in wanted {
-            let mut one = one.clone();
-            if one.published_port == 0 {
-                one = pick(node, owner, holder, &taken, &in_use, &one).await?;
-                taken.add(owner, &one);
-            }
-            allocated.push(one);
         }
-        self.insert(owner, allocated.clone());
-        Ok(allocated)
     }
 }
 
@@ -216,13 +234,13 @@ async fn pick(
     in_use: &BTreeSet<u16>,
     wanted: &PortSpec,
 ) -> Result<PortSpec, PortError> {
-    let is_in_use = |one: &PortSpec| {
-        is_udp(one) && u16::try_from(one.published_port).is_ok_and(|port| in_use.contains(&port))
+    let is_in_use = |spec: &PortSpec| {
+        is_udp(spec) && u16::try_from(spec.published_port).is_ok_and(|port| in_use.contains(&port))
     };
-    let unused = taken.free(wanted).filter(|one| !is_in_use(one));
-    for one in unused.chain(taken.free(wanted).filter(is_in_use)) {
-        match node.network.claim_ports(owner, holder, host_port(&one).as_slice()).await {
-            Ok(()) => return Ok(one),
+    let unused = taken.free(wanted).filter(|candidate| !is_in_use(candidate));
+    for candidate in unused.chain(taken.free(wanted).filter(is_in_use)) {
+        match node.network.claim_ports(owner, holder, host_port(&candidate).as_slice()).await {
+            Ok(()) => return Ok(candidate),
             // The agent, a task or a host process holds the port.
             Err(NetworkError::PortInUse { .. }) => {}
             Err(error) => return Err(error.into()),
@@ -261,7 +279,7 @@ impl UsedPorts {
     ) -> Self {
         let mut taken = Self { containers: Vec::new(), assigned, node: node.to_owned() };
         for (id, ports) in allocations.iter().filter(|(id, _)| *id != owner) {
-            ports.iter().for_each(|one| taken.add(id, one));
+            ports.iter().for_each(|port| taken.add(id, port));
         }
         taken
     }
@@ -280,7 +298,8 @@ impl UsedPorts {
 
     fn check(&self, wanted: &PortSpec) -> Result<(), PortError> {
         let Some((publisher, used)) = self.conflict(wanted) else { return Ok(()) };
-        let (port, protocol) = (wanted.published_port.max(used.published_port), wanted.protocol());
+        let port = wanted.published_port.max(used.published_port);
+        let protocol = wanted.protocol();
         Err(PortError::Published { port, protocol, publisher })
     }
 
@@ -288,7 +307,7 @@ impl UsedPorts {
     fn free(&self, wanted: &PortSpec) -> impl Iterator<Item = PortSpec> {
         let numbers = range(wanted);
         let with = move |number| PortSpec { published_port: number, ..wanted.clone() };
-        numbers.map(with).filter(move |one| self.conflict(one).is_none())
+        numbers.map(with).filter(move |candidate| self.conflict(candidate).is_none())
     }
 }
 
@@ -339,7 +358,7 @@ mod tests {
     }
 
     fn first(taken: &UsedPorts, wanted: &PortSpec) -> Option<u32> {
-        taken.free(wanted).next().map(|one| one.published_port)
+        taken.free(wanted).next().map(|port| port.published_port)
     }
 
     #[test]
@@ -371,7 +390,7 @@ mod tests {
         let wanted = |to| PortSpec { published_from: 8000, published_to: to, ..port(0) };
         let taken = UsedPorts::by_others(&allocations, Arc::default(), "node", "own");
         let free =
-            |to| -> Vec<u32> { taken.free(&wanted(to)).map(|one| one.published_port).collect() };
+            |to| -> Vec<u32> { taken.free(&wanted(to)).map(|port| port.published_port).collect() };
         assert_eq!((free(8002), free(8000)), (vec![8001, 8002], vec![]));
     }
 

@@ -154,8 +154,10 @@ impl StatusStore {
 
     /// Writes all unsaved state.
     fn save(&self) -> io::Result<()> {
-        let (mut unsaved, mut saved) = (self.unsaved.lock(), Ok(()));
-        let mut fails = |one: io::Result<()>| one.map_err(|error| saved = Err(error)).is_err();
+        let mut unsaved = self.unsaved.lock();
+        let mut saved = Ok(());
+        let mut fails =
+            |result: io::Result<()>| result.map_err(|error| saved = Err(error)).is_err();
         if unsaved.assignments {
             unsaved.assignments = fails(unsaved.files.save(&self.own, &self.assignments()));
         }

@@ -43,39 +43,22 @@ impl UsernsPolicy {
         let find_overlap = |range| {
             [range, IdRange::NAMESPACE_OWNERS]
                 .into_iter()
-                .find_map(|one| overlapping_user(one, etc, &can_log_in))
+                .find_map(|candidate| overlapping_user(candidate, etc, &can_log_in))
         };
-        let range = match setting {
-            None => {
-                if let Some(login) = find_overlap(DEFAULT_RANGE) {
-                    let finding = HostCheck::Security.note(
-                        format!(
-                            "user {login} has full access to containers with --userns remapped"
-                        ),
-                        "set userns-remap in agent.toml to a range without that user's IDs",
-                    );
-                    shoal_findings::set("userns-range", [finding]);
-                }
-                return Ok(Self { range: DEFAULT_RANGE, by_default: false });
+
+        let Some(setting) = setting else {
+            if let Some(login) = find_overlap(DEFAULT_RANGE) {
+                let finding = HostCheck::Security.note(
+                    format!("user {login} has full access to containers with --userns remapped"),
+                    "set userns-remap in agent.toml to a range without that user's IDs",
+                );
+                shoal_findings::set("userns-range", [finding]);
             }
-            Some("default") => DEFAULT_RANGE,
-            Some(text) => match text.split_once(':') {
-                Some((first, count)) => numbers(first, count)
-                    .map(|(first, count)| IdRange { uid: first, gid: first, count })
-                    .ok_or_else(|| anyhow!("{text:?} is not of the form FIRST:COUNT"))?,
-                None => subordinate(text, etc)?,
-            },
+            return Ok(Self { range: DEFAULT_RANGE, by_default: false });
         };
-        if range.uid == 0 || range.gid == 0 || range.count < 1000 {
-            bail!("the range must exclude ID 0 and contain at least 1000 IDs");
-        }
-        let IdRange { uid: first, count, .. } = IdRange::NAMESPACE_OWNERS;
-        if range.uid < first + count && first < range.uid.saturating_add(range.count) {
-            bail!(
-                "the range must not overlap {first}:{count}, which is reserved for namespace \
-                 owners"
-            );
-        }
+
+        let range = parse_range(setting, etc)?;
+        check_range(range)?;
         if let Some(login) = find_overlap(range) {
             bail!(
                 "{login} can log in on this host and owns some of these IDs (/etc/passwd, \
@@ -100,6 +83,7 @@ impl UsernsPolicy {
         if !remapped {
             return Ok(None);
         }
+
         let clash = [
             ("--privileged", spec.privileged),
             ("--network host", spec.network_mode == "host"),
@@ -174,6 +158,7 @@ fn overlapping_user(
         ("subuid", parse_subid, range.uid),
         ("subgid", parse_subid, range.gid),
     ];
+
     files.into_iter().find_map(|(file, read, begin)| {
         let text = crate::host::read_lossy(etc.join(file));
         let has_some = |&(owner, (first, count)): &(&str, (u32, u32))| {
@@ -183,6 +168,31 @@ fn overlapping_user(
         };
         text.lines().filter_map(read).find(has_some).map(|(owner, _)| owner.to_owned())
     })
+}
+
+/// Parses a `userns-remap` setting: `default`, `FIRST:COUNT`, or a user with subordinate IDs.
+fn parse_range(text: &str, etc: &Path) -> anyhow::Result<IdRange> {
+    if text == "default" {
+        return Ok(DEFAULT_RANGE);
+    }
+    match text.split_once(':') {
+        Some((first, count)) => numbers(first, count)
+            .map(|(first, count)| IdRange { uid: first, gid: first, count })
+            .ok_or_else(|| anyhow!("{text:?} is not of the form FIRST:COUNT")),
+        None => subordinate(text, etc),
+    }
+}
+
+/// Rejects a range that is too small or includes reserved IDs.
+fn check_range(range: IdRange) -> anyhow::Result<()> {
+    if range.uid == 0 || range.gid == 0 || range.count < 1000 {
+        bail!("the range must exclude ID 0 and contain at least 1000 IDs");
+    }
+    let IdRange { uid: first, count, .. } = IdRange::NAMESPACE_OWNERS;
+    if range.uid < first + count && first < range.uid.saturating_add(range.count) {
+        bail!("the range must not overlap {first}:{count}, which is reserved for namespace owners");
+    }
+    Ok(())
 }
 
 #[cfg(test)]

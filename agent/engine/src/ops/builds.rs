@@ -116,18 +116,24 @@ impl BuildOps {
                 "the first build message must be the build spec".to_owned(),
             ));
         };
-        let (name, dockerfile) = (spec.dockerfile_name.clone(), spec.dockerfile.clone());
+
+        let name = spec.dockerfile_name.clone();
+        let dockerfile = spec.dockerfile.clone();
         let (ssh_sender, mut ssh_requests) = mpsc::channel(1);
         let (mut request, uploads) = self::request(&self.node, spec, process, &ssh_sender)?;
-        let (builder, stop) = (self.node.builder.clone(), self.stop.clone());
+
+        let builder = self.node.builder.clone();
+        let stop = self.stop.clone();
         let runner = Arc::new(self.commands.for_build(&request.spec));
         let (sender, stream) = mpsc::channel(BACKLOG);
+
         let produce = async move {
             let (progress, mut updates) = mpsc::channel(BACKLOG);
             if request.spec.on_demand {
                 let client = StreamClient::new(progress.clone(), uploads.clone(), ssh_sender);
                 request.client = Some(Arc::new(client));
             }
+
             let ssh = PendingRequests::default();
             let forward = async {
                 loop {
@@ -141,17 +147,20 @@ impl BuildOps {
                     }
                 }
             };
+
             let work = async {
                 let _receive =
                     AbortOnDropHandle::new(shoal_spawn::task(receive(parts, uploads, ssh.clone())));
                 builder.build(runner, request, progress).await
             };
+
             let built = tokio::select! {
                 (built, ()) = async { tokio::join!(work, forward) } => built,
                 // The client disconnected, so cancel the build.
                 () = sender.closed() => return,
                 () = stop.cancelled() => Err(BuildError::Stopped),
             };
+
             let built = built.map_err(|error| match &dockerfile {
                 Some(text) => dockerfile_errors::annotate(error, &name, text),
                 None => error,
@@ -160,6 +169,7 @@ impl BuildOps {
             // The client may have disconnected.
             let _ = sender.send(last.map_err(OpError::from)).await;
         };
+
         Ok(response_stream::spawn(produce, stream))
     }
 
@@ -176,9 +186,12 @@ impl BuildOps {
         // `system prune` frees all of the node's caches with this call.
         let is_unfiltered = until.is_none() && keep_bytes == 0 && kind.is_empty();
         let copies = if is_unfiltered { self.node.local_copies.prune().await } else { 0 };
+
         let default_cutoff = || SystemTime::now().checked_sub(CACHE_RETENTION).filter(|_| !all);
         let until = until.as_ref().map(system_time).or_else(default_cutoff);
-        let (images, options) = (&self.node.images, PruneSteps { until, keep_bytes });
+        let images = &self.node.images;
+        let options = PruneSteps { until, keep_bytes };
+
         let pruned = match kind.as_str() {
             "" => images.prune_build_cache(options, all).await,
             "step" => images.prune_build_cache(options, false).await,
@@ -194,6 +207,7 @@ impl BuildOps {
 pub(super) async fn cache_entries(node: &Node) -> Result<Vec<BuildCacheEntry>, OpError> {
     let list = node.images.build_cache().await;
     let (steps, dirs) = list.map_err(|error| OpError::Failed(error.to_string()))?;
+
     let steps = steps.into_iter().map(|step| BuildCacheEntry {
         id: step.id.short().to_owned(),
         description: step.description,
@@ -204,6 +218,7 @@ pub(super) async fn cache_entries(node: &Node) -> Result<Vec<BuildCacheEntry>, O
         uses: step.uses,
         in_use: step.in_use,
     });
+
     let dirs = dirs.into_iter().map(|dir| BuildCacheEntry {
         id: dir.id,
         description: dir.name,

@@ -119,7 +119,10 @@ fn log_warnings(config: &v1::ContainerConfig) -> Vec<String> {
 fn limit_warnings(config: &v1::ContainerConfig) -> Vec<String> {
     let needed = config.spec.as_ref().map(v1::ContainerSpec::limit_features).unwrap_or_default();
     let findings = shoal_findings::current().into_iter();
-    findings.filter(|one| needed.contains(&one.feature())).map(|one| one.summary()).collect()
+    findings
+        .filter(|finding| needed.contains(&finding.feature()))
+        .map(|finding| finding.summary())
+        .collect()
 }
 
 fn with_warnings(mut response: ContainerResponse, warnings: Vec<String>) -> ContainerResponse {
@@ -140,18 +143,21 @@ impl ContainerOps {
     ) -> Result<v1::CreateContainerResponse, OpError> {
         let has_platform = request.platform.is_some();
         let container = self.standalone.create(request, &caller).await?;
+
         let image = self.node().images.platform_of(&container.record().image_id);
         let mismatch = image
             .filter(|_| !has_platform)
             .and_then(|image| crate::host::platform_mismatch(&image));
         let mismatch = mismatch.map(|text| format!("{text}; select one with --platform"));
+
         let config = container.record().config.unwrap_or_default();
         // A refused mount is reported when the container starts.
         let mut warnings = self.check_mounts(&container).unwrap_or_default();
         warnings.extend(port_warning(&config));
         let mounts = config.spec().mounts.iter();
-        warnings
-            .extend(mounts.filter_map(|one| crate::container::docker_data_hint(self.node(), one)));
+        warnings.extend(
+            mounts.filter_map(|mount| crate::container::docker_data_hint(self.node(), mount)),
+        );
         warnings.extend(log_warnings(&config));
         warnings.extend(limit_warnings(&config));
         warnings.extend(self.standalone.lan_port_warning(&container).await);
@@ -176,6 +182,7 @@ impl ContainerOps {
             let message = "cannot start a paused container, try unpause instead";
             return Err(OpError::Conflict(message.to_owned()));
         }
+
         match self.standalone.start(&container, None).await {
             Ok(_) => {
                 let response = self.persist_and_reply(&container).await?;
@@ -405,7 +412,8 @@ impl ContainerOps {
         request: ContainerRequest,
     ) -> Result<v1::TopContainerResponse, OpError> {
         let target = self.target(&request.container)?;
-        let (runtime, id) = (self.node().runtime.clone(), target.id().to_owned());
+        let runtime = self.node().runtime.clone();
+        let id = target.id().to_owned();
         // Listing many processes can block.
         let list = move || top::processes(&runtime.processes(&id));
         let processes = shoal_spawn::blocking(list).await?;
@@ -427,7 +435,8 @@ impl ContainerOps {
         &self,
         request: v1::GetContainerCountersRequest,
     ) -> Result<v1::GetContainerCountersResponse, OpError> {
-        let (node, target) = (self.node().clone(), self.target(&request.container)?);
+        let node = self.node().clone();
+        let target = self.target(&request.container)?;
         Ok(shoal_spawn::blocking(move || stats::counters(&node, &target)).await?)
     }
 
@@ -457,6 +466,7 @@ impl ContainerOps {
         let target = self.target(&request.container)?;
         let comment = ("comment", request.comment.clone());
         let reference = ("imageRef", request.reference.clone());
+
         let id = match &target {
             // Prevent a concurrent start, stop or removal.
             Target::Standalone(container) => {
@@ -468,6 +478,7 @@ impl ContainerOps {
                 commit::commit(self.node(), &target, request, &caller).await?
             }
         };
+
         self.standalone.emit_target_event(
             &target,
             "commit",

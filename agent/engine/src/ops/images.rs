@@ -64,6 +64,28 @@ fn platform(platform: Option<v1::Platform>) -> Platform {
     }
 }
 
+fn import_options(header: v1::ImportImageHeader) -> Result<ImportOptions, OpError> {
+    let reference = match header.reference.as_str() {
+        "" => None,
+        name => Some(name.parse()?),
+    };
+
+    let mut options = ImportOptions { reference, ..ImportOptions::default() };
+    options.cmd = header.cmd;
+    options.entrypoint = header.entrypoint;
+    options.env = header.env;
+    options.expose = header.expose;
+    options.working_dir = Some(header.working_dir).filter(|dir| !dir.is_empty());
+    options.user = Some(header.user).filter(|user| !user.is_empty());
+    options.labels = header.labels;
+    options.changes = header.changes;
+    options.platform = platform(header.platform);
+    if !header.comment.is_empty() {
+        options.comment = header.comment;
+    }
+    Ok(options)
+}
+
 fn to_proto(image: ImageSummary) -> v1::ImageSummary {
     v1::ImageSummary {
         id: image.id.to_string(),
@@ -142,9 +164,11 @@ impl ImageOps {
             && reference.registry() == DOCKER_HUB
             && !self.images.has_own_tag(&reference)
         {
-            let (digest, origin) = (deployed_local_digest, ImageOrigin::Local.into());
+            let digest = deployed_local_digest;
+            let origin = ImageOrigin::Local.into();
             return Ok(v1::ResolveImageResponse { digest, cached: true, origin });
         }
+
         let has_login = registry_auth.is_some();
         let credentials = self.node.registry_auth(registry_auth).for_reader(reader);
         let found = self.images.pin(&reference, &credentials).await?;
@@ -152,8 +176,12 @@ impl ImageOps {
         if let Some(id) = self.images.id_of(found.digest.as_str()).filter(|_| found.is_local) {
             self.images.authorize(&id, &reference.familiar(), &credentials).await?;
         }
-        let (digest, cached) = (found.digest.to_string(), found.is_cached);
-        let (pinned, shared) = (reference.with_digest(found.digest), self.node.registry_auth(None));
+
+        let digest = found.digest.to_string();
+        let cached = found.is_cached;
+        let pinned = reference.with_digest(found.digest);
+        let shared = self.node.registry_auth(None);
+
         let origin = if found.is_local {
             ImageOrigin::Local
         } else if has_login && !cached && self.images.is_refused(&pinned, &shared).await {
@@ -178,6 +206,7 @@ impl ImageOps {
             }
             None => (self.images.inspect_remote(&reference, &credentials).await?, credentials),
         };
+
         if request.with_volumes
             && let Ok(digest) = found.digest.parse()
         {
@@ -202,7 +231,8 @@ impl ImageOps {
         &self,
         request: v1::ReplicateImageRequest,
     ) -> Result<v1::ReplicateImageResponse, OpError> {
-        let (reference, origin) = (Reference::from_str(&request.reference)?, request.origin());
+        let reference = Reference::from_str(&request.reference)?;
+        let origin = request.origin();
         if reference.digest().is_none() {
             return Err(OpError::Invalid(format!(
                 "cannot replicate {reference}: it has no digest"
@@ -240,7 +270,9 @@ impl ImageOps {
         let platform = platform(request.platform);
         let name = request.reference;
         let credentials = self.node.registry_auth(request.registry_auth).for_reader(request.reader);
-        let (images, history) = (self.images.clone(), Arc::clone(self.standalone.history()));
+        let images = self.images.clone();
+        let history = Arc::clone(self.standalone.history());
+
         let (sender, stream) = mpsc::channel(BACKLOG);
         let produce = async move {
             let updates = sender.clone();
@@ -252,6 +284,7 @@ impl ImageOps {
                 images.detect_damage(&reference).await;
                 pull.await
             };
+
             let result = tokio::select! {
                 result = pull => result,
                 // The client disconnected. Cancel the pull unless other callers share it.
@@ -267,6 +300,7 @@ impl ImageOps {
             // The client may have disconnected.
             let _ = sender.send(last).await;
         };
+
         Ok(response_stream::spawn(produce, stream))
     }
 
@@ -277,10 +311,13 @@ impl ImageOps {
         use push_image_progress::Progress;
         self.check_push()?;
         let v1::PushImageRequest { reference, registry_auth, by_digest, reader } = request;
-        let (node, name) = (self.node.clone(), reference);
+
+        let node = self.node.clone();
+        let name = reference;
         let reference = Reference::from_str(&name)?;
         let credentials = self.node.registry_auth(registry_auth).for_reader(reader);
         let images = self.images.clone();
+
         let (sender, stream) = mpsc::channel(BACKLOG);
         let produce = async move {
             let updates = sender.clone();
@@ -290,6 +327,7 @@ impl ImageOps {
                     let _ = updates.try_send(Ok(pushed(Progress::Layer(layer(progress)))));
                 }
             });
+
             let result = tokio::select! {
                 result = push => result,
                 () = sender.closed() => return,
@@ -307,6 +345,7 @@ impl ImageOps {
             // The client may have disconnected.
             let _ = sender.send(last).await;
         };
+
         Ok(response_stream::spawn(produce, stream))
     }
 
@@ -317,28 +356,14 @@ impl ImageOps {
         process: Option<i32>,
     ) -> Result<v1::ImportImageResponse, OpError> {
         use import_image_request::Part;
+
         let mut parts = request;
         let first = parts.next().await.transpose()?.and_then(|first| first.part);
         let Some(Part::Header(header)) = first else {
             return Err(OpError::Invalid("the first import message must be a header".to_owned()));
         };
-        let reference = match header.reference.as_str() {
-            "" => None,
-            name => Some(name.parse()?),
-        };
-        let mut options = ImportOptions { reference, ..ImportOptions::default() };
-        options.cmd = header.cmd;
-        options.entrypoint = header.entrypoint;
-        options.env = header.env;
-        options.expose = header.expose;
-        options.working_dir = Some(header.working_dir).filter(|dir| !dir.is_empty());
-        options.user = Some(header.user).filter(|user| !user.is_empty());
-        options.labels = header.labels;
-        options.changes = header.changes;
-        options.platform = platform(header.platform);
-        if !header.comment.is_empty() {
-            options.comment = header.comment;
-        }
+        let options = import_options(header)?;
+
         let parts = parts.map(|part| match part?.part {
             Some(Part::Archive(part)) => Ok(part),
             _ => Err(OpError::Invalid(
@@ -350,6 +375,7 @@ impl ImageOps {
             image = self.images.import(archive, options) => image?,
             () = caller.disconnected() => return Err(OpError::Cancelled("import canceled: the client disconnected".to_owned())),
         };
+
         let name = image.tags.first().map_or("", |name| name);
         record_event(&self.node, "import", image.id.as_str(), name).await;
         Ok(v1::ImportImageResponse { image: Some(summary(&image)) })

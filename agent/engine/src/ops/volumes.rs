@@ -55,6 +55,7 @@ impl VolumeOps {
                 || crate::host::random_bits().map_err(|error| OpError::Failed(error.to_string()));
             name = format!("{:032x}{:032x}", bits()?, bits()?);
         }
+
         self.blocking(move |standalone| {
             let node = standalone.node();
             let is_new = node.volumes.find(&name).is_err();
@@ -75,7 +76,8 @@ impl VolumeOps {
     ) -> Result<v1::ListVolumesResponse, OpError> {
         let sizes = request.sizes;
         self.blocking(move |standalone| {
-            let (node, users) = (standalone.node(), users(standalone)?);
+            let node = standalone.node();
+            let users = users(standalone)?;
             let all = node.volumes.all()?.into_iter();
             let mut volumes: Vec<v1::Volume> =
                 all.map(|volume| to_proto(node, volume, &users)).collect();
@@ -129,7 +131,8 @@ impl VolumeOps {
         request: v1::DeleteSnapshotsRequest,
     ) -> Result<v1::DeleteSnapshotsResponse, OpError> {
         let repository = request.repository.unwrap_or_default();
-        let (node, secrets) = (self.standalone.node(), repository.secrets.unwrap_or_default());
+        let node = self.standalone.node();
+        let secrets = repository.secrets.unwrap_or_default();
         match backup::delete(node, &repository.location, &secrets, &request.ids).await {
             Ok(()) => Ok(v1::DeleteSnapshotsResponse {}),
             Err(error) => Err(OpError::Conflict(error.to_string())),
@@ -141,7 +144,8 @@ impl VolumeOps {
         request: v1::CheckRepositoryRequest,
     ) -> Result<v1::CheckRepositoryResponse, OpError> {
         let repository = request.repository.unwrap_or_default();
-        let (node, secrets) = (self.standalone.node(), repository.secrets.unwrap_or_default());
+        let node = self.standalone.node();
+        let secrets = repository.secrets.unwrap_or_default();
         match backup::check(node, &repository.location, &secrets, request.read_all).await {
             Ok(damage) => Ok(v1::CheckRepositoryResponse { damage: damage.unwrap_or_default() }),
             Err(error) => Err(OpError::Conflict(error.to_string())),
@@ -189,12 +193,14 @@ fn to_proto(node: &Node, mut volume: Volume, users: &[VolumeUser]) -> v1::Volume
     if let Some(options) = volume.options.get_mut("o") {
         *options = without_secrets(options);
     }
+
     let records = node.volumes.records();
     let backup = records
         .borrow()
         .values()
-        .find(|one| one.copy_id == volume.copy_id && !volume.is_stale)
-        .and_then(|one| one.backup.clone());
+        .find(|record| record.copy_id == volume.copy_id && !volume.is_stale)
+        .and_then(|record| record.backup.clone());
+
     v1::Volume {
         backup,
         driver: "local".to_owned(),
@@ -239,10 +245,12 @@ fn users(standalone: &StandaloneContainers) -> Result<Vec<VolumeUser>, VolumeErr
     let mut owned = node.volumes.by_user()?;
     let mut anonymous = |container: &str| owned.remove(container).unwrap_or_default();
     let mut users = Vec::new();
+
     for entry in standalone.all() {
         let spec = entry.record().config.unwrap_or_default().spec.unwrap_or_default();
         users.push(VolumeUser::new(entry.name(), anonymous(&entry.id), &spec));
     }
+
     let leaving: Vec<Task> = node.leaving().values().cloned().collect();
     for mut task in task::all(node).into_iter().chain(leaving) {
         let name = format!("{}.{}", task.service_name, task.slot);

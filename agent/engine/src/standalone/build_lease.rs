@@ -35,6 +35,7 @@ impl StandaloneContainers {
             attached: true,
             ..ContainerRecord::default()
         };
+
         let Some(name) = network else {
             self.lease_local_address(&mut record)?;
             return Ok(self.leased_attachments(&record));
@@ -43,6 +44,7 @@ impl StandaloneContainers {
         lock(&self.shared.leased).insert(id.to_owned(), record.clone());
         record.networks = self.allocate_attachments(&record).await?;
         lock(&self.shared.leased).insert(id.to_owned(), record.clone());
+
         for allocated in &record.networks {
             self.wait_for_network(&allocated.network_id, name).await?;
         }
@@ -53,9 +55,10 @@ impl StandaloneContainers {
     fn lease_local_address(&self, record: &mut ContainerRecord) -> Result<(), StandaloneError> {
         let list = lock(&self.shared.list);
         let mut leased = lock(&self.shared.leased);
-        let own = list.values().filter_map(|one| lock(&one.record).address.parse().ok());
+        let own =
+            list.values().filter_map(|container| lock(&container.record).address.parse().ok());
         let used: BTreeSet<Ipv4Addr> =
-            own.chain(leased.values().filter_map(|one| one.address.parse().ok())).collect();
+            own.chain(leased.values().filter_map(|lease| lease.address.parse().ok())).collect();
         let fabric = &self.node().fabric;
         let address = fabric.free_address(&used, true).ok_or_else(|| {
             let subnet = fabric.network().subnet;

@@ -20,6 +20,7 @@ impl StandaloneContainers {
         let _busy = container.lock_lifecycle().await;
         let mut config = container.record().config.unwrap_or_default();
         let mode = config.spec.get_or_insert_default().network_mode.clone();
+
         if NamespaceMode::parse(&wanted.network).replaces_networks() {
             return check_mode_unchanged(container, &wanted.network);
         }
@@ -30,8 +31,10 @@ impl StandaloneContainers {
                 container.name()
             )));
         }
-        let (before, mut all) = (container.record(), networks(&config));
-        match all.iter().position(|one| is_same(one, &wanted)) {
+
+        let before = container.record();
+        let mut all = networks(&config);
+        match all.iter().position(|network| is_same(network, &wanted)) {
             Some(_) if before.attached => {
                 return Err(StandaloneError::Conflict(format!(
                     "endpoint with name {} already exists in network {}",
@@ -45,12 +48,15 @@ impl StandaloneContainers {
             }
             None => all.push(wanted),
         }
+
         config.spec.get_or_insert_default().network_mode.clear();
         config.networks = all;
         check(&config)?;
+
         let mut after = ContainerRecord { config: Some(config), ..before.clone() };
         after.networks = self.reserve_attachments(&after).await?;
         self.change(container, |record| copy_networks(record, &after));
+
         let rewired = self.rewire(container, &before).await;
         if rewired.is_err() {
             // Report the original error. If this rollback fails, the managers are updated at the
@@ -75,39 +81,10 @@ impl StandaloneContainers {
         if NamespaceMode::parse(name).replaces_networks() {
             return check_mode_unchanged(standalone, name);
         }
+
         let record = standalone.record();
-        let mut config = record.config.clone().unwrap_or_default();
-        let mut all = networks(&config);
-        let requested =
-            ContainerNetwork { network: name.to_owned(), ..ContainerNetwork::default() };
-        let by_id =
-            cluster_networks(&config).into_iter().zip(&record.networks).find(|(one, allocated)| {
-                allocated.network_id == name
-                    || self.name_of(&allocated.network_id).as_deref() == Some(name)
-                    || one.network == name
-            });
-        let by_id = by_id.map(|(one, _)| one.network);
-        let before = all.len();
-        all.retain(|one| !is_same(one, &requested) && by_id.as_ref() != Some(&one.network));
-        if all.len() == before {
-            // Clients match on both of Docker's wordings.
-            let article = if record.attached { "" } else { "the " };
-            return Err(StandaloneError::Conflict(format!(
-                "container {} is not connected to {article}network {name}",
-                standalone.name()
-            )));
-        }
-        let mode = if all.is_empty() { "none" } else { "" };
-        mode.clone_into(&mut config.spec.get_or_insert_default().network_mode);
-        let mut after = record.clone();
-        if !all.iter().any(is_local) {
-            after.address.clear();
-        }
-        let allocated = cluster_networks(&config).into_iter().zip(record.networks.clone());
-        let allocated = allocated.filter(|(one, _)| all.contains(one));
-        after.networks = allocated.map(|(_, allocated)| allocated).collect();
-        config.networks = all;
-        after.config = Some(config);
+        let mut after = self.without_network(standalone, &record, name)?;
+
         // Remove no interface unless a manager is reachable.
         if record.attached
             && let Err(error @ StandaloneError::Failed(_)) =
@@ -115,6 +92,7 @@ impl StandaloneContainers {
         {
             return Err(error);
         }
+
         after.networks = self.release_attachments(standalone, &after).await?;
         self.change(standalone, |record| copy_networks(record, &after));
         self.emit_network_events("disconnect", &record, Some(&after));
@@ -125,6 +103,54 @@ impl StandaloneContainers {
         Ok(())
     }
 
+    /// Returns the container's `record` without its connection to the network `name`.
+    fn without_network(
+        &self,
+        standalone: &StandaloneContainer,
+        record: &ContainerRecord,
+        name: &str,
+    ) -> Result<ContainerRecord, StandaloneError> {
+        let mut config = record.config.clone().unwrap_or_default();
+        let mut all = networks(&config);
+        let requested =
+            ContainerNetwork { network: name.to_owned(), ..ContainerNetwork::default() };
+        let by_id = cluster_networks(&config).into_iter().zip(&record.networks).find(
+            |(network, allocated)| {
+                allocated.network_id == name
+                    || self.name_of(&allocated.network_id).as_deref() == Some(name)
+                    || network.network == name
+            },
+        );
+        let by_id = by_id.map(|(network, _)| network.network);
+
+        let before = all.len();
+        all.retain(|network| {
+            !is_same(network, &requested) && by_id.as_ref() != Some(&network.network)
+        });
+        if all.len() == before {
+            // Clients match on both of Docker's wordings.
+            let article = if record.attached { "" } else { "the " };
+            return Err(StandaloneError::Conflict(format!(
+                "container {} is not connected to {article}network {name}",
+                standalone.name()
+            )));
+        }
+
+        let mode = if all.is_empty() { "none" } else { "" };
+        mode.clone_into(&mut config.spec.get_or_insert_default().network_mode);
+        let mut after = record.clone();
+        if !all.iter().any(is_local) {
+            after.address.clear();
+        }
+
+        let allocated = cluster_networks(&config).into_iter().zip(record.networks.clone());
+        let allocated = allocated.filter(|(network, _)| all.contains(network));
+        after.networks = allocated.map(|(_, allocated)| allocated).collect();
+        config.networks = all;
+        after.config = Some(config);
+        Ok(after)
+    }
+
     /// Releases the attachments that are not in `record`. Interfaces are removed first because
     /// their addresses can be reassigned immediately.
     async fn release_attachments(
@@ -132,7 +158,7 @@ impl StandaloneContainers {
         container: &StandaloneContainer,
         record: &ContainerRecord,
     ) -> Result<Vec<NetworkAttachment>, StandaloneError> {
-        let has_own = record.config.iter().flat_map(networks).any(|one| is_local(&one));
+        let has_own = record.config.iter().flat_map(networks).any(|network| is_local(&network));
         let stays = |id: &str| match id == shoal_network::Network::LOCAL_ID {
             true => has_own,
             false => record.networks.iter().any(|allocated| allocated.network_id == id),
@@ -152,8 +178,9 @@ impl StandaloneContainers {
             return Some(shoal_network::Network::LOCAL_ID.to_owned());
         }
         let cluster = self.node().cluster.borrow();
-        let named = cluster.network_objects.iter().filter(|one| one.name() == wanted.network);
-        named.max_by_key(|one| one.is_local()).map(|one| one.id.clone())
+        let named =
+            cluster.network_objects.iter().filter(|network| network.name() == wanted.network);
+        named.max_by_key(|network| network.is_local()).map(|network| network.id.clone())
     }
 
     fn name_of(&self, network: &str) -> Option<String> {
@@ -179,6 +206,7 @@ impl StandaloneContainers {
     pub(crate) async fn watch_networks(self) {
         let mut cluster = self.node().cluster.subscribe();
         let mut known = cluster.borrow_and_update().networks.clone();
+
         while cluster.changed().await.is_ok() {
             let before =
                 std::mem::replace(&mut known, cluster.borrow_and_update().networks.clone());
@@ -187,13 +215,15 @@ impl StandaloneContainers {
             if gone.is_empty() {
                 continue;
             }
+
             let has_lost = move |record: &ContainerRecord| {
                 record.attached
                     && record.networks.iter().any(|allocated| gone.contains(&allocated.network_id))
             };
             for entry in self.all().into_iter().filter(|entry| has_lost(&entry.record())) {
-                let (standalone, before, has_lost) =
-                    (self.clone(), before.clone(), has_lost.clone());
+                let standalone = self.clone();
+                let before = before.clone();
+                let has_lost = has_lost.clone();
                 // Use one task per container, because a start may hang.
                 shoal_spawn::task(async move {
                     let _busy = entry.lock_lifecycle().await;
@@ -220,20 +250,25 @@ impl StandaloneContainers {
         let failed = |error: &dyn std::fmt::Display| StandaloneError::Failed(error.to_string());
         self.require_network().await?;
         let requests = self.interfaces(attachments).await?;
-        let (runtime, id) = (self.node().runtime.clone(), container.id.clone());
+
+        let runtime = self.node().runtime.clone();
+        let id = container.id.clone();
         let netns = container::blocking(move || runtime.network_namespace(&id)).await;
         let netns = netns.map_err(|error| failed(&error))?;
         let spec = container.record().config.unwrap_or_default().spec.unwrap_or_default();
         let attached =
             container::attach(self.node(), &container.id, &spec, &netns.path(), &requests).await;
         attached.map_err(|error| failed(&error))?;
+
         let of = |attachments: &[Attachment]| {
             let networks =
                 attachments.iter().map(|attachment| (&attachment.network, attachment.address));
             container::Sandbox::new(container::hostname(&container.id, &spec), networks)
         };
-        let (before, now) = (of(before), of(attachments));
-        let (node, id) = (self.node().clone(), container.id.clone());
+        let before = of(before);
+        let now = of(attachments);
+        let node = self.node().clone();
+        let id = container.id.clone();
         let renew = move || container::update_etc_files(&node, &id, &spec, &before, &now);
         let renewed = shoal_spawn::blocking(renew).await;
         renewed.map_err(|error| failed(&error))?.map_err(|error| failed(&error))
@@ -247,7 +282,8 @@ fn check_mode_unchanged(
     mode: &str,
 ) -> Result<(), StandaloneError> {
     let is_own = container.record().config().spec().network_mode == mode;
-    if is_own && (mode == "none" || !container.is_up()) {
+    let has_no_effect = || mode == "none" || !container.is_up();
+    if is_own && has_no_effect() {
         return Ok(());
     }
     Err(StandaloneError::Invalid(format!(

@@ -3,10 +3,10 @@
 use std::str::FromStr;
 use std::sync::Arc;
 
-use shoal_image::{Image, Platform, Reference};
+use shoal_image::{Image, Platform, Reference, Snapshot};
 use shoal_proto::TaskId;
 use shoal_proto::v1::{
-    self, ContainerConfig, ContainerRecord, ContainerRestart, ContainerStateInfo,
+    self, ContainerConfig, ContainerRecord, ContainerRestart, ContainerSpec, ContainerStateInfo,
     CreateContainerRequest, RegistryAuth, Removal,
 };
 
@@ -29,105 +29,145 @@ impl StandaloneContainers {
             config.spec.get_or_insert_default().hostname.clear();
         }
         let spec = config.spec.clone().unwrap_or_default();
+
         let image = tokio::select! {
             image = self.image(&config, &request.pull, request.platform, request.registry_auth) => image?,
             // A pull can be slow, so do not create the container after the client has disconnected.
             () = caller.disconnected() => return Err(StandaloneError::Failed("create canceled: the client disconnected".to_owned())),
         };
-        check(&config)?;
-        container::check(self.node(), &spec, &image.config)
-            .map_err(|error| StandaloneError::Invalid(error.to_string()))?;
-        let kept = config.spec.get_or_insert_default();
-        self.pin_namespaces(kept);
-        self.namespaces(kept)?;
-        self.check_payloads(&spec)?;
-        network_attachment::check(&config)?;
-        network::check_ports(&config)?;
-        shoal_proto::net::port::canonicalize(&mut config.ports);
+        self.validate(&mut config, &spec, &image)?;
+
         let bits = random_bits().map_err(|error| StandaloneError::Failed(error.to_string()))?;
         // Use the task ID format, since both identify containers.
         let id = TaskId::from_random(bits).to_string();
         let naming = self.shared.naming.lock().await;
-        config.name = name::strip_slash(&config.name).to_owned();
-        if config.name.is_empty() {
-            config.name = name::generate(bits, |name| self.is_taken(name));
-        } else {
-            name::check(&config.name).map_err(StandaloneError::Invalid)?;
-            self.reject_task_name(&config.name)?;
-            if let Ok(other) = self.find(&config.name)
-                && other.name() == config.name
-            {
-                let message = format!(
-                    "the name {:?} is already in use by container {}; remove or rename that \
-                     container first",
-                    config.name,
-                    container::short_id(&other.id)
-                );
-                return Err(StandaloneError::NameInUse {
-                    name: config.name.clone(),
-                    id: other.id.clone(),
-                    message,
-                });
-            }
-        }
+        config.name = self.choose_name(&config.name, bits)?;
         let _creating = CreationGuard::new(self, &id);
-        let image_config = image.config.to_string().unwrap_or_default();
-        let image_config = match &image.health_check {
-            None => image_config,
-            // The health check is a Docker extension that the OCI types omit.
-            Some(check) => with_health_check(&image_config, check),
-        };
-        let mut record = ContainerRecord {
-            id: id.clone(),
-            config: Some(config),
-            created_at: now(),
-            state: Some(ContainerStateInfo::default()),
-            image_id: image.id.to_string(),
-            image_config,
-            ..ContainerRecord::default()
-        };
+
+        let mut record = new_record(&id, config, &image);
         record.networks = self.reserve_attachments(&record).await?;
         // Mark it for removal until its volumes exist, so that a restarted agent cleans it up.
         if !container::effective_mounts(&spec, &image.config).is_ok_and(|all| all.is_empty()) {
             record.set_removal(Removal::WithVolumes);
         }
-        let failed = |error: shoal_image::ImageError| StandaloneError::Failed(error.to_string());
-        let snapshot = self.node().images.prepare_snapshot(&id, &image).await.map_err(failed)?;
-        if let Err(error) = self.shared.store.save(&record) {
-            // Report the original error rather than a cleanup failure.
-            let _ = self.node().images.remove_snapshot(&id).await;
-            return Err(StandaloneError::Failed(format!(
-                "cannot save the container's record: {error}"
-            )));
-        }
+        let snapshot = self.save_new(&record, &image).await?;
+
         let container = StandaloneContainer::new(record, true);
         self.history().set_image_labels(&id, &image.config);
         // Only operations on this container wait while its volumes are populated.
         let busy = container.busy.lock().await;
         lock(&self.shared.list).insert(id.clone(), container.clone());
         drop(naming);
-        let created =
-            container::create_volumes(self.node(), &id, &spec, &image.config, &snapshot).await;
-        // Volumes stay mounted only while the container runs.
-        let (node, holder) = (self.node().clone(), id.clone());
-        let _ = shoal_spawn::blocking(move || node.volumes.release(&holder)).await;
-        if created.is_ok() {
-            self.change(&container, |record| record.set_removal(Removal::None));
-        }
+
+        let created = self.create_volumes(&container, &spec, &image, &snapshot).await;
         drop(busy);
         if let Err(error) = created {
             self.remove(&container, false, true).await?;
             return Err(StandaloneError::Failed(error.to_string()));
         }
+
         self.emit_event(&container, "create", &[]);
         // Sync in the background, so that it overlaps with start preparation.
-        let (this, created) = (self.clone(), container.clone());
+        let this = self.clone();
+        let created = container.clone();
         shoal_spawn::task(async move { this.persist(&created).await });
         Ok(container)
     }
 
+    /// Checks `config` and brings it into its stored form. `spec` is its spec as the client sent
+    /// it.
+    fn validate(
+        &self,
+        config: &mut ContainerConfig,
+        spec: &ContainerSpec,
+        image: &Image,
+    ) -> Result<(), StandaloneError> {
+        check(config)?;
+        container::check(self.node(), spec, &image.config)
+            .map_err(|error| StandaloneError::Invalid(error.to_string()))?;
+
+        let kept = config.spec.get_or_insert_default();
+        self.pin_namespaces(kept);
+        self.namespaces(kept)?;
+        self.check_payloads(spec)?;
+
+        network_attachment::check(config)?;
+        network::check_ports(config)?;
+        shoal_proto::net::port::canonicalize(&mut config.ports);
+        Ok(())
+    }
+
+    /// Returns the `requested` name if it is valid and free, or generates a name from `bits` if it
+    /// is empty. The caller must hold the naming lock.
+    fn choose_name(&self, requested: &str, bits: u128) -> Result<String, StandaloneError> {
+        let requested = name::strip_slash(requested).to_owned();
+        if requested.is_empty() {
+            return Ok(name::generate(bits, |name| self.is_taken(name)));
+        }
+
+        name::check(&requested).map_err(StandaloneError::Invalid)?;
+        self.reject_task_name(&requested)?;
+        if let Ok(other) = self.find(&requested)
+            && other.name() == requested
+        {
+            let message = format!(
+                "the name {requested:?} is already in use by container {}; remove or rename that \
+                 container first",
+                container::short_id(&other.id)
+            );
+            return Err(StandaloneError::NameInUse {
+                name: requested,
+                id: other.id.clone(),
+                message,
+            });
+        }
+        Ok(requested)
+    }
+
+    /// Creates the writable layer of a new container and saves its record.
+    async fn save_new(
+        &self,
+        record: &ContainerRecord,
+        image: &Image,
+    ) -> Result<Snapshot, StandaloneError> {
+        let failed = |error: shoal_image::ImageError| StandaloneError::Failed(error.to_string());
+        let snapshot =
+            self.node().images.prepare_snapshot(&record.id, image).await.map_err(failed)?;
+        if let Err(error) = self.shared.store.save(record) {
+            // Report the original error rather than a cleanup failure.
+            let _ = self.node().images.remove_snapshot(&record.id).await;
+            return Err(StandaloneError::Failed(format!(
+                "cannot save the container's record: {error}"
+            )));
+        }
+        Ok(snapshot)
+    }
+
+    /// Creates and populates the volumes of a new container, and then clears its removal mark.
+    async fn create_volumes(
+        &self,
+        container: &StandaloneContainer,
+        spec: &ContainerSpec,
+        image: &Image,
+        snapshot: &Snapshot,
+    ) -> anyhow::Result<()> {
+        let created =
+            container::create_volumes(self.node(), &container.id, spec, &image.config, snapshot)
+                .await;
+
+        // Volumes stay mounted only while the container runs.
+        let node = self.node().clone();
+        let holder = container.id.clone();
+        let _ = shoal_spawn::blocking(move || node.volumes.release(&holder)).await;
+
+        if created.is_ok() {
+            self.change(container, |record| record.set_removal(Removal::None));
+        }
+        created
+    }
+
     pub(super) fn is_taken(&self, name: &str) -> bool {
-        self.all().iter().any(|one| one.name() == name)
+        self.all().iter().any(|container| container.name() == name)
     }
 
     async fn image(
@@ -141,6 +181,7 @@ impl StandaloneContainers {
         let images = &self.node().images;
         let name = config.spec.as_ref().map_or("", |spec| &spec.image);
         let wanted = platform.as_ref().map(Platform::from);
+
         let variant = wanted.as_ref().and_then(|wanted| images.variant_of(name, wanted));
         let local = match config.service_id.is_empty() {
             true => images.resolve(variant.as_ref().map_or(name, |id| id.as_str())).await,
@@ -156,6 +197,7 @@ impl StandaloneContainers {
                 &image.platform,
             ),
         });
+
         let reference = || Reference::from_str(name).map_err(|error| invalid(&error));
         match (pull, local) {
             ("" | "missing" | "never", Some(image)) => Ok(image),
@@ -187,11 +229,12 @@ impl StandaloneContainers {
         let name = name::strip_slash(name);
         name::check(name).map_err(StandaloneError::Invalid)?;
         self.reject_task_name(name)?;
+
         if container.name() == name {
             let message = "cannot rename a container with the same name as its current name";
             return Err(StandaloneError::Invalid(message.to_owned()));
         }
-        if let Some(other) = self.all().iter().find(|one| one.name() == name) {
+        if let Some(other) = self.all().iter().find(|container| container.name() == name) {
             let message = format!("the name {name:?} is taken");
             return Err(StandaloneError::NameInUse {
                 name: name.to_owned(),
@@ -199,6 +242,7 @@ impl StandaloneContainers {
                 message,
             });
         }
+
         let old = container.name();
         self.change(container, |record| {
             record.config.get_or_insert_default().name = name.to_owned();
@@ -240,9 +284,9 @@ pub(super) fn check(config: &ContainerConfig) -> Result<(), StandaloneError> {
         ));
     }
     let limits = config.spec.as_ref().and_then(|spec| spec.limits.as_ref());
-    if limits.is_some_and(|limits| {
-        limits.nano_cpus > 0 && (limits.cpu_quota > 0 || limits.cpu_period > 0)
-    }) {
+    let has_cpus = limits.is_some_and(|limits| limits.nano_cpus > 0);
+    let has_quota = limits.is_some_and(|limits| limits.cpu_quota > 0 || limits.cpu_period > 0);
+    if has_cpus && has_quota {
         return Err(StandaloneError::Invalid(
             "conflicting options: cpus cannot be used with cpu-quota or cpu-period".to_owned(),
         ));
@@ -264,4 +308,23 @@ fn with_health_check(config: &str, check: &shoal_image::HealthCheck) -> String {
         "Retries": check.retries,
     });
     value.to_string()
+}
+
+/// Returns the record of a container that has never run.
+fn new_record(id: &str, config: ContainerConfig, image: &Image) -> ContainerRecord {
+    let image_config = image.config.to_string().unwrap_or_default();
+    let image_config = match &image.health_check {
+        None => image_config,
+        // The health check is a Docker extension that the OCI types omit.
+        Some(check) => with_health_check(&image_config, check),
+    };
+    ContainerRecord {
+        id: id.to_owned(),
+        config: Some(config),
+        created_at: now(),
+        state: Some(ContainerStateInfo::default()),
+        image_id: image.id.to_string(),
+        image_config,
+        ..ContainerRecord::default()
+    }
 }

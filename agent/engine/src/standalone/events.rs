@@ -87,8 +87,11 @@ impl StandaloneContainers {
         let networks = |record: &ContainerRecord| -> Vec<(String, String)> {
             let all = self.current_attachments(record).into_iter();
             let active = all.filter_map(|(_, attachment)| attachment.filter(|_| record.attached));
-            active.map(|one| (one.network.id.clone(), one.network.name.clone())).collect()
+            active
+                .map(|attachment| (attachment.network.id.clone(), attachment.network.name.clone()))
+                .collect()
         };
+
         let unchanged = other.map(networks).unwrap_or_default();
         for (id, name) in networks(record).iter().filter(|network| !unchanged.contains(network)) {
             let container = ("container".to_owned(), record.id.clone());
@@ -96,8 +99,8 @@ impl StandaloneContainers {
             let spec = cluster
                 .network_objects
                 .iter()
-                .find(|one| one.id == *id)
-                .and_then(|one| one.spec.as_ref());
+                .find(|network| network.id == *id)
+                .and_then(|network| network.spec.as_ref());
             let driver =
                 ("type".to_owned(), spec.map_or("bridge", |spec| spec.driver()).to_owned());
             self.history().add("network", action, (id, name), [container, driver]);
@@ -126,6 +129,7 @@ fn changes(before: &ContainerStateInfo, after: &ContainerStateInfo) -> Vec<Chang
         (before, Running) if before != Running => vec![plain("start")],
         _ => Vec::new(),
     };
+
     // An exit emits no separate health event.
     let has_exited = matches!(after.status(), Exited | Restarting);
     if before.health() != after.health() && !has_exited {

@@ -30,6 +30,7 @@ impl StandaloneContainers {
     async fn sync_managers(&self) -> bool {
         let known = self.node().cluster.borrow().containers.clone();
         let mut all_synced = true;
+
         for container in self.all() {
             let record = container.record();
             // Containers unknown to the managers are reported when they start.
@@ -38,24 +39,30 @@ impl StandaloneContainers {
             if reported.running == wanted.running && reported.names == wanted.names {
                 continue;
             }
+
             // Skip containers with an operation in progress.
             let Ok(_busy) = container.busy.try_lock() else {
                 all_synced = false;
                 continue;
             };
+
             // The managers' view may predate a connect or disconnect, so send the recorded
             // attachments, except on networks that were removed with their stack.
             let mut held = container.record().networks;
-            held.retain(|one| self.node().cluster.borrow().networks.contains_key(&one.network_id));
+            held.retain(|attachment| {
+                self.node().cluster.borrow().networks.contains_key(&attachment.network_id)
+            });
             wanted.networks = held.iter().map(attachment_spec).collect();
             all_synced &= self.node().leader_client.set_container_networks(&wanted).await.is_ok();
         }
-        let is_here = |id: &String| lock(&self.shared.list).contains_key(id);
+
+        let is_here = |id: &String| {
+            lock(&self.shared.list).contains_key(id)
+                || lock(&self.shared.leased).contains_key(id)
+                || lock(&self.shared.creating).contains(id)
+        };
         for id in known.into_keys() {
-            if is_here(&id)
-                || lock(&self.shared.leased).contains_key(&id)
-                || lock(&self.shared.creating).contains(&id)
-            {
+            if is_here(&id) {
                 continue;
             }
             let removal = SetContainerNetworksRequest {

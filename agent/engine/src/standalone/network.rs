@@ -45,6 +45,7 @@ pub(super) fn check_ports(config: &ContainerConfig) -> Result<(), StandaloneErro
             "ports cannot be published with --network {mode}; publish them on the other container"
         )));
     }
+
     for spec in &config.ports {
         if !spec.has_valid_numbers() {
             return Err(StandaloneError::Invalid(format!(
@@ -53,6 +54,7 @@ pub(super) fn check_ports(config: &ContainerConfig) -> Result<(), StandaloneErro
                 format_range(spec.target_ports())
             )));
         }
+
         if !spec.host_ip.is_empty() && spec.host_ip.parse::<std::net::IpAddr>().is_err() {
             let ip = &spec.host_ip;
             return Err(StandaloneError::Invalid(format!(
@@ -60,7 +62,8 @@ pub(super) fn check_ports(config: &ContainerConfig) -> Result<(), StandaloneErro
             )));
         }
         if spec.proxy_protocol && spec.protocol() != PortProtocol::Tcp {
-            let (target, protocol) = (spec.target_port, spec.protocol());
+            let target = spec.target_port;
+            let protocol = spec.protocol();
             return Err(StandaloneError::Invalid(format!(
                 "port {target}/{protocol}: proxy_protocol is supported only for tcp"
             )));
@@ -111,8 +114,9 @@ impl StandaloneContainers {
     pub(crate) fn pin_namespaces(&self, spec: &mut ContainerSpec) {
         let is_id_of = |id: &str, name: &str| {
             name.ends_with(id)
-                || crate::task::find_by_id(self.node(), name).is_some_and(|one| one.id == id)
+                || crate::task::find_by_id(self.node(), name).is_some_and(|task| task.id == id)
         };
+
         for mode in [&mut spec.network_mode, &mut spec.pid_mode, &mut spec.ipc_mode] {
             let Some(name) = NamespaceMode::parse(mode).container() else { continue };
             *mode = match self.target(name) {
@@ -135,8 +139,8 @@ impl StandaloneContainers {
         }
         let other = self.target(NamespaceMode::parse(&spec.network_mode).container()?).ok()?;
         Some(match other {
-            super::Target::Standalone(one) => {
-                container::uts_name(&one.id, one.record().config().spec())
+            super::Target::Standalone(standalone) => {
+                container::uts_name(&standalone.id, standalone.record().config().spec())
             }
             super::Target::Task(task) => container::uts_name(&task.id, task.spec().container()),
         })
@@ -168,6 +172,7 @@ impl StandaloneContainers {
         let is_attached = is_attached(&config);
         let mut wanted = if is_attached { config.ports } else { Vec::new() };
         let mut before = if has_run { wanted.clone() } else { Vec::new() };
+
         if config.publish_all && is_attached {
             let exposed = exposed(&record.image_config, &config.exposed, &wanted);
             if exposed.len() > MAX_AUTO_PORTS {
@@ -182,6 +187,7 @@ impl StandaloneContainers {
         }
         self.set_default_host_ip(&mut wanted, &record.networks);
         self.set_default_host_ip(&mut before, &record.networks);
+
         let node = self.node();
         let holder = port_holder(container);
         let ports = node.ports.allocate(node, &container.id, &holder, &wanted, &before).await;
@@ -203,7 +209,13 @@ impl StandaloneContainers {
     fn set_default_host_ip(&self, ports: &mut [PortSpec], networks: &[NetworkAttachment]) {
         let cluster = self.node().cluster.borrow();
         let specs = networks.iter().filter_map(|attached| {
-            Some(cluster.network_objects.iter().find(|one| one.id == attached.network_id)?.spec())
+            Some(
+                cluster
+                    .network_objects
+                    .iter()
+                    .find(|network| network.id == attached.network_id)?
+                    .spec(),
+            )
         });
         shoal_proto::net::bridge::set_default_host_ip(ports, specs);
     }
@@ -247,63 +259,15 @@ impl StandaloneContainers {
     /// Returns the desired network state of all running standalone and build containers.
     fn local(&self) -> LocalNetwork {
         let mut local = LocalNetwork::default();
-        let attachment = |entry: &network_attachment::Attachment| net::Attachment {
-            network: entry.network.id.clone(),
-            address: entry.address,
-            aliases: entry.aliases.clone(),
-        };
         for container in self.all() {
             let record = container.record();
-            if !record.attached {
-                let mut ports = ports_between_runs(&record);
-                self.set_default_host_ip(&mut ports, &record.networks);
-                let ports = Vec::from_iter(ports.iter().filter_map(host_port));
-                local.services.extend((!ports.is_empty()).then(|| net::Service {
-                    id: container.id.clone(),
-                    ports,
-                    port_holder: Some(port_holder(&container)),
-                    ..net::Service::default()
-                }));
-                continue;
+            if record.attached {
+                self.add_attached(&mut local, &container, record);
+            } else {
+                local.services.extend(self.service_between_runs(&container, &record));
             }
-            let attached =
-                self.current_attachments(&record).into_iter().filter_map(|(_, entry)| entry);
-            let attached: Vec<network_attachment::Attachment> = attached.collect();
-            let config = record.config.unwrap_or_default();
-            let spec = config.spec.unwrap_or_default();
-            let hostname = container::hostname(&container.id, &spec);
-            let mut links = container::links(&spec);
-            links.extend(config.networks.iter().flat_map(network_attachment::links));
-            local.containers.push(net::Container {
-                id: container.id.clone(),
-                names: network_attachment::names(&container.id, &config.name, hostname),
-                service: String::new(),
-                dns: etc_files::servers(&spec.dns),
-                links,
-                attachments: attached.iter().map(attachment).collect(),
-            });
-            let address =
-                |entry: &network_attachment::Attachment| (entry.network.id.clone(), entry.address);
-            let default_network = attached
-                .iter()
-                .find(|entry| !entry.network.internal && entry.network.lan.is_none());
-            local.services.push(net::Service {
-                id: container.id.clone(),
-                name: config.name.clone(),
-                short_name: config.name.clone(),
-                ports: record.ports.iter().filter_map(host_port).collect(),
-                port_holder: Some(port_holder(&container)),
-                endpoints: vec![net::Endpoint {
-                    task: container.id.clone(),
-                    slot: 1,
-                    local: true,
-                    addresses: attached.iter().map(address).collect(),
-                    default_network: default_network.map(|entry| entry.network.id.clone()),
-                    ..net::Endpoint::default()
-                }],
-                ..net::Service::default()
-            });
         }
+
         let leases = lock(&self.shared.leased).clone();
         for (id, record) in leases {
             let attached = self.leased_attachments(&record);
@@ -313,10 +277,73 @@ impl StandaloneContainers {
                 service: String::new(),
                 dns: Vec::new(),
                 links: BTreeMap::new(),
-                attachments: attached.iter().map(attachment).collect(),
+                attachments: attached.iter().map(net_attachment).collect(),
             });
         }
         local
+    }
+
+    /// Returns the service that keeps the ports of a container between its runs, if it keeps any.
+    fn service_between_runs(
+        &self,
+        container: &StandaloneContainer,
+        record: &ContainerRecord,
+    ) -> Option<net::Service> {
+        let mut ports = ports_between_runs(record);
+        self.set_default_host_ip(&mut ports, &record.networks);
+        let ports = Vec::from_iter(ports.iter().filter_map(host_port));
+        (!ports.is_empty()).then(|| net::Service {
+            id: container.id.clone(),
+            ports,
+            port_holder: Some(port_holder(container)),
+            ..net::Service::default()
+        })
+    }
+
+    /// Adds an attached container to `local`, with a service for its published ports.
+    fn add_attached(
+        &self,
+        local: &mut LocalNetwork,
+        container: &StandaloneContainer,
+        record: ContainerRecord,
+    ) {
+        let attached = self.current_attachments(&record).into_iter().filter_map(|(_, entry)| entry);
+        let attached: Vec<network_attachment::Attachment> = attached.collect();
+        let config = record.config.unwrap_or_default();
+        let spec = config.spec.unwrap_or_default();
+
+        let hostname = container::hostname(&container.id, &spec);
+        let mut links = container::links(&spec);
+        links.extend(config.networks.iter().flat_map(network_attachment::links));
+        local.containers.push(net::Container {
+            id: container.id.clone(),
+            names: network_attachment::names(&container.id, &config.name, hostname),
+            service: String::new(),
+            dns: etc_files::servers(&spec.dns),
+            links,
+            attachments: attached.iter().map(net_attachment).collect(),
+        });
+
+        let address =
+            |entry: &network_attachment::Attachment| (entry.network.id.clone(), entry.address);
+        let default_network =
+            attached.iter().find(|entry| !entry.network.internal && entry.network.lan.is_none());
+        local.services.push(net::Service {
+            id: container.id.clone(),
+            name: config.name.clone(),
+            short_name: config.name.clone(),
+            ports: record.ports.iter().filter_map(host_port).collect(),
+            port_holder: Some(port_holder(container)),
+            endpoints: vec![net::Endpoint {
+                task: container.id.clone(),
+                slot: 1,
+                local: true,
+                addresses: attached.iter().map(address).collect(),
+                default_network: default_network.map(|entry| entry.network.id.clone()),
+                ..net::Endpoint::default()
+            }],
+            ..net::Service::default()
+        });
     }
 }
 
@@ -348,9 +375,10 @@ pub(crate) fn unpublished_ports<'a>(
             ..PortSpec::default()
         })
     });
+
     let is_published = |spec: &PortSpec| {
-        published.iter().any(|one| {
-            one.protocol == spec.protocol && one.target_ports().contains(&spec.target_port)
+        published.iter().any(|port| {
+            port.protocol == spec.protocol && port.target_ports().contains(&spec.target_port)
         })
     };
     let mut seen = BTreeSet::new();
@@ -375,6 +403,14 @@ pub(crate) fn shown_ports(
         ));
     }
     ports
+}
+
+fn net_attachment(entry: &network_attachment::Attachment) -> net::Attachment {
+    net::Attachment {
+        network: entry.network.id.clone(),
+        address: entry.address,
+        aliases: entry.aliases.clone(),
+    }
 }
 
 #[cfg(test)]

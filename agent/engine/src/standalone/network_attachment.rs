@@ -83,51 +83,67 @@ fn mac(text: &str) -> Result<Option<[u8; 6]>, StandaloneError> {
 pub(super) fn check(config: &ContainerConfig) -> Result<(), StandaloneError> {
     let all = networks(config);
     let mut names = BTreeSet::new();
-    for one in &all {
-        mac(&one.mac_address)?;
-        one.interface.as_ref().map_or(Ok(()), interface::check).map_err(|error| {
-            StandaloneError::Invalid(format!("{error} (network {})", one.network))
-        })?;
-        if !one.address.is_empty() && one.address.parse::<Ipv4Addr>().is_err() {
-            let (address, network) = (&one.address, &one.network);
-            return Err(StandaloneError::Invalid(format!(
-                "invalid IPv4 address {address:?} (network {network})"
-            )));
-        }
-        if !one.address6.is_empty() {
-            let (address, network) = (&one.address6, &one.network);
-            if address.parse::<Ipv6Addr>().is_err() {
-                return Err(StandaloneError::Invalid(format!(
-                    "invalid IPv6 address {address:?} (network {network})"
-                )));
-            }
-            if is_local(one) {
-                return Err(StandaloneError::Invalid(format!(
-                    "address {address}: the default bridge network has no IPv6; use a cluster \
-                     network with IPv6"
-                )));
-            }
-        }
-        if let Some(alias) = one.aliases.iter().find(|alias| !is_dns_name(alias)) {
-            return Err(StandaloneError::Invalid(format!(
-                "invalid network alias {alias:?}: expected a DNS name"
-            )));
-        }
-        if links(one).any(|(alias, name)| alias.is_empty() || name.is_empty()) {
-            return Err(StandaloneError::Invalid(
-                "invalid link: expected CONTAINER[:ALIAS]".to_owned(),
-            ));
-        }
-        let name = if is_local(one) { LOCAL_NETWORK_NAMES[0] } else { one.network.as_str() };
+    for requested in &all {
+        check_settings(requested)?;
+        let name =
+            if is_local(requested) { LOCAL_NETWORK_NAMES[0] } else { requested.network.as_str() };
         if !names.insert(name) {
             return Err(StandaloneError::Invalid(format!("network {name} is given twice")));
         }
     }
+
     if all.is_empty() && !config.networks.is_empty() {
         return Err(StandaloneError::Invalid(format!(
             "a container with --network {} cannot be connected to other networks",
             mode(config)
         )));
+    }
+    Ok(())
+}
+
+/// Validates a container's settings for a single network.
+fn check_settings(requested: &ContainerNetwork) -> Result<(), StandaloneError> {
+    mac(&requested.mac_address)?;
+    requested.interface.as_ref().map_or(Ok(()), interface::check).map_err(|error| {
+        StandaloneError::Invalid(format!("{error} (network {})", requested.network))
+    })?;
+    check_addresses(requested)?;
+
+    if let Some(alias) = requested.aliases.iter().find(|alias| !is_dns_name(alias)) {
+        return Err(StandaloneError::Invalid(format!(
+            "invalid network alias {alias:?}: expected a DNS name"
+        )));
+    }
+    if links(requested).any(|(alias, name)| alias.is_empty() || name.is_empty()) {
+        return Err(StandaloneError::Invalid(
+            "invalid link: expected CONTAINER[:ALIAS]".to_owned(),
+        ));
+    }
+    Ok(())
+}
+
+fn check_addresses(requested: &ContainerNetwork) -> Result<(), StandaloneError> {
+    let network = &requested.network;
+    if !requested.address.is_empty() && requested.address.parse::<Ipv4Addr>().is_err() {
+        let address = &requested.address;
+        return Err(StandaloneError::Invalid(format!(
+            "invalid IPv4 address {address:?} (network {network})"
+        )));
+    }
+
+    if !requested.address6.is_empty() {
+        let address = &requested.address6;
+        if address.parse::<Ipv6Addr>().is_err() {
+            return Err(StandaloneError::Invalid(format!(
+                "invalid IPv6 address {address:?} (network {network})"
+            )));
+        }
+        if is_local(requested) {
+            return Err(StandaloneError::Invalid(format!(
+                "address {address}: the default bridge network has no IPv6; use a cluster \
+                     network with IPv6"
+            )));
+        }
     }
     Ok(())
 }
@@ -143,11 +159,11 @@ fn is_dns_name(text: &str) -> bool {
 /// Builds the request that reports a container's cluster networks and names to the managers.
 pub(super) fn request(record: &ContainerRecord, running: bool) -> SetContainerNetworksRequest {
     let config = record.config();
-    let wanted = cluster_networks(config).into_iter().map(|one| NetworkAttachmentSpec {
-        network_id: one.network,
-        aliases: one.aliases,
-        address: one.address,
-        address6: one.address6,
+    let wanted = cluster_networks(config).into_iter().map(|requested| NetworkAttachmentSpec {
+        network_id: requested.network,
+        aliases: requested.aliases,
+        address: requested.address,
+        address6: requested.address6,
         interface: None,
     });
     let hostname = container::hostname(&record.id, config.spec());
@@ -199,40 +215,48 @@ impl StandaloneContainers {
     ) -> Result<Vec<Attachment>, StandaloneError> {
         let config = container.record().config.unwrap_or_default();
         let wanted = networks(&config);
-        if wanted.iter().any(|one| !is_local(one)) {
+        if wanted.iter().any(|network| !is_local(network)) {
             self.ensure_allocated(container).await?;
             self.wait_for_ipv6(&container.record()).await?;
         }
+
         let allocated = container.record().networks;
         let mut allocated = allocated.into_iter();
         let mut attachments = Vec::with_capacity(wanted.len());
-        for one in wanted {
-            let (network, address) = match is_local(&one) {
+        for requested in wanted {
+            let (network, address) = match is_local(&requested) {
                 true => {
-                    let address = self.allocate_address(container, &one.address)?;
+                    let address = self.allocate_address(container, &requested.address)?;
                     (self.node().fabric.network().clone(), address)
                 }
-                false => {
-                    let missing = || {
-                        StandaloneError::Failed(format!(
-                            "no IP address is allocated on network {}",
-                            one.network
-                        ))
-                    };
-                    let allocated = allocated.next().ok_or_else(missing)?;
-                    let address: ipnet::Ipv4Net =
-                        allocated.address.parse().map_err(|_| missing())?;
-                    (
-                        self.wait_for_network(&allocated.network_id, &one.network).await?,
-                        address.addr(),
-                    )
-                }
+                false => self.cluster_address(&requested.network, allocated.next()).await?,
             };
-            let mac = mac(&one.mac_address)?;
-            let interface = one.interface.unwrap_or_default();
-            attachments.push(Attachment { network, address, mac, aliases: one.aliases, interface });
+
+            let mac = mac(&requested.mac_address)?;
+            let interface = requested.interface.unwrap_or_default();
+            attachments.push(Attachment {
+                network,
+                address,
+                mac,
+                aliases: requested.aliases,
+                interface,
+            });
         }
         Ok(attachments)
+    }
+
+    /// Returns the cluster network `name` and the address that the managers have `allocated` on it.
+    async fn cluster_address(
+        &self,
+        name: &str,
+        allocated: Option<NetworkAttachment>,
+    ) -> Result<(net::Network, Ipv4Addr), StandaloneError> {
+        let missing =
+            || StandaloneError::Failed(format!("no IP address is allocated on network {name}"));
+        let allocated = allocated.ok_or_else(missing)?;
+        let address: ipnet::Ipv4Net = allocated.address.parse().map_err(|_| missing())?;
+        let network = self.wait_for_network(&allocated.network_id, name).await?;
+        Ok((network, address.addr()))
     }
 
     /// Allocates the attachments again if the managers have lost them, as after a restore or after
@@ -264,8 +288,8 @@ impl StandaloneContainers {
         let mut cluster = self.node().cluster.subscribe();
         let current = cluster.wait_for(|cluster| {
             let is_reported = cluster.containers.get(&record.id).is_some_and(|known| {
-                let addresses = known.networks.iter().map(|one| &one.address);
-                addresses.eq(record.networks.iter().map(|one| &one.address))
+                let addresses = known.networks.iter().map(|attachment| &attachment.address);
+                addresses.eq(record.networks.iter().map(|attachment| &attachment.address))
             });
             self.attachments_among(record, &cluster.networks).iter().all(|(wanted, found)| {
                 let Some(Attachment { network, address, .. }) = found else {
@@ -276,6 +300,7 @@ impl StandaloneContainers {
                     || (is_reported && wanted.address6.parse().ok().is_none_or(is_own))
             })
         });
+
         let waited = tokio::time::timeout(NETWORK_WAIT_TIMEOUT, current).await.map(drop);
         waited.map_err(|_| {
             StandaloneError::Failed(
@@ -327,15 +352,19 @@ impl StandaloneContainers {
     ) -> Result<Ipv4Addr, StandaloneError> {
         // Held until the address is in the record, so that no other start takes it.
         let list = lock(&self.shared.list);
-        let others = list.values().filter(|one| one.id != container.id);
-        let used = others.filter_map(|one| lock(&one.record).address.parse().ok());
+        let others = list.values().filter(|other| other.id != container.id);
+        let used = others.filter_map(|other| lock(&other.record).address.parse().ok());
         let used: BTreeSet<Ipv4Addr> = used
-            .chain(lock(&self.shared.leased).values().filter_map(|one| one.address.parse().ok()))
+            .chain(
+                lock(&self.shared.leased).values().filter_map(|lease| lease.address.parse().ok()),
+            )
             .collect();
+
         let own = lock(&container.record).address.parse::<Ipv4Addr>().ok();
         let is_short_lived = lock(&container.record).config().auto_remove;
         let fabric = &self.node().fabric;
         let subnet = fabric.network().subnet;
+
         let address = match wanted.parse::<Ipv4Addr>() {
             Ok(wanted) => {
                 let usable = subnet.hosts().any(|host| host == wanted);
@@ -345,11 +374,13 @@ impl StandaloneContainers {
                          bridge network {subnet}"
                     )));
                 }
+
                 if used.contains(&wanted) {
-                    let holds = |one: &&Arc<StandaloneContainer>| {
-                        lock(&one.record).address.parse() == Ok(wanted) && one.id != container.id
+                    let holds = |other: &&Arc<StandaloneContainer>| {
+                        lock(&other.record).address.parse() == Ok(wanted)
+                            && other.id != container.id
                     };
-                    let holder = list.values().find(holds).map(|one| one.name());
+                    let holder = list.values().find(holds).map(|other| other.name());
                     return Err(StandaloneError::Conflict(format!(
                         "address {wanted} is held by container {}",
                         holder.unwrap_or_default()
@@ -366,6 +397,7 @@ impl StandaloneContainers {
                 })?,
             },
         };
+
         lock(&container.record).address = address.to_string();
         Ok(address)
     }
@@ -386,6 +418,7 @@ impl StandaloneContainers {
             ),
             None => None,
         };
+
         let own = &node.fabric.network().id;
         let cluster = node.cluster.borrow();
         let mtu_of = |network: &net::Network| {
@@ -419,26 +452,29 @@ impl StandaloneContainers {
     ) -> Vec<(ContainerNetwork, Option<Attachment>)> {
         let config = record.config();
         let mut allocated = record.networks.iter();
-        let attachment = |one: &ContainerNetwork, network: net::Network, address| Attachment {
-            network,
-            address,
-            mac: mac(&one.mac_address).ok().flatten(),
-            aliases: one.aliases.clone(),
-            interface: one.interface.clone().unwrap_or_default(),
-        };
-        let shown = networks(config).into_iter().map(|one| {
-            let found = if is_local(&one) {
+        let attachment =
+            |requested: &ContainerNetwork, network: net::Network, address| Attachment {
+                network,
+                address,
+                mac: mac(&requested.mac_address).ok().flatten(),
+                aliases: requested.aliases.clone(),
+                interface: requested.interface.clone().unwrap_or_default(),
+            };
+
+        let shown = networks(config).into_iter().map(|requested| {
+            let found = if is_local(&requested) {
                 let address = record.address.parse::<Ipv4Addr>().ok();
-                address
-                    .map(|address| attachment(&one, self.node().fabric.network().clone(), address))
+                address.map(|address| {
+                    attachment(&requested, self.node().fabric.network().clone(), address)
+                })
             } else {
                 allocated.next().and_then(|allocated| {
                     let network = known.get(&allocated.network_id)?.clone();
                     let address: ipnet::Ipv4Net = allocated.address.parse().ok()?;
-                    Some(attachment(&one, network, address.addr()))
+                    Some(attachment(&requested, network, address.addr()))
                 })
             };
-            (one, found)
+            (requested, found)
         });
         shown.collect()
     }
@@ -473,7 +509,7 @@ mod tests {
             ("container:x", &[], &[]),
         ] {
             let found = networks(&on(mode, given));
-            let names: Vec<&str> = found.iter().map(|one| one.network.as_str()).collect();
+            let names: Vec<&str> = found.iter().map(|network| network.network.as_str()).collect();
             assert_eq!(names, expected, "{mode} {given:?}");
         }
     }
@@ -494,13 +530,21 @@ mod tests {
             change(&mut config.networks[0]);
             check(&config).unwrap_err().to_string()
         };
-        assert!(with(|one| one.address = "1.2.3".into()).contains("invalid IPv4 address"));
-        assert!(with(|one| one.address6 = "10.0.0.1".into()).contains("invalid IPv6 address"));
+        assert!(with(|network| network.address = "1.2.3".into()).contains("invalid IPv4 address"));
+        assert!(
+            with(|network| network.address6 = "10.0.0.1".into()).contains("invalid IPv6 address")
+        );
         let mut own = on("", &["bridge"]);
         own.networks[0].address6 = "fd00::1".to_owned();
         assert!(check(&own).unwrap_err().to_string().contains("bridge network has no IPv6"));
-        assert!(with(|one| one.mac_address = "03:00:00:00:00:01".into()).contains("02:42:0a"));
-        assert!(with(|one| one.mac_address = "02:42".into()).contains("invalid MAC address"));
-        assert!(with(|one| one.aliases = vec!["a b".into()]).contains("invalid network alias"));
+        assert!(
+            with(|network| network.mac_address = "03:00:00:00:00:01".into()).contains("02:42:0a")
+        );
+        assert!(
+            with(|network| network.mac_address = "02:42".into()).contains("invalid MAC address")
+        );
+        assert!(
+            with(|network| network.aliases = vec!["a b".into()]).contains("invalid network alias")
+        );
     }
 }

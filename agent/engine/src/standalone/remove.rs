@@ -37,22 +37,15 @@ impl StandaloneContainers {
             // waits instead.
             let _ = self.kill(container, nix::libc::SIGKILL).await;
         }
+
         let _busy = container.busy.lock().await;
         if !lock(&self.shared.list).contains_key(&container.id) {
             return Ok(());
         }
         if container.is_up() && !force {
-            let state = match container.state().status() {
-                ContainerStatus::Paused => "paused and must be unpaused first",
-                ContainerStatus::Restarting => "restarting",
-                _ => "running",
-            };
-            return Err(StandaloneError::Conflict(format!(
-                "cannot remove container {:?}: container is {state}: stop the container before \
-                 removing or force remove",
-                container.name()
-            )));
+            return Err(still_up(container));
         }
+
         // Mark the record first and delete it last, so that a restarted agent can finish the
         // removal. It removes an exited `--rm` container in any case.
         let record = container.record();
@@ -62,46 +55,69 @@ impl StandaloneContainers {
             false => self.change(container, mark),
         }
         if container.is_up() {
-            let image = serde_json::from_str::<ImageConfiguration>(&record.image_config);
-            if image.is_ok_and(|image| !has_writable_storage(record.config().spec(), &image)) {
-                self.node().runtime.defer_unmount(&container.id);
-            }
-            self.stop_now(container, Some(Duration::ZERO), None, ExitAction::Stop).await;
+            self.kill_for_removal(container, &record).await;
         }
-        let node = self.node();
-        let failed =
-            |what: &str, error: String| StandaloneError::Failed(format!("{what}: {error}"));
-        crate::container::remove_layer(node, &container.id)
-            .await
-            .map_err(|error| failed("cannot remove the container's files", error.to_string()))?;
-        let volumes = container.record().removal() == Removal::WithVolumes;
-        let mounted = self.mounted_volumes(&record);
-        crate::task::purge_files(node, &container.id, volumes).await;
-        for (name, _) in mounted.iter().filter(|(name, _)| !node.volumes.dir(name).exists()) {
-            node.events.add_volume("destroy", name, &[]);
-        }
-        let record = {
+
+        self.remove_files(container, &record).await?;
+        let deleted = {
             let mut is_deleted = lock(&container.is_deleted);
             *is_deleted = true;
             self.shared.store.remove(&container.id)
         };
-        {
-            let mut removed = lock(&self.shared.removed);
-            removed.push_back((
-                container.id.clone(),
-                container.name(),
-                container.state().exit_code,
-            ));
-            let too_many = removed.len().saturating_sub(MAX_REMOVED);
-            removed.drain(..too_many);
-        }
+
+        self.remember_removed(container);
         lock(&self.shared.list).remove(&container.id);
         self.emit_event(container, "destroy", &[]);
-        node.events.remove_image_labels(&container.id);
+        self.node().events.remove_image_labels(&container.id);
         self.release_cluster_addresses(container).await;
+
         // Wake clients that are waiting for the removal.
         container.changed.modify(|count| *count += 1);
-        record.map_err(|error| failed("cannot remove the container's record", error.to_string()))
+        deleted.map_err(|error| {
+            StandaloneError::Failed(format!("cannot remove the container's record: {error}"))
+        })
+    }
+
+    /// Stops a container without a grace period.
+    async fn kill_for_removal(
+        &self,
+        container: &Arc<StandaloneContainer>,
+        record: &ContainerRecord,
+    ) {
+        let image = serde_json::from_str::<ImageConfiguration>(&record.image_config);
+        if image.is_ok_and(|image| !has_writable_storage(record.config().spec(), &image)) {
+            self.node().runtime.defer_unmount(&container.id);
+        }
+        self.stop_now(container, Some(Duration::ZERO), None, ExitAction::Stop).await;
+    }
+
+    /// Removes a container's writable layer and files, and its anonymous volumes if it is so
+    /// marked.
+    async fn remove_files(
+        &self,
+        container: &StandaloneContainer,
+        record: &ContainerRecord,
+    ) -> Result<(), StandaloneError> {
+        let node = self.node();
+        crate::container::remove_layer(node, &container.id).await.map_err(|error| {
+            StandaloneError::Failed(format!("cannot remove the container's files: {error}"))
+        })?;
+
+        let volumes = container.record().removal() == Removal::WithVolumes;
+        let mounted = self.mounted_volumes(record);
+        crate::task::purge_files(node, &container.id, volumes).await;
+        for (name, _) in mounted.iter().filter(|(name, _)| !node.volumes.dir(name).exists()) {
+            node.events.add_volume("destroy", name, &[]);
+        }
+        Ok(())
+    }
+
+    /// Adds a container to the list of recently removed containers.
+    fn remember_removed(&self, container: &StandaloneContainer) {
+        let mut removed = lock(&self.shared.removed);
+        removed.push_back((container.id.clone(), container.name(), container.state().exit_code));
+        let too_many = removed.len().saturating_sub(MAX_REMOVED);
+        removed.drain(..too_many);
     }
 
     /// Removes an exited `--rm` container, unless it has been started again.
@@ -151,4 +167,18 @@ impl StandaloneContainers {
     pub(crate) fn is_removed(&self, container: &StandaloneContainer) -> bool {
         !lock(&self.shared.list).contains_key(&container.id)
     }
+}
+
+/// Returns the error for removing a container that is up without `force`.
+fn still_up(container: &StandaloneContainer) -> StandaloneError {
+    let state = match container.state().status() {
+        ContainerStatus::Paused => "paused and must be unpaused first",
+        ContainerStatus::Restarting => "restarting",
+        _ => "running",
+    };
+    StandaloneError::Conflict(format!(
+        "cannot remove container {:?}: container is {state}: stop the container before \
+                 removing or force remove",
+        container.name()
+    ))
 }

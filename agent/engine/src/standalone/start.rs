@@ -6,12 +6,17 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use oci_spec::image::ImageConfiguration;
+use shoal_image::Snapshot;
+use shoal_network::AttachRequest;
 use shoal_proto::api::time::timestamp;
-use shoal_proto::v1::{ContainerRecord, ContainerRestart, ContainerStatus, Removal};
+use shoal_proto::v1::{
+    ContainerConfig, ContainerRecord, ContainerRestart, ContainerStatus, Removal,
+};
 use shoal_runtime::{ConsoleReader, ConsoleWriter, ContainerState, Namespace};
 use tracing::Instrument;
 
 use super::exit::{ExitAction, RequestTicket, Run};
+use super::network_attachment::Attachment;
 use super::{StandaloneContainer, StandaloneContainers, StandaloneError, lock, now, supervisor};
 use crate::container::{self, CreateParams, Sandbox, StartError};
 
@@ -78,6 +83,7 @@ impl StandaloneContainers {
         if container.requests.is_cancelled(request) {
             return Err(killed());
         }
+
         // Record the intent, so that a restarted agent completes the restart.
         self.change(container, |record| {
             record.restarting = true;
@@ -88,9 +94,11 @@ impl StandaloneContainers {
         if was_up {
             self.emit_event(container, "stop", &[]);
         }
+
         let started = self.start_new(container, request, None).await;
         self.change(container, |record| record.restarting = false);
         drop(busy);
+
         match started {
             Ok(_) => self.emit_event(container, "restart", &[]),
             // The previous run's supervisor left auto-removal to the new run.
@@ -118,16 +126,19 @@ impl StandaloneContainers {
         if container.is_up() {
             return Ok(None);
         }
+
         // Update atomically, so that a kill either cancels this request or sees the new run.
         let mut was_stopped = None;
         self.change(container, |record| {
             if !container.requests.is_cancelled(request) {
                 *lock(&container.run) = Arc::default();
                 was_stopped = Some(std::mem::take(&mut record.stopped_by_user));
-                (record.restarting, record.stopping) = (true, None);
+                record.restarting = true;
+                record.stopping = None;
             }
         });
         let was_stopped = was_stopped.ok_or_else(killed)?;
+
         let started = self.start_once(container, attach, None).await;
         if started.is_err() {
             self.change(container, |record| record.stopped_by_user |= was_stopped);
@@ -135,6 +146,7 @@ impl StandaloneContainers {
             self.persist(container).await;
         }
         let console = started?;
+
         self.change_state(container, |state| state.restart_count = 0);
         supervisor::spawn(self, container);
         Ok(console)
@@ -153,6 +165,7 @@ impl StandaloneContainers {
         // Report the kill rather than the step that it interrupted.
         let started =
             started.map_err(|failure| if is_killed(container) { killed() } else { failure });
+
         if let Err(failure) = &started {
             span.in_scope(|| {
                 tracing::debug!(exit_code = failure.code, error = failure.message, "failed")
@@ -190,36 +203,26 @@ impl StandaloneContainers {
         let config = record.config();
         let image: ImageConfiguration = serde_json::from_str(&record.image_config)
             .map_err(|error| format!("invalid image configuration for the container: {error}"))?;
+
         // Clean up after a run that a crash interrupted.
         if !container.is_new.swap(false, Ordering::Relaxed) {
             self.release(container).await;
         }
-        let waits_for_repair = container.state().started_at.is_some()
-            && config.restart.is_some_and(|policy| policy.condition() != ContainerRestart::No);
-        let (run, report) =
-            (container.run(), |path: &str| tracing::info!(path, "waiting for a mount"));
-        let mounted = container::host_mounts::wait(node, config.spec(), waits_for_repair, report);
-        tokio::select! {
-            biased;
-            mounted = Box::pin(mounted) => mounted?,
-            () = run.stop_requested() => return Err(killed()),
-        }
-        let snapshot =
-            node.images.snapshot(&container.id).await.map_err(|error| error.to_string())?;
-        let (mut snapshot, _) =
-            snapshot.ok_or_else(|| "the container's filesystem no longer exists".to_owned())?;
-        tracing::debug!(image.id = record.image_id, "image ready");
-        // Unmounting would otherwise sync the host's filesystem for files that are then deleted.
-        snapshot.is_volatile = config.auto_remove;
+
+        self.wait_for_mounts(container, config).await?;
+        let snapshot = self.open_snapshot(&record).await?;
         let attachments = self.resolve_attachments(container).await?;
         self.claim_ports(container).await?;
+
         let mut spec = config.spec().clone();
-        let networks = attachments.iter().map(|sandbox| (&sandbox.network, sandbox.address));
+        let networks =
+            attachments.iter().map(|attachment| (&attachment.network, attachment.address));
         let mut sandbox = Sandbox::new(container::uts_name(&container.id, &spec), networks);
         sandbox.namespaces = self.namespaces(&spec)?;
         sandbox.files = self
             .inject_payloads(&record, &mut spec, &image, &snapshot, &sandbox.namespaces)
             .await?;
+
         let params = CreateParams {
             id: &container.id,
             name: &config.name,
@@ -230,46 +233,100 @@ impl StandaloneContainers {
             sandbox: &sandbox,
             console_size: (config.console_columns, config.console_rows),
         };
-        let mut interfaces = Vec::new();
+
         let is_attached = sandbox.namespaces.network == Namespace::Private;
         self.change(container, |record| {
             record.attached = is_attached;
             // From here on, the container may be running before its state says so.
             record.restarting = true;
         });
-        if is_attached {
-            self.emit_network_events("connect", &container.record(), None);
-            // Apply the firewall rules before creating the interface, so that no packet bypasses
-            // them.
-            match attachments.is_empty() {
-                true => self.apply_network().await,
-                false => self.require_network().await?,
-            }
-            self.shared.sync_needed.notify_one();
-            interfaces = self.interfaces(&attachments).await?;
-        }
-        let attached = async {
-            // Ignore errors, so that a container can still start on a full disk to free space.
-            self.persist(container).await;
-            if is_killed(container) {
-                return Err(StartError::Setup(killed().message));
-            }
-            if config.auto_remove {
-                node.runtime.defer_unmount(&container.id);
-            }
-            self.attach_pending(container).await?;
-            match attach {
-                Some(input) => Ok(Some(node.runtime.attach_lossless(&container.id, input).await?)),
-                None => Ok(None),
-            }
+        let interfaces = match is_attached {
+            true => self.prepare_network(container, &attachments).await?,
+            false => Vec::new(),
         };
+
+        let attached = self.confirm_start(container, config.auto_remove, attach);
         let started = container::start(node, &params, snapshot, &interfaces, attached).await?;
         container::hook::run(node, &container.id, "post_start", &spec.post_start, None).await?;
+
         self.change_with_state(container, |record| {
             record.args = started.args;
             begin_run(record, started.pid, SystemTime::now());
         });
         Ok(started.prepared)
+    }
+
+    /// Waits for the filesystems of the container's host paths, unless the container is killed.
+    async fn wait_for_mounts(
+        &self,
+        container: &StandaloneContainer,
+        config: &ContainerConfig,
+    ) -> Result<(), StartFailed> {
+        let node = self.node();
+        let waits_for_repair = container.state().started_at.is_some()
+            && config.restart.is_some_and(|policy| policy.condition() != ContainerRestart::No);
+        let run = container.run();
+        let report = |path: &str| tracing::info!(path, "waiting for a mount");
+        let mounted = container::host_mounts::wait(node, config.spec(), waits_for_repair, report);
+        tokio::select! {
+            biased;
+            mounted = Box::pin(mounted) => mounted?,
+            () = run.stop_requested() => return Err(killed()),
+        }
+        Ok(())
+    }
+
+    /// Returns the layers of the container's filesystem.
+    async fn open_snapshot(&self, record: &ContainerRecord) -> Result<Snapshot, StartFailed> {
+        let snapshot =
+            self.node().images.snapshot(&record.id).await.map_err(|error| error.to_string())?;
+        let (mut snapshot, _) =
+            snapshot.ok_or_else(|| "the container's filesystem no longer exists".to_owned())?;
+        tracing::debug!(image.id = record.image_id, "image ready");
+        // Unmounting would otherwise sync the host's filesystem for files that are then deleted.
+        snapshot.is_volatile = record.config().auto_remove;
+        Ok(snapshot)
+    }
+
+    /// Applies the container's firewall rules and returns its interfaces. The rules come first, so
+    /// that no packet bypasses them.
+    async fn prepare_network(
+        &self,
+        container: &StandaloneContainer,
+        attachments: &[Attachment],
+    ) -> Result<Vec<AttachRequest>, StartFailed> {
+        self.emit_network_events("connect", &container.record(), None);
+        match attachments.is_empty() {
+            true => self.apply_network().await,
+            false => self.require_network().await?,
+        }
+        self.shared.sync_needed.notify_one();
+        Ok(self.interfaces(attachments).await?)
+    }
+
+    /// Runs between the creation of the container and the start of its command. Saves the record,
+    /// fails if the container has been killed, and attaches the clients.
+    async fn confirm_start(
+        &self,
+        container: &Arc<StandaloneContainer>,
+        auto_remove: bool,
+        attach: Option<bool>,
+    ) -> Result<Option<Console>, StartError> {
+        let node = self.node();
+        // Ignore errors, so that a container can still start on a full disk to free space.
+        self.persist(container).await;
+        if is_killed(container) {
+            return Err(StartError::Setup(killed().message));
+        }
+        if auto_remove {
+            node.runtime.defer_unmount(&container.id);
+        }
+
+        self.attach_pending(container).await?;
+        match attach {
+            Some(input) => Ok(Some(node.runtime.attach_lossless(&container.id, input).await?)),
+            None => Ok(None),
+        }
     }
 
     /// Records a run that a previous agent started but did not record.
@@ -280,6 +337,7 @@ impl StandaloneContainers {
         if !record.restarting || matches!(state.status(), Running | Paused) {
             return;
         }
+
         let (pid, started_at) = match container::state(&self.node().runtime, &container.id).await {
             Ok(ContainerState::Running { pid, started_at }) => (pid, started_at),
             // Make sure that this is not the previous run's exit.
@@ -299,6 +357,7 @@ impl StandaloneContainers {
             }
             _ => return,
         };
+
         self.change_with_state(container, |record| begin_run(record, pid, started_at));
     }
 

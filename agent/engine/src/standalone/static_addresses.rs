@@ -34,7 +34,7 @@ impl StandaloneContainers {
         record: &ContainerRecord,
     ) -> Result<Vec<NetworkAttachment>, StandaloneError> {
         let mut holders = self.address_holders(record);
-        holders.retain(|one| !one.may_run());
+        holders.retain(|holder| !holder.may_run());
         for holder in &holders {
             let busy = tokio::time::timeout(HOLDER_TIMEOUT, holder.busy.lock()).await;
             if busy.is_ok() && !holder.may_run() {
@@ -49,7 +49,7 @@ impl StandaloneContainers {
     /// Returns the other containers on this node that hold a static address of `record`.
     fn address_holders(&self, record: &ContainerRecord) -> Vec<Arc<StandaloneContainer>> {
         let mut wanted = cluster_networks(record.config());
-        wanted.retain(|one| !one.address.is_empty() || !one.address6.is_empty());
+        wanted.retain(|network| !network.address.is_empty() || !network.address6.is_empty());
         if wanted.is_empty() {
             return Vec::new();
         }
@@ -61,10 +61,10 @@ impl StandaloneContainers {
 
 fn holds_any(record: &ContainerRecord, wanted: &[ContainerNetwork]) -> bool {
     cluster_networks(record.config()).iter().zip(&record.networks).any(|(own, held)| {
-        wanted.iter().any(|one| {
-            (one.network == own.network || one.network == held.network_id)
-                && (held.address.split('/').next() == Some(one.address.as_str())
-                    || !one.address6.is_empty() && one.address6 == own.address6)
+        wanted.iter().any(|network| {
+            (network.network == own.network || network.network == held.network_id)
+                && (held.address.split('/').next() == Some(network.address.as_str())
+                    || !network.address6.is_empty() && network.address6 == own.address6)
         })
     })
 }

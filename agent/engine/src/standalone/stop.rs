@@ -11,7 +11,7 @@ use shoal_proto::v1::{ContainerRecord, ContainerStateInfo, ContainerStatus, Pend
 use shoal_runtime::RuntimeError;
 use tokio::task::JoinSet;
 
-use super::exit::{ExitAction, RequestTicket};
+use super::exit::{ExitAction, RequestTicket, Run};
 use super::{StandaloneContainer, StandaloneContainers, StandaloneError};
 use crate::container;
 
@@ -147,32 +147,11 @@ impl StandaloneContainers {
             container::stop_signal(&spec.unwrap_or_default(), image_signal(&record).as_deref());
         let is_kill = number == Signal::SIGKILL as i32;
         let is_stop = is_kill || number == stop_signal;
-        // Update atomically and before signaling, because the container may exit and restart before
-        // the call returns.
-        let mut found = None;
-        self.change(container, |record| {
-            let is_between_runs = match record.state.as_ref().map(ContainerStateInfo::status) {
-                Some(ContainerStatus::Running | ContainerStatus::Paused) => false,
-                Some(ContainerStatus::Restarting) => true,
-                _ if is_stop && record.restarting => true,
-                _ => return,
-            };
-            let run = container.run();
-            // As with docker kill, this counts as a manual stop.
-            if is_stop || is_between_runs {
-                container.requests.cancel_before(request);
-                run.set_exit_action(ExitAction::Stop);
-                record.stopped_by_user = true;
-                // Also keep a restarted agent from completing a pending restart.
-                record.restarting &= is_between_runs;
-            }
-            if is_kill || is_between_runs {
-                record.stopping = Some(pending(Some(Duration::ZERO), None));
-            }
-            found = Some((run, is_between_runs));
-        });
-        let (run, is_between_runs) = found.ok_or_else(|| not_running(container))?;
+
+        let recorded = self.record_kill(container, request, is_kill, is_stop);
+        let (run, is_between_runs) = recorded.ok_or_else(|| not_running(container))?;
         let is_replaced = || !Arc::ptr_eq(&run, &container.run());
+
         if is_between_runs {
             // The container may be starting.
             let is_over = |_: &_| !container.may_run() || is_replaced();
@@ -182,12 +161,14 @@ impl StandaloneContainers {
             .await;
             return Ok(());
         }
+
         self.emit_event(container, "kill", &[("signal", number.to_string())]);
         match container::send_signal(&self.node().runtime, &container.id, number).await {
             // The container has just exited by itself.
             Ok(()) | Err(RuntimeError::Missing(_)) => {}
             Err(error) => return Err(StandaloneError::Failed(error.to_string())),
         }
+
         if is_kill {
             // Wait for the exit, as Docker does. A following start would otherwise find the
             // container still running.
@@ -203,6 +184,42 @@ impl StandaloneContainers {
             }
         }
         Ok(())
+    }
+
+    /// Records the effect of a signal, atomically and before it is sent, because the container may
+    /// exit and restart before the signaling call returns. Returns the current run and whether the
+    /// container is between runs, or `None` if it is not running.
+    fn record_kill(
+        &self,
+        container: &StandaloneContainer,
+        request: RequestTicket,
+        is_kill: bool,
+        is_stop: bool,
+    ) -> Option<(Arc<Run>, bool)> {
+        let mut found = None;
+        self.change(container, |record| {
+            let is_between_runs = match record.state.as_ref().map(ContainerStateInfo::status) {
+                Some(ContainerStatus::Running | ContainerStatus::Paused) => false,
+                Some(ContainerStatus::Restarting) => true,
+                _ if is_stop && record.restarting => true,
+                _ => return,
+            };
+
+            let run = container.run();
+            // As with docker kill, this counts as a manual stop.
+            if is_stop || is_between_runs {
+                container.requests.cancel_before(request);
+                run.set_exit_action(ExitAction::Stop);
+                record.stopped_by_user = true;
+                // Also keep a restarted agent from completing a pending restart.
+                record.restarting &= is_between_runs;
+            }
+            if is_kill || is_between_runs {
+                record.stopping = Some(pending(Some(Duration::ZERO), None));
+            }
+            found = Some((run, is_between_runs));
+        });
+        found
     }
 
     pub(crate) fn require_running(
@@ -235,6 +252,7 @@ impl StandaloneContainers {
                 StandaloneError::Conflict(format!("container {} is not paused", container.name()))
             }
         };
+
         if container.state().status() != from {
             return Err(refused());
         }

@@ -61,6 +61,7 @@ fn unfinished(record: &ContainerRecord, is_up: bool) -> Option<PendingOperation>
             return Some(PendingOperation::Removal { volumes: removal == Removal::WithVolumes });
         }
     }
+
     if record.restarting {
         Some(PendingOperation::Restart)
     } else if is_up {
@@ -83,6 +84,7 @@ impl StandaloneContainers {
             let all = self.all().into_iter();
             let mut adopted: JoinSet<Arc<StandaloneContainer>> =
                 all.map(|container| self.clone().adopt(container, reattach_deadline)).collect();
+
             let mut known = Vec::new();
             let in_time = async {
                 while let Some(container) = adopted.join_next().await {
@@ -92,6 +94,7 @@ impl StandaloneContainers {
             // The remaining containers are resumed in the background.
             let _ = tokio::time::timeout(RECOVERY_TIMEOUT, in_time).await;
             self.finish_pending(known).await;
+
             if !adopted.is_empty() {
                 let this = self.clone();
                 shoal_spawn::task(async move {
@@ -116,23 +119,13 @@ impl StandaloneContainers {
             if !standalone.is_up() {
                 return standalone.clone();
             }
+
             // No need to query the shim: if the container has exited, its ports are released right
             // away.
             if self.node().runtime.exists(&standalone.id) {
-                let ports: Vec<_> =
-                    standalone.record().ports.iter().filter_map(crate::node::host_port).collect();
-                let holder = super::network::port_holder(&standalone);
-                let claimed =
-                    self.node().network.claim_ports(&standalone.id, &holder, &ports).await;
-                if let Err(error) = claimed {
-                    tracing::warn!(
-                        container.id = standalone.id,
-                        %error,
-                        fix = "free the ports and restart the container",
-                        "cannot reopen the container's published ports"
-                    );
-                }
+                self.reclaim_ports(&standalone).await;
             }
+
             if standalone.record().stopped_by_user {
                 standalone.run().set_exit_action(ExitAction::Stop);
             }
@@ -144,6 +137,22 @@ impl StandaloneContainers {
             ));
         }
         standalone
+    }
+
+    /// Claims the host ports of a running container again.
+    async fn reclaim_ports(&self, standalone: &StandaloneContainer) {
+        let ports: Vec<_> =
+            standalone.record().ports.iter().filter_map(crate::node::host_port).collect();
+        let holder = super::network::port_holder(standalone);
+        let claimed = self.node().network.claim_ports(&standalone.id, &holder, &ports).await;
+        if let Err(error) = claimed {
+            tracing::warn!(
+                container.id = standalone.id,
+                %error,
+                fix = "free the ports and restart the container",
+                "cannot reopen the container's published ports"
+            );
+        }
     }
 
     /// Applies the network state, then finishes the containers' interrupted operations.
@@ -182,7 +191,9 @@ async fn finish(
     unfinished: PendingOperation,
 ) {
     let request = entry.record().stopping.unwrap_or_default();
-    let (grace, signal) = (request.grace.as_ref().map(std_duration), request.signal);
+    let grace = request.grace.as_ref().map(std_duration);
+    let signal = request.signal;
+
     let done = match unfinished {
         PendingOperation::Removal { volumes } => {
             standalone.remove(&entry, true, volumes).await.map_err(|error| error.to_string())
@@ -201,6 +212,7 @@ async fn finish(
             standalone.start(&entry, None).await.map(drop).map_err(|failure| failure.message)
         }
     };
+
     if let Err(error) = done {
         tracing::warn!(
             container.id = entry.id,
@@ -231,36 +243,12 @@ async fn supervise(
                 wait = MIN_RESTART_DELAY;
             }
         }
-        let mut runs = false;
-        while is_between_runs(&container) && !runs {
-            // As for any start, prevent concurrent changes to networks and limits.
-            let ready = async {
-                tokio::time::sleep(wait).await;
-                container.settings.lock().await
-            };
-            let settings = tokio::select! {
-                biased;
-                () = run.stop_requested() => None,
-                settings = ready => Some(settings),
-            };
-            // The restart policy may have changed.
-            if settings.is_none() || !should_restart(&container.record(), &container.state(), &run)
-            {
-                // A previous agent may have left a partial start.
-                standalone.release(&container).await;
-                standalone
-                    .change_state(&container, |state| state.set_status(ContainerStatus::Exited));
-                standalone.release_kept_ports(&container).await;
-                break;
-            }
-            wait = (wait * 2).min(MAX_RESTART_DELAY);
-            standalone.change_state(&container, |state| state.restart_count += 1);
-            runs = standalone.start_once(&container, None, Some(&run)).await.is_ok();
-        }
-        if !runs {
+
+        if !restart_after_backoff(&standalone, &container, &run, &mut wait).await {
             break;
         }
     }
+
     let is_over = run.exit_action() != ExitAction::Replace;
     if is_over && container.record().removal() == Removal::None {
         standalone.persist(&container).await;
@@ -271,6 +259,43 @@ async fn supervise(
         }
         standalone.auto_remove(&container).await;
     }
+}
+
+/// Tries to start a container that is between runs, doubling `wait` for each attempt. Returns
+/// whether the container runs again.
+async fn restart_after_backoff(
+    standalone: &StandaloneContainers,
+    container: &Arc<StandaloneContainer>,
+    run: &Arc<Run>,
+    wait: &mut Duration,
+) -> bool {
+    let mut runs = false;
+    while is_between_runs(container) && !runs {
+        // As for any start, prevent concurrent changes to networks and limits.
+        let ready = async {
+            tokio::time::sleep(*wait).await;
+            container.settings.lock().await
+        };
+        let settings = tokio::select! {
+            biased;
+            () = run.stop_requested() => None,
+            settings = ready => Some(settings),
+        };
+
+        // The restart policy may have changed.
+        if settings.is_none() || !should_restart(&container.record(), &container.state(), run) {
+            // A previous agent may have left a partial start.
+            standalone.release(container).await;
+            standalone.change_state(container, |state| state.set_status(ContainerStatus::Exited));
+            standalone.release_kept_ports(container).await;
+            break;
+        }
+
+        *wait = (*wait * 2).min(MAX_RESTART_DELAY);
+        standalone.change_state(container, |state| state.restart_count += 1);
+        runs = standalone.start_once(container, None, Some(run)).await.is_ok();
+    }
+    runs
 }
 
 fn is_between_runs(container: &StandaloneContainer) -> bool {
@@ -296,18 +321,21 @@ async fn record_exit(
             Some(exit) if exit.oom_killed => "out of memory".to_owned(),
             Some(_) => String::new(),
         };
+
         let finished = exit.map(|exit| shoal_proto::api::time::timestamp(exit.finished_at));
         state.finished_at = finished.or_else(now);
         if state.health() != Health::None {
             // An exited container must not appear healthy.
             state.set_health(Health::Unhealthy);
         }
+
         state.set_status(match should_restart(record, &state, run) {
             true => ContainerStatus::Restarting,
             false => ContainerStatus::Exited,
         });
         record.exit_state = Some(state);
     });
+
     standalone.release(container).await;
     standalone.change_with_state(container, |record| record.state = record.exit_state.take());
 }
@@ -355,7 +383,11 @@ fn watch_health(
     if state.health() == Health::None {
         standalone.change_state(container, |state| state.set_health(Health::Starting));
     }
-    let (span, standalone, container) = (container.span(), standalone.clone(), container.clone());
+
+    let span = container.span();
+    let standalone = standalone.clone();
+    let container = container.clone();
+
     let watch = async move {
         let (verdicts, mut inbox) = mpsc::channel(1);
         let runs = health::run(standalone.node().clone(), container.id.clone(), check, verdicts);

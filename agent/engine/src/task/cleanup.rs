@@ -49,7 +49,8 @@ pub(crate) async fn release(node: &Node, task: &str) {
 
 /// Deletes a container and its interfaces, ports and mounts. Keeps the writable layer and the log.
 pub(crate) async fn release_run(node: &Node, task: &str) {
-    let (owned, id) = (node.clone(), task.to_owned());
+    let owned = node.clone();
+    let id = task.to_owned();
     let delete = run_blocking(task, "container", move || {
         let deleted = owned.runtime.delete(&id);
         owned.volumes.release(&id);
@@ -85,7 +86,8 @@ pub(crate) async fn purge_files(node: &Node, task: &str, volumes: bool) {
     let copies = node.copies_dir(task);
     run_blocking(task, "project files", move || remove_dir(&copies)).await;
     release_log(node, task.to_owned());
-    let (node, id) = (node.clone(), task.to_owned());
+    let node = node.clone();
+    let id = task.to_owned();
     run_blocking(task, "anonymous volumes", move || node.volumes.remove_user(&id, volumes)).await;
 }
 
@@ -105,11 +107,13 @@ fn release_log(node: &Node, task: String) {
 
 /// Retains the log of a task. Any other log is deleted once active readers have had time to finish.
 fn retain_or_remove_log(node: &Node, task: String, status: &TaskStatus) {
-    let (dir, log) = (node.log_dir(&task), node.log_path(&task));
+    let dir = node.log_dir(&task);
+    let log = node.log_path(&task);
     LogSource::remove(&dir);
     if node.task_logs.retain(&task, status, SystemTime::now()) {
         return;
     }
+
     let remove = move || log_failure(&task, "log", discard_dir(&dir));
     if !is_log_read(&log) {
         return remove();
@@ -131,34 +135,19 @@ pub fn collect_garbage<'a>(
     running: &'a BTreeSet<String>,
 ) -> BoxFuture<'a, ()> {
     Box::pin(async move {
-        let mut found: BTreeSet<String> = names_in(&node.data_dir.join("files")).collect();
-        match node.runtime.list() {
-            Ok(containers) => found.extend(containers),
-            Err(error) => tracing::warn!(%error, "cannot list the containers"),
-        }
-        match node.network.containers() {
-            Ok(containers) => found.extend(containers),
-            Err(error) => tracing::warn!(%error, "cannot list the interfaces"),
-        }
+        let mut found = ids_with_resources(node);
         for id in found.iter().filter(|id| known.contains(*id) && !running.contains(*id)) {
             tracing::info!(container.id = id, "cleaning up after an exited container");
             release_run(node, id).await;
         }
+
         match node.images.snapshots().await {
             Ok(snapshots) => {
                 let (pinned, own): (Vec<_>, Vec<_>) = snapshots
                     .into_iter()
-                    .partition(|one| image_mounts::snapshot_owner(one).is_some());
+                    .partition(|snapshot| image_mounts::snapshot_owner(snapshot).is_some());
                 found.extend(own);
-                for owner in pinned.iter().filter_map(|one| image_mounts::snapshot_owner(one)) {
-                    if !running.contains(owner) {
-                        log_failure(
-                            owner,
-                            "mounted images",
-                            image_mounts::release(node, owner).await,
-                        );
-                    }
-                }
+                release_image_mounts(node, &pinned, running).await;
             }
             Err(error) => tracing::warn!(%error, "cannot list the writable layers"),
         }
@@ -166,24 +155,60 @@ pub fn collect_garbage<'a>(
             tracing::info!(container.id = id, "removing a container left behind by a crash");
             release(node, id).await;
         }
-        let (volumes, running) = (node.clone(), running.clone());
+
+        let volumes = node.clone();
+        let running = running.clone();
         let released = span::spawn_blocking(move || volumes.volumes.release_others(&running));
         log_failure("", "volume mounts", released.await);
+
         for id in node.statuses.tasks().iter().filter(|id| !known.contains(*id)) {
             purge(node, id).await;
         }
-        // A leftover log does not show whether volume removal was requested, so keep the volumes.
-        let is_leftover = |id: &String| !known.contains(id) && !node.task_logs.is_retained(id);
-        for id in names_in(&node.data_dir.join("logs")).filter(is_leftover) {
-            purge_files(node, &id, false).await;
-        }
-        // Logs from Shoal 0.1 have no record, and a power failure can destroy a record.
-        for task in node.statuses.assignments().tasks() {
-            if node.log_dir(&task.id).exists() {
-                node.task_logs.register(task, &node.log_driver, SystemTime::UNIX_EPOCH);
-            }
-        }
+
+        collect_logs(node, known).await;
     })
+}
+
+/// Returns the IDs that have generated files, a container or network interfaces.
+fn ids_with_resources(node: &Node) -> BTreeSet<String> {
+    let mut found: BTreeSet<String> = names_in(&node.data_dir.join("files")).collect();
+    match node.runtime.list() {
+        Ok(containers) => found.extend(containers),
+        Err(error) => tracing::warn!(%error, "cannot list the containers"),
+    }
+    match node.network.containers() {
+        Ok(containers) => found.extend(containers),
+        Err(error) => tracing::warn!(%error, "cannot list the interfaces"),
+    }
+    found
+}
+
+/// Releases the mounted images in the `pinned` snapshots, unless their owner is `running`.
+async fn release_image_mounts(node: &Node, pinned: &[String], running: &BTreeSet<String>) {
+    for snapshot in pinned {
+        if let Some(owner) = image_mounts::snapshot_owner(snapshot)
+            && !running.contains(owner)
+        {
+            log_failure(owner, "mounted images", image_mounts::release(node, owner).await);
+        }
+    }
+}
+
+/// Removes the logs of unknown containers unless they are retained, and registers those of the
+/// assigned tasks.
+async fn collect_logs(node: &Node, known: &BTreeSet<String>) {
+    // A leftover log does not show whether volume removal was requested, so keep the volumes.
+    let is_leftover = |id: &String| !known.contains(id) && !node.task_logs.is_retained(id);
+    for id in names_in(&node.data_dir.join("logs")).filter(is_leftover) {
+        purge_files(node, &id, false).await;
+    }
+
+    // Logs from Shoal 0.1 have no record, and a power failure can destroy a record.
+    for task in node.statuses.assignments().tasks() {
+        if node.log_dir(&task.id).exists() {
+            node.task_logs.register(task, &node.log_driver, SystemTime::UNIX_EPOCH);
+        }
+    }
 }
 
 fn names_in(dir: &Path) -> impl Iterator<Item = String> {

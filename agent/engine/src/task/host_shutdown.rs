@@ -32,13 +32,15 @@ impl Tasks {
     /// Takes the next step of a host shutdown, and returns whether all tasks have stopped. Call this
     /// repeatedly. `has_managers` is whether the managers can take part at present.
     pub fn advance_host_shutdown(&mut self, has_managers: bool) -> bool {
-        let (node, now) = (&self.node, Instant::now());
+        let node = &self.node;
+        let now = Instant::now();
         let progress = self.shutdown.get_or_insert_with(|| {
             // A backup must not capture a volume while its users stop.
             node.volume_steps.send_replace(None);
             Progress { handover_ends: now + HANDOVER_TIMEOUT, deadlines: BTreeMap::new() }
         });
         let deadline = now.max(progress.handover_ends) + WITHDRAW_TIMEOUT;
+
         let is_stuck = |task: &Task, since: Instant| {
             let limit = max_stop_duration(task.spec().container());
             now.saturating_duration_since(since)
@@ -50,7 +52,9 @@ impl Tasks {
         });
         let remaining: Vec<&Task> = remaining.collect();
         let needed = needed_services(&remaining);
-        let (mut steps, mut forced) = (BTreeMap::new(), Vec::new());
+
+        let mut steps = BTreeMap::new();
+        let mut forced = Vec::new();
         for task in &remaining {
             let status = node.statuses.status(&task.id).unwrap_or_default();
             let has_process = status.pid != 0;
@@ -58,6 +62,7 @@ impl Tasks {
                 continue;
             }
             let deadline = *progress.deadlines.entry(task.id.clone()).or_insert(deadline);
+
             // The managers do not answer for a task that they must not replace.
             let is_final =
                 status.is_stopped_by_host() && status.is_unrepeatable(task.spec(), &task.ports);
@@ -69,6 +74,7 @@ impl Tasks {
             steps.insert(task.id.clone(), step);
             forced.extend(self.workers.get(&task.id).filter(|_| !may_wait));
         }
+
         if node.host_shutdown.borrow().as_ref() != Some(&steps) {
             node.host_shutdown.send_replace(Some(steps));
         }
@@ -77,6 +83,7 @@ impl Tasks {
                 worker.desired.send_replace(TaskState::Shutdown);
             }
         }
+
         let since = progress.handover_ends;
         remaining.is_empty() && node.leaving().values().all(|task| is_stuck(task, since))
     }
@@ -87,7 +94,7 @@ fn needed_services<'a>(tasks: &[&'a Task]) -> BTreeSet<&'a str> {
     let mut edges = BTreeSet::new();
     for task in tasks {
         // Managers of release 0.1 send no dependencies.
-        let shared = task.colocated_tasks.iter().map(|one| &one.service);
+        let shared = task.colocated_tasks.iter().map(|colocated| &colocated.service);
         let used = task.dependencies.iter().chain(shared);
         edges.extend(used.map(|used| (task.service_name.as_str(), used.as_str())));
     }

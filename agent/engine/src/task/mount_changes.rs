@@ -55,6 +55,7 @@ pub(super) async fn record_sources(node: &Node, task: &str, spec: &ContainerSpec
     if binds.is_empty() {
         return;
     }
+
     let dir = node.files_dir(task);
     let saved = span::spawn_blocking(move || {
         let sources: Vec<_> = binds.into_iter().filter_map(MountedSource::read).collect();
@@ -72,7 +73,8 @@ pub(super) fn original(copy: &Path) -> PathBuf {
 }
 
 fn is_modified(copy: &Path) -> io::Result<bool> {
-    let (original, mut current) = (fs::read(original(copy))?, Vec::new());
+    let original = fs::read(original(copy))?;
+    let mut current = Vec::new();
     // The container controls the size of the copy.
     File::open(copy)?.take(original.len() as u64 + 1).read_to_end(&mut current)?;
     Ok(current != original)
@@ -88,8 +90,11 @@ pub(crate) fn list(node: &Node, services: &BTreeSet<String>) -> ListMountChanges
             let saved = fs::read(node.files_dir(&task.id).join(SOURCES_FILE)).unwrap_or_default();
             let sources: Vec<MountedSource> = serde_json::from_slice(&saved).unwrap_or_default();
             let replaced = sources.into_iter().filter(MountedSource::is_replaced);
-            changes.replaced_sources.extend(replaced.map(|one| change(one.target, one.path)));
+            changes
+                .replaced_sources
+                .extend(replaced.map(|source| change(source.target, source.path)));
         }
+
         let container = task.spec.iter().flat_map(|spec| &spec.container);
         for (number, used) in container.flat_map(|container| &container.payloads).enumerate() {
             let copy = node.copies_dir(&task.id).join(number.to_string());

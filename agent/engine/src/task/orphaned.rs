@@ -20,12 +20,15 @@ pub(super) async fn keep_volumes(node: &Node, removed: &[Task], assigned: &Assig
         removed.iter().filter(|task| desired(task) < TaskState::Remove).collect();
     // Process the newest first, because a successor keeps the first volume that it inherits.
     orphans.sort_by_key(|task| Reverse(created_version(task)));
+
     for task in orphans {
         let is_successor =
-            |one: &&Task| is_same_slot(one, task) && desired(one) <= TaskState::Running;
+            |other: &&Task| is_same_slot(other, task) && desired(other) <= TaskState::Running;
         let successors: Vec<String> =
-            assigned.tasks().filter(is_successor).map(|one| one.id.clone()).collect();
-        let (node, orphan) = (node.clone(), task.id.clone());
+            assigned.tasks().filter(is_successor).map(|successor| successor.id.clone()).collect();
+
+        let node = node.clone();
+        let orphan = task.id.clone();
         let kept = shoal_spawn::blocking(move || node.volumes.preserve(&orphan, &successors)).await;
         if let Err(error) = kept.map_err(io::Error::from).flatten() {
             tracing::warn!(
@@ -41,7 +44,7 @@ pub(super) async fn keep_volumes(node: &Node, removed: &[Task], assigned: &Assig
 /// Waits until no orphaned task is running in this task's slot. The managers do not know about such
 /// tasks, and both would write to the same volumes.
 pub(super) async fn wait_for_orphans(node: &Node, task: &Task) {
-    while node.leaving().values().any(|one| is_same_slot(one, task)) {
+    while node.leaving().values().any(|other| is_same_slot(other, task)) {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -38,8 +38,9 @@ pub(super) fn assign(node: &Node, assigned: &Assigned) {
         let service = assigned.frontends.get(&task.service_id)?;
         service.routes.iter().find_map(HttpRoute::target_port)?;
         let endpoint = assigned.endpoints.get(&task.id);
-        let address = endpoint.and_then(|one| assigned.routed_address(service, one, &own));
-        let is_on_host = endpoint.is_some_and(|one| one.host_network);
+        let address =
+            endpoint.and_then(|endpoint| assigned.routed_address(service, endpoint, &own));
+        let is_on_host = endpoint.is_some_and(|endpoint| endpoint.host_network);
         Some((task.id.clone(), RoutedTask { service: Arc::clone(service), address, is_on_host }))
     });
     let new: BTreeMap<_, _> = routed.collect();
@@ -76,7 +77,8 @@ impl PortWatcher {
         loop {
             let routed = self.assigned.borrow_and_update().get(&task.id).cloned();
             if routed != self.routed {
-                (self.routed, self.interval) = (routed, INITIAL_INTERVAL);
+                self.routed = routed;
+                self.interval = INITIAL_INTERVAL;
                 self.next_check = Instant::now();
             }
             tokio::select! {
@@ -84,6 +86,7 @@ impl PortWatcher {
                 () = sleep_until(self.next_check), if self.routed.is_some() => {}
                 else => std::future::pending::<()>().await,
             }
+
             let Some(routed) = &self.routed else { continue };
             let found = Box::pin(check(routed, pid, known)).await;
             self.interval = match found.iter().flatten().all(|port| port.open) {
@@ -91,6 +94,7 @@ impl PortWatcher {
                 false => CHECK_INTERVAL.min(self.interval * 5 / 4),
             };
             self.next_check = Instant::now() + self.interval;
+
             if let Some(found) = found.filter(|found| found != known) {
                 return found;
             }
@@ -113,6 +117,7 @@ async fn check(task: &RoutedTask, pid: u32, known: &[RoutedPort]) -> Option<Vec<
     let sockets = span::spawn_blocking(move || listeners(pid)).await.ok()?.ok()?;
     let is_public = |socket: &&SocketAddr| !socket.ip().is_loopback();
     let public: BTreeSet<u16> = sockets.iter().filter(is_public).map(SocketAddr::port).collect();
+
     let mut found = Vec::new();
     let ports: BTreeSet<u16> =
         task.service.routes.iter().filter_map(HttpRoute::target_port).collect();
@@ -139,8 +144,10 @@ async fn connect(task: &RoutedTask, port: u16) -> Option<TcpStream> {
 
 /// Tests the TLS settings of the routes to `port`, except those that are `known` to work.
 async fn check_tls(task: &RoutedTask, port: u16, known: &[RoutedPort]) -> BTreeMap<String, i32> {
-    let known = known.iter().find(|one| one.port == u32::from(port));
-    let (files, mut probes) = (&task.service.password_files, BTreeMap::new());
+    let known = known.iter().find(|routed| routed.port == u32::from(port));
+    let files = &task.service.password_files;
+    let mut probes = BTreeMap::new();
+
     for route in &task.service.routes {
         let Some((key, address)) = route.tls_check_key().zip(task.address) else { continue };
         // A restarted agent lacks the files until a manager sends them.

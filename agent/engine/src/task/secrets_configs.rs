@@ -161,7 +161,9 @@ fn text_of(used: &PayloadReference, data: Vec<u8>) -> anyhow::Result<String> {
         Ok(text) if !text.contains('\0') => return Ok(text),
         _ => "it is not valid text",
     };
-    let (kind, name, variable) = (used.kind(), &used.name, &used.env);
+    let kind = used.kind();
+    let name = &used.name;
+    let variable = &used.env;
     Err(anyhow!(
         "{kind} {name} cannot be used as variable {variable}: {reason}; mount it as a file"
     ))

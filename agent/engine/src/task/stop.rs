@@ -19,13 +19,13 @@ pub(crate) fn is_controlled_in_place(task: &Task) -> bool {
 /// Returns the task on this node that replaces `task` and has not terminated.
 pub(crate) fn live_successor(node: &Node, task: &Task) -> Option<Task> {
     let assigned = node.statuses.assignments();
-    let later = assigned.tasks().filter(|one| {
-        is_same_slot(one, task)
-            && created_version(one) > created_version(task)
-            && desired(one) <= TaskState::Running
-            && !node.statuses.status(&one.id).unwrap_or_default().state().is_terminal()
+    let later = assigned.tasks().filter(|other| {
+        is_same_slot(other, task)
+            && created_version(other) > created_version(task)
+            && desired(other) <= TaskState::Running
+            && !node.statuses.status(&other.id).unwrap_or_default().state().is_terminal()
     });
-    later.min_by_key(|one| created_version(one)).cloned()
+    later.min_by_key(|successor| created_version(successor)).cloned()
 }
 
 /// Returns the stop signal of a task's container.

@@ -134,8 +134,10 @@ fn is_anonymous(mount: &Mount) -> bool {
 /// Adopts the volumes that were copied for the task's slot, and marks the inherited volumes that the
 /// task does not mount and keeps only for a rollback.
 async fn update_volumes(node: &Node, task: &Task, mounts: Vec<Mount>) -> anyhow::Result<()> {
-    let (node, id) = (node.clone(), task.id.clone());
-    let (service, slot) = (task.service_name.clone(), task.slot);
+    let node = node.clone();
+    let id = task.id.clone();
+    let service = task.service_name.clone();
+    let slot = task.slot;
     let marked = span::spawn_blocking(move || {
         for mount in mounts.iter().filter(|mount| is_anonymous(mount)) {
             node.volumes.adopt_slot_volume(&service, slot, &mount.target, &id)?;

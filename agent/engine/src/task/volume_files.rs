@@ -27,7 +27,7 @@ fn deliveries(
     for used in merged(task) {
         let mut mounts = task.spec().container().mounts.iter();
         let mount =
-            mounts.find(|one| one.r#type() == MountType::Volume && one.target == used.target);
+            mounts.find(|mount| mount.r#type() == MountType::Volume && mount.target == used.target);
         let claim = task.volume_claims.iter().find(|claim| claim.target == used.target);
         let Some(mount) = mount else { continue };
         let request = CompareVolumeFilesRequest {
@@ -57,14 +57,15 @@ pub(super) async fn warn(node: &Node, task: &Task, warnings: &mut String) {
         let node = node.clone();
         let compared = span::spawn_blocking(move || node.volumes.compare_files(&request)).await;
         let Ok(Ok(actions)) = compared else { continue };
+
         let skipped = actions.into_iter().filter_map(|(path, action)| match action {
             FileAction::Conflict => Some((path, "a task has changed it")),
             FileAction::TooLarge => Some((path, "the mounted path is too large")),
             _ => None,
         });
         for (path, reason) in skipped.take(MAX_WARNINGS) {
-            let (path, start) =
-                (format!("{target}/{path}"), if warnings.is_empty() { "" } else { "\n" });
+            let path = format!("{target}/{path}");
+            let start = if warnings.is_empty() { "" } else { "\n" };
             *warnings += &format!(
                 "{start}{} keeps its contents, because {reason}",
                 path.trim_end_matches('/')
@@ -80,15 +81,16 @@ pub(super) async fn restore_after(node: &Node, ended: &Task) {
         return;
     }
     let mut others = super::all(node);
-    others.retain(|one| {
-        one.service_id == ended.service_id
-            && one.id != ended.id
-            && one.desired_state() <= TaskState::Running
+    others.retain(|other| {
+        other.service_id == ended.service_id
+            && other.id != ended.id
+            && other.desired_state() <= TaskState::Running
     });
-    let is_running = |one: &&Task| {
-        node.statuses.status(&one.id).is_some_and(|status| status.state() == TaskState::Running)
+
+    let is_running = |other: &&Task| {
+        node.statuses.status(&other.id).is_some_and(|status| status.state() == TaskState::Running)
     };
-    if !others.iter().any(|one| merged(one).eq(merged(ended)))
+    if !others.iter().any(|other| merged(other).eq(merged(ended)))
         && let Some(survivor) = others.iter().find(is_running)
         && let Err(error) = deliver(node, survivor).await
     {

@@ -20,6 +20,7 @@ pub(super) fn mount(node: &Node, task: &Task, container: &mut ContainerSpec) -> 
         return Ok(());
     };
     let local = super::all(node);
+
     for from in &spec.volumes_from {
         let Some(owner) = owner(node, &local, task, &from.service) else { continue };
         let failed = |error| anyhow!("cannot list the volumes of {}: {error}", from.service);
@@ -32,6 +33,7 @@ pub(super) fn mount(node: &Node, task: &Task, container: &mut ContainerSpec) -> 
             if is_injected || container.mounts.iter().any(is_at_target) {
                 continue;
             }
+
             let owners = owner.spec.iter().flat_map(|spec| &spec.container);
             let mut owners = owners.flat_map(|container| &container.mounts);
             let read_only = from.read_only || owners.any(|own| own.read_only && is_at_target(own));
@@ -57,7 +59,8 @@ pub(super) fn missing_service<'a>(node: &Node, task: &'a Task) -> Option<&'a str
     let local = super::all(node);
     let mut services = spec.volumes_from.iter().map(|from| from.service.as_str());
     services.find(|service| {
-        let is_colocated = task.colocated_tasks.iter().any(|one| one.service == *service);
+        let is_colocated =
+            task.colocated_tasks.iter().any(|colocated| colocated.service == *service);
         is_colocated && owner(node, &local, task, service).is_none()
     })
 }
@@ -65,18 +68,25 @@ pub(super) fn missing_service<'a>(node: &Node, task: &'a Task) -> Option<&'a str
 /// Returns the task that now holds the storage of the co-located task: that task or its successor,
 /// or else the slot's latest task with a container. Returns `None` if the service has no task.
 fn owner<'a>(node: &Node, local: &'a [Task], task: &Task, service: &str) -> Option<&'a Task> {
-    let chosen = task.colocated_tasks.iter().find(|one| one.service == service)?;
+    let chosen = task.colocated_tasks.iter().find(|colocated| colocated.service == service)?;
     let lineage = |id: &str| {
         let status = node.statuses.status(id).filter(|status| !status.container_id.is_empty());
         status.map(|status| status.lineage)
     };
     let wanted = lineage(&chosen.task_id);
-    let tasks = local.iter().filter(|one| one.service_name == service && one.slot == chosen.slot);
-    let ranked = tasks.filter_map(|one| {
+
+    let tasks = local
+        .iter()
+        .filter(|candidate| candidate.service_name == service && candidate.slot == chosen.slot);
+    let ranked = tasks.filter_map(|candidate| {
         Some((
-            (!one.storage_superseded, Some(lineage(&one.id)?) == wanted, created_version(one)),
-            one,
+            (
+                !candidate.storage_superseded,
+                Some(lineage(&candidate.id)?) == wanted,
+                created_version(candidate),
+            ),
+            candidate,
         ))
     });
-    ranked.max_by_key(|(rank, _)| *rank).map(|(_, one)| one)
+    ranked.max_by_key(|(rank, _)| *rank).map(|(_, candidate)| candidate)
 }

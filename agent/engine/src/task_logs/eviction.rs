@@ -61,6 +61,7 @@ impl TaskLogs {
                 _ => _ = state.logs.remove(&task),
             }
         }
+
         let state = &mut *self.state.lock();
         let remaining: BTreeSet<_> = state.logs.values().map(|log| &log.service_id).collect();
         state.exits.retain(|(service, _), _| remaining.contains(service));
@@ -78,22 +79,16 @@ fn plan(state: &State, total: u64, now: SystemTime) -> Plan {
     for (task, log) in &state.logs {
         by_service.entry(&log.service_id).or_default().push((task, log));
     }
-    let (mut plan, mut services) = (Plan::default(), Vec::new());
+
+    let mut plan = Plan::default();
+    let mut services = Vec::new();
     for mut logs in by_service.into_values() {
         logs.sort_by_key(|(_, log)| log.started_at);
         // The newest task has the service's current limits.
         let Some(&(_, newest)) = logs.last() else { continue };
         logs.retain(|(task, log)| {
             let Some(removed_at) = log.removed_at else { return false };
-            let age = now.duration_since(removed_at).unwrap_or_default();
-            let discarded_after =
-                |at: SystemTime| at.duration_since(removed_at).unwrap_or_default();
-            let kept_for = newest.discarded_at.map_or(newest.retention_time, discarded_after);
-            let left = match state.holds.contains_key(*task) {
-                true => kept_for.saturating_add(READERS_TIMEOUT).saturating_sub(age),
-                false if newest.discarded_at.is_some() => Duration::ZERO,
-                false => kept_for.saturating_sub(age),
-            };
+            let left = time_left(newest, removed_at, state.holds.contains_key(*task), now);
             match left.is_zero() {
                 true => plan.trims.push(((*task).clone(), 0)),
                 false => plan.next_expiry = Some(plan.next_expiry.unwrap_or(left).min(left)),
@@ -103,6 +98,7 @@ fn plan(state: &State, total: u64, now: SystemTime) -> Plan {
         let used: u64 = logs.iter().map(|(_, log)| budget::cost(log.bytes)).sum();
         services.push((used.min(newest.retention_size), logs));
     }
+
     let share = budget::fair_share(services.iter().map(|(demand, _)| *demand).collect(), total);
     for (demand, logs) in services {
         let records: Vec<_> = logs.iter().map(|(_, log)| *log).collect();
@@ -114,4 +110,17 @@ fn plan(state: &State, total: u64, now: SystemTime) -> Plan {
         }
     }
     plan
+}
+
+/// Returns how much longer the log of a task that was removed at `removed_at` is kept. `newest` is
+/// the log of the service's newest task.
+fn time_left(newest: &TaskLog, removed_at: SystemTime, is_held: bool, now: SystemTime) -> Duration {
+    let age = now.duration_since(removed_at).unwrap_or_default();
+    let discarded_after = |at: SystemTime| at.duration_since(removed_at).unwrap_or_default();
+    let kept_for = newest.discarded_at.map_or(newest.retention_time, discarded_after);
+    match is_held {
+        true => kept_for.saturating_add(READERS_TIMEOUT).saturating_sub(age),
+        false if newest.discarded_at.is_some() => Duration::ZERO,
+        false => kept_for.saturating_sub(age),
+    }
 }

@@ -194,6 +194,7 @@ impl Volumes {
         if self.read_marker(name, container).as_deref() == Some(marker) {
             return Ok(());
         }
+
         // Write atomically. An empty marker left by a full disk would cause the volume to be
         // removed with the container.
         let partial = users.with_extension("new");
@@ -230,6 +231,7 @@ impl Volumes {
         for link in entries.iter().filter(|entry| entry.starts_with(&links)) {
             left = left.and(fs::remove_file(self.dir.join(link)).map_err(self.failed(link)));
         }
+
         for name in entries.iter().filter(|name| is_anonymous(name)) {
             let marker = self.dir.join(name).join(USERS).join(container);
             let was_no_guest =
@@ -273,7 +275,7 @@ mod tests {
         }
         volumes.hand_over(&first, &next).unwrap();
         let mut own = volumes.mounted_anonymous(&next).unwrap();
-        own.sort_by(|one, other| one.1.cmp(&other.1));
+        own.sort_by(|left, right| left.1.cmp(&right.1));
         let expected =
             ["/data", "/log"].map(|path| (Volumes::anonymous(&first, path), path.into()));
         assert_eq!(own, expected);
@@ -314,7 +316,8 @@ mod tests {
         volumes.remove_user(first, true).unwrap();
         [second, other].iter().for_each(|from| volumes.hand_over(from, third).unwrap());
         [second, other].iter().for_each(|gone| volumes.remove_user(gone, true).unwrap());
-        let all: Vec<String> = volumes.all().unwrap().into_iter().map(|one| one.name).collect();
+        let all: Vec<String> =
+            volumes.all().unwrap().into_iter().map(|volume| volume.name).collect();
         assert_eq!(all, [Volumes::anonymous(first, "/data")]);
         assert_eq!(volumes.anonymous_at(third, "/data"), all[0]);
         volumes.remove_user(third, true).unwrap();
@@ -334,7 +337,8 @@ mod tests {
         }
         volumes.preserve(&newer, std::slice::from_ref(&successor)).unwrap();
         [&newer, &successor].iter().for_each(|gone| volumes.remove_user(gone, true).unwrap());
-        let all: Vec<String> = volumes.all().unwrap().into_iter().map(|one| one.name).collect();
+        let all: Vec<String> =
+            volumes.all().unwrap().into_iter().map(|volume| volume.name).collect();
         assert_eq!(all, [Volumes::anonymous(&newer, "/data")]);
     }
 

@@ -109,12 +109,14 @@ impl Volumes {
     }
 
     fn set_owner(&self, record: &ClusterVolume, mirror: &VolumeMirror) -> io::Result<()> {
-        let (name, copy_id) = (record.name.clone(), record.copy_id.clone());
+        let name = record.name.clone();
+        let copy_id = record.copy_id.clone();
         let owner = Owner { name, copy_id, size_bytes: mirror.size_bytes, epoch: mirror.epoch };
         if self.device_owner(&mirror.id).as_ref() == Some(&owner) {
             return Ok(());
         }
-        let (dir, text) = (self.device_dir(&mirror.id), serde_json::to_vec(&owner)?);
+        let dir = self.device_dir(&mirror.id);
+        let text = serde_json::to_vec(&owner)?;
         fs::create_dir_all(&dir)?;
         atomic::replace(&dir.join(OWNER_FILE), |file| file.write_all(&text))?;
         self.report(&record.name);
@@ -146,7 +148,7 @@ impl Volumes {
     /// Refuses to treat a mirrored volume as missing, which would create an empty volume.
     pub(super) fn check_not_standby(&self, name: &str) -> Result<(), VolumeError> {
         let records = self.records.borrow();
-        match records.values().find(|one| one.name == name && live_mirror(one).is_some()) {
+        match records.values().find(|record| record.name == name && live_mirror(record).is_some()) {
             Some(record) if !self.dir(name).exists() => {
                 Err(VolumeError::Standby { name: name.to_owned(), node: record.node_name.clone() })
             }
@@ -156,7 +158,8 @@ impl Volumes {
 
     /// Saves a volume's labels on its device, or loads them from there after a failover. May block.
     pub(crate) fn replicate_labels(&self, name: &str) -> io::Result<()> {
-        let (local, shared) = (self.dir(name).join(LABELS), self.content_dir(name).join(LABELS));
+        let local = self.dir(name).join(LABELS);
+        let shared = self.content_dir(name).join(LABELS);
         let (file, text) = match (fs::read(&local).ok(), fs::read(&shared).ok()) {
             (Some(own), other) if other.as_ref() != Some(&own) => (shared, own),
             (None, Some(other)) => (local, other),

@@ -127,15 +127,18 @@ impl Volumes {
         if *options == recorded.options {
             return Ok((new, false));
         }
+
         let has_files = || fs::read_dir(self.path(name)).is_ok_and(|mut all| all.next().is_some());
         if recorded.options.is_empty() {
-            let (name, mount) = (name.to_owned(), new.to_string());
+            let name = name.to_owned();
+            let mount = new.to_string();
             if self.device(&name).is_some() || has_files() {
                 return Err(VolumeError::HasFiles { name, mount });
             }
             // Exempt volumes that had options before: a rollback restores them while newer tasks
             // are still running.
-            if !recorded.declared && self.dir_holders.get(&name).iter().any(|one| one != holder) {
+            if !recorded.declared && self.dir_holders.get(&name).iter().any(|other| other != holder)
+            {
                 return Err(VolumeError::DirInUse { name, mount });
             }
         } else if !recorded.declared {
@@ -181,9 +184,9 @@ pub(super) fn parse(name: &str, options: &BTreeMap<String, String>) -> Result<So
     volume::source(options).map_err(wrong)
 }
 
-fn is_same(one: &Path, other: &Path) -> bool {
+fn is_same(first: &Path, other: &Path) -> bool {
     let identity = |path: &Path| path.metadata().ok().map(|found| (found.dev(), found.ino()));
-    identity(one).is_some_and(|one| Some(one) == identity(other))
+    identity(first).is_some_and(|found| Some(found) == identity(other))
 }
 
 #[cfg(test)]

@@ -77,6 +77,7 @@ impl Record {
         if !overwrite.unwrap_or(self.base != wanted) {
             return Ok(None);
         }
+
         let found = examine()?;
         let matches = |version: &Option<Version>| match version {
             Some(version) => {
@@ -101,19 +102,24 @@ impl Record {
 
     fn is_protected(&self, file: Option<&VolumeFile>) -> bool {
         self.adopted
-            && self.approved.as_ref().is_none_or(|one| one.version != file.map(Version::of))
+            && self
+                .approved
+                .as_ref()
+                .is_none_or(|approved| approved.version != file.map(Version::of))
     }
 
     /// Makes `file` the base, although it was not written.
     fn adopt(&mut self, file: Option<&VolumeFile>) {
         if self.base != file.map(Version::of) {
-            (self.adopted, self.approved) = (file.is_some() && !self.interrupted, None);
+            self.adopted = file.is_some() && !self.interrupted;
+            self.approved = None;
         }
         self.set_base(file);
     }
 
     fn set_written(&mut self, file: Option<&VolumeFile>) {
-        (self.adopted, self.approved) = (false, None);
+        self.adopted = false;
+        self.approved = None;
         self.set_base(file);
     }
 
@@ -125,7 +131,8 @@ impl Record {
     }
 
     fn set_base(&mut self, file: Option<&VolumeFile>) {
-        (self.base, self.interrupted) = (file.map(Version::of), false);
+        self.base = file.map(Version::of);
+        self.interrupted = false;
         // Permission to overwrite is used once. A declined version stays declined after a rollback.
         self.choice.take_if(|choice| choice.overwrite && choice.version == self.base);
     }
@@ -144,7 +151,8 @@ struct Merge<'a> {
 
 impl<'a> Merge<'a> {
     fn open(dir: &Path, request: &'a CompareVolumeFilesRequest) -> io::Result<Self> {
-        let (lock, file) = (SafeDir::from_path(dir)?, dir.join(RECORD_FILE));
+        let lock = SafeDir::from_path(dir)?;
+        let file = dir.join(RECORD_FILE);
         flock(&lock, FlockOperation::LockExclusive)?;
         // Without a record, every file that differs is a conflict, so nothing is lost.
         let saved: BTreeMap<PathBuf, Record> =
@@ -173,13 +181,16 @@ impl<'a> Merge<'a> {
                 "more than {MAX_CHOICES} paths to keep or overwrite"
             )));
         }
-        let (mut actions, mut budget) = (BTreeMap::new(), MAX_HASHED_BYTES);
+
+        let mut actions = BTreeMap::new();
+        let mut budget = MAX_HASHED_BYTES;
         for (path, file) in self.files()? {
             let name =
                 path.strip_prefix(&self.request.subpath).unwrap_or(&path).display().to_string();
             let record = self.records.entry(path.clone()).or_default();
             let examine = || disk::examine(&self.root, &path, &mut budget);
             let chosen = choices.overwrites(&name);
+
             // A deploy that was rejected must not lend its permission to overwrite to a later deploy.
             record.choice.take_if(|old| old.overwrite && self.request.choices.is_some());
             let version = file.map(Version::of);
@@ -190,12 +201,14 @@ impl<'a> Merge<'a> {
             {
                 record.choice = Some(Choice { version, overwrite });
             }
+
             match record.action(file, examine)? {
                 Some(action) => drop(actions.insert(name, action)),
                 None if record.base.is_none() && record.choice.is_none() => record.adopt(file),
                 None => drop(record.choice.take_if(|choice| choice.overwrite)),
             }
         }
+
         if self.request.record {
             self.save()?;
         }
@@ -203,7 +216,8 @@ impl<'a> Merge<'a> {
     }
 
     fn deliver(mut self) -> io::Result<()> {
-        let (mut changes, mut budget) = (Vec::new(), MAX_HASHED_BYTES);
+        let mut changes = Vec::new();
+        let mut budget = MAX_HASHED_BYTES;
         for (path, file) in self.files()? {
             let record = self.records.entry(path.clone()).or_default();
             match record.action(file, || disk::examine(&self.root, &path, &mut budget))? {
@@ -218,6 +232,7 @@ impl<'a> Merge<'a> {
                 }
             }
         }
+
         self.save()?;
         // A deleted file can make room for a directory.
         changes.sort_by_key(|(_, file)| file.is_some());

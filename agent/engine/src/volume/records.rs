@@ -88,7 +88,7 @@ impl Volumes {
     fn apply_record(&self, own: &str, record: &ClusterVolume) -> Result<(), VolumeError> {
         let name = &record.name;
         // `settle_devices` gives the identity to a device.
-        if record.node_id == own && record.mirror.iter().any(|one| self.has_owner(&one.id)) {
+        if record.node_id == own && record.mirror.iter().any(|mirror| self.has_owner(&mirror.id)) {
             return Ok(());
         }
         // Host paths are adopted when a task starts, because accessing them may block.
@@ -96,6 +96,7 @@ impl Volumes {
         {
             return self.provide(record);
         }
+
         for stale in record.stale_copies.iter().filter(|stale| stale.node_id == own) {
             let _changing = self.changing();
             let identity = self.identity(name);
@@ -145,6 +146,7 @@ impl Volumes {
         if !is_valid_name(name) {
             return Err(VolumeError::Name(name.clone()));
         }
+
         let _changing = self.changing();
         match (node_copy::decide(record, self.volume_copy(name).as_ref()), &record.mirror) {
             (Action::Verify, _) => return self.verify(name, copy_id),
@@ -168,12 +170,15 @@ impl Volumes {
 
     /// Verifies a host path. Node and path identify the data, so the operator may replace its files.
     fn provide_path(&self, record: &ClusterVolume) -> Result<(), VolumeError> {
-        let (name, state) = (record.name.clone(), record.state());
+        let name = record.name.clone();
+        let state = record.state();
         let Ok(path) = fs::canonicalize(&name) else { return Err(CopyError::Missing(name).into()) };
         let own = self.identity(&name);
         let is_same = own.copy_id == record.copy_id;
+        let is_stale = is_same && own.stale;
+
         let error = match own.check_mounted(&path) {
-            _ if (is_same && own.stale) || copy_id::supersedes(&own.copy_id, &record.copy_id) => {
+            _ if is_stale || copy_id::supersedes(&own.copy_id, &record.copy_id) => {
                 CopyError::Different(name)
             }
             // A deploy gives a missing project path a new record, even if its disk is only unmounted.

@@ -93,9 +93,10 @@ pub(super) async fn run<T: Send + 'static>(
 }
 
 fn max_pause(job: &Job) -> Duration {
-    let limit = |one: &BackupPolicy| one.max_pause.as_ref().map_or(DEFAULT_MAX_PAUSE, std_duration);
-    let of_backups = job.operation.jobs.values().flat_map(|one| &one.policy);
-    let of_copies = job.operation.originals.values().flat_map(|one| &one.policy);
+    let limit =
+        |policy: &BackupPolicy| policy.max_pause.as_ref().map_or(DEFAULT_MAX_PAUSE, std_duration);
+    let of_backups = job.operation.jobs.values().flat_map(|backup| &backup.policy);
+    let of_copies = job.operation.originals.values().flat_map(|original| &original.policy);
     of_backups.chain(of_copies).map(limit).min().unwrap_or(DEFAULT_MAX_PAUSE)
 }
 
@@ -108,12 +109,14 @@ pub(super) fn approach(
 ) -> Result<Duration, CaptureError> {
     let check = || limits.check_canceled();
     let mut previous = Duration::MAX;
+
     loop {
         let mut changed = 0;
         for pair in pairs.iter_mut() {
             let started = Instant::now();
             let survey = pair.sync.survey(&SafeDir::from_path(&pair.source)?, &check)?;
-            (pair.needed_bytes, pair.elapsed) = (survey.needed_bytes, started.elapsed());
+            pair.needed_bytes = survey.needed_bytes;
+            pair.elapsed = started.elapsed();
             changed += survey.changed_bytes;
         }
         let on_host = pairs.iter().filter(|pair| !pair.is_on_device);
@@ -121,6 +124,7 @@ pub(super) fn approach(
         if changed <= MAX_DEFERRED_BYTES {
             return Ok(pairs.iter().map(|pair| pair.elapsed).sum());
         }
+
         for pair in pairs.iter_mut() {
             pair.elapsed = pair.sync.approach(&SafeDir::from_path(&pair.source)?, &check)?;
         }
@@ -146,7 +150,8 @@ fn make_room(job: &Job, needed: u64) -> Result<(), CaptureError> {
 
 /// Returns the containers that can write to the job's volumes, and whether each has processes.
 fn writers(job: &Job) -> BTreeMap<String, bool> {
-    let (tasks, mut ids) = (crate::task::all(job.node()), Vec::new());
+    let tasks = crate::task::all(job.node());
+    let mut ids = Vec::new();
     for name in job.step.volumes.keys() {
         let is_reader =
             |id: &String| tasks.iter().any(|task| task.id == *id && only_reads(task, name));
@@ -162,7 +167,10 @@ fn only_reads(task: &Task, name: &str) -> bool {
     };
     let is_volume = |mount: &&Mount| {
         mount.source == name
-            || task.volume_claims.iter().any(|one| one.name == name && one.target == mount.target)
+            || task
+                .volume_claims
+                .iter()
+                .any(|claim| claim.name == name && claim.target == mount.target)
     };
     let mounts = spec.container.iter().flat_map(|container| &container.mounts);
     let mounts: Vec<&Mount> = mounts.filter(is_volume).collect();
@@ -205,16 +213,20 @@ pub(super) fn complete_paused(
     limits: &Limits,
 ) -> Result<Duration, CaptureError> {
     let runtime = &job.node().runtime;
-    let (deadline, mut spent) = (Instant::now() + STOP_TIMEOUT, Duration::ZERO);
+    let deadline = Instant::now() + STOP_TIMEOUT;
+    let mut spent = Duration::ZERO;
+
     for _ in 0..MAX_PAUSES {
         if wait_for_stops(job, deadline, limits)? {
             approach(job, pairs, limits)?;
         }
         let _turn = TURN.try_lock_for(TURN_TIMEOUT).ok_or(CaptureError::Busy)?;
         limits.check_canceled()?;
+
         let before = writers(job);
         let running = before.iter().filter(|(_, is_running)| **is_running);
         let running: Vec<String> = running.map(|(id, _)| id.clone()).collect();
+
         let since = Instant::now().checked_sub(spent).filter(|_| !running.is_empty());
         let remaining = limits.max_pause.saturating_sub(spent);
         let is_consistent = match since.map(|_| runtime.pause_for(&running, remaining)).transpose()
@@ -237,7 +249,8 @@ pub(super) fn complete_paused(
 
 /// Waits for the writers that are stopping, at most until `deadline`. Returns whether there were any.
 fn wait_for_stops(job: &Job, deadline: Instant, limits: &Limits) -> io::Result<bool> {
-    let (writers, mut has_waited) = (writers(job), false);
+    let writers = writers(job);
+    let mut has_waited = false;
     while Instant::now() < deadline && writers.keys().any(|id| is_stopping(id)) {
         limits.check_canceled()?;
         std::thread::sleep(POLL_INTERVAL);

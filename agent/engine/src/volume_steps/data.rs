@@ -19,7 +19,8 @@ impl Job {
     /// copy. May block on a file server.
     pub(crate) fn current_dir(&self, name: &str) -> Result<PathBuf, StepError> {
         let copy_id = self.step.volumes.get(name).ok_or(StepError::NotAssigned)?;
-        let (volumes, id) = (&self.node().volumes, &self.operation.id);
+        let volumes = &self.node().volumes;
+        let id = &self.operation.id;
         match volumes.locate_current(id, name, copy_id)? {
             None => Ok(volumes.path(name)),
             Some(_) if matches!(self.operation.kind(), Kind::Move | Kind::Convert) => {
@@ -31,7 +32,8 @@ impl Job {
 
     /// Mounts the mirrors that the operation reads on this node, if DRBD cannot run them.
     pub(super) async fn mount_offline_copies(&self) -> Result<(), StepError> {
-        let (volumes, operation) = (&self.node().volumes, &self.operation);
+        let volumes = &self.node().volumes;
+        let operation = &self.operation;
         let is_source = operation.source_node_id == self.node().id.to_string();
         let names: Vec<&String> = match operation.kind() {
             Kind::Copy => operation.originals.values().map(|original| &original.name).collect(),
@@ -58,9 +60,11 @@ impl Job {
         if let Some(id) = &device {
             self.node().volumes.await_device(name, id).await?;
         }
+
         let name = name.to_owned();
         self.blocking(move |job| {
-            let (node, id) = (job.node(), &job.operation.id);
+            let node = job.node();
+            let id = &job.operation.id;
             if job.operation.kind() == Kind::Restore
                 && let Some(path) = node.volumes.locate_target(id, &name)?
             {
@@ -89,10 +93,12 @@ impl Job {
 
     /// Returns the IDs of the containers on this node that may write to a volume or host path.
     pub(crate) fn writers(&self, name: &str) -> BTreeSet<String> {
-        let (node, is_path) = (self.node(), name.starts_with('/'));
+        let node = self.node();
+        let is_path = name.starts_with('/');
         if !is_path && node.volumes.source(name).is_ok_and(|source| source.is_private()) {
             return node.volumes.holders(name);
         }
+
         let path = if is_path { Some(name.into()) } else { node.volumes.bind_source(name) };
         let reaches = |mount: &Mount| match (mount.r#type(), &path) {
             (MountType::Volume, _) => mount.source == name,
@@ -101,27 +107,37 @@ impl Job {
             }
             _ => false,
         };
-        let writes =
-            |spec: &ContainerSpec| spec.mounts.iter().any(|one| !one.read_only && reaches(one));
+        let writes = |spec: &ContainerSpec| {
+            spec.mounts.iter().any(|mount| !mount.read_only && reaches(mount))
+        };
+
         let mut tasks = task::all(node);
         tasks.retain_mut(|task| {
             node.statuses.status(&task.id).is_some_and(|status| !status.state().is_terminal())
                 && task::expand_templates(node, task).is_ok()
         });
+
         let mounts = |task: &Task| {
             task.spec.iter().flat_map(|spec| &spec.container).any(writes)
                 || task.volume_claims.iter().any(|claim| !is_path && claim.name == name)
         };
         let inherits = |task: &Task| {
             let mut providers = task.spec.iter().flat_map(|spec| &spec.volumes_from);
-            providers
-                .any(|from| tasks.iter().any(|one| one.service_name == from.service && mounts(one)))
+            providers.any(|from| {
+                tasks
+                    .iter()
+                    .any(|provider| provider.service_name == from.service && mounts(provider))
+            })
         };
-        let standalone = self.standalone.all().into_iter().filter(|one| {
-            one.may_run()
-                && one.record().config.and_then(|own| own.spec).as_ref().is_some_and(writes)
+
+        let standalone = self.standalone.all().into_iter().filter(|container| {
+            container.may_run()
+                && container.record().config.and_then(|own| own.spec).as_ref().is_some_and(writes)
         });
         let writing = tasks.iter().filter(|task| mounts(task) || inherits(task));
-        writing.map(|task| task.id.clone()).chain(standalone.map(|one| one.id.clone())).collect()
+        writing
+            .map(|task| task.id.clone())
+            .chain(standalone.map(|container| container.id.clone()))
+            .collect()
     }
 }

@@ -28,6 +28,7 @@ pub(super) async fn run(job: Job) {
             }),
         };
         let must_retry = result.is_err() && job.operation.phase() == VolumePhase::Committed;
+
         report(&job, result).await;
         if !must_retry {
             return;
@@ -74,7 +75,9 @@ pub(super) fn is_mounted(job: &Job) -> Result<bool, StepError> {
     let mut is_mounted = false;
     for volume in job.step.volumes.keys() {
         let holders = job.writers(volume);
-        if let Some(user) = job.standalone.all().into_iter().find(|one| holders.contains(&one.id)) {
+        if let Some(user) =
+            job.standalone.all().into_iter().find(|container| holders.contains(&container.id))
+        {
             return Err(StepError::InUse { volume: volume.clone(), container: user.name() });
         }
         // Only plain volumes have holders. For other data, the leader waits for the tasks.
@@ -98,9 +101,11 @@ async fn report(job: &Job, result: Result<String, StepError>) {
         Ok(outcome) => (outcome, String::new()),
         Err(error) => (String::new(), format!("node {}: {error}", node.name)),
     };
-    let (operation_id, phase) = (job.operation.id.clone(), job.operation.phase);
+    let operation_id = job.operation.id.clone();
+    let phase = job.operation.phase;
     let results = std::mem::take(&mut *job.state.results.lock());
     let request = ReportVolumeStepRequest { operation_id, phase, error, outcome, results };
+
     loop {
         if let Some(mut leader) = node.leader_client.leader(REPORT_TIMEOUT).await
             && let Ok(Ok(_)) =

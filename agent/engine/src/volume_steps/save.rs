@@ -64,10 +64,12 @@ impl Contents {
                 }
             }
         }
+
         let mut job = job.clone();
         job.step.volumes.retain(|name, _| names.contains(name));
         let pairs = dirs.into_iter().zip(self.copies.values_mut());
         let mut pairs: Vec<_> = pairs.map(|(dir, copy)| Pair::new(dir, &mut copy.sync)).collect();
+
         let error = match update(&job, &mut pairs, limits) {
             Ok(pause) => {
                 self.pause = pause;
@@ -121,6 +123,7 @@ pub(super) async fn back_up(job: &Job) -> Result<String, StepError> {
             return hand_over(job, completed.await?).await;
         }
     };
+
     let outcome = upload(job, &contents).await;
     for (name, copy) in contents.copies {
         let period = match policy(job, &name)?.schedule.is_empty() {
@@ -191,12 +194,14 @@ async fn update_copies(
 async fn upload(job: &Job, contents: &Contents) -> Result<String, StepError> {
     let names: Vec<String> = job.step.volumes.keys().cloned().collect();
     let mut outcome = Ok(String::new());
+
     for batch in names.chunks(MAX_UPLOADS) {
         let saves: Vec<_> = batch.iter().map(|name| save(job, name, contents)).collect();
         let saved = join_all(saves).await;
-        let is_unreachable = saved
-            .iter()
-            .all(|one| matches!(one, Err(StepError::Backup(BackupError::Unreachable { .. }))));
+        let is_unreachable = saved.iter().all(|result| {
+            matches!(result, Err(StepError::Backup(BackupError::Unreachable { .. })))
+        });
+
         for (name, result) in batch.iter().zip(saved) {
             outcome = outcome.and(result.map(|result| {
                 let lines = [vec![result.snapshot_id.clone()], result.warnings.clone()];
@@ -219,11 +224,13 @@ async fn save(job: &Job, name: &str, contents: &Contents) -> Result<BackupResult
         Ok(captured.unwrap_or_else(|| job.node().volumes.delivered_files(&volume)))
     };
     let delivered_files = job.blocking(read).await?;
+
     if let Some(copy) = contents.copies.get(name) {
         let saved = backup.save(Source { delivered_files, ..Source::new(&copy.dir) }).await?;
         let pause = (!contents.pause.is_zero()).then(|| proto_duration(contents.pause));
         return Ok(BackupResult { pause, ..saved });
     }
+
     let inconsistency =
         contents.failures.get(name).unwrap_or(&job.parameters(name)?.0.inconsistency).clone();
     let volume = name.to_owned();

@@ -39,6 +39,7 @@ impl VolumeSteps {
                 Ok((root, VolumeChunk { labels, delivered_files, ..VolumeChunk::default() }))
             })
             .await?;
+
         let is_online = job.operation.phase() == VolumePhase::Online;
         let (mut index, feed) = chunks::reader(index);
         let changes = chunks::produce(move |output| {
@@ -46,6 +47,7 @@ impl VolumeSteps {
             let pass = if is_online { Pass::online(&root)? } else { Pass::FINAL };
             tree_sync::send(&root, pass, &mut index, output)
         });
+
         let mut assigned = self.node().volume_steps.subscribe();
         let ended = async move {
             let _feed = feed;

@@ -48,10 +48,13 @@ impl Database {
         let mut task = Task { id: id.clone(), ..loader.task.clone().unwrap_or_default() };
         task.spec.get_or_insert_default().volumes_from.clear();
         task::expand_templates(node, &mut task)?;
-        let login = loader.login.as_ref().and_then(|one| RegistryAuth::decode(&*one.data).ok());
+
+        let login =
+            loader.login.as_ref().and_then(|payload| RegistryAuth::decode(&*payload.data).ok());
         let image = task::image_with(node, &task, node.registry_auth(login)).await?;
-        let (spec, config) =
-            (task.spec().container(), image.config.config().clone().unwrap_or_default());
+
+        let spec = task.spec().container();
+        let config = image.config.config().clone().unwrap_or_default();
         let is_set = |list: &Option<Vec<String>>| list.as_ref().is_some_and(|all| !all.is_empty());
         let database = Self {
             node: node.clone(),
@@ -68,6 +71,7 @@ impl Database {
             input: None,
             scratch: None,
         };
+
         // A partly created container cannot be removed safely, so creation is never canceled.
         shoal_spawn::task(database.create((task, loader), (image, config), staged)).await?
     }
@@ -78,10 +82,13 @@ impl Database {
         (image, mut config): (Image, Config),
         staged: Staged,
     ) -> anyhow::Result<(Self, ConsoleReader)> {
-        let (node, id) = (&self.node.clone(), &task.id);
+        let node = &self.node.clone();
+        let id = &task.id;
         let mut spec = isolated(task.spec().container());
         mounts::hide_init_scripts(&mut spec);
+
         let snapshot = node.images.prepare_snapshot(id, &image).await?;
+
         let namespaces =
             container::namespaces(&spec, |name| Ok::<_, UnknownMode>(name.to_owned()))?;
         let ids = container::id_mapping(node, id, &spec, &namespaces)?;
@@ -89,10 +96,11 @@ impl Database {
             Some(spec.user.clone()).filter(|user| !user.is_empty()).or(config.user().clone());
         let rootfs = container::rootfs(snapshot.clone());
         let scratch = &*self.scratch.insert(Scratch::new(&node.data_dir));
+
         let files = tokio::task::block_in_place(|| {
             let user = node.runtime.resolve_user(&rootfs, &name.unwrap_or_default())?;
             let sent = |used: &PayloadReference| {
-                let found = loader.payloads.iter().find(|one| one.id == used.payload_id);
+                let found = loader.payloads.iter().find(|payload| payload.id == used.payload_id);
                 found
                     .cloned()
                     .ok_or_else(|| anyhow!("{} {} does not exist", used.kind(), used.name))
@@ -103,10 +111,12 @@ impl Database {
             files.extend(secrets_configs::inject(node, &task, &mut spec, user, ids, &sent)?);
             anyhow::Ok(files)
         })?;
+
         // The writable layer takes the place of anonymous volumes.
         config.set_volumes(None);
         let mut image_config = image.config.clone();
         image_config.set_config(Some(config));
+
         let hostname = container::hostname(id, &spec);
         let image_limits = task.image_limits.clone();
         let addresses = vec![std::net::Ipv4Addr::LOCALHOST.into()];
@@ -127,10 +137,12 @@ impl Database {
             },
             console_size: (0, 0),
         };
+
         let attach = node.runtime.attach_as_owner(id);
         let started = container::start(node, &params, snapshot, &[], attach).await?;
         let (output, input) = started.prepared;
-        (self.pid, self.input) = (started.pid, Some(input));
+        self.pid = started.pid;
+        self.input = Some(input);
         Ok((self, output))
     }
 
@@ -155,7 +167,9 @@ impl Database {
 
 impl Drop for Database {
     fn drop(&mut self) {
-        let (node, id, scratch) = (self.node.clone(), self.id.clone(), self.scratch.take());
+        let node = self.node.clone();
+        let id = self.id.clone();
+        let scratch = self.scratch.take();
         // Without a runtime, the agent is stopping, and its successor cleans up.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move {

@@ -24,8 +24,9 @@ const MAX_COPIED_BYTES: usize = 8 << 20;
 /// Hides the scripts that fill a new database. The dump already has their results, and `psql` would
 /// skip a whole table that has one of the rows.
 pub(super) fn hide_init_scripts(spec: &mut ContainerSpec) {
-    spec.mounts.retain(|one| !clean(Path::new(&one.target)).starts_with(INIT_SCRIPTS_DIR));
-    spec.payloads.retain(|one| !secret_config_paths::target(one).starts_with(INIT_SCRIPTS_DIR));
+    spec.mounts.retain(|mount| !clean(Path::new(&mount.target)).starts_with(INIT_SCRIPTS_DIR));
+    spec.payloads
+        .retain(|payload| !secret_config_paths::target(payload).starts_with(INIT_SCRIPTS_DIR));
     let target = INIT_SCRIPTS_DIR.to_owned();
     spec.mounts.push(Mount { r#type: MountType::Tmpfs.into(), target, ..Mount::default() });
 }
@@ -46,13 +47,17 @@ impl Mounts<'_> {
     /// Removes the volumes and writable directories from `container`, and returns their substitutes:
     /// the restored copy, or else a temporary directory. Host files become read-only.
     pub(super) fn replace(&self, container: &mut ContainerSpec) -> anyhow::Result<Vec<OciMount>> {
-        let (mut all, mut substitutes) = (std::mem::take(&mut container.mounts), Vec::new());
+        let mut all = std::mem::take(&mut container.mounts);
+        let mut substitutes = Vec::new();
         all.sort_by_key(|mount| clean(Path::new(&mount.target)));
+
         for (number, mount) in all.into_iter().enumerate() {
             let claim = self.task.volume_claims.iter().find(|claim| claim.target == mount.target);
             let restored = claim.and_then(|claim| self.staged.dirs.get_key_value(&claim.name));
-            let (host, state_dir) =
-                (Path::new(&mount.source), self.scratch.subdir(&number.to_string())?);
+            let host = Path::new(&mount.source);
+            let is_read_only_dir = || mount.read_only && host.is_dir();
+            let state_dir = self.scratch.subdir(&number.to_string())?;
+
             let dir = match (mount.r#type(), restored) {
                 (MountType::Tmpfs | MountType::Image, _) => {
                     container.mounts.push(mount);
@@ -63,7 +68,7 @@ impl Mounts<'_> {
                     dir.clone()
                 }
                 (_, Some((_, dir))) => dir.clone(),
-                (MountType::Bind, _) if host.is_file() || mount.read_only && host.is_dir() => {
+                (MountType::Bind, _) if host.is_file() || is_read_only_dir() => {
                     let (propagation, recursive) = Default::default();
                     container.mounts.push(Mount {
                         read_only: true,
@@ -88,9 +93,11 @@ impl Mounts<'_> {
         if fs::read_dir(dir)?.next().is_some() {
             return Ok(());
         }
+
         let is_volume = mount.r#type() == MountType::Volume;
         let files = dir.join(clean(Path::new(&mount.subpath)).strip_prefix("/")?);
         fs::create_dir_all(&files)?;
+
         if is_volume && !mount.no_copy && mount.subpath.is_empty() {
             let volume = VolumeFiles {
                 files: dir.to_owned(),
@@ -101,6 +108,7 @@ impl Mounts<'_> {
             };
             self.node.runtime.populate_volumes(self.rootfs, &[volume], remove_tree)?;
         }
+
         let (uid, gid) = self.ids.filter(|_| !is_volume).map_or((0, 0), |ids| (ids.uid, ids.gid));
         if fs::metadata(&files)?.uid() == 0 {
             chown(
@@ -123,6 +131,7 @@ impl Mounts<'_> {
         let read = source.and_then(|root| {
             tree_sync::send(&root, tree_sync::Pass::FINAL, &mut io::empty(), &mut stream)
         });
+
         let dir = state_dir.join("files");
         fs::create_dir(&dir)?;
         if read.is_ok() {

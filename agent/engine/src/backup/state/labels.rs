@@ -29,7 +29,8 @@ pub(super) fn of(backup: &BackupSummary) -> BTreeMap<String, String> {
 /// Describes the backups in `snapshots`. If a new leader has saved a run again, its snapshot counts.
 pub(super) fn backups(snapshots: Vec<VolumeSnapshot>) -> Vec<BackupSummary> {
     let mut seen = BTreeSet::from([String::new()]);
-    let latest = snapshots.into_iter().rev().filter(|one| seen.insert(one.run_id.clone()));
+    let latest =
+        snapshots.into_iter().rev().filter(|snapshot| seen.insert(snapshot.run_id.clone()));
     let mut backups: Vec<_> = latest.map(summary).collect();
     backups.reverse();
     backups
@@ -42,6 +43,7 @@ fn summary(snapshot: VolumeSnapshot) -> BackupSummary {
         Some((key.strip_prefix(STACK_PREFIX)?.to_owned(), state == COMPLETE))
     });
     let incomplete = stacks.clone().filter(|(_, is_complete)| !is_complete);
+
     BackupSummary {
         stack: label(SCOPE),
         stacks: stacks.map(|(name, _)| name).collect(),

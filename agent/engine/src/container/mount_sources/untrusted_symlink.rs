@@ -65,7 +65,7 @@ impl MountSources<'_> {
         let mounts = self
             .host_sources
             .iter()
-            .map(|one| (one.path.as_path(), one.traced.as_ref().ok().cloned()));
+            .map(|source| (source.path.as_path(), source.traced.as_ref().ok().cloned()));
         let devices = spec.devices.iter().map(|device| Path::new(&device.host_path));
         let paths = mounts.chain(devices.map(|path| (path, walk(path).ok())));
         paths.filter_map(|(path, traced)| self.untrusted_symlink(path, &traced?)).collect()

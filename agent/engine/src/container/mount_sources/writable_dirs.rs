@@ -32,6 +32,7 @@ impl MountSources<'_> {
                 self.approve_inner_symlinks(&files);
             }
         }
+
         let mut written = self.writable_dirs(container);
         written.sources = self.allowed.take();
         // Do not trust preexisting symlinks in the agent's volumes. They come from a backup, and
@@ -43,6 +44,7 @@ impl MountSources<'_> {
         let links =
             written.dirs.iter().filter(is_new).flat_map(|dir| preexisting_symlinks::scan(dir));
         written.prior_links = links.filter_map(|link| pair(&link.path, &link.target)).collect();
+
         let listed = self.node.writable_dirs.add(&written);
         listed
             .map_err(|error| anyhow!("cannot record the container's writable directories: {error}"))
@@ -67,13 +69,15 @@ impl MountSources<'_> {
     fn writable_dirs(&self, container: &str) -> WritableDirs {
         let volumes = &self.node.volumes;
         let mut written = WritableDirs::default();
-        for mount in self.all.iter().filter(|one| can_plant_symlinks(one)) {
+
+        for mount in self.all.iter().filter(|mount| can_plant_symlinks(mount)) {
             let Ok(host_source) = self.find(mount) else { continue };
             // Skip anonymous volumes: no compose file refers to their paths, and an image may
             // declare thousands.
             if host_source.is_none() && mount.source.is_empty() {
                 continue;
             }
+
             let mut parts = self.guarded_parts(mount);
             let name = volume(volumes, container, mount);
             let is_of_host = || {
@@ -82,6 +86,7 @@ impl MountSources<'_> {
             };
             // In a user namespace, anything that the container's root cannot read counts as hidden.
             parts.extend((self.in_userns && is_of_host()).then(PathBuf::new));
+
             let below = PathBuf::from(&mount.subpath);
             let real = |dir: &PathBuf| dir.canonicalize().ok();
             let real: Vec<PathBuf> = match (host_source, name) {
@@ -93,6 +98,7 @@ impl MountSources<'_> {
                 (None, None) => Vec::new(),
             };
             let real = real.into_iter().flat_map(|dir| self.with_inner(dir, &below, mount));
+
             // A subdirectory of an overlay's upper directory does not exist until the first write.
             let is_dir = |path: &Path| path.is_dir() || !path.exists();
             for dir in real.filter(|dir| is_dir(dir) && !is_system_dir(dir)) {
@@ -111,7 +117,7 @@ impl MountSources<'_> {
         let inner = resolve_within(&dir, below);
         let mounts = self.host.entries().iter().filter(|_| mount.recursive == "writable");
         let mount_points =
-            mounts.map(|one| one.mount_point.clone()).filter(|one| one.starts_with(&inner));
+            mounts.map(|entry| entry.mount_point.clone()).filter(|point| point.starts_with(&inner));
         let mut all: Vec<PathBuf> = mount_points.collect();
         all.extend([inner, dir]);
         all.dedup();

@@ -94,6 +94,7 @@ pub(super) async fn receive(
             Part::Spec(_) => break,
         }
     }
+
     let closed = Readers { is_closed: true, ..Readers::default() };
     let archives = std::mem::replace(&mut *readers.lock(), closed).archives;
     for reader in archives.into_values() {

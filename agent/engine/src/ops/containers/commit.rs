@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use shoal_image::{CommitOptions, Reference};
-use shoal_proto::v1::CommitContainerRequest;
+use shoal_proto::v1::{CommitContainerRequest, ContainerSpec, PortSpec};
 use shoal_runtime::{Runtime, mount_points};
 
 use super::Target;
@@ -38,11 +38,68 @@ pub(super) async fn commit(
     request: CommitContainerRequest,
     caller: &Caller,
 ) -> Result<String, OpError> {
+    let may_pause = !request.no_pause;
+    let options = commit_options(node, target, request).await?;
+
+    let id = target.id();
+    let is_up = container::may_run(&node.runtime, id).await;
+    let guard = match is_up && may_pause && !stays_paused(&node.runtime, id).await {
+        true => Some(PauseGuard::new(&node.runtime, id).await?),
+        false => None,
+    };
+    let committed = tokio::select! {
+        committed = node.images.commit(id, options) => committed,
+        () = caller.disconnected() => return Err(OpError::Cancelled("commit canceled: the client disconnected".to_owned())),
+    };
+    drop(guard);
+    let image = committed?;
+
+    // Sync the image to disk. If the container is removed next, a power failure would otherwise
+    // lose both.
+    node.images.flush().await?;
+    Ok(image.id.to_string())
+}
+
+/// Returns the configuration and the metadata of the new image.
+async fn commit_options(
+    node: &Node,
+    target: &Target,
+    request: CommitContainerRequest,
+) -> Result<CommitOptions, OpError> {
     let reference = match request.reference.as_str() {
         "" => None,
         name => Some(Reference::from_str(name)?),
     };
-    let (image, spec, ports) = match target {
+
+    let (image, spec, ports) = configuration_of(node, target).await?;
+    let overrides = match request.config.as_str() {
+        "" => serde_json::Map::new(),
+        json => serde_json::from_str(json)
+            .map_err(|error| OpError::Invalid(format!("invalid image config: {error}")))?,
+    };
+    let config = container::committed(&image, &spec, &ports, overrides).map_err(|error| {
+        OpError::Failed(format!("invalid image configuration for the container: {error}"))
+    })?;
+
+    let (rootfs, _) = super::files::snapshot(node, target.id()).await?;
+    let stubs = mount_points(&rootfs).map_err(|error| OpError::Failed(error.to_string()))?;
+    Ok(CommitOptions {
+        config,
+        reference,
+        changes: request.changes,
+        author: request.author,
+        comment: request.comment,
+        created_by: spec.args.join(" "),
+        excluded: stubs.into_iter().map(str::to_owned).collect(),
+    })
+}
+
+/// Returns the configuration of the container's image as JSON, its spec and its published ports.
+async fn configuration_of(
+    node: &Node,
+    target: &Target,
+) -> Result<(String, ContainerSpec, Vec<PortSpec>), OpError> {
+    Ok(match target {
         Target::Standalone(container) => {
             let record = container.record();
             let config = record.config.unwrap_or_default();
@@ -59,42 +116,7 @@ pub(super) async fn commit(
             let spec = task::effective_spec(node, task)?;
             (config.unwrap_or_default(), spec, Vec::new())
         }
-    };
-    let overrides = match request.config.as_str() {
-        "" => serde_json::Map::new(),
-        json => serde_json::from_str(json)
-            .map_err(|error| OpError::Invalid(format!("invalid image config: {error}")))?,
-    };
-    let config = container::committed(&image, &spec, &ports, overrides).map_err(|error| {
-        OpError::Failed(format!("invalid image configuration for the container: {error}"))
-    })?;
-    let (rootfs, _) = super::files::snapshot(node, target.id()).await?;
-    let stubs = mount_points(&rootfs).map_err(|error| OpError::Failed(error.to_string()))?;
-    let options = CommitOptions {
-        config,
-        reference,
-        changes: request.changes,
-        author: request.author,
-        comment: request.comment,
-        created_by: spec.args.join(" "),
-        excluded: stubs.into_iter().map(str::to_owned).collect(),
-    };
-    let id = target.id();
-    let is_up = container::may_run(&node.runtime, id).await;
-    let guard = match is_up && !request.no_pause && !stays_paused(&node.runtime, id).await {
-        true => Some(PauseGuard::new(&node.runtime, id).await?),
-        false => None,
-    };
-    let committed = tokio::select! {
-        committed = node.images.commit(id, options) => committed,
-        () = caller.disconnected() => return Err(OpError::Cancelled("commit canceled: the client disconnected".to_owned())),
-    };
-    drop(guard);
-    let image = committed?;
-    // Sync the image to disk. If the container is removed next, a power failure would otherwise
-    // lose both.
-    node.images.flush().await?;
-    Ok(image.id.to_string())
+    })
 }
 
 /// Guard that keeps a container paused while its files are read.
@@ -106,7 +128,8 @@ struct PauseGuard {
 impl PauseGuard {
     async fn new(runtime: &Runtime, id: &str) -> Result<Self, OpError> {
         let guard = Self { runtime: runtime.clone(), id: id.to_owned() };
-        let (runtime, id) = (runtime.clone(), id.to_owned());
+        let runtime = runtime.clone();
+        let id = id.to_owned();
         let paused = container::blocking(move || runtime.pause(&id, true)).await;
         paused.map(|()| guard).map_err(OpError::from)
     }

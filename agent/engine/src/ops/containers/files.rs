@@ -6,12 +6,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::anyhow;
 use bytes::Bytes;
+use oci_spec::image::ImageConfiguration;
 use shoal_image::Image;
 use shoal_proto::v1::copy_from_container_response::Part as FromPart;
 use shoal_proto::v1::copy_to_container_request::Part as ToPart;
 use shoal_proto::v1::{
-    CopyFromContainerRequest, CopyFromContainerResponse, CopyToContainerRequest, PathInfo,
-    StatContainerPathResponse, TarChunk,
+    ContainerSpec, CopyFromContainerRequest, CopyFromContainerResponse, CopyToContainerRequest,
+    PathInfo, StatContainerPathResponse, TarChunk,
 };
 use shoal_runtime::{Archive, ArchiveError, ArchiveProcess, ContainerState, PathStat, Rootfs};
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -52,7 +53,8 @@ impl VolumeGuard {
 
 impl Drop for VolumeGuard {
     fn drop(&mut self) {
-        let (node, holder) = (self.node.clone(), std::mem::take(&mut self.holder));
+        let node = self.node.clone();
+        let holder = std::mem::take(&mut self.holder);
         shoal_spawn::blocking(move || node.volumes.release(&holder));
     }
 }
@@ -63,40 +65,25 @@ async fn start(
     archive: &Archive,
 ) -> Result<(ArchiveProcess, Option<VolumeGuard>), OpError> {
     let (rootfs, image) = snapshot(node, target.id()).await?;
-    let described = || match target {
-        // An export does not include mounts.
-        _ if *archive == Archive::Export => Ok(Default::default()),
-        Target::Standalone(container) => {
-            let record = container.record();
-            let image = serde_json::from_str(&record.image_config);
-            let spec = record.config.unwrap_or_default().spec.unwrap_or_default();
-            Ok((spec, image.map_err(|error| anyhow!("invalid image configuration: {error}"))?))
-        }
-        Target::Task(task) => {
-            let image = image.as_ref().map(|image| image.config.clone()).unwrap_or_default();
-            anyhow::Ok((task::effective_spec(node, task)?, image))
-        }
-    };
+    let described = || describe(node, target, archive, image.as_ref());
     let (spec, _) = described()?;
     let origins = container::origins(node, target.id(), &spec);
+
     let mut guard = None;
     loop {
         let state = container::state(&node.runtime, target.id()).await;
         if !matches!(state, Ok(ContainerState::Running { .. })) {
             let (spec, image) = described()?;
-            for mount in &spec.mounts {
-                let Some(name) = container::volume(&node.volumes, target.id(), mount) else {
-                    continue;
-                };
-                let checked = node.volumes.check_unchanged(&name, mount);
-                checked.map_err(|error| OpError::Conflict(error.to_string()))?;
-            }
+            check_volumes(node, target.id(), &spec)?;
             let own = rootfs.clone();
             let holder = &guard.insert(VolumeGuard::new(node)).holder;
             container::prepare_volumes(node, target.id(), holder, &spec, &image, own, false)
                 .await?;
         }
-        let (own, has_volumes, mut has_exited) = (rootfs.clone(), guard.is_some(), false);
+
+        let own = rootfs.clone();
+        let has_volumes = guard.is_some();
+        let mut has_exited = false;
         let stopped = || {
             // The container just exited and its network volumes were unmounted. Retry, or the copy
             // would go to the bare mount point.
@@ -108,11 +95,48 @@ async fn start(
             container::stopped_files(node, target.id(), &spec, &image, own)
                 .map_err(|error| error.to_string())
         };
+
         let started = node.runtime.archive(target.id(), &rootfs, stopped, archive, &origins).await;
         if !has_exited {
             return Ok((started?, guard));
         }
     }
+}
+
+/// Returns the spec and the image configuration that determine the mounts of a copy. `image` is the
+/// image of the container's snapshot.
+fn describe(
+    node: &Node,
+    target: &Target,
+    archive: &Archive,
+    image: Option<&Image>,
+) -> anyhow::Result<(ContainerSpec, ImageConfiguration)> {
+    match target {
+        // An export does not include mounts.
+        _ if *archive == Archive::Export => Ok(Default::default()),
+        Target::Standalone(container) => {
+            let record = container.record();
+            let image = serde_json::from_str(&record.image_config);
+            let spec = record.config.unwrap_or_default().spec.unwrap_or_default();
+            Ok((spec, image.map_err(|error| anyhow!("invalid image configuration: {error}"))?))
+        }
+        Target::Task(task) => {
+            let image = image.map(|image| image.config.clone()).unwrap_or_default();
+            Ok((task::effective_spec(node, task)?, image))
+        }
+    }
+}
+
+/// Checks that the volumes of a stopped container have not changed since it used them.
+fn check_volumes(node: &Node, id: &str, spec: &ContainerSpec) -> Result<(), OpError> {
+    for mount in &spec.mounts {
+        let Some(name) = container::volume(&node.volumes, id, mount) else {
+            continue;
+        };
+        let checked = node.volumes.check_unchanged(&name, mount);
+        checked.map_err(|error| OpError::Conflict(error.to_string()))?;
+    }
+    Ok(())
 }
 
 pub(super) async fn diff(node: &Node, id: &str, caller: Caller) -> Result<Vec<String>, OpError> {
@@ -138,7 +162,9 @@ pub(super) async fn export(node: &Node, target: &Target) -> Result<OpStream<TarC
     let (mut process, guard) = start(node, target, &Archive::Export).await?;
     drop(process.input());
     let stdout = process.output();
-    let (node, id) = (node.clone(), target.id().to_owned());
+
+    let node = node.clone();
+    let id = target.id().to_owned();
     Ok(Box::pin(async_stream::stream! {
         if let Some(mut stdout) = stdout {
             let mut buffer = vec![0; CHUNK];
@@ -185,6 +211,7 @@ pub(super) async fn copy_from(
     let Some(mut stdout) = process.output() else {
         return Err(OpError::Internal("the archive process has no output pipe".to_owned()));
     };
+
     let first = tokio::select! {
         first = first_headers(&mut stdout) => first,
         () = caller.disconnected() => return Err(OpError::Cancelled("copy canceled: the client disconnected".to_owned())),
@@ -194,7 +221,9 @@ pub(super) async fn copy_from(
         return Err(OpError::Failed("the archive is empty".to_owned()));
     };
     let info = info(&first[first.len() - BLOCK..], &request.path);
-    let (node, id) = (node.clone(), target.id().to_owned());
+
+    let node = node.clone();
+    let id = target.id().to_owned();
     let wrap = |part| Ok(CopyFromContainerResponse { part: Some(part) });
     Ok(Box::pin(async_stream::stream! {
         yield wrap(FromPart::Info(info));
@@ -213,7 +242,8 @@ pub(super) async fn copy_from(
 /// Reads through the first entry's header, including any preceding long-name and PAX headers. In
 /// tar(5), the octal size is at offset 124 and the type at 156.
 async fn first_headers(archive: &mut (impl AsyncRead + Unpin)) -> std::io::Result<Vec<u8>> {
-    let (mut read, mut length) = (Vec::new(), BLOCK);
+    let mut read = Vec::new();
+    let mut length = BLOCK;
     while length <= MAX_HEADER_BYTES {
         let had = read.len();
         read.resize(length, 0);
@@ -258,6 +288,7 @@ pub(super) async fn copy_to(
         return Err(OpError::Invalid("the first copy message must be a header".to_owned()));
     };
     let target = api.target(&header.container)?;
+
     let archive = Archive::Unpack {
         path: header.path.into(),
         keep_owners: header.keep_owners,
@@ -267,6 +298,7 @@ pub(super) async fn copy_to(
     // A pause does not stop the process that unpacks the archive.
     stays_paused(&api.node().runtime, target.id()).await;
     let (mut process, _guard) = start(api.node(), &target, &archive).await?;
+
     let input = process
         .input()
         .ok_or_else(|| OpError::Internal("the archive process has no input pipe".to_owned()))?;
@@ -274,6 +306,7 @@ pub(super) async fn copy_to(
     let handle = tokio::runtime::Handle::current();
     let source = UploadReader { parts, handle, current: Bytes::new() };
     let passed = shoal_spawn::blocking(move || decompress_into(source, input.into()));
+
     // A process that exits early reports the reason. If a start or removal aborted it, do not wait
     // for the stalled upload.
     let ended = process.wait().await;

@@ -8,7 +8,7 @@ use shoal_image::Image;
 use shoal_proto::v1::{
     ContainerConfig, ContainerMountInfo, ContainerNetworkInfo, ContainerRecord, ContainerSpec,
     ContainerStateInfo, ContainerStatus, ContainerSummary, InspectContainerResponse, InterfaceSpec,
-    ManualState, MountType, PortSpec, Task, TaskState,
+    ManualState, MountType, PortSpec, Task, TaskState, TaskStatus,
 };
 
 use crate::directory_size;
@@ -23,17 +23,20 @@ use crate::{Caller, container, task};
 /// [`add_task_images`] completes them.
 pub(super) fn list(standalone: &StandaloneContainers, all: bool) -> Vec<ContainerSummary> {
     let mut images: BTreeMap<String, ImageConfiguration> = BTreeMap::new();
-    let own = standalone.all().into_iter().filter(|one| all || one.is_up()).map(|container| {
+    let listed = standalone.all().into_iter().filter(|container| all || container.is_up());
+    let own = listed.map(|container| {
         let record = container.record();
         let parse = || serde_json::from_str(&record.image_config).unwrap_or_default();
         summary(standalone, &record, images.entry(record.image_id.clone()).or_insert_with(parse))
     });
+
     let tasks = task::all(standalone.node()).into_iter();
     let tasks = tasks.filter_map(|task| task_summary(standalone.node(), &task));
     let mut shown: Vec<ContainerSummary> = own.chain(tasks).collect();
-    shown.retain(|one| all || is_up(one));
-    shown.sort_by_key(|one| {
-        one.created_at.as_ref().map(|at| std::cmp::Reverse((at.seconds, at.nanos)))
+
+    shown.retain(|container| all || is_up(container));
+    shown.sort_by_key(|container| {
+        container.created_at.as_ref().map(|at| std::cmp::Reverse((at.seconds, at.nanos)))
     });
     add_compose_names(standalone, &mut shown);
     shown
@@ -41,7 +44,7 @@ pub(super) fn list(standalone: &StandaloneContainers, all: bool) -> Vec<Containe
 
 /// Sets the Compose names of task containers, except those that a standalone container has taken.
 pub(super) fn add_compose_names(standalone: &StandaloneContainers, shown: &mut [ContainerSummary]) {
-    if shown.iter().all(|one| one.task_id.is_empty()) {
+    if shown.iter().all(|container| container.task_id.is_empty()) {
         return;
     }
     let mut holders = task::names::holders(standalone.node());
@@ -49,28 +52,30 @@ pub(super) fn add_compose_names(standalone: &StandaloneContainers, shown: &mut [
         holders.remove(&container.name());
     }
     let mut names: BTreeMap<_, _> = holders.into_iter().map(|(name, id)| (id, name)).collect();
-    for one in shown {
-        one.compose_name = names.remove(&one.task_id).unwrap_or_default();
+    for container in shown {
+        container.compose_name = names.remove(&container.task_id).unwrap_or_default();
     }
 }
 
 /// Completes the summaries of task containers with the defaults of their images.
 pub(super) async fn add_task_images(node: &Node, shown: &mut [ContainerSummary]) {
-    if shown.iter().all(|one| one.task_id.is_empty()) {
+    if shown.iter().all(|container| container.task_id.is_empty()) {
         return;
     }
     let tasks = task::all(node).into_iter().map(|task| (task.id.clone(), task));
     let tasks: BTreeMap<String, Task> = tasks.collect();
     // Loading an image reads and parses its config, so replicas share the result.
     let mut images: BTreeMap<_, Option<Image>> = BTreeMap::new();
-    for one in shown {
-        let Some(task) = tasks.get(&one.task_id) else { continue };
-        let image = match images.entry((node.images.snapshot_image_id(&task.id), one.image.clone()))
+
+    for container in shown {
+        let Some(task) = tasks.get(&container.task_id) else { continue };
+        let image = match images
+            .entry((node.images.snapshot_image_id(&task.id), container.image.clone()))
         {
             Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => entry.insert(image_of(node, task, &one.image).await),
+            Entry::Vacant(entry) => entry.insert(image_of(node, task, &container.image).await),
         };
-        add_task_image(one, task, image.as_ref());
+        add_task_image(container, task, image.as_ref());
     }
 }
 
@@ -78,11 +83,12 @@ pub(super) async fn add_task_images(node: &Node, shown: &mut [ContainerSummary])
 /// Docker does.
 pub(super) fn replace_stale_image_names(node: &Node, shown: &mut [ContainerSummary]) {
     let mut ids = BTreeMap::new();
-    for one in shown.iter_mut().filter(|one| one.task_id.is_empty()) {
-        let resolve = || node.images.id_of(&one.image).map(|id| id.to_string());
-        let current_id: &Option<String> = ids.entry(one.image.clone()).or_insert_with(resolve);
-        if current_id.as_ref() != Some(&one.image_id) {
-            one.image.clone_from(&one.image_id);
+    for container in shown.iter_mut().filter(|container| container.task_id.is_empty()) {
+        let resolve = || node.images.id_of(&container.image).map(|id| id.to_string());
+        let current_id: &Option<String> =
+            ids.entry(container.image.clone()).or_insert_with(resolve);
+        if current_id.as_ref() != Some(&container.image_id) {
+            container.image.clone_from(&container.image_id);
         }
     }
 }
@@ -92,9 +98,11 @@ fn add_task_image(summary: &mut ContainerSummary, task: &Task, image: Option<&Im
     let spec = task.spec.as_ref().and_then(|spec| spec.container.as_ref());
     let (Some(spec), Some(image)) = (spec, image) else { return };
     let own = image.config.config().clone().unwrap_or_default();
+
     summary.image_id = image.id.to_string();
     summary.command = container::command(spec, own.entrypoint().as_deref(), own.cmd().as_deref());
     summary.labels = with_image_labels(&own, &summary.labels);
+
     if is_up(summary) {
         // Ports of the routing mesh are exposed by the container, but published by its service.
         let targets = task.ports.iter().map(|port| PortSpec {
@@ -145,6 +153,7 @@ fn summary(
     let spec = config.spec.unwrap_or_default();
     let own = image.config().clone().unwrap_or_default();
     let has_run = record.state.as_ref().is_some_and(|state| state.started_at.is_some());
+
     let attachments = standalone.current_attachments(record).into_iter();
     let endpoints = attachments.map(|(wanted, attachment)| match attachment {
         Some(attachment) => network_info(&attachment),
@@ -158,6 +167,7 @@ fn summary(
         },
     });
     let endpoints: Vec<_> = endpoints.chain(mode_endpoint(&spec)).collect();
+
     ContainerSummary {
         id: record.id.clone(),
         name: config.name,
@@ -217,35 +227,14 @@ fn task_summary(node: &Node, task: &Task) -> Option<ContainerSummary> {
     if !is_shown(task.desired_state(), status.state()) {
         return None;
     }
+
     let spec = task.spec().container().clone();
     let runs = status.pid != 0;
-    // Clients skip or refuse paused containers, so the brief pause of a backup is not shown.
-    let is_backup = || {
-        container::backup_pause::is_pausing()
-            && status.manual_state() != ManualState::Paused
-            && !node.runtime.is_fenced(&task.id)
-    };
-    let paused = runs && !is_backup() && node.runtime.is_paused(&task.id);
-    let container_status = match (runs, paused) {
-        (true, true) => ContainerStatus::Paused,
-        (true, false) => ContainerStatus::Running,
-        (false, _) if status.state() == TaskState::Starting => ContainerStatus::Created,
-        (false, _) => ContainerStatus::Exited,
-    };
-    let state = ContainerStateInfo {
-        status: container_status.into(),
-        pid: status.pid,
-        exit_code: status.exit_code.unwrap_or_default(),
-        oom_killed: status.oom_killed,
-        error: status.error.clone(),
-        started_at: status.since.filter(|_| runs),
-        finished_at: status.since.filter(|_| container_status == ContainerStatus::Exited),
-        health: status.health,
-        ..ContainerStateInfo::default()
-    };
+    let state = task_state(node, task, &status);
     let mut endpoints = task_endpoints(node, task);
     endpoints.extend(mode_endpoint(&spec));
     let mounts = mounts(node, &task.id, &spec, &ImageConfiguration::default());
+
     Some(ContainerSummary {
         id: task.id.clone(),
         name: task::name(task),
@@ -262,6 +251,36 @@ fn task_summary(node: &Node, task: &Task) -> Option<ContainerSummary> {
         network_mode: spec.network_mode,
         ..ContainerSummary::default()
     })
+}
+
+/// Converts a task's status to the state of its container.
+fn task_state(node: &Node, task: &Task, status: &TaskStatus) -> ContainerStateInfo {
+    let runs = status.pid != 0;
+    // Clients skip or refuse paused containers, so the brief pause of a backup is not shown.
+    let is_backup = || {
+        container::backup_pause::is_pausing()
+            && status.manual_state() != ManualState::Paused
+            && !node.runtime.is_fenced(&task.id)
+    };
+    let paused = runs && !is_backup() && node.runtime.is_paused(&task.id);
+    let container_status = match (runs, paused) {
+        (true, true) => ContainerStatus::Paused,
+        (true, false) => ContainerStatus::Running,
+        (false, _) if status.state() == TaskState::Starting => ContainerStatus::Created,
+        (false, _) => ContainerStatus::Exited,
+    };
+
+    ContainerStateInfo {
+        status: container_status.into(),
+        pid: status.pid,
+        exit_code: status.exit_code.unwrap_or_default(),
+        oom_killed: status.oom_killed,
+        error: status.error.clone(),
+        started_at: status.since.filter(|_| runs),
+        finished_at: status.since.filter(|_| container_status == ContainerStatus::Exited),
+        health: status.health,
+        ..ContainerStateInfo::default()
+    }
 }
 
 /// Fills in a container's disk usage, unless its files are gone or the client has disconnected.
@@ -288,12 +307,14 @@ pub(super) fn inspect_standalone(
     if let Some(spec) = config.spec.as_mut().filter(|spec| spec.hostname.is_empty()) {
         spec.hostname = standalone.inherited_hostname(spec).unwrap_or_default();
     }
+
     let image = serde_json::from_str(&record.image_config).unwrap_or_default();
     let summary = summary(standalone, &record, &image);
     let mut networks = summary.endpoints.clone();
     networks.retain(|endpoint| !matches!(endpoint.network_id.as_str(), "host" | "none"));
     let first = networks.first().cloned().unwrap_or_default();
     let checks = node.health_results.get(&container.id);
+
     InspectContainerResponse {
         image_id: record.image_id.clone(),
         args: summary.command.clone(),
@@ -324,6 +345,7 @@ fn network_info(attachment: &Attachment) -> ContainerNetworkInfo {
     let ipv6 = |address| network.ipv6_for(address);
     let address6 = network.subnet6.zip(ipv6(*address));
     let mac: Vec<String> = mac.iter().map(|byte| format!("{byte:02x}")).collect();
+
     ContainerNetworkInfo {
         name: network.name.clone(),
         network_id: network.id.clone(),
@@ -359,12 +381,14 @@ pub(super) async fn inspect_task(node: &Node, task: &Task) -> InspectContainerRe
     let mut task = task.clone();
     // A task with an invalid template never had a container, so show its spec unexpanded.
     let _ = task::expand_templates(node, &mut task);
+
     let mut summary = task_summary(node, &task);
     let spec = task.spec().container();
     let image = image_of(node, &task, &spec.image).await;
     if let Some(summary) = &mut summary {
         add_task_image(summary, &task, image.as_ref());
     }
+
     let config = ContainerConfig {
         name: task::name(&task),
         spec: Some(ContainerSpec {
@@ -373,10 +397,12 @@ pub(super) async fn inspect_task(node: &Node, task: &Task) -> InspectContainerRe
         }),
         ..ContainerConfig::default()
     };
+
     let image_id = image.as_ref().map(|image| image.id.to_string()).unwrap_or_default();
     let mut image = image.map(|image| image.config).unwrap_or_default();
     // The task's deployer receives this unredacted, but only admins may see layers and history.
     image.set_rootfs(RootFs::default()).set_history(None);
+
     let networks = task_endpoints(node, &task);
     let first = networks.first().cloned().unwrap_or_default();
     let checks = node.health_results.get(&task.id);
@@ -417,6 +443,7 @@ fn mounts(
             MountType::Image => "image",
         };
         let source = name.as_ref().map(|name| node.volumes.mountpoint(name).display().to_string());
+
         ContainerMountInfo {
             r#type: kind.to_owned(),
             by_name: name.is_some() && is_by_name(&mount),

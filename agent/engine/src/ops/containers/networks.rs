@@ -29,7 +29,7 @@ impl ContainerOps {
         };
         let mut all = vec![bridge, builtin("host"), builtin("none")];
         all.extend(self.node().cluster.borrow().network_objects.iter().cloned());
-        all.sort_by_key(|one| !one.is_local());
+        all.sort_by_key(|network| !network.is_local());
         all
     }
 
@@ -48,6 +48,7 @@ impl ContainerOps {
         let _creation = self.network_creation.lock().await;
         let name = request.spec.as_ref().map(|spec| spec.name.clone()).unwrap_or_default();
         let request = &v1::CreateLocalNetworkRequest { spec: request.spec };
+
         let leader = &self.node().leader_client;
         let created = leader
             .call(|mut client| async move { client.create_local_network(request.clone()).await });
@@ -66,6 +67,7 @@ impl ContainerOps {
                 return Err(OpError::Failed(format!("cannot create network {name}: {error}")));
             }
         };
+
         self.await_network(&id, true).await;
         self.node().events.add(
             "network",
@@ -86,10 +88,11 @@ impl ContainerOps {
             return Err(OpError::NetworkNotFound(name));
         }
         let users: Vec<String> =
-            self.running_on(&network).into_iter().map(|one| one.name).collect();
+            self.running_on(&network).into_iter().map(|user| user.name).collect();
         if !users.is_empty() {
             return Err(OpError::NetworkInUse { name, users });
         }
+
         let request = &v1::RemoveLocalNetworkRequest { id: network.id.clone() };
         let removed = self
             .node()
@@ -98,6 +101,7 @@ impl ContainerOps {
         removed
             .await
             .map_err(|error| OpError::Failed(format!("cannot remove network {name}: {error}")))?;
+
         self.await_network(&network.id, false).await;
         self.node().events.add(
             "network",
@@ -113,10 +117,12 @@ impl ContainerOps {
         let parse = |text: &String| text.parse::<ipnet::IpNet>().ok();
         let wanted = [&spec.subnet, &spec.subnet6].map(parse);
         let networks = self.node_networks();
-        let mut used =
-            networks.iter().flat_map(|one| [&one.subnet, &one.subnet6]).filter_map(parse);
+        let mut used = networks
+            .iter()
+            .flat_map(|network| [&network.subnet, &network.subnet6])
+            .filter_map(parse);
         used.any(|used| {
-            wanted.iter().flatten().any(|one| one.contains(&used) || used.contains(one))
+            wanted.iter().flatten().any(|subnet| subnet.contains(&used) || used.contains(subnet))
         })
     }
 
@@ -127,16 +133,20 @@ impl ContainerOps {
     /// Returns this node's running containers on the network.
     fn running_on(&self, network: &Network) -> Vec<AllocatedAddress> {
         let running = inspect::list(&self.standalone, false).into_iter();
-        let attached = running.filter_map(|one| {
+        let attached = running.filter_map(|container| {
             let endpoint =
-                one.endpoints.iter().find(|endpoint| endpoint.network_id == network.id)?;
+                container.endpoints.iter().find(|endpoint| endpoint.network_id == network.id)?;
             Some(AllocatedAddress {
                 address: strip_prefix_len(&endpoint.address),
                 address6: strip_prefix_len(&endpoint.address6),
                 mac_address: endpoint.mac_address.clone(),
-                holder: format!("container {}", one.name),
-                id: one.id,
-                name: if one.compose_name.is_empty() { one.name } else { one.compose_name },
+                holder: format!("container {}", container.name),
+                id: container.id,
+                name: if container.compose_name.is_empty() {
+                    container.name
+                } else {
+                    container.compose_name
+                },
             })
         });
         attached.collect()

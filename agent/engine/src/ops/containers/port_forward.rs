@@ -30,6 +30,7 @@ impl ContainerOps {
         let Some(Part::Header(header)) = first else {
             return Err(OpError::Invalid("the first message must be a header".to_owned()));
         };
+
         let id = self.target(&header.container)?.id().to_owned();
         let Ok(port) = u16::try_from(header.port) else {
             return Err(OpError::Invalid(format!("invalid port {}", header.port)));
@@ -37,6 +38,7 @@ impl ContainerOps {
         if port == 0 {
             return Ok(Box::pin(tokio_stream::empty()));
         }
+
         let runtime = self.node().runtime.clone();
         let netns = shoal_spawn::blocking(move || runtime.network_namespace(&id)).await??;
         let failed = move |error: io::Error| {

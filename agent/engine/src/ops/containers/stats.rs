@@ -30,6 +30,7 @@ pub(super) fn stream(
     for name in &request.containers {
         chosen.push(api.target(name)?.id().to_owned());
     }
+
     let standalone = api.standalone.clone();
     Ok(Box::pin(async_stream::stream! {
         let mut samples = CpuSamples::new();
@@ -56,15 +57,17 @@ async fn sample(
     let measured = shoal_spawn::blocking(move || {
         let runtime = &standalone.node().runtime;
         let listed = inspect::list(&standalone, !chosen.is_empty()).into_iter();
-        let wanted = listed.filter(|one| chosen.is_empty() || chosen.contains(&one.id));
+        let wanted = listed.filter(|container| chosen.is_empty() || chosen.contains(&container.id));
         wanted
-            .map(|one| {
-                let pid = one.state.as_ref().map_or(0, |state| state.pid);
-                let (usage, network) = (runtime.usage(&one.id), process_traffic(pid));
-                (one, Instant::now(), usage, network)
+            .map(|container| {
+                let pid = container.state.as_ref().map_or(0, |state| state.pid);
+                let usage = runtime.usage(&container.id);
+                let network = process_traffic(pid);
+                (container, Instant::now(), usage, network)
             })
             .collect::<Vec<_>>()
     });
+
     let mut entries = Vec::new();
     for (container, at, usage, network) in measured.await.unwrap_or_default() {
         let before = samples.insert(container.id.clone(), (at, usage.cpu));
@@ -111,9 +114,12 @@ pub(super) fn counters(node: &Node, target: &Target) -> GetContainerCountersResp
     let usage = node.runtime.usage(target.id());
     let uptime = Duration::try_from(clock_gettime(ClockId::Monotonic)).unwrap_or_default();
     let host_cpus = crate::host::cpus() as u32;
+
     let io =
         |input_bytes, output_bytes| IoCounters { input_bytes, output_bytes, ..Default::default() };
-    let (interfaces, devices) = (process_interfaces(pid).into_iter(), usage.devices.iter());
+    let interfaces = process_interfaces(pid).into_iter();
+    let devices = usage.devices.iter();
+
     GetContainerCountersResponse {
         time: Some(timestamp(SystemTime::now())),
         cpu_nanos: usage.cpu,
@@ -131,15 +137,17 @@ pub(super) fn counters(node: &Node, target: &Target) -> GetContainerCountersResp
         pids: usage.pids,
         pids_limit: usage.pids_limit,
         interfaces: interfaces
-            .map(|one| {
+            .map(|interface| {
                 let counters = IoCounters {
-                    input_packets: Some(one.received_packets),
-                    output_packets: Some(one.sent_packets),
-                    ..io(one.received_bytes, one.sent_bytes)
+                    input_packets: Some(interface.received_packets),
+                    output_packets: Some(interface.sent_packets),
+                    ..io(interface.received_bytes, interface.sent_bytes)
                 };
-                (one.name, counters)
+                (interface.name, counters)
             })
             .collect(),
-        devices: devices.map(|one| (one.device.clone(), io(one.read, one.written))).collect(),
+        devices: devices
+            .map(|device| (device.device.clone(), io(device.read, device.written)))
+            .collect(),
     }
 }

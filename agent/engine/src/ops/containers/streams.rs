@@ -37,15 +37,8 @@ pub(super) async fn logs(
     target: Target,
     request: ContainerLogsRequest,
 ) -> Result<OpStream<LogEntry>, OpError> {
-    if let Target::Standalone(container) = &target {
-        let spec = container.record().config.and_then(|config| config.spec).unwrap_or_default();
-        let driver = spec.log.as_ref().filter(|driver| !driver.name.is_empty());
-        if driver.unwrap_or(&standalone.node().log_driver).name == "none" {
-            return Err(OpError::Conflict(
-                "the container keeps no log (--log-driver none)".to_owned(),
-            ));
-        }
-    }
+    require_log(standalone, &target)?;
+
     let node = standalone.node().clone();
     let until = request.until.as_ref().map(system_time);
     let query = LogQuery {
@@ -54,11 +47,13 @@ pub(super) async fn logs(
         until,
         until_now: !request.follow,
     };
+
     let id = target.id().to_owned();
     let path = node.log_path(&id);
     // Finding the last lines may require reading the whole log.
     let reader = shoal_spawn::blocking(move || LogReader::open(&path, query)).await?;
     let mut reader = reader.map_err(|error| OpError::LogRead { error })?;
+
     let runs = {
         let node = node.clone();
         let id = id.clone();
@@ -67,7 +62,7 @@ pub(super) async fn logs(
             Target::Task(_) => node.runtime.exists(&id),
         }
     };
-    let cursor = |[lines, bytes]: [u64; 2]| shoal_proto::v1::StreamCursor { lines, bytes };
+
     Ok(Box::pin(async_stream::stream! {
         loop {
             // Check before reading, so that output written just before the exit is not missed.
@@ -75,20 +70,7 @@ pub(super) async fn logs(
             let finished = !request.follow || is_past || !runs();
             loop {
                 match reader.next_ready() {
-                    Ok(Some(entry)) => yield Ok(LogEntry {
-                        task_id: id.clone(),
-                        time: Some(timestamp(entry.time)),
-                        stream: match entry.stderr {
-                            true => LogStream::Stderr,
-                            false => LogStream::Stdout,
-                        }
-                        .into(),
-                        line: entry.line,
-                        partial: entry.unfinished,
-                        after: entry.after.into_iter().flatten().map(cursor).collect(),
-                        node_id: node.id.to_string(),
-                        ..LogEntry::default()
-                    }),
+                    Ok(Some(entry)) => yield Ok(log_entry(&node, &id, entry)),
                     Ok(None) => break,
                     Err(error) => {
                         yield Err(OpError::LogRead { error });
@@ -96,6 +78,7 @@ pub(super) async fn logs(
                     }
                 }
             }
+
             if finished {
                 if reader.was_removed_early() {
                     yield Err(OpError::Conflict(
@@ -111,6 +94,35 @@ pub(super) async fn logs(
     }))
 }
 
+/// Rejects a request for the log of a container that keeps none.
+fn require_log(standalone: &StandaloneContainers, target: &Target) -> Result<(), OpError> {
+    if let Target::Standalone(container) = target {
+        let spec = container.record().config.and_then(|config| config.spec).unwrap_or_default();
+        let driver = spec.log.as_ref().filter(|driver| !driver.name.is_empty());
+        if driver.unwrap_or(&standalone.node().log_driver).name == "none" {
+            return Err(OpError::Conflict(
+                "the container keeps no log (--log-driver none)".to_owned(),
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn log_entry(node: &Node, id: &str, entry: shoal_runtime::LogEntry) -> LogEntry {
+    let cursor = |[lines, bytes]: [u64; 2]| shoal_proto::v1::StreamCursor { lines, bytes };
+    let stream = if entry.stderr { LogStream::Stderr } else { LogStream::Stdout };
+    LogEntry {
+        task_id: id.to_owned(),
+        time: Some(timestamp(entry.time)),
+        stream: stream.into(),
+        line: entry.line,
+        partial: entry.unfinished,
+        after: entry.after.into_iter().flatten().map(cursor).collect(),
+        node_id: node.id.to_string(),
+        ..LogEntry::default()
+    }
+}
+
 /// Relays console I/O until either side closes. `first` is sent as the initial response. `on_exit`
 /// runs with the exit code before the client is notified of the exit.
 fn relay<F: Future<Output = ()> + Send + 'static>(
@@ -123,6 +135,7 @@ fn relay<F: Future<Output = ()> + Send + 'static>(
     // Dropping the stream aborts the input task, even if the stream is no longer polled.
     let mut sends = JoinSet::new();
     sends.spawn(send(writer, Box::pin(input)));
+
     Box::pin(async_stream::stream! {
         let _sends = sends;
         yield Ok(AttachResponse { part: first });
@@ -174,6 +187,7 @@ pub(super) async fn attach(
     };
     let target = api.target(&header.container)?;
     api.standalone.emit_target_event(&target, "attach", &[]);
+
     let input = parts.filter_map(|part| match part.ok()?.part? {
         AttachPart::Input(bytes) => Some(ConsoleInput::Data(bytes)),
         AttachPart::CloseInput(_) => Some(ConsoleInput::Close),
@@ -183,13 +197,17 @@ pub(super) async fn attach(
     if let (Target::Standalone(container), true) = (&target, header.await_start) {
         return Ok(attach_awaiting_start(&api.standalone, container, header.stdin, input).await);
     }
+
+    let expects_start = header.start || header.await_start;
     let console = match (&target, header.start) {
         (Target::Standalone(container), true) => {
             match api.standalone.start(container, Some(header.stdin)).await {
                 Ok(console) => console,
                 Err(failure) => {
-                    let (exit_code, message) = (failure.code, failure.message);
-                    let failure = Part::StartFailure(StartFailure { exit_code, message });
+                    let failure = Part::StartFailure(StartFailure {
+                        exit_code: failure.code,
+                        message: failure.message,
+                    });
                     return Ok(Box::pin(tokio_stream::iter([response(failure)])));
                 }
             }
@@ -198,9 +216,7 @@ pub(super) async fn attach(
             api.standalone.require_running(container)?;
             None
         }
-        (Target::Task(_), start)
-            if (start || header.await_start) && target.pid(api.node()) == 0 =>
-        {
+        (Target::Task(_), _) if expects_start && target.pid(api.node()) == 0 => {
             return Err(OpError::Conflict(
                 "cannot attach to a stopped container of a service; start it without attaching"
                     .to_owned(),
@@ -208,6 +224,7 @@ pub(super) async fn attach(
         }
         (Target::Task(_), _) => None,
     };
+
     let (reader, writer) = match console {
         Some(console) => console,
         None => {
@@ -215,6 +232,7 @@ pub(super) async fn attach(
             attached?
         }
     };
+
     let standalone = api.standalone.clone();
     let on_exit = move |_: i32| async move {
         if let Target::Standalone(container) = target {
@@ -234,6 +252,7 @@ async fn attach_awaiting_start(
     let exit = container.next_exit();
     let input = input.chain(tokio_stream::once(ConsoleInput::Detach));
     let console = standalone.attach_at_start(container, stdin);
+
     let output = async move {
         let (reader, writer) = console.await?;
         let on_exit = |_: i32| async move {
@@ -241,6 +260,7 @@ async fn attach_awaiting_start(
         };
         Some(relay(None, reader, writer, input, on_exit))
     };
+
     if standalone.require_running(container).is_ok() {
         return output.await.unwrap_or_else(|| Box::pin(tokio_stream::empty()));
     }
@@ -279,6 +299,7 @@ pub(super) async fn spawn_exec(
     }
     let initial = header.size.unwrap_or_default();
     let number = |number: u32| u16::try_from(number).unwrap_or(0);
+
     let request = ExecRequest {
         args: header.command,
         env: header.env,
@@ -304,6 +325,7 @@ pub(super) async fn exec(
     };
     let target = api.target(&header.container)?;
     check_exec(api.node(), &target, &header).await?;
+
     let words = header.command.join(" ");
     let started = spawn_exec(api.node(), target.id(), header.clone()).await;
     let (process, reader, writer) = match started {
@@ -314,12 +336,14 @@ pub(super) async fn exec(
         }
         Err(error) => return Err(error),
     };
+
     for step in ["exec_create", "exec_start"] {
         api.standalone.emit_target_event(&target, &format!("{step}: {words}"), &[]);
     }
     if header.detach {
         return Ok(Box::pin(tokio_stream::iter([Ok(AttachResponse { part: None })])));
     }
+
     let input = parts.filter_map(|part| match part.ok()?.part? {
         ExecPart::Input(bytes) => Some(ConsoleInput::Data(bytes)),
         ExecPart::CloseInput(_) => Some(ConsoleInput::Close),
@@ -327,6 +351,7 @@ pub(super) async fn exec(
         ExecPart::Detach(_) => Some(ConsoleInput::Detach),
         ExecPart::Header(_) => None,
     });
+
     let entry = api.execs.add(target.id(), process);
     let first = Part::Exec(entry.number);
     let standalone = api.standalone.clone();

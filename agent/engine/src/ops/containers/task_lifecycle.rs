@@ -67,6 +67,7 @@ pub(super) async fn refuse_recreation(node: &Node, task: &Task) -> OpError {
 pub(super) async fn run(node: &Node, task: &Task, command: TaskCommand) -> Response {
     let is_in_place = task::is_controlled_in_place(task);
     let before = status(node, task);
+
     match command {
         TaskCommand::Kill(_) | TaskCommand::Pause(true) if before.pid == 0 => {
             Err(OpError::NotRunning)
@@ -135,7 +136,8 @@ async fn run_in_place(node: &Node, task: &Task, command: TaskCommand) -> Respons
 async fn until_confirmed(node: &Node, task: &Task) {
     let deadline = Instant::now() + CONFIRM_TIMEOUT;
     let is_outdated = || {
-        let state = node.statuses.assignments().endpoints.get(&task.id).map(|one| one.state());
+        let state =
+            node.statuses.assignments().endpoints.get(&task.id).map(|endpoint| endpoint.state());
         state.is_some_and(|state| {
             (state == EndpointState::Starting) != (status(node, task).pid == 0)
         })
@@ -158,10 +160,14 @@ async fn run_after_exit(node: &Node, task: &Task, command: TaskCommand) -> Respo
     // Save first: a successor reads the status after it has reported that it is starting.
     own.set_manual_state(if is_start { ManualState::Unspecified } else { ManualState::Stopped });
     node.statuses.save_status(&task.id, &own).map_err(anyhow::Error::from)?;
+
     let next = task::live_successor(node, task);
     let is_retried =
         own.state() != TaskState::Shutdown && task.desired_state() == TaskState::Shutdown;
-    let (service, slot) = (&task.service_name, task.slot);
+    let service = &task.service_name;
+    let slot = task.slot;
+
+    let has_next_task = next.is_some() || (is_retried && was_stopped);
     let warning = match next
         .as_ref()
         .filter(|next| status(node, next).state() >= TaskState::Starting)
@@ -172,9 +178,7 @@ async fn run_after_exit(node: &Node, task: &Task, command: TaskCommand) -> Respo
             Some(format!("a newer container of {service}.{slot} is not affected"))
         }
         None if !is_start => None,
-        None if next.is_some() || is_retried && was_stopped => {
-            Some(format!("{service}.{slot} starts with its next task"))
-        }
+        None if has_next_task => Some(format!("{service}.{slot} starts with its next task")),
         _ => {
             return Err(OpError::TaskNotRunning(format!(
                 "this task of {service}.{slot} has ended; use \"ctl service start {service}\", or \

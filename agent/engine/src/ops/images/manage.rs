@@ -102,7 +102,8 @@ pub(super) async fn prune(
 
 pub(super) fn save(node: &Node, names: Vec<String>) -> OpStream<ImageArchive> {
     let (sender, stream) = mpsc::channel(BACKLOG);
-    let (images, output) = (node.images.clone(), ChunkWriter(sender.clone()));
+    let images = node.images.clone();
+    let output = ChunkWriter(sender.clone());
     let produce = async move {
         if let Err(error) = images.save(&names, output).await {
             // The client may have disconnected.
@@ -137,10 +138,14 @@ pub(super) async fn load(
         loaded = node.images.load(archive) => loaded?,
         () = caller.disconnected() => return Err(OpError::Cancelled("load canceled: the client disconnected".to_owned())),
     };
-    let image = |one: shoal_image::Loaded| v1::LoadedImage {
-        id: one.id.to_string(),
-        names: one.names,
-        moved_tags: one.taken_from.into_iter().map(|(name, id)| (name, id.to_string())).collect(),
+    let image = |loaded: shoal_image::Loaded| v1::LoadedImage {
+        id: loaded.id.to_string(),
+        names: loaded.names,
+        moved_tags: loaded
+            .taken_from
+            .into_iter()
+            .map(|(name, id)| (name, id.to_string()))
+            .collect(),
     };
     Ok(v1::LoadImagesResponse { images: loaded.into_iter().map(image).collect() })
 }
@@ -155,8 +160,9 @@ pub(super) async fn verify(
         let found = node.images.verify(name.map(String::as_str)).await;
         damages.extend(found?);
     }
-    let damages = damages
-        .into_iter()
-        .map(|one| v1::ImageCorruption { image: one.image.to_string(), reason: one.reason });
+    let damages = damages.into_iter().map(|corruption| v1::ImageCorruption {
+        image: corruption.image.to_string(),
+        reason: corruption.reason,
+    });
     Ok(v1::VerifyImagesResponse { corruptions: damages.collect() })
 }

@@ -90,9 +90,9 @@ impl History {
             return self.read_series(&self.host, window);
         }
         for (name, series) in &self.services {
-            if (stack.is_empty() || series.stack == stack)
-                && (service.is_empty() || name == service)
-            {
+            let is_in_stack = stack.is_empty() || series.stack == stack;
+            let is_selected = service.is_empty() || name == service;
+            if is_in_stack && is_selected {
                 self.read_series(series, window);
             }
         }
@@ -103,7 +103,7 @@ impl History {
         for interval in series.intervals(window.resolution) {
             // Average over all of the node's samples. Otherwise a task that moved during the
             // interval would count in full on both nodes.
-            if let Ok(index) = host.binary_search_by_key(&interval.start, |one| one.start) {
+            if let Ok(index) = host.binary_search_by_key(&interval.start, |other| other.start) {
                 window.add(interval.start, interval.average(host[index].samples));
             }
         }
@@ -118,7 +118,8 @@ impl Series {
     /// Deletes old intervals, and future intervals after the clock was set back.
     fn expire(&mut self, now: i64) {
         for (intervals, resolution) in [(&mut self.fine, FINE), (&mut self.coarse, COARSE)] {
-            intervals.retain(|one| (now - resolution.retention..=now).contains(&one.start));
+            intervals
+                .retain(|interval| (now - resolution.retention..=now).contains(&interval.start));
         }
     }
 

@@ -56,6 +56,7 @@ impl HostSample {
             let usable = disk.blocks().saturating_sub(disk.blocks_free()) + disk.blocks_available();
             (usable * disk.fragment_size(), disk.blocks_available() * disk.fragment_size())
         });
+
         Self {
             cpus,
             cpu_seconds,
@@ -92,8 +93,8 @@ pub(crate) fn process_traffic(pid: u32) -> (u64, u64) {
 
 /// Returns the bytes that `interfaces` have received and sent.
 pub(super) fn total_traffic(interfaces: &[Interface]) -> (u64, u64) {
-    let received = interfaces.iter().map(|one| one.received_bytes).sum();
-    (received, interfaces.iter().map(|one| one.sent_bytes).sum())
+    let received = interfaces.iter().map(|interface| interface.received_bytes).sum();
+    (received, interfaces.iter().map(|interface| interface.sent_bytes).sum())
 }
 
 /// Returns the physical interfaces or, on a host that is itself a container, those with a default
@@ -101,12 +102,12 @@ pub(super) fn total_traffic(interfaces: &[Interface]) -> (u64, u64) {
 fn external_interfaces() -> Vec<Interface> {
     let all = parse_interfaces(&read_lossy("/proc/net/dev")).into_iter();
     let (physical, mut others): (Vec<_>, Vec<_>) =
-        all.partition(|one| is_physical("net", &one.name));
+        all.partition(|interface| is_physical("net", &interface.name));
     if !physical.is_empty() {
         return physical;
     }
     let routes = read_lossy("/proc/net/route");
-    others.retain(|one| routes.contains(&format!("\n{}\t00000000\t", one.name)));
+    others.retain(|interface| routes.contains(&format!("\n{}\t00000000\t", interface.name)));
     others
 }
 

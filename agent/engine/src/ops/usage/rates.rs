@@ -54,15 +54,20 @@ pub(super) fn between(before: &Sample, after: &Sample) -> GetUsageResponse {
         disk_total_bytes: host.disk_total_bytes,
         ..NodeUsage::default()
     };
+
     let services = by_service(before, after, seconds);
     GetUsageResponse { services, nodes: vec![node], ..GetUsageResponse::default() }
 }
 
 fn by_service(before: &Sample, after: &Sample, seconds: f64) -> Vec<ServiceUsage> {
-    let earlier: BTreeMap<_, _> =
-        before.containers.iter().map(|one| (&one.id, Counters::of_container(one))).collect();
+    let earlier: BTreeMap<_, _> = before
+        .containers
+        .iter()
+        .map(|container| (&container.id, Counters::of_container(container)))
+        .collect();
     let mut services = BTreeMap::new();
-    for task in after.containers.iter().filter(|one| !one.service.is_empty()) {
+
+    for task in after.containers.iter().filter(|container| !container.service.is_empty()) {
         // A task that started during the interval counts from zero.
         let earlier = earlier.get(&task.id).copied().unwrap_or_default();
         let rates = Counters::of_container(task).rates(earlier, seconds);
@@ -76,11 +81,12 @@ fn by_service(before: &Sample, after: &Sample, seconds: f64) -> Vec<ServiceUsage
         let entry = services.entry(&task.service);
         entry.and_modify(|total| add_service_usage(total, &share)).or_insert(share);
     }
+
     for volume in after.volumes.iter() {
         // Split a shared volume, so that a stack's total counts it once.
         let users = volume.services.iter().filter(|name| services.contains_key(name)).count();
         for name in &volume.services {
-            if let Some(usage) = services.get_mut(name).and_then(|one| one.usage.as_mut()) {
+            if let Some(usage) = services.get_mut(name).and_then(|service| service.usage.as_mut()) {
                 usage.disk_bytes += volume.bytes as f64 / users as f64;
             }
         }
@@ -101,7 +107,8 @@ struct Counters {
 impl Counters {
     fn of_host(host: &HostSample) -> Self {
         let (received, sent) = total_traffic(&host.interfaces);
-        let (read, written) = (host.read_bytes, host.written_bytes);
+        let read = host.read_bytes;
+        let written = host.written_bytes;
         Self { cpu_seconds: host.cpu_seconds, received, sent, read, written }
     }
 

@@ -28,10 +28,10 @@ impl RecentCounters {
         let Some((then, before)) = self.0.front() else { return Vec::new() };
         let seconds = now.duration_since(*then).as_secs_f64();
         let before: BTreeMap<_, _> =
-            before.iter().map(|one| ((&one.host, &one.path), one)).collect();
+            before.iter().map(|route| ((&route.host, &route.path), route)).collect();
         let routes = current.iter();
         routes
-            .map(|one| since(before.get(&(&one.host, &one.path)).copied(), one, seconds))
+            .map(|route| since(before.get(&(&route.host, &route.path)).copied(), route, seconds))
             .collect()
     }
 }
@@ -44,6 +44,7 @@ fn since(before: Option<&RouteStats>, route: &RouteStats, seconds: f64) -> Route
     let rates = responses.map(|count| plausible(count as f64 / seconds));
     let [.., client_errors_per_second, server_errors_per_second] = rates;
     let latencies = increase(before.map(|before| before.latency_buckets), route.latency_buckets);
+
     RouteTraffic {
         host: route.host.clone(),
         path: route.path.clone(),
@@ -83,12 +84,14 @@ pub fn with_percentiles(route: RouteTraffic) -> RouteTraffic {
 /// highest finite bound.
 fn quantile(buckets: &[u64], fraction: f64) -> f64 {
     let counts = || buckets.iter().map(|count| *count as f64);
-    let (mut rank, mut lower) = (fraction * counts().sum::<f64>(), 0.0);
+    let mut rank = fraction * counts().sum::<f64>();
+    let mut lower = 0.0;
     for (count, upper) in counts().zip(LATENCY_BUCKETS) {
         if rank <= count {
             return lower + (upper - lower) * plausible(rank / count);
         }
-        (rank, lower) = (rank - count, upper);
+        rank = rank - count;
+        lower = upper;
     }
     lower
 }

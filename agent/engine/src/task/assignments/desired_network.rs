@@ -31,6 +31,7 @@ impl Assigned {
                 net::Peer { port, is_unresponsive: peer.heartbeat_expired },
             ))
         });
+
         // A live node comes last, so that it overrides a dead node with the same address.
         let mut known: Vec<_> = self.peers.values().collect();
         known.sort_by_key(|peer| !peer.heartbeat_expired);
@@ -38,7 +39,9 @@ impl Assigned {
             let node = if peer.node_id == own { address } else { *nodes.get(&peer.node_id)? };
             Some((node, peer.overlay_address.parse().ok()?))
         });
-        let (peers, addresses) = (peers.collect(), addresses.collect());
+        let peers = peers.collect();
+        let addresses = addresses.collect();
+
         net::Overlay {
             local_addr: address,
             peers,
@@ -102,6 +105,7 @@ impl Assigned {
         if ports.is_empty() || exposure(service, endpoint) == net::Exposure::None {
             return None;
         }
+
         // Use a name that the container already has, so that no new DNS name appears.
         let name = format!("{}.{}.{}", task.service_name, task.slot, task.id);
         Some(net::Service {
@@ -119,7 +123,8 @@ impl Assigned {
     /// precedence for tasks of its spec version, whose ports release 0.1 changed in place.
     pub(crate) fn fixed_host_ports(&self, task: &Task) -> Vec<PortSpec> {
         let service = self.frontends.get(&task.service_id);
-        let current = service.filter(|one| [0, task.spec_version].contains(&one.spec_version));
+        let current =
+            service.filter(|frontend| [0, task.spec_version].contains(&frontend.spec_version));
         let ports = current.map_or(&task.ports, |service| &service.ports);
         ports.iter().filter(|port| port.is_fixed_host_port()).cloned().collect()
     }
@@ -156,10 +161,12 @@ impl Assigned {
         let attached = service.networks.iter().filter(|attached| known(&attached.network_id));
         let ingress = service.ports.iter().filter(|port| port.mode() == PublishMode::Ingress);
         let (edge_ports, ports) = ingress.filter_map(port).partition(|_| self.is_private(own));
+
         let select = |ready: bool| {
             let selected = endpoints.iter().filter(|endpoint| is_ready(endpoint) == ready);
             selected.map(|endpoint| self.endpoint(service, endpoint, own)).collect::<Vec<_>>()
         };
+
         net::Service {
             id: service.service_id.clone(),
             name: service.name.clone(),
@@ -178,7 +185,7 @@ impl Assigned {
             container_addresses: stable_address::named(service, endpoints),
             former_addresses: stable_address::vacant(service, endpoints),
             sticky: service.sticky,
-            has_private_tasks: endpoints.iter().any(|one| self.is_private(&one.node_id)),
+            has_private_tasks: endpoints.iter().any(|endpoint| self.is_private(&endpoint.node_id)),
         }
     }
 }
@@ -236,7 +243,8 @@ fn without_external_aliases(mut attachment: net::Attachment) -> net::Attachment 
 }
 
 fn attachment(allocated: &NetworkAttachment) -> Option<net::Attachment> {
-    let (network, aliases) = (allocated.network_id.clone(), allocated.aliases.clone());
+    let network = allocated.network_id.clone();
+    let aliases = allocated.aliases.clone();
     Some(net::Attachment { network, address: address(&allocated.address)?, aliases })
 }
 
@@ -286,7 +294,8 @@ pub(super) fn remote_container(container: &Container) -> net::Container {
 pub(super) fn task_container(task: &Task) -> net::Container {
     // Aliases belong to the service, not to its tasks.
     let attachments = task.networks.iter().filter_map(attachment);
-    let attachments = attachments.map(|one| net::Attachment { aliases: Vec::new(), ..one });
+    let attachments =
+        attachments.map(|attachment| net::Attachment { aliases: Vec::new(), ..attachment });
     let spec = task.spec.as_ref().and_then(|spec| spec.container.as_ref());
     let dns = spec.map(|spec| etc_files::servers(&spec.dns));
     net::Container {

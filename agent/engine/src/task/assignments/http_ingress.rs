@@ -64,8 +64,8 @@ impl Assigned {
         endpoints: &[&Endpoint],
         own: &str,
     ) -> RoutedService {
-        let (routes, password_files) =
-            (service.http_routes().to_vec(), service.password_files.clone());
+        let routes = service.http_routes().to_vec();
+        let password_files = service.password_files.clone();
         let ready = endpoints.iter().filter(|endpoint| is_ready(endpoint) && !service.closed);
         RoutedService {
             name: service.name.clone(),
@@ -74,7 +74,9 @@ impl Assigned {
                 maintenance: service.maintenance.clone(),
                 password_files,
             },
-            addresses: ready.filter_map(|one| self.routed_address(service, one, own)).collect(),
+            addresses: ready
+                .filter_map(|endpoint| self.routed_address(service, endpoint, own))
+                .collect(),
         }
     }
 
@@ -86,7 +88,8 @@ impl Assigned {
         endpoints: &[&Endpoint],
         own: &str,
     ) -> Vec<SocketAddrV4> {
-        let addresses = endpoints.iter().filter_map(|one| self.routed_address(service, one, own));
+        let addresses =
+            endpoints.iter().filter_map(|endpoint| self.routed_address(service, endpoint, own));
         let backends = addresses.flat_map(|address| {
             let ports = service.routes.iter().filter_map(HttpRoute::target_port);
             ports.map(move |port| SocketAddrV4::new(address, port))
@@ -103,8 +106,14 @@ impl Assigned {
         });
         routed.flat_map(move |(task, routes)| {
             let owner = NamespaceMode::parse(&task.spec().container().network_mode).service();
-            let owner = task.colocated_tasks.iter().find(|one| Some(one.service.as_str()) == owner);
-            let ids = [Some(&task.id), owner.and_then(|one| Some(&self.task(&one.task_id)?.id))];
+            let owner = task
+                .colocated_tasks
+                .iter()
+                .find(|colocated| Some(colocated.service.as_str()) == owner);
+            let ids = [
+                Some(&task.id),
+                owner.and_then(|colocated| Some(&self.task(&colocated.task_id)?.id)),
+            ];
             ids.into_iter().flatten().map(move |id| (id.as_str(), routes))
         })
     }
@@ -126,7 +135,9 @@ impl Assigned {
         }
         let network = self.default_network(&endpoint.networks, &service.networks);
         let network = network.filter(|id| self.networks.contains_key(id))?;
-        address(&endpoint.networks.iter().find(|one| one.network_id == network)?.address)
+        address(
+            &endpoint.networks.iter().find(|attachment| attachment.network_id == network)?.address,
+        )
     }
 
     /// Returns the address of the tasks in a node's own network namespace. The overlay address
@@ -138,9 +149,9 @@ impl Assigned {
         }
         // Applications often trust clients on loopback, so it is the last resort.
         let public = peer.and_then(|peer| {
-            let advertised = peer.address.parse::<SocketAddrV4>().ok().map(|one| *one.ip());
+            let advertised = peer.address.parse::<SocketAddrV4>().ok().map(|socket| *socket.ip());
             let all = peer.host_addresses.iter().filter_map(|text| text.parse::<Ipv4Addr>().ok());
-            all.filter(|one| !one.is_loopback()).min_by_key(|one| Some(*one) != advertised)
+            all.filter(|ip| !ip.is_loopback()).min_by_key(|ip| Some(*ip) != advertised)
         });
         Some(public.unwrap_or(WILDCARD_ONLY))
     }

@@ -82,6 +82,7 @@ impl NetworkState {
             let old = mem::replace(&mut self.managers, managers);
             self.totals.http_backends.replace(old, self.managers.iter().copied());
         }
+
         // Containers of another agent on this host are reached through local routes.
         nodes.retain(|_, outer| Some(*outer) != address);
         for source in self.replace_inputs(assigned, nodes) {
@@ -91,6 +92,7 @@ impl NetworkState {
             };
             self.totals.replace(source, contribution);
         }
+
         let containers = self.update_local_tasks(node_ports);
         let Self { own, nodes, totals, .. } = &*self;
         net::Desired {
@@ -139,6 +141,7 @@ impl NetworkState {
     ) -> BTreeSet<Source> {
         let old = mem::replace(&mut self.assigned, new.clone());
         let mut affected = BTreeSet::new();
+
         if nodes != self.nodes || old.private_nodes().ne(new.private_nodes()) {
             affected.extend(self.totals.sources().cloned());
             self.nodes = nodes;
@@ -146,12 +149,14 @@ impl NetworkState {
         if !Arc::ptr_eq(&old.peers, &new.peers) {
             affected.extend(self.totals.users_of(HOST_NETWORK).cloned());
         }
+
         for (id, ..) in map_changes(&old.frontends, &new.frontends) {
             affected.insert(Source::Service(id.clone()));
         }
         for (id, ..) in map_changes(&old.containers, &new.containers) {
             affected.insert(Source::Container(id.clone()));
         }
+
         for (task, old, new) in map_changes(&old.endpoints, &new.endpoints) {
             if let Some(old) = old {
                 self.endpoints.entry(old.service_id.clone()).or_default().remove(task);
@@ -163,6 +168,7 @@ impl NetworkState {
                 affected.insert(Source::Service(new.service_id.clone()));
             }
         }
+
         for (id, _, new) in map_changes(&old.networks, &new.networks) {
             affected.extend(self.totals.users_of(id).cloned());
             set(&mut self.view.networks, id, new.and_then(|new| network(new)));
@@ -170,7 +176,7 @@ impl NetworkState {
         }
         if old.networks != new.networks {
             self.view.network_objects =
-                new.networks.values().map(|one| Network::clone(one)).collect();
+                new.networks.values().map(|object| Network::clone(object)).collect();
         }
         affected
     }
@@ -186,7 +192,8 @@ impl NetworkState {
         let all: Vec<&Endpoint> = all.map(Arc::as_ref).collect();
         let superseded = stable_address::superseded(all.iter().copied());
 
-        let (mut part, mut placed) = (Contribution::default(), Vec::new());
+        let mut part = Contribution::default();
+        let mut placed = Vec::new();
         for &endpoint in &all {
             let Endpoint { task_id, node_id, networks, .. } = endpoint;
             part.add_attachments(networks);
@@ -197,15 +204,17 @@ impl NetworkState {
                 placed.push(endpoint);
             }
         }
+
         if let Some(frontend) = frontend {
             part.networks.extend(frontend.vips.iter().map(|vip| vip.network_id.clone()));
-            part.networks.extend(frontend.networks.iter().map(|one| one.network_id.clone()));
+            part.networks
+                .extend(frontend.networks.iter().map(|attachment| attachment.network_id.clone()));
         }
         let service = frontend.map(|frontend| assigned.service(frontend, &placed, &self.own));
         set_entry(&mut self.services, id, service.map(Arc::new));
 
-        let routed =
-            frontend.filter(|one| !one.routes.is_empty() && !assigned.is_private(&self.own));
+        let routed = frontend
+            .filter(|frontend| !frontend.routes.is_empty() && !assigned.is_private(&self.own));
         // This node may not know the service that holds the address of a shared namespace.
         for endpoint in all.iter().filter(|_| routed.is_some()) {
             let shared = endpoint.shared_network.as_slice();
@@ -215,10 +224,14 @@ impl NetworkState {
                 part.networks.insert(HOST_NETWORK.to_owned());
             }
         }
-        part.http_backends =
-            routed.map(|one| assigned.http_backends(one, &all, &self.own)).unwrap_or_default();
-        self.ingress
-            .set_service(id, routed.map(|one| assigned.routed_service(one, &all, &self.own)));
+
+        part.http_backends = routed
+            .map(|frontend| assigned.http_backends(frontend, &all, &self.own))
+            .unwrap_or_default();
+        self.ingress.set_service(
+            id,
+            routed.map(|frontend| assigned.routed_service(frontend, &all, &self.own)),
+        );
         (frontend.is_some() || !all.is_empty()).then_some(part)
     }
 
@@ -228,12 +241,14 @@ impl NetworkState {
         set(
             &mut self.view.containers,
             id,
-            container.filter(|one| one.node_id == self.own).cloned(),
+            container.filter(|container| container.node_id == self.own).cloned(),
         );
-        let remote = container.filter(|one| one.node_id != self.own && one.running);
+        let remote =
+            container.filter(|container| container.node_id != self.own && container.running);
         set_entry(&mut self.remote_containers, id, remote.map(remote_container).map(Arc::new));
 
-        let (container, mut part) = (container?, Contribution::default());
+        let container = container?;
+        let mut part = Contribution::default();
         part.add_attachments(&container.networks);
         part.routes.extend(self.routes(&container.node_id, &container.networks, i32::MAX));
         Some(part)
@@ -242,10 +257,13 @@ impl NetworkState {
     /// Returns the routes to a container on `node`. There are none unless that node is a peer.
     fn routes(&self, node: &str, attachments: &[NetworkAttachment], priority: i32) -> Vec<Route> {
         let Some(&node) = self.nodes.get(node) else { return Vec::new() };
-        let known =
-            attachments.iter().filter(|one| self.assigned.networks.contains_key(&one.network_id));
+        let known = attachments
+            .iter()
+            .filter(|attachment| self.assigned.networks.contains_key(&attachment.network_id));
         known
-            .filter_map(|one| Some(Route { address: address(&one.address)?, priority, node }))
+            .filter_map(|attachment| {
+                Some(Route { address: address(&attachment.address)?, priority, node })
+            })
             .collect()
     }
 
@@ -254,7 +272,9 @@ impl NetworkState {
         &mut self,
         node_ports: impl Fn(&str) -> Vec<PortSpec>,
     ) -> Vec<net::Container> {
-        let (previous, mut containers) = (mem::take(&mut self.port_tasks), Vec::new());
+        let previous = mem::take(&mut self.port_tasks);
+        let mut containers = Vec::new();
+
         for task in self.assigned.tasks().filter(|task| !self.totals.superseded.contains(&task.id))
         {
             if let Some(service) =
@@ -267,6 +287,7 @@ impl NetworkState {
                 containers.push(task_container(task));
             }
         }
+
         for task in previous.difference(&self.port_tasks) {
             self.services.remove(task);
         }

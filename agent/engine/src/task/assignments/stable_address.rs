@@ -15,12 +15,12 @@ type Addresses = BTreeMap<NetworkId, Ipv4Addr>;
 /// Returns the IDs of the tasks whose stable address currently belongs to another task.
 pub(super) fn superseded<'a>(endpoints: impl Iterator<Item = &'a Endpoint>) -> BTreeSet<&'a str> {
     let mut users: Vec<&Endpoint> =
-        endpoints.filter(|one| one.networks.iter().any(|held| held.stable)).collect();
+        endpoints.filter(|endpoint| endpoint.networks.iter().any(|held| held.stable)).collect();
     users.sort_by_key(|endpoint| Reverse(endpoint.state()));
     let mut taken = BTreeSet::new();
     let losers = users
         .into_iter()
-        .filter(|one| !one.networks.iter().all(|held| taken.insert(&held.address)));
+        .filter(|endpoint| !endpoint.networks.iter().all(|held| taken.insert(&held.address)));
     losers.map(|endpoint| endpoint.task_id.as_str()).collect()
 }
 
@@ -30,10 +30,9 @@ pub(super) fn named(service: &ServiceFrontend, endpoints: &[&Endpoint]) -> Addre
     if !service.single_container {
         return Addresses::new();
     }
-    let fixed = service
-        .networks
-        .iter()
-        .filter_map(|one| Some((one.network_id.clone(), one.address.parse().ok()?)));
+    let fixed = service.networks.iter().filter_map(|attachment| {
+        Some((attachment.network_id.clone(), attachment.address.parse().ok()?))
+    });
     let mut addresses: Addresses = stable(service).chain(fixed).collect();
     addresses.retain(|network, address| in_use(endpoints, network).all(|used| used == *address));
     addresses
@@ -52,9 +51,11 @@ fn stable(service: &ServiceFrontend) -> impl Iterator<Item = (NetworkId, Ipv4Add
 }
 
 fn in_use(endpoints: &[&Endpoint], network: &str) -> impl Iterator<Item = Ipv4Addr> {
-    let active = endpoints.iter().filter(|one| one.state() > EndpointState::Stopping);
-    let attachments = active.flat_map(|one| &one.networks);
-    attachments.filter(move |one| one.network_id == network).filter_map(|one| address(&one.address))
+    let active = endpoints.iter().filter(|endpoint| endpoint.state() > EndpointState::Stopping);
+    let attachments = active.flat_map(|endpoint| &endpoint.networks);
+    attachments
+        .filter(move |attachment| attachment.network_id == network)
+        .filter_map(|attachment| address(&attachment.address))
 }
 
 #[cfg(test)]

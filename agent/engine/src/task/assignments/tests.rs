@@ -125,7 +125,7 @@ fn omits_finished_tasks_from_network() {
     assigned.update(assignments(true, web(Vec::new())));
     let here = |assigned: &Assigned| -> Vec<String> {
         let desired = desired(assigned, |_| Vec::new());
-        desired.containers.into_iter().map(|one| one.id).collect()
+        desired.containers.into_iter().map(|container| container.id).collect()
     };
     assert_eq!(here(&assigned), ["a", "b"]);
     assigned.merge_terminal_statuses(|task| {
@@ -150,7 +150,11 @@ fn allocated_port_forwards_only_to_its_task() {
         });
         let open = all.filter(|(number, _)| *number != 0);
         let tasks = |endpoints: &Vec<net::Endpoint>| {
-            endpoints.iter().filter(|one| one.local).map(|one| one.task.clone()).collect()
+            endpoints
+                .iter()
+                .filter(|endpoint| endpoint.local)
+                .map(|endpoint| endpoint.task.clone())
+                .collect()
         };
         open.map(|(number, endpoints)| (number, tasks(endpoints))).collect()
     };

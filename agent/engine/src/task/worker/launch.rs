@@ -119,8 +119,9 @@ impl Worker {
         }
     }
 
-    /// Waits until a manager has sent the assignments. Saved assignments are not enough: the task may
-    /// have been replaced since, and it needs the managers for its secrets and to find its image.
+    /// Waits until a manager has sent the assignments. Saved assignments are not enough: the task
+    /// may have been replaced since, and it needs the managers for its secrets and to find its
+    /// image.
     async fn until_synced(&mut self) -> Result<(), TaskError> {
         let mut is_synced = self.node.is_synced.subscribe();
         tokio::select! {

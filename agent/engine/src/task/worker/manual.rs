@@ -126,11 +126,18 @@ impl Worker {
         // A pause by a backup or a commit is theirs to end.
         let is_frozen = self.node.runtime.is_paused(&self.task.id)
             && !self.node.runtime.is_fenced(&self.task.id);
-        if paused && is_frozen || !paused && self.status.manual_state() != ManualState::Paused {
+        let is_unchanged = match paused {
+            true => is_frozen,
+            false => self.status.manual_state() != ManualState::Paused,
+        };
+        if is_unchanged {
             return Ok(false);
         }
-        let (runtime, id) = (self.node.runtime.clone(), self.task.id.clone());
+
+        let runtime = self.node.runtime.clone();
+        let id = self.task.id.clone();
         blocking(move || runtime.pause(&id, paused)).await?;
+
         let (state, action) = match paused {
             true => (ManualState::Paused, "pause"),
             false => (ManualState::Unspecified, "unpause"),
@@ -150,7 +157,9 @@ impl Worker {
         let state = if is_restart { ManualState::Restarting } else { ManualState::Stopped };
         self.status.set_manual_state(state);
         self.publish();
-        let (node, task) = (self.node.clone(), self.task.clone());
+
+        let node = self.node.clone();
+        let task = self.task.clone();
         let mut stops = FuturesUnordered::new();
         stops.push(end_process(&node, &task, request.command));
         loop {
@@ -166,6 +175,7 @@ impl Worker {
             }
         }
         drop(stops);
+
         let end = self.record_stop().await;
         if request.command != TaskCommand::Kill(SIGKILL) {
             self.emit("stop");
@@ -224,8 +234,9 @@ impl Worker {
     /// the managers do not learn of the commands that it received after it terminated.
     pub(super) fn inherits_stop(&self) -> bool {
         let is_inherited = self.task.manual_stop() == ManualStop::Inherited;
-        let predecessor = self.task.predecessors.first().filter(|one| one.same_spec);
-        match predecessor.and_then(|one| self.node.statuses.status(&one.task_id)) {
+        let predecessor =
+            self.task.predecessors.first().filter(|predecessor| predecessor.same_spec);
+        match predecessor.and_then(|predecessor| self.node.statuses.status(&predecessor.task_id)) {
             Some(status) => {
                 status.is_stopped_manually() && (is_inherited || self.task.failures > 0)
             }
@@ -248,6 +259,7 @@ impl Worker {
     pub(super) async fn until_started(&mut self) -> Result<bool, TaskError> {
         let mut host = self.node.host_shutdown.subscribe();
         let mut host_stops = pin!(async { host.wait_for(Option::is_some).await.is_ok() });
+
         while self.commands.starter.is_none() {
             let request = tokio::select! {
                 biased;
@@ -273,6 +285,7 @@ impl Worker {
         self.status.set_manual_state(ManualState::Restarting);
         self.status.error.clear();
         self.report(TaskState::Running, "starting");
+
         let error = loop {
             let began = Instant::now();
             start_marker::create(&self.node, &self.task.id);
@@ -290,6 +303,7 @@ impl Worker {
                 Err(error) => break error,
             }
         };
+
         let (TaskError::Rejected(message) | TaskError::Failed(message, _)) = &error else {
             return Err(error);
         };
@@ -307,8 +321,10 @@ impl Worker {
     }
 
     async fn start_again(&mut self, was_stopped: bool) -> Result<Option<StopReason>, TaskError> {
-        let (node, task) = (&self.node, &self.task);
+        let node = &self.node;
+        let task = &self.task;
         let spec = container::effective_spec(node, task)?;
+
         let prepare = async {
             let report = |path: &str| tracing::info!(path, "waiting for a mount");
             // A timeout would turn a restart during a long pause into a failed task.
@@ -322,6 +338,7 @@ impl Worker {
             image = Box::pin(prepare) => image?,
             () = Self::until_shutdown(&mut self.desired) => return Err(TaskError::Shutdown),
         };
+
         container::claim_ports(node, task, &self.status.ports)
             .await
             .map_err(container::rejected)?;
@@ -335,12 +352,14 @@ impl Worker {
     /// namespaces of its previous process.
     pub(super) fn complete_start(&mut self) {
         for other in crate::task::all(&self.node) {
-            let is_inside = other.colocated_tasks.iter().any(|one| one.task_id == self.task.id)
-                && other.spec().namespace_services().contains(&self.task.service_name.as_str());
+            let is_inside =
+                other.colocated_tasks.iter().any(|colocated| colocated.task_id == self.task.id)
+                    && other.spec().namespace_services().contains(&self.task.service_name.as_str());
             let status = self.node.statuses.status(&other.id).unwrap_or_default();
             if !is_inside || status.pid == 0 || status.is_stopped_manually() {
                 continue;
             }
+
             let node = self.node.clone();
             if is_controlled_in_place(&other) {
                 drop(node.task_commands.send(&other.id, TaskCommand::Restart((None, None))));
@@ -351,6 +370,7 @@ impl Worker {
                 });
             }
         }
+
         if let Some(request) = self.commands.starter.take() {
             if request.command != TaskCommand::Start {
                 self.emit("restart");

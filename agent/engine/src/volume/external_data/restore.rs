@@ -70,19 +70,23 @@ impl Volumes {
     ) -> Result<PathBuf, VolumeError> {
         self.identity(name).check_mounted(target)?;
         let staged = self.staging_dir(operation, name);
+
         let create = || {
             self.check_replaceable(name, target)?;
             let data = staged.join(DATA_DIR);
             view::unmount(&data)?;
             fs::create_dir_all(&data)?;
             fs::write(self.operation_dir(operation).join(OWNER), node.to_string())?;
+
             let work = format!("{RESTORE_DIR_PREFIX}{operation}-{:x}", stable_hash(name));
             let swap = match Journal::read(&staged)?.map(|journal| journal.swap) {
                 Some(swap) if swap.target == target && swap.start_over().is_ok() => swap,
                 _ => self.discard_external(&staged).and_then(|()| Swap::create(target, &work))?,
             };
-            let (operation, name) = (operation.to_owned(), name.to_owned());
+            let operation = operation.to_owned();
+            let name = name.to_owned();
             let journal = Journal { operation, name, swap, progress: Progress::Staged };
+
             journal.write(&staged)?;
             view::bind(journal.swap.new_data()?, &data.canonicalize()?)?;
             Ok(data)
@@ -93,7 +97,8 @@ impl Volumes {
     /// Refuses, while the restore can still be abandoned, a target that renames cannot replace.
     fn check_replaceable(&self, name: &str, target: &Path) -> io::Result<()> {
         self.check_not_store(target)?;
-        let (nested, mut mounts) = (self.nested_paths(name), view::submounts(target)?);
+        let nested = self.nested_paths(name);
+        let mut mounts = view::submounts(target)?;
         mounts.retain(|mount| nested.iter().all(|path| !mount.starts_with(path)));
         let is_volume = target.starts_with(self.dir.canonicalize()?);
         let reason = match mounts.first() {
@@ -127,7 +132,7 @@ impl Volumes {
         let is_stopped = |service: &str| {
             let own = all.iter().filter(|(_, record)| record.name == name);
             own.flat_map(|(_, record)| &record.users)
-                .any(|one| !one.former && one.service == service)
+                .any(|user| !user.former && user.service == service)
         };
         let separate = all.iter().filter(|(path, record)| {
             let has_backup = record.backup.as_ref().is_some_and(|own| own.succeeded_at.is_some());
@@ -154,6 +159,7 @@ impl Volumes {
         };
         self.attach(&journal.operation, name)?;
         let nested = self.nested_paths(name);
+
         loop {
             let swap = &journal.swap;
             let (done, next) = match journal.progress {
@@ -166,6 +172,7 @@ impl Volumes {
             journal.progress = next;
             journal.write(staged).map_err(at(staged))?;
         }
+
         // The services must not find leftovers. The end of the operation tries again.
         let _ = self.discard_external(staged);
         if !self.record_of(copy_id).as_ref().is_some_and(is_backup_only) {
@@ -203,6 +210,7 @@ impl Volumes {
                 fs::create_dir_all(&data)?;
             }
         }
+
         // A container may have replaced the directory with a symlink.
         if !fs::symlink_metadata(&data).is_ok_and(|found| found.is_dir()) {
             return Ok(());
@@ -210,6 +218,7 @@ impl Volumes {
         if !is_path(name) {
             fs::write(dir.join(LABELS), serde_json::to_vec(&self.labels(name))?)?;
         }
+
         let stale = self.add_stale(name, &dir)?;
         if let Some(path) = left.as_deref().and_then(Path::to_str) {
             let options = [("type", "none"), ("o", "bind"), ("device", path)];

@@ -20,9 +20,11 @@ const MS_NOSYMFOLLOW: MsFlags = MsFlags::from_bits_retain(256);
 /// Returns the mount points below a resolved path, relative to it and with parents first.
 pub(super) fn submounts(path: &Path) -> io::Result<Vec<PathBuf>> {
     let table = MountTable::read()?;
-    let points = table.entries().iter().filter_map(|one| one.mount_point.strip_prefix(path).ok());
+    let points =
+        table.entries().iter().filter_map(|entry| entry.mount_point.strip_prefix(path).ok());
     // Another mount may hide a mount point.
-    let points = points.filter(|one| *one != Path::new("") && is_mount_point(&path.join(one)));
+    let points =
+        points.filter(|point| *point != Path::new("") && is_mount_point(&path.join(point)));
     let mut points: Vec<PathBuf> = points.map(Path::to_owned).collect();
     points.sort();
     Ok(points)
@@ -31,7 +33,8 @@ pub(super) fn submounts(path: &Path) -> io::Result<Vec<PathBuf>> {
 /// Mounts a directory read-only at `dir`, or a file in it. Does nothing that is already done.
 pub(super) fn mount_source(path: &Path, submounts: &[PathBuf], dir: &Path) -> io::Result<()> {
     fs::create_dir_all(dir)?;
-    let (source, mut target) = (open_no_symlinks(path)?, dir.canonicalize()?);
+    let source = open_no_symlinks(path)?;
+    let mut target = dir.canonicalize()?;
     match kind(&fstat(&source)?) {
         FileType::Directory => {}
         FileType::RegularFile => {
@@ -42,11 +45,12 @@ pub(super) fn mount_source(path: &Path, submounts: &[PathBuf], dir: &Path) -> io
         }
         _ => return Err(io::Error::other("not a directory or a regular file")),
     }
+
     bind_read_only(source, &target)?;
     // Unmounting a recursive bind mount could propagate to the host's own submounts.
-    submounts
-        .iter()
-        .try_for_each(|one| bind_read_only(open_no_symlinks(&path.join(one))?, &target.join(one)))
+    submounts.iter().try_for_each(|point| {
+        bind_read_only(open_no_symlinks(&path.join(point))?, &target.join(point))
+    })
 }
 
 fn bind_read_only(source: impl AsFd, target: &Path) -> io::Result<()> {

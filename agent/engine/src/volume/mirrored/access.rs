@@ -103,7 +103,8 @@ impl Devices {
     }
 
     fn record_refusal(&self, id: &str) {
-        let (states, mut refusals) = (self.states.borrow(), self.refusals.lock());
+        let states = self.states.borrow();
+        let mut refusals = self.refusals.lock();
         refusals.retain(|id, _| states.contains_key(id));
         refusals.insert(id.to_owned(), Instant::now());
     }
@@ -142,7 +143,8 @@ impl Volumes {
     /// Returns the ID of a volume's device if the node `own` is its primary.
     fn primary_device(&self, own: &str, name: &str) -> Option<String> {
         let records = self.records.borrow();
-        let record = records.values().find(|one| one.name == name && one.node_id == own)?;
+        let record =
+            records.values().find(|record| record.name == name && record.node_id == own)?;
         Some(live_mirror(record)?.id.clone())
     }
 
@@ -162,8 +164,8 @@ impl Volumes {
     /// Returns whether the device for the new volume `name` has failed, as for lack of disk space.
     pub(crate) fn cannot_create(&self, name: &str) -> bool {
         let records = self.records.borrow();
-        let new = records.values().filter(|one| {
-            one.name == name && matches!(one.state(), VolumeState::New | VolumeState::Reset)
+        let new = records.values().filter(|record| {
+            record.name == name && matches!(record.state(), VolumeState::New | VolumeState::Reset)
         });
         new.filter_map(live_mirror).any(|mirror| !self.devices.state(&mirror.id).error.is_empty())
     }

@@ -38,37 +38,32 @@ impl Volumes {
     ) -> BTreeMap<String, Goal> {
         let mut goals = steps.map(|steps| staged(own, steps)).unwrap_or_default();
         let mut records: Vec<ClusterVolume> = Vec::new();
-        records.extend(self.records.borrow().values().filter(|one| one.mirror.is_some()).cloned());
+        records.extend(
+            self.records.borrow().values().filter(|record| record.mirror.is_some()).cloned(),
+        );
+
         for record in records {
-            let Some(mirror) = record.mirror.as_ref().filter(|one| is_valid_name(&one.id)) else {
+            let Some(mirror) = record.mirror.as_ref().filter(|mirror| is_valid_name(&mirror.id))
+            else {
                 continue;
             };
-            let is_standby = mirror.standby.as_ref().is_some_and(|one| one.node_id == own);
+            let is_standby = mirror.standby.as_ref().is_some_and(|standby| standby.node_id == own);
             if !is_standby && record.node_id != own {
                 continue;
             }
+
             let _changing = self.changing();
             let is_deleted = (self.inventory.borrow().get(&record.name))
                 .is_some_and(|copy| copy.removed && copy.copy_id == record.copy_id);
             let has_role = live_mirror(&record).is_some() && !is_deleted;
-            let settled = match has_role {
-                false => self.disown(&mirror.id).map_err(self.failed(&record.name)),
-                true if mirror.restored || self.has_newer_copy(&record, mirror) => Ok(()),
-                true if is_standby => {
-                    self.become_standby(&record, mirror).map_err(self.failed(&record.name))
-                }
-                true => self.become_primary(&record, mirror),
-            };
-            // A full disk must not keep the device from following its record.
-            if let Err(error) = settled {
-                tracing::warn!(volume = record.name, %error, "cannot record the mirror's role");
-            }
+            self.record_role(&record, mirror, has_role, is_standby);
             if has_role {
                 // A new device has no directory yet. The next call tries again.
                 let _ = reserve::fill(&self.device_dir(&mirror.id));
                 goals.insert(mirror.id.clone(), Goal::Run(Box::new(record.clone())));
             }
         }
+
         let mut others = entries(&self.dir.join(DEVICES_DIR)).unwrap_or_default();
         others.retain(|id| steps.is_some() && !goals.contains_key(id));
         for id in others {
@@ -79,6 +74,28 @@ impl Volumes {
             goals.insert(id, goal);
         }
         goals
+    }
+
+    /// Updates the volume's files on this node to match its role in `mirror`.
+    fn record_role(
+        &self,
+        record: &ClusterVolume,
+        mirror: &VolumeMirror,
+        has_role: bool,
+        is_standby: bool,
+    ) {
+        let settled = match has_role {
+            false => self.disown(&mirror.id).map_err(self.failed(&record.name)),
+            true if mirror.restored || self.has_newer_copy(record, mirror) => Ok(()),
+            true if is_standby => {
+                self.become_standby(record, mirror).map_err(self.failed(&record.name))
+            }
+            true => self.become_primary(record, mirror),
+        };
+        // A full disk must not keep the device from following its record.
+        if let Err(error) = settled {
+            tracing::warn!(volume = record.name, %error, "cannot record the mirror's role");
+        }
     }
 
     /// Returns whether the record is from an old cluster backup or from before a power loss.
@@ -152,6 +169,7 @@ impl Volumes {
         if !self.has_owner(id) {
             return Ok(Goal::Delete);
         }
+
         let owner = self.device_owner(id).ok_or(ErrorKind::InvalidData)?;
         let name = match self.dir(&owner.name).exists() {
             true => self.stale_name(&owner.name),
@@ -163,6 +181,7 @@ impl Volumes {
             // The next attempt would otherwise take another name.
             let _ = remove_tree(&self.dir(&name));
         })?;
+
         link(&self.dir(&name), id)?;
         self.report(&name);
         Ok(Goal::Stop)
@@ -187,11 +206,14 @@ impl Volumes {
 /// runs like the device of a new volume.
 fn staged(own: &str, steps: &BTreeMap<String, VolumeStep>) -> BTreeMap<String, Goal> {
     let operations = steps.values().filter_map(|step| step.operation.as_ref());
-    let operations =
-        operations.filter(|one| one.target_node_id == own && one.phase() < VolumePhase::Committed);
-    let mirrors = operations.flat_map(|one| one.mirrors.values());
+    let operations = operations.filter(|operation| {
+        operation.target_node_id == own && operation.phase() < VolumePhase::Committed
+    });
+    let mirrors = operations.flat_map(|operation| operation.mirrors.values());
     let goal = |mirror: &VolumeMirror| {
-        let (node_id, id, mirror) = (own.to_owned(), mirror.id.clone(), Some(mirror.clone()));
+        let node_id = own.to_owned();
+        let id = mirror.id.clone();
+        let mirror = Some(mirror.clone());
         (id, Goal::Run(Box::new(ClusterVolume { node_id, mirror, ..ClusterVolume::default() })))
     };
     mirrors.filter(|mirror| is_valid_name(&mirror.id)).map(goal).collect()

@@ -31,7 +31,10 @@ fn record(generation: u64, primary: &str, standby: &str) -> ClusterVolume {
 }
 
 fn assign(volumes: &Volumes, record: Option<ClusterVolume>) -> Goal {
-    volumes.apply_records("own", &record.into_iter().map(|one| (one.id.clone(), one)).collect());
+    volumes.apply_records(
+        "own",
+        &record.into_iter().map(|record| (record.id.clone(), record)).collect(),
+    );
     volumes.settle_devices("own", Some(&BTreeMap::new())).remove(DEVICE).unwrap()
 }
 

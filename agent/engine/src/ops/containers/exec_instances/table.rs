@@ -85,13 +85,13 @@ impl ExecInstances {
         let instances = self.0.lock();
         let own = instances
             .iter()
-            .filter(|one| one.config.exec.iter().any(|exec| exec.container == container));
-        let unfinished = own.filter(|one| match *one.state() {
+            .filter(|instance| instance.config.exec.iter().any(|exec| exec.container == container));
+        let unfinished = own.filter(|instance| match *instance.state() {
             State::Created { at } => at.elapsed() < IDLE_TIMEOUT,
             State::Running { .. } => true,
             State::Exited { .. } => false,
         });
-        unfinished.map(|one| one.id.clone()).collect()
+        unfinished.map(|instance| instance.id.clone()).collect()
     }
 
     pub(super) fn get(&self, id: &str) -> Result<Arc<ExecInstance>, OpError> {

@@ -43,20 +43,20 @@ impl Generator {
     fn frontend(&mut self) -> ServiceFrontend {
         ServiceFrontend {
             service_id: self.id("service", 8),
-            vips: self.list(|this| Vip {
-                network_id: this.id("net", 4),
-                address: this.id("10.0.0.", 30),
-                stable: this.below(2) == 0,
+            vips: self.list(|generator| Vip {
+                network_id: generator.id("net", 4),
+                address: generator.id("10.0.0.", 30),
+                stable: generator.below(2) == 0,
                 ..Default::default()
             }),
-            networks: self.list(|this| NetworkAttachmentSpec {
-                network_id: this.id("net", 4),
+            networks: self.list(|generator| NetworkAttachmentSpec {
+                network_id: generator.id("net", 4),
                 ..Default::default()
             }),
             ports: self.list(Self::port),
-            routes: self.list(|this| HttpRoute {
-                port: this.below(3).into(),
-                access_log: this.below(2) == 0,
+            routes: self.list(|generator| HttpRoute {
+                port: generator.below(3).into(),
+                access_log: generator.below(2) == 0,
                 ..Default::default()
             }),
             single_container: self.below(2) == 0,

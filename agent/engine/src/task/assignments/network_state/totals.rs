@@ -38,8 +38,9 @@ pub(super) struct Contribution {
 impl Contribution {
     /// Adds the networks and addresses of a container.
     pub(super) fn add_attachments(&mut self, attachments: &[NetworkAttachment]) {
-        self.networks.extend(attachments.iter().map(|one| one.network_id.clone()));
-        self.allocated.extend(attachments.iter().filter_map(|one| address(&one.address)));
+        self.networks.extend(attachments.iter().map(|attachment| attachment.network_id.clone()));
+        self.allocated
+            .extend(attachments.iter().filter_map(|attachment| address(&attachment.address)));
     }
 }
 
@@ -71,7 +72,9 @@ impl Totals {
     /// Replaces or removes the contribution of `source`.
     pub(super) fn replace(&mut self, source: Source, new: Option<Contribution>) {
         let old = self.contributions.remove(&source).unwrap_or_default();
-        let (exists, new) = (new.is_some(), new.unwrap_or_default());
+        let exists = new.is_some();
+        let new = new.unwrap_or_default();
+
         for network in old.networks.difference(&new.networks) {
             self.network_users.remove(&(network.clone(), source.clone()));
         }
@@ -81,6 +84,7 @@ impl Totals {
         // Additions come first, so that a route stays in place if only its priority changes.
         new.routes.difference(&old.routes).for_each(|route| self.count_route(*route, true));
         old.routes.difference(&new.routes).for_each(|route| self.count_route(*route, false));
+
         self.allocated.replace(old.allocated, new.allocated.iter().copied());
         self.http_backends.replace(old.http_backends, new.http_backends.iter().copied());
         self.superseded.replace(old.superseded, new.superseded.iter().cloned());
