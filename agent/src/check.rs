@@ -23,6 +23,7 @@ pub(crate) fn run(config: &Config) -> anyhow::Result<()> {
     if let Some(finding) = shoal_engine::check::missing_privilege() {
         bail!(finding.summary());
     }
+
     let dir = config.data_dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("/"));
     let ports = [
         (Protocol::Tcp, config.listen.port()),
@@ -32,8 +33,10 @@ pub(crate) fn run(config: &Config) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Runtime::new()?;
     let mut findings = runtime.block_on(shoal_engine::check::host(dir));
     findings.extend(runtime.block_on(shoal_network::check_firewall(config.firewall, &ports)));
+
     if !config.join.is_empty() {
-        let fatal = findings.iter_mut().filter(|one| isolates_node(one, config.listen.port()));
+        let fatal =
+            findings.iter_mut().filter(|finding| isolates_node(finding, config.listen.port()));
         fatal.for_each(|finding| finding.set_severity(FindingSeverity::Error));
     }
     if let Err(error) = check_data_dir(config) {
@@ -41,6 +44,7 @@ pub(crate) fn run(config: &Config) -> anyhow::Result<()> {
         findings.push(HostCheck::Disk.error(format!("{error:#}"), fix));
     }
     findings.extend(sandbox::run(dir, config.firewall));
+
     shoal_findings::sort(&mut findings);
     writeln!(std::io::stdout(), "{}", report(&findings).join("\n"))?;
     ensure!(!findings.iter().any(Finding::is_error), "this host has failed the check");

@@ -350,6 +350,7 @@ impl Arguments {
             None if Path::new(DEFAULT_FILE).exists() => read(Path::new(DEFAULT_FILE))?,
             None => ConfigFile::default(),
         };
+
         let api = self.api.resolve(&file)?;
         let listen = self.listen.or(file.listen);
         let addresses = if self.join.is_empty() { file.join } else { self.join };
@@ -359,10 +360,12 @@ impl Arguments {
             false => self.generic_resources,
         };
         let labels = if self.labels.is_empty() { file.labels } else { self.labels };
+
         let is_from_default_file = self.data_dir.is_none()
             && self.config.as_deref().is_none_or(|path| path == Path::new(DEFAULT_FILE));
         let data_dir = self.data_dir.or(file.data_dir).unwrap_or_else(|| DEFAULT_DATA_DIR.into());
         let run_dir = self.run_dir.or(file.run_dir);
+
         Ok(Config {
             is_host_data_dir: is_from_default_file || data_dir == Path::new(DEFAULT_DATA_DIR),
             data_dir: absolute(data_dir)?,

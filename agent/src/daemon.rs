@@ -1,5 +1,6 @@
 //! Agent startup, component wiring and shutdown.
 
+mod services;
 pub(crate) mod shutdown;
 
 use std::convert::Infallible;
@@ -9,32 +10,30 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use shoal_deploy::upload::ProjectService;
 use shoal_engine::usage::UsageMonitor;
 use shoal_engine::{
-    BuildsApi, ClientTls, CommandRunner, ContainersApi, DockerSockets, ImagesApi, Mirrors, Node,
-    NodeConfig, PayloadLookup, Payloads, StandaloneContainers, StatsApi, Tasks, VolumeSteps,
-    VolumesApi, collect_garbage,
+    CommandRunner, DockerSockets, Mirrors, Node, NodeConfig, PayloadLookup, Payloads,
+    StandaloneContainers, Tasks, collect_garbage,
 };
 use shoal_manager::NodeInfo;
 use shoal_manager::ca::Credentials;
 use shoal_manager::keys::UnlockKey;
 use shoal_network::{Engine, EngineConfig};
 use shoal_runtime::{Runtime, RuntimeConfig};
-use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::{mpsc, watch};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::{OnceCell, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::api::{LockApi, RestoreApi, Router, UnlockAttempt, UserApi};
+use self::services::{ServiceSetup, Services};
+use crate::api::{UnlockAttempt, UserApi};
 use crate::cluster::address;
 use crate::cluster::crashes::CrashLog;
 use crate::cluster::managers::Managers;
 use crate::cluster::membership::{self, LoadOutcome, Membership, MembershipReconciler, NodeDir};
 use crate::cluster::role::{ManagerSetup, RoleHandle};
 use crate::config::Config;
-use crate::distribution::image_p2p;
 use crate::distribution::registry::Registry;
-use crate::git_runner::{LocalGitRunner, parser_limit};
+use crate::git_runner::LocalGitRunner;
 use crate::host::identity::Identity;
 use crate::host::{data_version, dir_lock, private_dirs, systemd};
 use crate::metrics::{self, Exporter};
@@ -59,17 +58,7 @@ pub(crate) enum Exit {
 }
 
 pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
-    wait_for_data_dir(&config).await?;
-    // Check before locking, which writes to the directory.
-    let version = data_version::check(&config.data_dir)?;
-    membership::check_upgrade(&config, version)?;
-    host::raise_sysctl_limits();
-    // Fails only if a provider is already installed.
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    let data = dir_lock::acquire(&config.data_dir, 0o700, "--data-dir and --run-dir")?;
-    let _run = dir_lock::acquire(&config.run_dir, 0o755, "--run-dir")?;
-    host::data_watch::spawn(&config.data_dir, &data)?;
-    data_version::migrate(&config.data_dir)?;
+    let (_data_lock, _run_lock) = prepare_host(&config).await?;
 
     membership::check(&config)?;
     let listener = address::listen(&config).await?;
@@ -79,26 +68,19 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
     let address = advertised.borrow().clone();
     let identity = membership::establish(&config, &address).await?;
     host::data_record::save(&config);
+
     // Until here a signal ends the process, so that Ctrl-C works at the token prompt.
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut power_off = signal(SignalKind::from_raw(nix::libc::SIGPWR))?;
+
     let (docker_api, docker_sockets, _docker_files) = DockerServer::bind(&config)?;
     let node = open_node(&config, &identity, listen, advertised.clone(), docker_sockets).await?;
     shoal_engine::check::spawn_monitor(node.clone());
+
     let managers = Managers::new(advertised.clone());
     let git = LocalGitRunner::new(node.clone());
-    let setup = ManagerSetup {
-        git: git.clone(),
-        data_dir: config.data_dir.clone(),
-        node: identity.node,
-        info: node_info(&config, &node, listen),
-        address: advertised,
-        election_timeout: config.election_timeout,
-        pause_control_loops: config.pause_control_loops,
-        force_new_cluster: config.force_new_cluster,
-        crashes: CrashLog::new(&config.run_dir),
-    };
+    let setup = manager_setup(&config, &identity, &node, listen, advertised, git.clone());
     let role = RoleHandle::new(setup, managers.clone());
 
     let stop = CancellationToken::new();
@@ -107,62 +89,41 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
     let socket = server::bind_socket(&config.run_dir.join("shoal.sock"), config.group.as_deref())?;
     let standalone = StandaloneContainers::open(node.clone(), manager_payload(role.clone()))
         .context("cannot read the container state files")?;
+
     let (attempts, mut attempted) = mpsc::channel(1);
     let (credentials_tx, credentials) = watch::channel(None);
-    let containers = ContainersApi::new(standalone.clone());
-    let commands = CommandRunner::new(standalone.clone());
-    let builds = BuildsApi::new(node.clone(), commands.clone(), stop.clone());
-    let volume_steps = VolumeSteps::new(standalone.clone(), client_tls(credentials.clone()));
-    let (images, volumes) = (
-        ImagesApi::new(standalone.clone()),
-        VolumesApi::new(standalone.clone(), volume_steps.clone()),
-    );
-    let registry = Registry::new(node.clone(), role.clone(), managers.clone(), credentials.clone());
-    node.images.set_peers(image_p2p::PeerClient::new(&node.leader_client, credentials.clone()));
-    let blobs = image_p2p::BlobServer::new(node.images.clone());
-    let lock = LockApi::new(role.clone(), attempts);
     let restart = CancellationToken::new();
-    let restore = RestoreApi::new(
-        node.clone(),
-        role.clone(),
-        NodeDir::new(&config.data_dir),
-        restart.clone(),
-    );
-    let usage = UsageMonitor::open(standalone.clone());
-    let stats = StatsApi { usage: usage.clone(), standalone: standalone.clone() };
-    let projects = ProjectService::new(parser_limit(&node));
-    let apis =
-        server::Apis { builds, images, containers, volumes, blobs, lock, restore, stats, projects };
-    let handlers = apis.into_handlers().await;
-    let router = Router::new(
-        handlers.clone(),
-        standalone.clone(),
-        role.clone(),
-        managers.clone(),
-        credentials.clone(),
-    );
-    let api = UserApi::new(router, managers.clone(), role.clone(), node.name.clone());
+
+    let setup = ServiceSetup {
+        config: &config,
+        node: &node,
+        standalone: &standalone,
+        role: &role,
+        managers: &managers,
+        credentials: &credentials,
+        stop: &stop,
+        restart: &restart,
+    };
+    let Services { commands, volume_steps, registry, usage, handlers, api } =
+        setup.open(attempts).await;
     git.connect(api.clone());
 
     let mirrors = Mirrors::spawn(node.clone());
     let mut tasks = Tasks::new(node.clone());
-    if node.statuses.has_lost_assignments() {
-        tracing::error!("cannot read this node's task assignments; skipping garbage collection");
-    } else {
-        let ids = tasks.saved_ids().into_iter().chain(standalone.ids());
-        let running = tasks.active_ids().into_iter().chain(standalone.running_ids());
-        collect_garbage(&node, &ids.collect(), &running.collect()).await;
-    }
+    remove_leftovers(&node, &tasks, &standalone).await;
+
     shoal_spawn::task(registry::serve_socket(registry.clone(), own_registry, stop.clone()));
     open_registry(&config, &registry, &role, &node, &address, &stop).await?;
     let (passthrough, _api_port) =
         open_api_port(&config, &api, &role, &node, &address).await?.serve_domain();
+
     let keeper = node.clone();
     shoal_spawn::task(async move { keeper.statuses.retry_failed_saves().await });
     tasks.resume().await;
     let tasks = Arc::new(shoal_spawn::sync::Mutex::new(tasks));
     standalone.resume().await;
     usage.spawn();
+
     if let Some(listener) = metrics_listener {
         let exporter = Exporter::start(metrics::Sources {
             node: node.clone(),
@@ -174,6 +135,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
         });
         shoal_spawn::task(server::metrics::serve(listener, exporter));
     }
+
     // Start serving only now. Anything created earlier would have been mistaken for a leftover of
     // the previous run.
     let local_api = server::serve_local(socket, api.clone(), node.name.clone(), stop.clone());
@@ -186,8 +148,10 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
         credentials,
         stop.clone(),
     );
-    let (mut local_api, mut nodes) = (shoal_spawn::task(local_api), shoal_spawn::task(nodes));
+    let mut local_api = shoal_spawn::task(local_api);
+    let mut nodes = shoal_spawn::task(nodes);
     let docker_api = shoal_spawn::task(docker_api.serve(node.clone(), api.clone()));
+
     node.network.finish_recovery();
     systemd::notify_ready();
     standalone.spawn_cluster_sync();
@@ -199,7 +163,8 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
         run_member(&config, membership, &node, Arc::clone(&tasks), &role, &managers, credentials_tx)
             .await
     };
-    let host_state = tokio::sync::OnceCell::new();
+
+    let host_state = OnceCell::new();
     let is_host_shutdown = || host_state.get_or_init(systemd::is_shutting_down);
     let host_shutdown = shutdown::HostShutdown {
         node: &node,
@@ -210,19 +175,9 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
         role: &role,
     };
     // The session and the manager keep running until this has finished.
-    let terminated = async {
-        tokio::select! {
-            _ = terminate.recv() => {}
-            // Other init systems report a host shutdown with this signal.
-            _ = power_off.recv() => {
-                host_state.get_or_init(|| async { true }).await;
-            }
-        }
-        match *is_host_shutdown().await {
-            true => host_shutdown.run().await,
-            false => managers.announce_restart().await,
-        }
-    };
+    let terminated =
+        handle_termination(&mut terminate, &mut power_off, &host_state, &host_shutdown);
+
     let result = tokio::select! {
         result = &mut local_api => result.map_err(anyhow::Error::from),
         result = &mut nodes => result.map_err(anyhow::Error::from),
@@ -231,6 +186,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
         () = restart.cancelled() => Ok(()),
         _ = interrupt.recv() => Ok(()),
     };
+
     if !*is_host_shutdown().await {
         node.stopping.cancel();
     }
@@ -243,11 +199,8 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
     if !local_api.is_finished() {
         let _ = tokio::time::timeout(DRAIN_TIMEOUT, local_api).await;
     }
-    commands.finish().await;
-    usage.save().await;
-    if let Err(error) = node.images.flush().await {
-        tracing::error!(%error, "cannot sync images to disk; recent images may be lost if the host shuts down");
-    }
+    finish_work(&node, &commands, &usage).await;
+
     if *is_host_shutdown().await {
         // A client may have started a container in the meantime.
         host_shutdown.stop_containers().await;
@@ -263,12 +216,88 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
     result.map(|()| if restart.is_cancelled() { Exit::Restart } else { Exit::Stop })
 }
 
-fn manager_payload(role: RoleHandle) -> PayloadLookup {
-    Box::new(move |id| role.payload(id))
+/// Checks and migrates the data directory, and prepares the host. Returns the locks of the data
+/// directory and of the run directory.
+async fn prepare_host(config: &Config) -> anyhow::Result<(dir_lock::Lock, dir_lock::Lock)> {
+    wait_for_data_dir(config).await?;
+    // Check before locking, which writes to the directory.
+    let version = data_version::check(&config.data_dir)?;
+    membership::check_upgrade(config, version)?;
+
+    host::raise_sysctl_limits();
+    // Fails only if a provider is already installed.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let data = dir_lock::acquire(&config.data_dir, 0o700, "--data-dir and --run-dir")?;
+    let run = dir_lock::acquire(&config.run_dir, 0o755, "--run-dir")?;
+    host::data_watch::spawn(&config.data_dir, &data)?;
+    data_version::migrate(&config.data_dir)?;
+    Ok((data, run))
 }
 
-fn client_tls(credentials: watch::Receiver<Option<Credentials>>) -> ClientTls {
-    Arc::new(move || Some(credentials.borrow().as_ref()?.current().client_config()))
+fn manager_setup(
+    config: &Config,
+    identity: &Identity,
+    node: &Node,
+    listen: SocketAddr,
+    advertised: watch::Receiver<String>,
+    git: Arc<LocalGitRunner>,
+) -> ManagerSetup {
+    ManagerSetup {
+        git,
+        data_dir: config.data_dir.clone(),
+        node: identity.node,
+        info: node_info(config, node, listen),
+        address: advertised,
+        election_timeout: config.election_timeout,
+        pause_control_loops: config.pause_control_loops,
+        force_new_cluster: config.force_new_cluster,
+        crashes: CrashLog::new(&config.run_dir),
+    }
+}
+
+/// Removes what the previous run has left of containers that no longer exist or run.
+async fn remove_leftovers(node: &Node, tasks: &Tasks, standalone: &StandaloneContainers) {
+    if node.statuses.has_lost_assignments() {
+        tracing::error!("cannot read this node's task assignments; skipping garbage collection");
+    } else {
+        let ids = tasks.saved_ids().into_iter().chain(standalone.ids());
+        let running = tasks.active_ids().into_iter().chain(standalone.running_ids());
+        collect_garbage(node, &ids.collect(), &running.collect()).await;
+    }
+}
+
+/// Waits for a signal to terminate. Then stops all containers if the host is shutting down, and
+/// otherwise announces a restart. `host_state` caches whether the host is shutting down.
+async fn handle_termination(
+    terminate: &mut Signal,
+    power_off: &mut Signal,
+    host_state: &OnceCell<bool>,
+    host_shutdown: &shutdown::HostShutdown<'_>,
+) {
+    tokio::select! {
+        _ = terminate.recv() => {}
+        // Other init systems report a host shutdown with this signal.
+        _ = power_off.recv() => {
+            host_state.get_or_init(|| async { true }).await;
+        }
+    }
+    match *host_state.get_or_init(systemd::is_shutting_down).await {
+        true => host_shutdown.run().await,
+        false => host_shutdown.managers.announce_restart().await,
+    }
+}
+
+/// Waits for the running build commands, and saves the usage history and the images.
+async fn finish_work(node: &Node, commands: &CommandRunner, usage: &UsageMonitor) {
+    commands.finish().await;
+    usage.save().await;
+    if let Err(error) = node.images.flush().await {
+        tracing::error!(%error, "cannot sync images to disk; recent images may be lost if the host shuts down");
+    }
+}
+
+fn manager_payload(role: RoleHandle) -> PayloadLookup {
+    Box::new(move |id| role.payload(id))
 }
 
 /// Starts blob replication for the cluster registry and, if configured, its external listener.
@@ -333,6 +362,7 @@ async fn load_membership(
     if let LoadOutcome::Member(membership) = load(config.unlock_key.as_ref())? {
         return Ok(*membership);
     }
+
     tracing::warn!("this manager is locked; unlock it with \"ctl cluster unlock\"");
     role.lock();
     loop {
@@ -366,12 +396,14 @@ async fn run_member(
     let dir = NodeDir::new(&config.data_dir);
     let credentials = Credentials::new(certificate);
     managers.set_addresses(addresses);
+
     match manager {
         Some(part) => role.start_manager(&dir, &credentials, part).await?,
         None => role.set_worker(),
     }
     credentials_tx.send_replace(Some(credentials.clone()));
     tracing::info!(node.id = %node.id, manager = role.raft_id().is_some(), "ready");
+
     let keeper =
         MembershipReconciler { dir: dir.clone(), credentials: credentials.clone(), managers, role };
     let has_stuck_log = || role.has_stuck_log();
@@ -399,6 +431,7 @@ async fn close(
             tracing::warn!(socket, %error, "cannot remove the socket");
         }
     }
+
     let left = node.runtime.list().unwrap_or_default();
     if !left.is_empty() || !tasks.is_idle() || !standalone.is_idle() {
         tracing::info!(containers = left.len(), "stopping; containers keep running");
@@ -412,6 +445,7 @@ async fn close(
         tracing::info!("stopping; published ports keep forwarding to other nodes");
         return;
     }
+
     if let Err(error) = node.payloads.close() {
         tracing::warn!(%error, "cannot unmount the secrets tmpfs");
     }
@@ -429,11 +463,13 @@ pub(crate) async fn end_containers(config: &Config) -> anyhow::Result<()> {
     if !is_lost && !config.data_dir.exists() {
         return Ok(());
     }
+
     check_privileges()?;
     let lock_data = || dir_lock::acquire(&config.data_dir, 0o700, "--data-dir and --run-dir");
     let _data = (!is_lost).then(lock_data).transpose()?;
     let _run = dir_lock::acquire(&config.run_dir, 0o755, "--run-dir")?;
     let (runtime, network) = open_host(config).await?;
+
     shoal_engine::FloatingAddresses::release_all(&runtime, &config.run_dir).await;
     let containers = runtime.list()?;
     futures_util::future::join_all(containers.iter().map(|id| runtime.stop_gracefully(id))).await;
@@ -441,6 +477,7 @@ pub(crate) async fn end_containers(config: &Config) -> anyhow::Result<()> {
     let mirrors = Mirrors::stop_all(&runtime, &config.data_dir);
     // Continue with the other containers if one fails.
     let result: Vec<_> = containers.iter().map(|container| runtime.delete(container)).collect();
+
     let volumes = shoal_engine::unmount_volumes(&config.data_dir);
     let payloads = open_payloads(config)?.close().context("cannot unmount the secrets tmpfs");
     shoal_ingress::kill_all(&config.run_dir.join(INGRESS_DIR)).await;
@@ -449,6 +486,7 @@ pub(crate) async fn end_containers(config: &Config) -> anyhow::Result<()> {
         tracing::warn!("{kept}");
     }
     runtime.close();
+
     result.into_iter().collect::<Result<(), _>>()?;
     network?;
     mirrors.context("cannot stop a mirrored volume")?;
@@ -494,6 +532,7 @@ async fn open_host(config: &Config) -> anyhow::Result<(Runtime, Engine)> {
     let runtime =
         Runtime::open(RuntimeConfig { run_dir: config.run_dir.join("containers"), cgroup_parent })?;
     shoal_spawn::task(watch_kernel_settings());
+
     let network = Engine::open(EngineConfig {
         instance,
         state_dir: config.run_dir.join("network"),
@@ -519,6 +558,7 @@ async fn open_node(
 ) -> anyhow::Result<Node> {
     private_dirs::restrict_all(config)?;
     let (runtime, network) = open_host(config).await?;
+
     let registries = config.registry_config(config.run_dir.join(REGISTRY_SOCKET))?;
     let node = Node::open(NodeConfig {
         id: identity.node,

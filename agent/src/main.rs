@@ -90,6 +90,7 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
         let config = arguments.resolve()?;
         return tokio::runtime::Runtime::new()?.block_on(daemon::wait_for_data_dir(&config));
     }
+
     if let Err(error) = shoal_runtime::check_kernel() {
         // No container can be running, and the package must remain removable.
         return if arguments.end_containers { Ok(()) } else { Err(error.into()) };
@@ -102,22 +103,9 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
     if arguments.check {
         return check::run(&arguments.resolve()?);
     }
+
     let ends_containers = arguments.end_containers;
-    let config = arguments.resolve()?;
-    logging::init(&config.log)?;
-    shoal_runtime::configure_heap();
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .thread_keep_alive(IDLE_THREAD_TIMEOUT)
-        .enable_all()
-        .build()?;
-    runtime.spawn(host::heap::keep_trimmed());
-    let result = match ends_containers {
-        true => runtime.block_on(daemon::end_containers(&config)).map(|()| Exit::Stop),
-        false => runtime.block_on(daemon::run(config)),
-    };
-    // Do not wait for blocking work such as unpacking a large image.
-    runtime.shutdown_background();
-    match result? {
+    match run_daemon(arguments.resolve()?, ends_containers)? {
         Exit::Stop => Ok(()),
         // The process ID stays the same, so this works with and without a service manager.
         Exit::Restart => {
@@ -127,4 +115,23 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
                 .context("cannot restart; start the agent to complete the restore"))
         }
     }
+}
+
+/// Runs the agent until it stops, or with `ends_containers` only stops all containers.
+fn run_daemon(config: config::Config, ends_containers: bool) -> anyhow::Result<Exit> {
+    logging::init(&config.log)?;
+    shoal_runtime::configure_heap();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .thread_keep_alive(IDLE_THREAD_TIMEOUT)
+        .enable_all()
+        .build()?;
+    runtime.spawn(host::heap::keep_trimmed());
+
+    let result = match ends_containers {
+        true => runtime.block_on(daemon::end_containers(&config)).map(|()| Exit::Stop),
+        false => runtime.block_on(daemon::run(config)),
+    };
+    // Do not wait for blocking work such as unpacking a large image.
+    runtime.shutdown_background();
+    result
 }

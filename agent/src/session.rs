@@ -228,6 +228,7 @@ async fn run_session(
 
     let channel = connection.channel.clone();
     let mut client = DispatcherClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE);
+
     rescan_volumes(node).await;
     let mut inventory = InventoryWatcher::new(node, managers);
     let peer_addresses = node.peer_addresses.subscribe();

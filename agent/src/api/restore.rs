@@ -62,7 +62,7 @@ impl RestoreApi {
                 if manager
                     .store()
                     .recovery()
-                    .is_some_and(|one| one.mode() == RecoveryMode::Drill) =>
+                    .is_some_and(|recovery| recovery.mode() == RecoveryMode::Drill) =>
             {
                 return Err(failed(format!(
                     "this host has the data of a drill; {}",
@@ -77,6 +77,7 @@ impl RestoreApi {
             Role::Worker | Role::Unknown => Some("other nodes"),
             Role::Locked => Some("a locked state"),
         };
+
         contents.map_or(Ok(()), |contents| {
             Err(failed(format!(
                 "this host belongs to a cluster that has {contents}; restore on an empty host, or \
@@ -91,20 +92,12 @@ impl RestoreApi {
         request: RestoreClusterRequest,
     ) -> Result<(Backup, Vec<String>), Status> {
         let location = request.location.trim_end_matches('/');
-        policy::check_location(location).map_err(invalid)?;
-        if location.starts_with('/') && !Path::new(location).exists() {
-            return Err(failed(format!("{location} does not exist on node {}", self.node.name)));
-        }
-        if request.key.is_empty() {
-            return Err(invalid(
-                "a repository needs its recovery key; pass --recovery-key-file or set SHOAL_RECOVERY_KEY",
-            ));
-        }
-        let key: RecoveryKey = request.key.parse().map_err(invalid)?;
+        let key = self.check_repository_request(location, &request)?;
         let password = key.password(CLUSTER_REPOSITORY).into_bytes();
         let secrets = BackupSecrets { password, credentials: request.credentials.clone() };
         let own = format!("{location}/{CLUSTER_REPOSITORY}");
         let repository = StateRepository::new(&self.node, &own, &secrets);
+
         let all = repository.list().await.map_err(failed)?;
         let (base, mut warnings) =
             restore_point::select(&all, "", request.at, &request.backup, "").map_err(failed)?;
@@ -112,34 +105,27 @@ impl RestoreApi {
             true => recovery::candidates(&all, base, request.at),
             false => vec![base],
         };
+
         let file_key = state_file::repository_key(&secrets.password);
-        let (mut opened, mut states) = (Vec::new(), Vec::new());
-        for &one in &candidates {
-            let file = repository.read_state(&one.snapshot_id).await.map_err(failed)?;
+        let mut opened = Vec::new();
+        let mut states = Vec::new();
+        for &candidate in &candidates {
+            let file = repository.read_state(&candidate.snapshot_id).await.map_err(failed)?;
             let backup = Backup::open(&file, Some(&file_key)).map_err(failed)?;
-            states.push((one, backup.store.clone()));
+            states.push((candidate, backup.store.clone()));
             opened.push(backup);
         }
+
         let sources = recovery::Sources::choose(&states);
         warnings.extend_from_slice(&sources.warnings);
-        let (chosen, mut backup) = (candidates[sources.state], opened.swap_remove(sources.state));
-        for one in &candidates[..=sources.state] {
-            repository.restore_images(&one.snapshot_id, &[]).await.map_err(failed)?;
+        let chosen = candidates[sources.state];
+        let mut backup = opened.swap_remove(sources.state);
+
+        for candidate in &candidates[..=sources.state] {
+            repository.restore_images(&candidate.snapshot_id, &[]).await.map_err(failed)?;
         }
-        warnings.extend(
-            backup
-                .store
-                .backup_run(&chosen.id)
-                .into_iter()
-                .flat_map(|one| one.run.warnings.clone()),
-        );
-        if backup.store.cluster().is_some_and(|cluster| !cluster.state.unlock_key.is_empty()) {
-            warnings.push(
-                "autolock is enabled; save the output of \"ctl cluster unlock-key\" before the agent \
-                 next restarts"
-                    .to_owned(),
-            );
-        }
+        warnings.extend(warnings_of(&backup, &chosen.id));
+
         let origin = ClusterRecovery {
             backup: chosen.id.clone(),
             backup_at: chosen.created_at,
@@ -154,6 +140,24 @@ impl RestoreApi {
             })
             .map_err(failed)?;
         Ok((backup, warnings))
+    }
+
+    /// Checks the repository's `location`, and returns the request's recovery key.
+    fn check_repository_request(
+        &self,
+        location: &str,
+        request: &RestoreClusterRequest,
+    ) -> Result<RecoveryKey, Status> {
+        policy::check_location(location).map_err(invalid)?;
+        if location.starts_with('/') && !Path::new(location).exists() {
+            return Err(failed(format!("{location} does not exist on node {}", self.node.name)));
+        }
+        if request.key.is_empty() {
+            return Err(invalid(
+                "a repository needs its recovery key; pass --recovery-key-file or set SHOAL_RECOVERY_KEY",
+            ));
+        }
+        request.key.parse().map_err(invalid)
     }
 }
 
@@ -184,6 +188,7 @@ impl cluster_restore_server::ClusterRestore for RestoreApi {
         let turn =
             turn.map_err(|_| failed("a restore is in progress; see \"ctl status\" later"))?;
         self.check_empty().await?;
+
         let path = Path::new(&request.location);
         let (backup, warnings) = match path.is_absolute() && path.is_file() {
             true => (read_file(&request).await?, Vec::new()),
@@ -191,6 +196,7 @@ impl cluster_restore_server::ClusterRestore for RestoreApi {
         };
         // Loading the images may have taken long.
         self.check_empty().await?;
+
         let file = self.dir.staged_restore_file();
         shoal_files::atomic::write(&file, state_file::encode_with(&backup.store, None))
             .map_err(|error| failed(format!("cannot write {}: {error}", file.display())))?;
@@ -202,4 +208,19 @@ impl cluster_restore_server::ClusterRestore for RestoreApi {
             warnings,
         }))
     }
+}
+
+/// Returns the warnings of the backup run `run_id`, and a reminder if autolock is enabled.
+fn warnings_of(backup: &Backup, run_id: &str) -> Vec<String> {
+    let recorded = backup.store.backup_run(run_id).into_iter();
+    let mut warnings: Vec<String> =
+        recorded.flat_map(|record| record.run.warnings.clone()).collect();
+    if backup.store.cluster().is_some_and(|cluster| !cluster.state.unlock_key.is_empty()) {
+        warnings.push(
+            "autolock is enabled; save the output of \"ctl cluster unlock-key\" before the agent \
+                 next restarts"
+                .to_owned(),
+        );
+    }
+    warnings
 }

@@ -60,8 +60,10 @@ impl Addresses {
 impl Managers {
     /// Creates an empty list for the node with the advertised address `advertise`.
     pub(crate) fn new(advertise: watch::Receiver<String>) -> Self {
-        let (addresses, membership) = (Mutex::default(), watch::channel(None).0);
-        let (removed, announcement) = (AtomicBool::new(false), watch::Sender::default());
+        let addresses = Mutex::default();
+        let membership = watch::channel(None).0;
+        let removed = AtomicBool::new(false);
+        let announcement = watch::Sender::default();
         let counters = SessionCounters::default();
         let shared = Shared { counters, addresses, membership, removed, announcement, advertise };
         Self { shared: Arc::new(shared) }

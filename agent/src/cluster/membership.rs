@@ -73,6 +73,7 @@ pub(crate) async fn establish(config: &Config, address: &str) -> anyhow::Result<
     if dir.staged_restore_file().exists() {
         return bootstrap::restore_staged(config, &dir, address);
     }
+
     if !Identity::exists(&config.data_dir) {
         if let Some(file) = &config.restore {
             return bootstrap::restore(config, &dir, file, address);
@@ -92,11 +93,18 @@ pub(crate) async fn establish(config: &Config, address: &str) -> anyhow::Result<
             config.data_dir.display()
         );
     }
+
     let identity = Identity::load_or_create(&config.data_dir)?;
     if !dir.has_certificate() {
         bootstrap::create_cluster(config, &dir, &identity, address)?;
     }
     Ok(identity)
+}
+
+impl LoadOutcome {
+    fn worker(certificate: NodeCertificate, managers: Vec<String>) -> Self {
+        Self::Member(Box::new(Membership { certificate, managers, manager: None }))
+    }
 }
 
 /// Loads the membership from disk.
@@ -113,6 +121,7 @@ pub(crate) fn load(
             managers.push(address.clone());
         }
     }
+
     if !keys::exist(dir.path()) {
         if config.force_new_cluster {
             bail!("--force-new-cluster is for managers, and this node is a worker");
@@ -121,12 +130,9 @@ pub(crate) fn load(
         if certificate.identity().role == NodeRole::Manager {
             bail!("{} lacks a manager's key; restore it from a backup", dir.path().display());
         }
-        return Ok(LoadOutcome::Member(Box::new(Membership {
-            certificate,
-            managers,
-            manager: None,
-        })));
+        return Ok(LoadOutcome::worker(certificate, managers));
     }
+
     let key = match keys::load_or_create(dir.path(), unlock) {
         Ok(key) => key,
         Err(KeyError::Locked) => return Ok(LoadOutcome::Locked),
@@ -136,18 +142,30 @@ pub(crate) fn load(
     if certificate.identity().role == NodeRole::Worker {
         // The node was demoted but stopped before its manager state was removed.
         dir.remove_manager_state()?;
-        return Ok(LoadOutcome::Member(Box::new(Membership {
-            certificate,
-            managers,
-            manager: None,
-        })));
+        return Ok(LoadOutcome::worker(certificate, managers));
     }
+
     let raft_id = dir.raft_id()?.context("the manager's raft-id file is missing")?;
-    let bootstrap = bootstrap::pending(config, &dir, identity, address, raft_id)?;
+    let (mode, bootstrap) = bootstrap_mode(config, identity, address, raft_id, &dir)?;
+    // An unlock key that was not needed has not been verified, so ignore it.
+    let unlock = unlock.filter(|_| keys::are_sealed(dir.path())).cloned();
+    let manager = Some(ManagerState { raft_id, key, unlock, mode, bootstrap });
+    Ok(LoadOutcome::Member(Box::new(Membership { certificate, managers, manager })))
+}
+
+/// Decides how a manager starts its Raft member, and checks that the log exists if it needs one.
+fn bootstrap_mode(
+    config: &Config,
+    identity: &Identity,
+    address: &str,
+    raft_id: NonZeroU64,
+    dir: &NodeDir,
+) -> anyhow::Result<(BootstrapMode, Option<Bootstrap>)> {
+    let bootstrap = bootstrap::pending(config, dir, identity, address, raft_id)?;
     let (mode, bootstrap) = match bootstrap {
         Some((mode, bootstrap)) => (mode, Some(bootstrap)),
         None if dir.is_forcing_new_cluster() => {
-            bootstrap::force_new_cluster(config, identity, address, raft_id, &dir)?
+            bootstrap::force_new_cluster(config, identity, address, raft_id, dir)?
         }
         None if !config.force_new_cluster => {
             dir.clear_forced();
@@ -162,8 +180,9 @@ pub(crate) fn load(
             );
             (BootstrapMode::Join, None)
         }
-        None => bootstrap::force_new_cluster(config, identity, address, raft_id, &dir)?,
+        None => bootstrap::force_new_cluster(config, identity, address, raft_id, dir)?,
     };
+
     if matches!(mode, BootstrapMode::Join | BootstrapMode::ForceNewCluster)
         && !dir.raft_dir().exists()
     {
@@ -173,8 +192,5 @@ pub(crate) fn load(
             dir.raft_dir().display()
         );
     }
-    // An unlock key that was not needed has not been verified, so ignore it.
-    let unlock = unlock.filter(|_| keys::are_sealed(dir.path())).cloned();
-    let manager = Some(ManagerState { raft_id, key, unlock, mode, bootstrap });
-    Ok(LoadOutcome::Member(Box::new(Membership { certificate, managers, manager })))
+    Ok((mode, bootstrap))
 }

@@ -172,6 +172,7 @@ impl RoleHandle {
                     None => std::future::pending().await,
                 }
             };
+
             tokio::select! {
                 () = stopped => {
                     let still = self.running().map(|running| Arc::clone(&running.manager));
@@ -263,6 +264,7 @@ impl RoleHandle {
             is_paused: self.setup.pause_control_loops,
             crash_alert_until: self.setup.crashes.record_start().map(|left| Instant::now() + left),
         };
+
         let manager = Manager::start(ManagerConfig {
             data_dir: self.setup.data_dir.clone(),
             node: self.setup.node,
@@ -281,7 +283,9 @@ impl RoleHandle {
         .await
         .inspect_err(|_| self.setup.crashes.record_stop())?;
         let manager = Arc::new(manager);
-        let (key, unlock) = (part.key.clone(), part.unlock);
+
+        let key = part.key.clone();
+        let unlock = part.unlock;
         let running = RunningManager {
             raft_id: part.raft_id,
             key: part.key,
@@ -298,6 +302,7 @@ impl RoleHandle {
             findings: shoal_spawn::task(manager_findings::report(loops, manager.stalled_loops())),
             manager,
         };
+
         self.current.send_replace(Role::Manager(OpaqueArc::new(running)));
         self.managers.set_is_manager(true);
         Ok(())
@@ -342,6 +347,7 @@ async fn maintain_files(
              start with that flag"
         );
     }
+
     while manager.unlock_key_differs(unlock.as_ref()).await {
         let state = manager.store();
         let wanted = state.cluster().and_then(|cluster| UnlockKey::from_state(&cluster.state));

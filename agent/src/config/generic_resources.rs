@@ -42,6 +42,7 @@ fn add(kinds: &mut BTreeMap<String, GenericResource>, text: &str) -> Result<(), 
     if !is_kind(kind) {
         return Err(INVALID_NAME);
     }
+
     let resource = kinds.entry(kind.to_owned()).or_default();
     resource.kind = kind.to_owned();
     if is_number(value) {
@@ -52,6 +53,7 @@ fn add(kinds: &mut BTreeMap<String, GenericResource>, text: &str) -> Result<(), 
             value.parse::<u64>().ok().filter(|count| *count > 0).ok_or(INVALID_COUNT)?;
         return Ok(());
     }
+
     if !is_name(value) {
         return Err(INVALID_VALUE);
     }
@@ -93,8 +95,10 @@ mod tests {
     fn parsed(declared: &[&str]) -> Result<Vec<String>, String> {
         let declared: Vec<String> = declared.iter().map(|text| (*text).to_owned()).collect();
         let resources = parse(&declared).map_err(|error| error.to_string())?;
-        let shown = |one: &GenericResource| {
-            format!("{} {} {}", one.kind, one.count, one.names.join(" ")).trim_end().to_owned()
+        let shown = |resource: &GenericResource| {
+            format!("{} {} {}", resource.kind, resource.count, resource.names.join(" "))
+                .trim_end()
+                .to_owned()
         };
         Ok(resources.iter().map(shown).collect())
     }

@@ -28,8 +28,10 @@ pub(crate) fn hide_secrets() -> Option<std::io::Error> {
 fn split(
     arguments: impl Iterator<Item = OsString>,
 ) -> (Vec<OsString>, Vec<(&'static str, OsString)>) {
-    let (mut rest, mut variables) = (Vec::new(), Vec::new());
+    let mut rest = Vec::new();
+    let mut variables = Vec::new();
     let mut arguments = arguments;
+
     while let Some(argument) = arguments.next() {
         let hidden = SECRET_FLAGS.iter().find_map(|(flag, variable)| {
             let value = argument.as_bytes().strip_prefix(flag.as_bytes())?;
@@ -40,6 +42,7 @@ fn split(
             };
             Some((*variable, value))
         });
+
         match hidden {
             Some((variable, Some(value))) => variables.push((variable, value)),
             // Leave a missing value for the argument parser to report.
@@ -65,7 +68,8 @@ mod tests {
     fn tokens_and_keys_become_variables() {
         let split = |text: &str| {
             let (rest, variables) = split(text.split(' ').map(OsString::from));
-            let rest: Vec<String> = rest.iter().map(|one| one.to_string_lossy().into()).collect();
+            let rest: Vec<String> =
+                rest.iter().map(|argument| argument.to_string_lossy().into()).collect();
             let variables =
                 variables.iter().map(|(name, value)| format!("{name}={}", value.to_string_lossy()));
             (rest.join(" "), variables.collect::<Vec<_>>().join(" "))

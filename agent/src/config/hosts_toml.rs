@@ -40,7 +40,8 @@ struct Host {
 impl Default for Host {
     fn default() -> Self {
         let capabilities = ["pull", "resolve", "push"].map(str::to_owned).into();
-        let (ca, client) = (CaFiles::default(), ClientCerts::default());
+        let ca = CaFiles::default();
+        let client = ClientCerts::default();
         Self { capabilities, ca, client, skip_verify: false, override_path: false }
     }
 }
@@ -85,9 +86,11 @@ pub(super) fn read(dir: &Path) -> anyhow::Result<BTreeMap<String, HostConfig>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(all),
         entries => entries.with_context(|| format!("cannot read {}", dir.display()))?,
     };
+
     for entry in entries {
         let entry = entry?;
-        let (dir, path) = (entry.path(), entry.path().join(FILE));
+        let dir = entry.path();
+        let path = entry.path().join(FILE);
         let text = match fs::read_to_string(&path) {
             Err(error)
                 if [io::ErrorKind::NotFound, io::ErrorKind::NotADirectory]
@@ -97,6 +100,7 @@ pub(super) fn read(dir: &Path) -> anyhow::Result<BTreeMap<String, HostConfig>> {
             }
             text => text.with_context(|| format!("cannot read {}", path.display()))?,
         };
+
         let registry = entry.file_name().to_string_lossy().into_owned();
         let result = toml::from_str(&text).map_err(anyhow::Error::from);
         let result =
@@ -119,6 +123,7 @@ impl HostsFile {
                  docker.io"
             );
         }
+
         let mut hosts: Vec<_> = self.host.into_iter().collect();
         hosts.sort_by_key(|(_, host)| host.span().start);
         let mut mirrors = Vec::new();
@@ -134,13 +139,15 @@ impl HostsFile {
             let settings = all.entry(url.host.clone()).or_default();
             url.apply(settings, dir, host.ca, host.client, host.skip_verify)?;
         }
+
         // `server` defaults to the registry itself.
         let url = RegistryUrl::parse(self.server.as_deref().unwrap_or(registry), false)?;
-        let is_hub = [registry, url.host.as_str()].iter().all(|one| DOCKER_HUB.contains(one));
+        let is_hub = [registry, url.host.as_str()].iter().all(|host| DOCKER_HUB.contains(host));
         let is_own = is_hub || url.host == registry;
         if !is_own {
             mirrors.push(url.mirror()?);
         }
+
         let name = if is_own { registry } else { url.host.as_str() };
         let settings = all.entry(name.to_owned()).or_default();
         url.apply(settings, dir, self.ca, self.client, self.skip_verify)?;
@@ -169,6 +176,7 @@ impl RegistryUrl {
             "https" => false,
             _ => bail!("invalid URL {address:?}: expected https:// or http://"),
         };
+
         let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
         let path = path.trim_end_matches('/');
         let named = path.strip_prefix("v2").filter(|name| name.is_empty() || name.starts_with('/'));
@@ -182,6 +190,7 @@ impl RegistryUrl {
                  override_path"
             );
         };
+
         // Without a dot or a port, an image reference would treat the host as part of the path.
         let port = match host.contains(['.', ':']) || host == "localhost" {
             true => "",
@@ -219,6 +228,7 @@ impl RegistryUrl {
             }
             ClientCerts::Pairs(pairs) => pairs.into_iter().next(),
         };
+
         settings.plain_http |= self.is_plain;
         settings.ca_files.extend(ca.into_iter().map(|path| dir.join(path)));
         let client = client.map(|(certificate, key)| ClientCertificate {

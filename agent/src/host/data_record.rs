@@ -152,7 +152,9 @@ impl Records {
             .filter_map(|path| inode(&path).map(|inode| (path, inode)))
             .collect();
         let mut record = Record { data_dir: data_dir.to_owned(), mounts, sibling_mount: None };
-        let (central, sibling) = (self.file(data_dir), sibling(data_dir));
+        let central = self.file(data_dir);
+        let sibling = sibling(data_dir);
+
         // Naming the host's directory on the command line once must not weaken its record.
         if is_host_data_dir || read(&central).is_some_and(|old| old.sibling_mount.is_none()) {
             return match write(&central, &record) {
@@ -161,6 +163,7 @@ impl Records {
                 Err(error) => write(&sibling, &record).or(Err(error)),
             };
         }
+
         if write(&sibling, &record).is_ok() {
             record.sibling_mount = self.sibling_mount(data_dir);
             if record.sibling_mount.is_none() {
@@ -246,7 +249,7 @@ fn remove(file: &Path) -> anyhow::Result<()> {
 /// Returns the shell command that deletes the record of `data_dir`.
 fn forget_command(data_dir: &Path) -> String {
     let mut path = data_dir.display().to_string();
-    if !path.chars().all(|one| one.is_alphanumeric() || "/._-".contains(one)) {
+    if !path.chars().all(|character| character.is_alphanumeric() || "/._-".contains(character)) {
         path = format!("'{}'", path.replace('\'', r"'\''"));
     }
     format!("agent --forget-data-dir --data-dir {path}")

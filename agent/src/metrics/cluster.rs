@@ -15,24 +15,33 @@ pub(super) fn write(page: &mut Page<'_>, store: &Store, events: &TaskEvents) -> 
         ([("node", &node.spec.name)], f64::from(node.status.state() == NodeState::Ready))
     });
     page.series("shoal_node_ready", "1 if the node sends heartbeats.", nodes)?;
+
     services(page, store, events)?;
     let pending = store.pending_tasks().count() as f64;
     page.value("shoal_scheduler_pending_tasks", "Tasks that are waiting for a node.", pending)?;
     let help = "Time from when a task may be scheduled until it has a node.";
     page.metric("shoal_scheduler_latency_seconds", help, &events.scheduling)?;
+
     backups(page, store)?;
     mirrors(page, store)?;
     mirror_verifications(page, store)?;
-    let sources = store
-        .git_sources()
-        .map(|one| ([("stack", one.status.stack.as_str()), ("state", one.state().label())], 1.0));
+
+    let sources = store.git_sources().map(|source| {
+        ([("stack", source.status.stack.as_str()), ("state", source.state().label())], 1.0)
+    });
     page.series("shoal_git_source_state", "1 for the current state of a Git source.", sources)?;
     floating_addresses(page, store)?;
-    let certificates = store.certificates().filter(|one| !one.unused).filter_map(|one| {
-        Some(([("host", &one.status.host)], one.status.not_after?.seconds as f64))
-    });
+
+    let certificates =
+        store.certificates().filter(|certificate| !certificate.unused).filter_map(|certificate| {
+            Some((
+                [("host", &certificate.status.host)],
+                certificate.status.not_after?.seconds as f64,
+            ))
+        });
     let name = "shoal_ingress_certificate_expiry_timestamp_seconds";
     page.series(name, "Expiry of a host's certificate.", certificates)?;
+
     let mut alerts = BTreeMap::new();
     for alert in store.alerts() {
         let labels = [("condition", alert.condition.name()), ("severity", alert.severity.name())];
@@ -47,7 +56,9 @@ pub(super) fn stack_name<'a>(store: &'a Store, service: &Service) -> &'a str {
 }
 
 fn services(page: &mut Page<'_>, store: &Store, events: &TaskEvents) -> fmt::Result {
-    let (mut desired, mut running, mut restarts) = (Vec::new(), Vec::new(), Vec::new());
+    let mut desired = Vec::new();
+    let mut running = Vec::new();
+    let mut restarts = Vec::new();
     for service in store.services() {
         let labels =
             [("stack", stack_name(store, service)), ("service", service.spec.name.as_str())];
@@ -63,24 +74,28 @@ fn services(page: &mut Page<'_>, store: &Store, events: &TaskEvents) -> fmt::Res
 
 fn floating_addresses(page: &mut Page<'_>, store: &Store) -> fmt::Result {
     let all = shoal_core::rules::floating_address::statuses(store);
-    let active = all
-        .iter()
-        .map(|one| ([("address", &one.address), ("node", &one.node)], f64::from(one.active)));
+    let active = all.iter().map(|address| {
+        ([("address", &address.address), ("node", &address.node)], f64::from(address.active))
+    });
     page.series(
         "shoal_ingress_address_active",
         "1 if the node serves the floating address.",
         active,
     )?;
-    let moves = all.iter().map(|one| ([("address", &one.address)], one.moves as f64));
+    let moves = all.iter().map(|address| ([("address", &address.address)], address.moves as f64));
     page.series("shoal_ingress_address_moves_total", "Moves of a floating address.", moves)
 }
 
 fn mirrors(page: &mut Page<'_>, store: &Store) -> fmt::Result {
     let all = shoal_core::view::mirrors(store);
-    let (mut protected, mut states, mut resyncs) = (Vec::new(), Vec::new(), Vec::new());
-    let (mut verifications, mut filesystems) = (Vec::new(), Vec::new());
+    let mut protected = Vec::new();
+    let mut states = Vec::new();
+    let mut resyncs = Vec::new();
+    let mut verifications = Vec::new();
+    let mut filesystems = Vec::new();
     for (name, status) in &all {
-        let (volume, state) = (("volume", name.as_str()), status.protection());
+        let volume = ("volume", name.as_str());
+        let state = status.protection();
         protected.push(([volume], f64::from(state == VolumeProtection::Protected)));
         states.push(([volume, ("state", state.label())], 1.0));
         filesystems.push(([volume], f64::from(!status.filesystem_problem.is_empty())));
@@ -101,7 +116,9 @@ fn mirrors(page: &mut Page<'_>, store: &Store) -> fmt::Result {
 }
 
 fn mirror_verifications(page: &mut Page<'_>, store: &Store) -> fmt::Result {
-    let (mut results, mut times, mut differences) = (Vec::new(), Vec::new(), Vec::new());
+    let mut results = Vec::new();
+    let mut times = Vec::new();
+    let mut differences = Vec::new();
     for record in store.volumes() {
         let Some(mirror) = &record.mirror else { continue };
         let last = mirror.verification.clone().unwrap_or_default();
@@ -128,7 +145,8 @@ fn mirror_verifications(page: &mut Page<'_>, store: &Store) -> fmt::Result {
 
 fn backups(page: &mut Page<'_>, store: &Store) -> fmt::Result {
     let volumes = store.volumes().filter(|volume| volume.backup.attempted_at.is_some());
-    let (mut succeeded, mut failed) = (BTreeMap::new(), BTreeMap::new());
+    let mut succeeded = BTreeMap::new();
+    let mut failed = BTreeMap::new();
     for volume in volumes {
         let labels = [("volume", &volume.name), ("node", &volume.node_name)];
         succeeded.insert(labels, volume.backup.succeeded_at.unwrap_or_default().seconds as f64);

@@ -11,29 +11,37 @@ use super::page::Page;
 type Definition = (&'static str, &'static str, fn(&ContainerSample) -> f64);
 
 const PER_CONTAINER: &[Definition] = &[
-    ("container_cpu_usage_seconds_total", "CPU time used.", |one| one.cgroup.cpu as f64 / 1e9),
-    ("container_cpu_system_seconds_total", "CPU time used in the kernel.", |one| {
-        one.cgroup.cpu_system as f64 / 1e9
+    ("container_cpu_usage_seconds_total", "CPU time used.", |container| {
+        container.cgroup.cpu as f64 / 1e9
     }),
-    ("container_cpu_cfs_periods_total", "Periods in which a CPU limit applied.", |one| {
-        one.cgroup.periods as f64
+    ("container_cpu_system_seconds_total", "CPU time used in the kernel.", |container| {
+        container.cgroup.cpu_system as f64 / 1e9
     }),
-    ("container_cpu_cfs_throttled_periods_total", "Periods that reached the CPU limit.", |one| {
-        one.cgroup.throttled as f64
+    ("container_cpu_cfs_periods_total", "Periods in which a CPU limit applied.", |container| {
+        container.cgroup.periods as f64
     }),
-    ("container_memory_usage_bytes", "Memory in use, including all page cache.", |one| {
-        (one.cgroup.memory + one.cgroup.cache) as f64
+    (
+        "container_cpu_cfs_throttled_periods_total",
+        "Periods that reached the CPU limit.",
+        |container| container.cgroup.throttled as f64,
+    ),
+    ("container_memory_usage_bytes", "Memory in use, including all page cache.", |container| {
+        (container.cgroup.memory + container.cgroup.cache) as f64
     }),
-    ("container_memory_working_set_bytes", "Memory in use, without inactive page cache.", |one| {
-        one.cgroup.memory as f64
+    (
+        "container_memory_working_set_bytes",
+        "Memory in use, without inactive page cache.",
+        |container| container.cgroup.memory as f64,
+    ),
+    ("container_memory_rss", "Anonymous memory in bytes.", |container| {
+        container.cgroup.anonymous as f64
     }),
-    ("container_memory_rss", "Anonymous memory in bytes.", |one| one.cgroup.anonymous as f64),
-    ("container_spec_memory_limit_bytes", "Memory limit, or 0 if unlimited.", |one| {
-        one.cgroup.memory_limit as f64
+    ("container_spec_memory_limit_bytes", "Memory limit, or 0 if unlimited.", |container| {
+        container.cgroup.memory_limit as f64
     }),
-    ("container_threads", "Processes and threads.", |one| one.cgroup.pids as f64),
-    ("container_start_time_seconds", "Unix time at which the container started.", |one| {
-        one.started_at.seconds as f64
+    ("container_threads", "Processes and threads.", |container| container.cgroup.pids as f64),
+    ("container_start_time_seconds", "Unix time at which the container started.", |container| {
+        container.started_at.seconds as f64
     }),
     ("container_last_seen", "Unix time at which the container was last measured.", |_| {
         UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() as f64
@@ -42,24 +50,31 @@ const PER_CONTAINER: &[Definition] = &[
 
 pub(super) fn write(page: &mut Page<'_>, containers: &[ContainerSample]) -> fmt::Result {
     for (name, help, value) in PER_CONTAINER {
-        page.series(name, help, containers.iter().map(|one| (labels(one), value(one))))?;
+        page.series(
+            name,
+            help,
+            containers.iter().map(|container| (labels(container), value(container))),
+        )?;
     }
     let interfaces = containers.iter().flat_map(|container| {
         let all = container.interfaces.iter();
-        all.map(move |one| ((labels(container), [("interface", one.name.as_str())]), one))
+        all.map(move |interface| {
+            ((labels(container), [("interface", interface.name.as_str())]), interface)
+        })
     });
-    let received = interfaces.clone().map(|(labels, one)| (labels, one.received_bytes as f64));
+    let received =
+        interfaces.clone().map(|(labels, interface)| (labels, interface.received_bytes as f64));
     page.series("container_network_receive_bytes_total", "Bytes received.", received)?;
-    let sent = interfaces.map(|(labels, one)| (labels, one.sent_bytes as f64));
+    let sent = interfaces.map(|(labels, interface)| (labels, interface.sent_bytes as f64));
     page.series("container_network_transmit_bytes_total", "Bytes sent.", sent)?;
 
     let devices = containers.iter().flat_map(|container| {
         let all = container.cgroup.devices.iter();
-        all.map(move |one| ((labels(container), [("device", one.device.as_str())]), one))
+        all.map(move |device| ((labels(container), [("device", device.device.as_str())]), device))
     });
-    let read = devices.clone().map(|(labels, one)| (labels, one.read as f64));
+    let read = devices.clone().map(|(labels, device)| (labels, device.read as f64));
     page.series("container_fs_reads_bytes_total", "Bytes read from a block device.", read)?;
-    let written = devices.map(|(labels, one)| (labels, one.written as f64));
+    let written = devices.map(|(labels, device)| (labels, device.written as f64));
     page.series("container_fs_writes_bytes_total", "Bytes written to a block device.", written)
 }
 

@@ -59,7 +59,8 @@ pub(crate) async fn tasks(
     network: Option<&str>,
 ) -> Result<Vec<TargetGroup>, DiscoveryError> {
     let store = current_store(role).await?;
-    let network = network.map(|name| lookup::network(&store, name)).transpose()?.map(|one| one.id);
+    let network =
+        network.map(|name| lookup::network(&store, name)).transpose()?.map(|network| network.id);
     let mut groups = Vec::new();
     for service in store.services() {
         if label(service, "prometheus.io/scrape") == Some("true") {
@@ -91,7 +92,7 @@ fn task_group(
     } else {
         let mut attachments = task.networks.iter();
         attachments
-            .find(|one| network.is_none_or(|id| id == one.network))?
+            .find(|attachment| network.is_none_or(|id| id == attachment.network))?
             .address
             .addr()
             .to_string()
@@ -99,6 +100,7 @@ fn task_group(
     // An invalid port becomes 0, so that the mistake shows as a failing target.
     let port: u16 =
         label(service, "prometheus.io/port").map_or(80, |port| port.parse().unwrap_or(0));
+
     let mut labels = BTreeMap::from([
         ("stack", stack_name(store, service).to_owned()),
         ("service", service.spec.name.clone()),

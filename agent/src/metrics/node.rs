@@ -43,11 +43,13 @@ impl NodeSnapshot {
                 timestamp(expiry).seconds as f64,
             )?;
         }
+
         host(page, &self.sample.host)?;
         containers::write(page, &self.sample.containers)?;
         let volumes = self.sample.volumes.iter();
         let sizes = volumes.map(|volume| ([("volume", &volume.name)], volume.bytes as f64));
         page.series("shoal_volume_size_bytes", "Size of a named volume's files.", sizes)?;
+
         self.api_calls.write(page)?;
         sessions(page, &self.sessions)?;
         pulls(page, &self.node)?;
@@ -71,10 +73,13 @@ fn host(page: &mut Page<'_>, host: &HostSample) -> fmt::Result {
     ] {
         page.value(name, help, value as f64)?;
     }
-    let interfaces = host.interfaces.iter().map(|one| ([("interface", &one.name)], one));
-    let received = interfaces.clone().map(|(labels, one)| (labels, one.received_bytes as f64));
+
+    let interfaces =
+        host.interfaces.iter().map(|interface| ([("interface", &interface.name)], interface));
+    let received =
+        interfaces.clone().map(|(labels, interface)| (labels, interface.received_bytes as f64));
     page.series("shoal_node_network_receive_bytes_total", "Bytes received.", received)?;
-    let sent = interfaces.map(|(labels, one)| (labels, one.sent_bytes as f64));
+    let sent = interfaces.map(|(labels, interface)| (labels, interface.sent_bytes as f64));
     page.series("shoal_node_network_transmit_bytes_total", "Bytes sent.", sent)
 }
 
@@ -106,12 +111,12 @@ fn dns(page: &mut Page<'_>, dns: &DnsCounters) -> fmt::Result {
 
 fn log_shipping(page: &mut Page<'_>, node: &Node) -> fmt::Result {
     let counters = node.log_shipper.counters();
-    let drivers = counters.iter().map(|(driver, one)| ([("driver", *driver)], one));
-    let shipped = drivers.clone().map(|(labels, one)| (labels, one.shipped as f64));
+    let drivers = counters.iter().map(|(driver, counters)| ([("driver", *driver)], counters));
+    let shipped = drivers.clone().map(|(labels, counters)| (labels, counters.shipped as f64));
     page.series("shoal_log_lines_shipped_total", "Log lines sent to a collector.", shipped)?;
-    let dropped = drivers.clone().map(|(labels, one)| (labels, one.dropped as f64));
+    let dropped = drivers.clone().map(|(labels, counters)| (labels, counters.dropped as f64));
     page.series("shoal_log_lines_dropped_total", "Log lines that were never shipped.", dropped)?;
-    let failures = drivers.map(|(labels, one)| (labels, one.failures as f64));
+    let failures = drivers.map(|(labels, counters)| (labels, counters.failures as f64));
     page.series("shoal_log_delivery_failures_total", "Failed attempts to ship logs.", failures)
 }
 
@@ -121,12 +126,15 @@ fn ingress(page: &mut Page<'_>, routes: &[RouteStats]) -> fmt::Result {
         classes.map(move |(class, count)| ((route_labels(route), [("code", class)]), count as f64))
     });
     page.series("shoal_ingress_requests_total", "HTTP responses by status class.", responses)?;
-    let (name, help) = ("shoal_ingress_request_duration_seconds", "Latency of HTTP responses.");
+
+    let name = "shoal_ingress_request_duration_seconds";
+    let help = "Latency of HTTP responses.";
     let mut family = page.family(name, help, MetricType::Histogram)?;
     for route in routes {
         let bounds = LATENCY_BUCKETS.into_iter().chain([f64::INFINITY]);
         let buckets: Vec<(f64, u64)> = bounds.zip(route.latency_buckets).collect();
-        let (sum, count) = (route.latency_sum.as_secs_f64(), route.latency_buckets.iter().sum());
+        let sum = route.latency_sum.as_secs_f64();
+        let count = route.latency_buckets.iter().sum();
         let labels = route_labels(route);
         family
             .encode_family(&labels)?

@@ -103,8 +103,11 @@ impl ExternalTls {
         let files = paths.filter_map(|path| path.metadata().ok());
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         Inputs {
-            roots: state.map(|it| (it.root.clone(), it.next_root.clone(), it.next_root_issues)),
-            files: files.map(|it| (it.ino(), it.size(), it.ctime(), it.ctime_nsec())).collect(),
+            roots: state
+                .map(|state| (state.root.clone(), state.next_root.clone(), state.next_root_issues)),
+            files: files
+                .map(|file| (file.ino(), file.size(), file.ctime(), file.ctime_nsec()))
+                .collect(),
             issued: issued.cloned(),
             period: now.as_secs() / REISSUE_INTERVAL.as_secs(),
         }

@@ -90,9 +90,12 @@ async fn read(
     let part =
         PublishLogsRequest { subscription_id: subscription.id.clone(), ..Default::default() };
     let task_logs = node.task_logs.clone();
+
     let sources = shoal_spawn::blocking(move || sources(&node, &subscription)).await.ok()?;
     let hold = task_logs.hold(sources.iter().map(|source| source.task.clone()).collect());
-    let (mut logs, mut is_caught_up) = (MergedLogs::new(sources), false);
+
+    let mut logs = MergedLogs::new(sources);
+    let mut is_caught_up = false;
     while !(is_caught_up && logs.is_finished()) {
         if is_caught_up && logs.backlog().is_none() {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -101,6 +104,7 @@ async fn read(
         let round = move || (logs.read_round(|task| task_logs.is_retained(task)), logs);
         let mut entries;
         (entries, logs) = shoal_spawn::blocking(round).await.ok()?;
+
         while !entries.is_empty() {
             let entries = entries.drain(..batch_len(&entries)).collect();
             sender.send(PublishLogsRequest { entries, ..part.clone() }).await.ok()?;
@@ -110,6 +114,7 @@ async fn read(
             sender.send(PublishLogsRequest { caught_up: true, ..part.clone() }).await.ok()?;
         }
     }
+
     drop(hold);
     if follows {
         // Keep the stream open, or the manager would assume that the node was lost.
@@ -147,6 +152,7 @@ fn sources(node: &Node, subscription: &LogSubscription) -> Vec<Source> {
         start: SystemTime::UNIX_EPOCH,
         end: now,
     };
+
     let assigned = node.statuses.assignments();
     let of_task = |id: &String| match node.task_logs.get(id) {
         Some(log) => Some(source(id, log.service_name, log.slot)),
@@ -154,15 +160,15 @@ fn sources(node: &Node, subscription: &LogSubscription) -> Vec<Source> {
         None => assigned.task(id).map(|task| source(id, task.service_name.clone(), task.slot)),
     };
     let mut sources: Vec<_> = subscription.task_ids.iter().filter_map(of_task).collect();
+
     let excluded: BTreeSet<_> = subscription.excluded_task_ids.iter().collect();
     for service in &subscription.service_ids {
         let mut removed = Vec::new();
         for (task, log) in node.task_logs.of_service(service) {
             let (start, end) = (log.started_at, log.removed_at.unwrap_or(now));
-            if !excluded.contains(&task)
-                && query.since.is_none_or(|since| since <= end)
-                && query.until.is_none_or(|until| start <= until)
-            {
+            let is_in_period = query.since.is_none_or(|since| since <= end)
+                && query.until.is_none_or(|until| start <= until);
+            if is_in_period && !excluded.contains(&task) {
                 removed.push(Source { start, end, ..source(&task, log.service_name, log.slot) });
             }
         }

@@ -128,26 +128,13 @@ impl ContainerRouter {
         let name = target_name(field, &message);
         let invalid = |error: prost::DecodeError| Status::invalid_argument(error.to_string());
         let name = name.map_err(invalid)?;
+
         let role = self.role.current().await;
-        let found = match &role {
-            _ if head.headers.contains_key(EXACT_CONTAINER_KEY) => {
-                let name = name.as_deref().unwrap_or_default();
-                self.standalone.reject_service_name(name)?;
-                None
-            }
-            Role::Manager(manager) => match &name {
-                Some(name) => self.find(&manager.store(), name)?,
-                None => None,
-            },
-            Role::Worker if method != "WaitContainer" => {
-                self.check_local(name.as_slice())?;
-                None
-            }
-            // A wait request may name a container that was already removed.
-            Role::Worker | Role::Locked | Role::Unknown => None,
-        };
+        let is_exact = head.headers.contains_key(EXACT_CONTAINER_KEY);
+        let is_local_only = head.headers.contains_key(LOCAL_ONLY_HEADER);
+        let found = self.resolve_task(&role, method, &name, is_exact)?;
         if let Some(ResolvedTask { task, node, address: Some(_), .. }) = &found
-            && head.headers.contains_key(LOCAL_ONLY_HEADER)
+            && is_local_only
         {
             return Err(Status::failed_precondition(format!(
                 "{}.{} is on node {node}, so its mounts are not available here; \"ctl run --like \
@@ -155,6 +142,7 @@ impl ContainerRouter {
                 task.service_name, task.slot
             )));
         }
+
         let message = match &found {
             Some(found) => {
                 with_target(field, &message, found.task.id.to_string()).map_err(invalid)?
@@ -162,9 +150,10 @@ impl ContainerRouter {
             None => message,
         };
         head.headers.remove(CONTENT_LENGTH);
+
         if let (Role::Manager(manager), Some(name), None) = (&role, &name, &found)
-            && !head.headers.contains_key(EXACT_CONTAINER_KEY)
-            && !head.headers.contains_key(LOCAL_ONLY_HEADER)
+            && !is_exact
+            && !is_local_only
         {
             // Scripts run `rm -f NAME` to free the name on this node, whether or not it is taken.
             let needs_node = method == "RemoveContainer"
@@ -176,12 +165,14 @@ impl ContainerRouter {
                 return self.forward_to_node(&node, request).await;
             }
         }
+
         let request = Request::from_parts(head, prepend_message(&message, rest));
         let response = match found.as_ref().and_then(|found| Some((found, found.address.clone()?)))
         {
             Some((found, address)) => self.forward_to_task(found, &address, request).await?,
             None => self.serve_local(request).await,
         };
+
         // A status in the response headers indicates an error.
         let is_done = !response.headers().contains_key("grpc-status");
         if let (Role::Manager(manager), Some(found)) = (role, found)
@@ -191,6 +182,35 @@ impl ContainerRouter {
             wait_for_replacement(&manager, &found.task).await;
         }
         Ok(response)
+    }
+
+    /// Returns the task that `name` refers to, or `None` if it is not known as a task. With
+    /// `is_exact`, the name must be that of a local container.
+    fn resolve_task(
+        &self,
+        role: &Role,
+        method: &str,
+        name: &Option<String>,
+        is_exact: bool,
+    ) -> Result<Option<ResolvedTask>, Status> {
+        let found = match role {
+            _ if is_exact => {
+                let name = name.as_deref().unwrap_or_default();
+                self.standalone.reject_service_name(name)?;
+                None
+            }
+            Role::Manager(manager) => match name {
+                Some(name) => self.find(&manager.store(), name)?,
+                None => None,
+            },
+            Role::Worker if method != "WaitContainer" => {
+                self.check_local(name.as_slice())?;
+                None
+            }
+            // A wait request may name a container that was already removed.
+            Role::Worker | Role::Locked | Role::Unknown => None,
+        };
+        Ok(found)
     }
 
     /// Checks that all containers are local, because a worker cannot look up others.
@@ -213,6 +233,7 @@ impl ContainerRouter {
         if self.standalone.find_exact(name).is_some() {
             return Ok(None);
         }
+
         let task = match lookup::container(store, name) {
             Ok(task) => task,
             Err(error @ LookupError::Missing { .. }) if lookup::is_service_name(store, name) => {
@@ -232,6 +253,7 @@ impl ContainerRouter {
             },
             Err(error) => return Err(Status::invalid_argument(error.to_string())),
         };
+
         let Some(node) = task.node.and_then(|id| store.node(id)) else {
             let reason = [&task.status.error, &task.status.message];
             let reason = reason.into_iter().find(|words| !words.is_empty()).cloned();
@@ -297,7 +319,9 @@ impl ContainerRouter {
         if node.id == self.standalone.node().id {
             return Ok(self.serve_local(request).await);
         }
-        let (name, address) = (&node.spec.name, &node.status.address);
+
+        let name = &node.spec.name;
+        let address = &node.status.address;
         let unreachable = |error: tonic::transport::Error| {
             let cause = root_cause(&error);
             Status::unavailable(format!("node {name} cannot be reached at {address}: {cause}"))
@@ -322,8 +346,10 @@ impl ContainerRouter {
                 "the node belongs to the original cluster, which this restored copy does not contact",
             ));
         }
+
         let endpoint = node_endpoint(address, node, credentials.current().client_config());
         let mut channel = endpoint.map_err(&unreachable)?.connect().await.map_err(&unreachable)?;
+
         let (mut head, body) = request.into_parts();
         Principal::forward(&mut head);
         // Keep only the path. The channel supplies the scheme and authority.

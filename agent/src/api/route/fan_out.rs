@@ -115,17 +115,21 @@ impl Call {
             }
             Selection::Several(targets) => targets.into_iter(),
         };
+
         let caller = self.head.extensions.get::<Caller>().cloned().unwrap_or_default();
-        let (mut queries, mut errors) = (stream::FuturesUnordered::new(), Vec::new());
+        let mut queries = stream::FuturesUnordered::new();
+        let mut errors = Vec::new();
         loop {
             for target in targets.by_ref().take(MAX_QUERIES_PER_CALL - queries.len()) {
-                let (call, request) = (self.clone(), request(&target));
+                let call = self.clone();
+                let request = request(&target);
                 let query = async move {
                     let result = call.query::<Q, R>(&target, request, timeout).await;
                     (target, result)
                 };
                 queries.push(query.boxed());
             }
+
             let next = tokio::select! {
                 next = queries.next() => next,
                 () = caller.disconnected() => return Err(Status::cancelled("the client disconnected")),
@@ -140,7 +144,8 @@ impl Call {
                 });
             }
         }
-        errors.sort_by(|one, other| one.node_name.cmp(&other.node_name));
+
+        errors.sort_by(|left, right| left.node_name.cmp(&right.node_name));
         Ok(errors)
     }
 
@@ -168,10 +173,12 @@ impl Call {
         request: Q,
         max_bytes: usize,
     ) -> Result<Streaming<R>, Status> {
-        let (call, id) = (self.clone(), target.id.to_string());
+        let call = self.clone();
+        let id = target.id.to_string();
         let transport = Transport::from_fn(move |request: Request<Body>| {
             let request = Request::from_parts(Parts::clone(&call.head), request.into_body());
-            let (nodes, id) = (call.nodes.clone(), id.clone());
+            let nodes = call.nodes.clone();
+            let id = id.clone();
             async move {
                 match nodes.is_local(&id) {
                     true => Ok(nodes.serve_local(request).await),
@@ -179,9 +186,11 @@ impl Call {
                 }
             }
         });
+
         let mut client = tonic::client::Grpc::new(transport).max_decoding_message_size(max_bytes);
         // The transport substitutes the path of the user's call.
-        let (path, codec) = (PathAndQuery::from_static("/"), ProstCodec::<Q, R>::default());
+        let path = PathAndQuery::from_static("/");
+        let codec = ProstCodec::<Q, R>::default();
         Ok(client.server_streaming(tonic::Request::new(request), path, codec).await?.into_inner())
     }
 }

@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use axum::body::Body;
+use axum::body::{Body, Bytes};
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, LOCATION};
 use http::{HeaderName, Request, Response, StatusCode};
 use serde_json::json;
 use shoal_core::image::registry::{MANIFESTS, MAX_MANIFEST_BYTES, MEDIA_TYPE, SUBJECT};
-use shoal_core::store::Payload;
+use shoal_core::store::{Payload, Store};
 use shoal_image::{Digest, ManifestRefs};
 use shoal_proto::v1::PayloadKind;
 
@@ -47,6 +47,7 @@ impl RequestContext<'_> {
             metadata::manifest(&store, repository, &digest).map(|manifest| (digest, manifest))
         });
         let (digest, manifest) = found.ok_or(RegistryError::NoManifest(reference))?;
+
         let headers = [(CONTENT_TYPE, media_type(manifest)), (CONTENT_DIGEST, digest.as_str())];
         let mut response = full_response(StatusCode::OK, &headers, manifest.data.to_vec());
         if is_head {
@@ -66,13 +67,8 @@ impl RequestContext<'_> {
         let (head, body) = request.into_parts();
         let text = |name| head.headers.get(name).and_then(|value| value.to_str().ok());
         let length = text(CONTENT_LENGTH).and_then(|text| text.parse().ok()).unwrap_or(0_usize);
-        let read =
-            tokio::time::timeout(BODY_TIMEOUT, axum::body::to_bytes(body, MAX_MANIFEST_BYTES));
-        let bytes = match length > MAX_MANIFEST_BYTES {
-            true => return Err(RegistryError::TooLong(MAX_MANIFEST_BYTES)),
-            false => read.await.map_err(|_| RegistryError::Truncated)?,
-        };
-        let bytes = bytes.map_err(|_| RegistryError::TooLong(MAX_MANIFEST_BYTES))?;
+        let bytes = read_manifest(body, length).await?;
+
         let digest = match &version {
             ManifestRef::Tag(_) => Digest::of(&bytes),
             ManifestRef::Digest(digest) if digest.matches(&bytes) => digest.clone(),
@@ -80,6 +76,7 @@ impl RequestContext<'_> {
         };
         let outline = ManifestRefs::read(text(CONTENT_TYPE), &bytes)?;
         self.check_references(repository, &outline).await?;
+
         let inner: Vec<&str> = outline.manifests.iter().map(Digest::as_str).collect();
         let mut labels = vec![(MEDIA_TYPE, outline.media_type.clone())];
         labels.extend((!inner.is_empty()).then(|| (MANIFESTS, inner.join(" "))));
@@ -88,17 +85,9 @@ impl RequestContext<'_> {
         if let ManifestRef::Tag(tag) = &version {
             self.store_tag(&format!("{repository}:{tag}"), &digest).await?;
         }
-        self.wait_until(|store| {
-            let is_tagged = match &version {
-                ManifestRef::Tag(tag) => {
-                    metadata::tag(store, repository, tag).as_ref() == Some(&digest)
-                }
-                ManifestRef::Digest(_) => true,
-            };
-            is_tagged && metadata::manifest(store, repository, &digest).is_some()
-        })
-        .await;
+        self.wait_until(|store| is_visible(store, repository, &version, &digest)).await;
         tracing::info!(repository, %digest, user = self.user.name, "manifest pushed to the registry");
+
         let location = format!("/v2/{repository}/manifests/{digest}");
         let subject = outline.subject.as_ref().map(|subject| (OCI_SUBJECT, subject.as_str()));
         let headers = [(LOCATION, location.as_str()), (CONTENT_DIGEST, digest.as_str())];
@@ -112,8 +101,8 @@ impl RequestContext<'_> {
         outline: &ManifestRefs,
     ) -> Result<(), RegistryError> {
         let store = self.manager.store();
-        let manifests = store.payloads().filter(|one| one.kind() == PayloadKind::Manifest);
-        if manifests.map(|one| one.data.len()).sum::<usize>() > MAX_TOTAL_MANIFEST_BYTES {
+        let manifests = store.payloads().filter(|payload| payload.kind() == PayloadKind::Manifest);
+        if manifests.map(|payload| payload.data.len()).sum::<usize>() > MAX_TOTAL_MANIFEST_BYTES {
             return Err(RegistryError::Full);
         }
         let is_missing =
@@ -152,6 +141,7 @@ impl RequestContext<'_> {
         if !existed {
             return Err(RegistryError::NoManifest(name));
         }
+
         self.wait_until(|store| match version {
             ManifestRef::Tag(tag) => metadata::tag(store, repository, tag).is_none(),
             ManifestRef::Digest(digest) => metadata::manifest(store, repository, digest).is_none(),
@@ -169,14 +159,15 @@ impl RequestContext<'_> {
     ) -> Response<Body> {
         let store = self.manager.store();
         let wanted = query_param(request, "artifactType").filter(|kind| !kind.is_empty());
-        let referring = metadata::manifests(&store, repository).filter(|(_, one)| {
-            one.spec.labels.get(SUBJECT).is_some_and(|own| own == subject.as_str())
+        let referring = metadata::manifests(&store, repository).filter(|(_, manifest)| {
+            manifest.spec.labels.get(SUBJECT).is_some_and(|own| own == subject.as_str())
         });
-        let referring = referring.filter_map(|(digest, one)| {
+
+        let referring = referring.filter_map(|(digest, manifest)| {
             let ManifestRefs { media_type, artifact_type, annotations, .. } =
-                ManifestRefs::read(None, &one.data).ok()?;
+                ManifestRefs::read(None, &manifest.data).ok()?;
             let mut entry =
-                json!({"mediaType": media_type, "digest": digest, "size": one.data.len()});
+                json!({"mediaType": media_type, "digest": digest, "size": manifest.data.len()});
             if let Some(kind) = &artifact_type {
                 entry["artifactType"] = json!(kind);
             }
@@ -186,9 +177,29 @@ impl RequestContext<'_> {
             (wanted.is_none() || wanted == artifact_type).then_some(entry)
         });
         let manifests: Vec<_> = referring.collect();
+
         let index = json!({"schemaVersion": 2, "mediaType": INDEX, "manifests": manifests});
         let filtered = wanted.as_ref().map(|_| (OCI_FILTERS, "artifactType"));
         let headers: Vec<_> = [(CONTENT_TYPE, INDEX)].into_iter().chain(filtered).collect();
         full_response(StatusCode::OK, &headers, index.to_string())
     }
+}
+
+/// Reads a manifest whose announced size is `length` bytes.
+async fn read_manifest(body: Body, length: usize) -> Result<Bytes, RegistryError> {
+    if length > MAX_MANIFEST_BYTES {
+        return Err(RegistryError::TooLong(MAX_MANIFEST_BYTES));
+    }
+    let read = tokio::time::timeout(BODY_TIMEOUT, axum::body::to_bytes(body, MAX_MANIFEST_BYTES));
+    let bytes = read.await.map_err(|_| RegistryError::Truncated)?;
+    bytes.map_err(|_| RegistryError::TooLong(MAX_MANIFEST_BYTES))
+}
+
+/// Returns whether `store` has the pushed manifest and its tag, if it has one.
+fn is_visible(store: &Store, repository: &str, version: &ManifestRef, digest: &Digest) -> bool {
+    let is_tagged = match version {
+        ManifestRef::Tag(tag) => metadata::tag(store, repository, tag).as_ref() == Some(digest),
+        ManifestRef::Digest(_) => true,
+    };
+    is_tagged && metadata::manifest(store, repository, digest).is_some()
 }

@@ -49,15 +49,17 @@ pub(super) fn manifests<'a>(
     repository: &str,
 ) -> impl Iterator<Item = (Digest, &'a Arc<Payload>)> {
     let prefix = format!("{repository}@");
-    store.payloads().filter(|one| one.kind() == PayloadKind::Manifest).filter_map(move |one| {
-        let digest = one.spec.name.strip_prefix(&prefix)?.parse().ok()?;
-        Some((digest, one))
-    })
+    store.payloads().filter(|payload| payload.kind() == PayloadKind::Manifest).filter_map(
+        move |payload| {
+            let digest = payload.spec.name.strip_prefix(&prefix)?.parse().ok()?;
+            Some((digest, payload))
+        },
+    )
 }
 
 fn tags(store: &Store) -> impl Iterator<Item = (&str, &str)> {
-    let tags = store.payloads().filter(|one| one.kind() == PayloadKind::Tag);
-    tags.filter_map(|one| one.spec.name.split_once(':'))
+    let tags = store.payloads().filter(|payload| payload.kind() == PayloadKind::Tag);
+    tags.filter_map(|payload| payload.spec.name.split_once(':'))
 }
 
 /// Returns the `REPOSITORY:TAG` names that point to a manifest.
@@ -126,10 +128,13 @@ impl RequestContext<'_> {
     }
 
     pub(super) async fn store_tag(&self, name: &str, digest: &Digest) -> Result<(), RegistryError> {
-        let (kind, data) = (PayloadKind::Tag.into(), digest.to_string().into_bytes());
+        let kind = PayloadKind::Tag.into();
+        let data = digest.to_string().into_bytes();
         let mut last = Status::aborted("the tag is being modified concurrently");
+
         for _ in 0..MAX_ATTEMPTS {
-            let (payload, data) = (name.to_owned(), data.clone());
+            let payload = name.to_owned();
+            let data = data.clone();
             let update = UpdatePayloadRequest {
                 kind,
                 payload,
@@ -140,6 +145,7 @@ impl RequestContext<'_> {
                 Err(status) if status.code() == Code::NotFound => {}
                 updated => return updated.map(drop).map_err(RegistryError::Managers),
             }
+
             let spec = PayloadSpec { kind, name: name.to_owned(), ..PayloadSpec::default() };
             match self.create(spec, data).await {
                 // A concurrent push has just created the tag.

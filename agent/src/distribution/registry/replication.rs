@@ -30,9 +30,9 @@ const GC_GRACE_PERIOD: Duration = Duration::from_secs(3600);
 
 /// Returns all referenced blobs, each with one manifest that references it.
 pub(super) fn referenced_blobs(store: &Store) -> BTreeMap<Digest, PayloadId> {
-    let manifests = store.payloads().filter(|one| one.kind() == PayloadKind::Manifest);
-    let outlines =
-        manifests.filter_map(|one| Some((one.id, ManifestRefs::read(None, &one.data).ok()?)));
+    let manifests = store.payloads().filter(|payload| payload.kind() == PayloadKind::Manifest);
+    let outlines = manifests
+        .filter_map(|manifest| Some((manifest.id, ManifestRefs::read(None, &manifest.data).ok()?)));
     outlines
         .flat_map(|(id, outline)| outline.blobs.into_iter().map(move |blob| (blob, id)))
         .collect()
@@ -42,8 +42,10 @@ impl Registry {
     /// Runs blob replication and garbage collection. Never returns.
     pub(crate) async fn run_replication(&self) {
         let began = Instant::now();
-        let (mut seen, mut resume_at) = (None, began);
+        let mut seen = None;
+        let mut resume_at = began;
         let mut images = ImageReplicator::default();
+
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let Role::Manager(manager) = self.shared.role.current().await else {
@@ -53,14 +55,17 @@ impl Registry {
                 let _ = role.wait_for(|role| matches!(role, Role::Manager(_))).await;
                 continue;
             };
+
             let store = manager.store();
             images.reconcile(self, &store);
             if Instant::now() < resume_at {
                 continue;
             }
+
             let is_uploading = self.shared.uploads.sweep();
-            let manifests = store.payloads().filter(|one| one.kind() == PayloadKind::Manifest);
-            let now: BTreeSet<PayloadId> = manifests.map(|one| one.id).collect();
+            let manifests =
+                store.payloads().filter(|payload| payload.kind() == PayloadKind::Manifest);
+            let now: BTreeSet<PayloadId> = manifests.map(|manifest| manifest.id).collect();
             let is_same = seen.as_ref() == Some(&now);
             // A manager that has just started or is partitioned may not know all manifests yet.
             let may_sweep =
@@ -68,6 +73,7 @@ impl Registry {
             if is_same && !may_sweep {
                 continue;
             }
+
             let needed = referenced_blobs(&store);
             if !is_same {
                 match self.replicate(&store, needed.keys()).await {
@@ -76,16 +82,21 @@ impl Registry {
                 }
             }
             if may_sweep {
-                match self.shared.blobs.sweep(needed.into_keys().collect(), GC_GRACE_PERIOD).await {
-                    Ok(0) => {}
-                    Ok(blobs) => {
-                        tracing::info!(blobs, "removed unreferenced registry blobs")
-                    }
-                    Err(error) => {
-                        tracing::warn!(%error, "cannot garbage collect registry blobs")
-                    }
-                }
+                self.sweep_unreferenced(needed).await;
                 resume_at = Instant::now() + BACKOFF_INTERVAL;
+            }
+        }
+    }
+
+    /// Removes the blobs that are not `needed`, after a grace period.
+    async fn sweep_unreferenced(&self, needed: BTreeMap<Digest, PayloadId>) {
+        match self.shared.blobs.sweep(needed.into_keys().collect(), GC_GRACE_PERIOD).await {
+            Ok(0) => {}
+            Ok(blobs) => {
+                tracing::info!(blobs, "removed unreferenced registry blobs")
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot garbage collect registry blobs")
             }
         }
     }
@@ -102,6 +113,7 @@ impl Registry {
                 },
                 Err(error) => Err(error),
             };
+
             match copied {
                 Ok(true) => tracing::debug!(%digest, "replicated registry blob"),
                 Ok(false) => {

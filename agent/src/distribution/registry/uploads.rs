@@ -81,7 +81,7 @@ impl Uploads {
     }
 
     fn find(&self, repository: &str, id: &str) -> Result<Arc<Upload>, RegistryError> {
-        let upload = self.lock().get(id).filter(|one| one.repository == repository).cloned();
+        let upload = self.lock().get(id).filter(|upload| upload.repository == repository).cloned();
         upload.ok_or(RegistryError::NoUpload)
     }
 }
@@ -131,7 +131,8 @@ fn upload_url(repository: &str, id: &str) -> String {
 }
 
 fn progress_response(status: StatusCode, repository: &str, id: &str, size: u64) -> Response<Body> {
-    let (location, range) = (upload_url(repository, id), received_range(size));
+    let location = upload_url(repository, id);
+    let range = received_range(size);
     full_response(status, &[(LOCATION, &location), (RANGE, &range), (UPLOAD_ID, id)], "")
 }
 
@@ -182,6 +183,7 @@ impl RequestContext<'_> {
                 .forward_to(&address.ok_or(RegistryError::NoUpload)?, request)
                 .await;
         }
+
         let upload = shared.uploads.find(repository, id)?;
         match *request.method() {
             Method::GET => {

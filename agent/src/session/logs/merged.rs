@@ -48,6 +48,7 @@ pub(super) fn share_tail(sources: &mut Vec<Source>, lines: usize) {
     sources.sort_by_key(|source| Reverse(source.end));
     let mut newest = BinaryHeap::new();
     let mut counts = vec![0; sources.len()];
+
     for (index, source) in sources.iter().enumerate() {
         if newest.len() == lines
             && newest.peek().is_none_or(|Reverse((time, _))| source.end < *time)
@@ -66,6 +67,7 @@ pub(super) fn share_tail(sources: &mut Vec<Source>, lines: usize) {
             }
         }
     }
+
     newest.into_iter().for_each(|Reverse((_, index))| counts[index] += 1);
     sources.iter_mut().zip(counts).for_each(|(source, count)| source.query.tail = Some(count));
     sources.retain(|source| source.query.tail != Some(0));
@@ -86,7 +88,7 @@ pub(super) struct MergedLogs {
 
 impl MergedLogs {
     pub(super) fn new(sources: Vec<Source>) -> Self {
-        let heads = sources.iter().enumerate().map(|(index, one)| ((one.start, index), None));
+        let heads = sources.iter().enumerate().map(|(index, source)| ((source.start, index), None));
         let heads = heads.collect();
         Self { heads, sources, readers: BTreeMap::new(), idle: Vec::new(), has_begun: false }
     }
@@ -110,7 +112,9 @@ impl MergedLogs {
             source.query.until_now = is_deleted || is_removed(&source.task);
             self.advance(index, false);
         }
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         while bytes < ROUND_BYTES
             && let Some(((_, index), entry)) = self.heads.pop_first()
         {
@@ -141,6 +145,7 @@ impl MergedLogs {
             None if is_behind && reader.was_removed_early() => Err(deleted()),
             line => Ok((line, reader)),
         };
+
         match reader.and_then(next) {
             Ok((Some(line), reader)) => {
                 let stream = if line.stderr { LogStream::Stderr } else { LogStream::Stdout };
@@ -160,7 +165,9 @@ impl MergedLogs {
             }
             Err(error) => {
                 tracing::warn!(task.id = source.task, %error, "cannot read the log");
-                let (service, slot, now) = (&source.service, source.slot, SystemTime::now());
+                let service = &source.service;
+                let slot = source.slot;
+                let now = SystemTime::now();
                 let error = format!("{service}.{slot}: its log cannot be read: {error}");
                 self.heads.insert((now, index), Some(LogEntry { error, ..source.entry(now) }));
             }
@@ -217,7 +224,7 @@ mod tests {
             logs.heads.retain(|_, entry| entry.is_some());
             drop(dir);
             let entries = logs.read_round(|_| false);
-            assert_eq!(entries.iter().any(|one| one.error.contains("deleted")), is_behind);
+            assert_eq!(entries.iter().any(|entry| entry.error.contains("deleted")), is_behind);
             assert!(logs.is_finished());
         }
     }

@@ -49,34 +49,43 @@ impl Call {
         text: &str,
         needs_node: bool,
     ) -> Result<Option<(Target, String)>, Status> {
-        if [NO_SEARCH_KEY, TARGET_NODE_KEY].iter().any(|key| self.head.headers.contains_key(*key))
+        let forbids_search =
+            [NO_SEARCH_KEY, TARGET_NODE_KEY].iter().any(|key| self.head.headers.contains_key(*key));
+        if forbids_search
             || !matches!(self.nodes.standalone.target(text), Err(StandaloneError::Missing(_)))
         {
             return Ok(None);
         }
+
         let name = text.trim_start_matches('/');
         if let Some((name, node)) = name.split_once('@') {
             let node = lookup::node(store, node).map_err(not_found)?;
             return Ok(Some((Target::from(&**node), name.to_owned())));
         }
+
         let mut head = Parts::clone(&self.head);
         head.uri = Uri::from_static("/shoal.v1.Containers/ListContainers");
         let call = Self { head: Arc::new(head), ..self.clone() };
         let others = store.nodes().filter(|node| node.id != self.nodes.standalone.node().id);
         let others = Selection::Several(others.map(|node| Target::from(&**node)).collect());
+
         let is_id = |id: &str| name.len() >= MIN_ID_PREFIX_LEN && id.starts_with(name);
-        let is_match = |one: &ContainerSummary| one.name == name || is_id(&one.id);
+        let is_match =
+            |container: &ContainerSummary| container.name == name || is_id(&container.id);
         let mut found = Vec::new();
         let request = |_: &Target| ListContainersRequest { all: true, ..Default::default() };
         let merge = |node: &Target, listed: ListContainersResponse| {
             let container = listed.containers.into_iter().find(is_match);
-            found.extend(container.map(|one| (node.clone(), one.id)));
+            found.extend(container.map(|container| (node.clone(), container.id)));
             Ok(())
         };
         call.gather(others, SEARCH_TIMEOUT, request, merge).await?;
-        if found.len() <= 1 && found.iter().all(|(_, id)| !needs_node || is_id(id)) {
+
+        let is_specific = found.iter().all(|(_, id)| !needs_node || is_id(id));
+        if found.len() <= 1 && is_specific {
             return Ok(found.pop());
         }
+
         let mut names: Vec<_> =
             found.iter().map(|(node, _)| format!("{name}@{}", node.name)).collect();
         names.sort();

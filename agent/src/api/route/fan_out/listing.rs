@@ -37,7 +37,7 @@ macro_rules! listing {
             }
 
             fn from_items(mut items: Vec<$item>, node_errors: Vec<NodeError>) -> Self {
-                items.sort_by(|one, other| one.node_name.cmp(&other.node_name));
+                items.sort_by(|left, right| left.node_name.cmp(&right.node_name));
                 Self { $field: items, node_errors }
             }
 
@@ -86,7 +86,8 @@ impl Call {
         request: impl Fn(&Target) -> Q,
     ) -> Result<R, Status> {
         let is_shared = matches!(selection, Selection::Several(_));
-        let (mut items, mut budget) = (Vec::new(), MAX_LIST_BYTES);
+        let mut items = Vec::new();
+        let mut budget = MAX_LIST_BYTES;
         let merge = |node: &Target, share: R| {
             if is_shared {
                 charge(&mut budget, share.size())?;

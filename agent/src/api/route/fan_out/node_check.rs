@@ -19,7 +19,8 @@ impl Call {
         &self,
         request: CheckNodesRequest,
     ) -> Result<CheckNodesResponse, Status> {
-        let (store, local) = (self.store().await.ok(), self.local());
+        let store = self.store().await.ok();
+        let local = self.local();
         let selection = match &store {
             _ if request.node == "self" => Selection::One(local.clone()),
             Some(store) => self.select_in(store, &request.node)?,
@@ -31,6 +32,7 @@ impl Call {
             Selection::Several(targets) => targets,
         };
         targets.iter_mut().for_each(|target| target.is_down &= target.id != local.id);
+
         let mut nodes = Vec::new();
         let merge = |source: &Target, share: CheckNodesResponse| {
             let share = share.nodes.first().ok_or_else(|| Status::internal("empty response"))?;
@@ -38,14 +40,16 @@ impl Call {
             let mut findings = host_features::sanitize(&share.findings);
             findings.extend(time.and_then(|time| clock_skew(time, SystemTime::now(), &local.name)));
             shoal_findings::sort(&mut findings);
-            let (node_id, node_name) = (source.id.to_string(), source.name.clone());
+            let node_id = source.id.to_string();
+            let node_name = source.name.clone();
             nodes.push(NodeCheck { node_id, node_name, findings, checked_at: time.map(timestamp) });
             Ok(())
         };
+
         let request = |_: &Target| CheckNodesRequest::default();
         let node_errors =
             self.gather(Selection::Several(targets), CHECK_TIMEOUT, request, merge).await?;
-        nodes.sort_by(|one, other| one.node_name.cmp(&other.node_name));
+        nodes.sort_by(|left, right| left.node_name.cmp(&right.node_name));
         Ok(CheckNodesResponse { nodes, node_errors })
     }
 }

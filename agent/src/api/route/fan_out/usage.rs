@@ -33,23 +33,31 @@ impl Call {
         {
             nodes.retain(|node| services.values().any(|(_, hosts)| hosts.contains(&node.id)));
         }
+
         let mut nodes = Vec::new();
         let merge = |node: &Target, share: v1::GetUsageResponse| {
             add_services(&mut services, node.id, share.services);
             let host = share.nodes.into_iter().next().unwrap_or_default();
             let mut usage = ResourceUsage::default();
             add_usage(&mut usage, host.usage.unwrap_or_default());
-            let (node_id, node_name) = (node.id.to_string(), node.name.clone());
+            let node_id = node.id.to_string();
+            let node_name = node.name.clone();
             nodes.push(v1::NodeUsage { node_id, node_name, usage: Some(usage), ..host });
             Ok(())
         };
         let node_errors =
             self.gather(selection, QUERY_TIMEOUT, |_: &Target| request.clone(), merge).await?;
-        nodes.sort_by(|one, other| one.node_name.cmp(&other.node_name));
-        let services: Vec<_> =
-            services.into_values().map(|(one, _)| one).filter(|one| one.tasks > 0).collect();
+        nodes.sort_by(|left, right| left.node_name.cmp(&right.node_name));
+
+        let services: Vec<_> = services
+            .into_values()
+            .map(|(service, _)| service)
+            .filter(|service| service.tasks > 0)
+            .collect();
         let mut total = ResourceUsage::default();
-        services.iter().for_each(|one| add_usage(&mut total, one.usage.unwrap_or_default()));
+        services
+            .iter()
+            .for_each(|service| add_usage(&mut total, service.usage.unwrap_or_default()));
         Ok(v1::GetUsageResponse { services, nodes, total: Some(total), node_errors })
     }
 
@@ -82,6 +90,7 @@ impl Call {
         if routes.is_empty() {
             return Ok(v1::GetRouteTrafficResponse::default());
         }
+
         let merge = |_: &Target, share: v1::GetRouteTrafficResponse| {
             for route in share.routes {
                 if let Some(total) = routes.get_mut(&(route.host.clone(), route.path.clone())) {
@@ -141,7 +150,8 @@ fn declared_routes(store: &Store) -> BTreeMap<(String, String), RouteTraffic> {
     let mut routes = BTreeMap::new();
     for service in store.services() {
         for route in &service.spec.routes {
-            let (host, path) = (route.host.clone(), route.path.clone());
+            let host = route.host.clone();
+            let path = route.path.clone();
             let key = (host.clone(), path.clone());
             let service = service.spec.name.clone();
             routes.insert(key, RouteTraffic { host, path, service, ..RouteTraffic::default() });
