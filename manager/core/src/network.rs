@@ -167,6 +167,7 @@ fn check_new(store: &Store, spec: &NetworkSpec) -> Result<(), NetworkError> {
             rule: FieldError::ReservedName,
         });
     }
+
     if let Err(rule) = check_fields(spec) {
         return Err(NetworkError::Field { name: spec.name.clone(), rule });
     }
@@ -198,6 +199,7 @@ pub(crate) fn create_all(
         let network = allocation
             .map_err(|reason| NetworkError::Addresses { reason: reason.to_string() })?
             .apply_to(network);
+
         // Omit the stack, which may not exist in the view yet.
         let mut staged = Changes::default();
         let mut claim = Network { stack: None, ..network.clone() };
@@ -209,6 +211,7 @@ pub(crate) fn create_all(
         } else {
             staged.create(context, claim);
         }
+
         // Any conflict here also fails the real commit.
         let _ = view.apply(view.version(), staged.into_vec());
         if !exists {
@@ -230,6 +233,7 @@ pub(crate) fn check_fields(spec: &NetworkSpec) -> Result<(), FieldError> {
     }
     ip_range::range(spec).map_err(FieldError::IpRange)?;
     bridge::check(spec).map_err(FieldError::Bridge)?;
+
     dual_stack::range(spec).map_err(FieldError::Ipv6)?;
     let gateway6 = Some(&spec.gateway6).filter(|text| !text.is_empty());
     for text in spec.aux_addresses6.values().chain(gateway6) {
@@ -253,7 +257,7 @@ pub fn users(store: &Store, network: &Network) -> Vec<String> {
         Key::Container(id) => store.container(id),
         _ => None,
     });
-    users.extend(containers.map(|one| store.describe_container(one)));
+    users.extend(containers.map(|container| store.describe_container(container)));
     users.into_iter().collect()
 }
 
@@ -279,7 +283,7 @@ pub fn emptied_stack<'a>(store: &'a Store, network: &Network) -> Option<&'a Arc<
     let has_more = store.users(Key::Stack(network.stack?)).any(|member| match member {
         Key::Service(_) => true,
         Key::Network(id) => id != network.id,
-        Key::Payload(id) => store.payload(id).is_some_and(|one| !is_implicit(one.kind())),
+        Key::Payload(id) => store.payload(id).is_some_and(|payload| !is_implicit(payload.kind())),
         _ => false,
     });
     store.stack(network.stack?).filter(|_| !has_more)
@@ -313,6 +317,7 @@ pub fn prune(store: &Store, request: &PruneNetworksRequest, changes: &mut Change
     };
     let is_selected = |network: &&Arc<Network>| matches_filters(request, network);
     let gone: Vec<_> = store.cluster_networks().filter(is_selected).filter(is_free).collect();
+
     revision::delete_referencing(
         store,
         &gone.iter().map(|network| Key::Network(network.id)).collect(),
@@ -413,7 +418,6 @@ mod tests {
                 "fe80::/64",
                 "network c: subnet6: subnet fe80::/64 includes link-local addresses",
             ),
-            ("c", "", "fd00:2::/120", "network c: upgrade Shoal on all nodes"),
             ("c", "fd00:3::/64", "", "network c: \"fd00:3::/64\" is not a subnet such as 10."),
         ] {
             let wanted = dual_stack(network(9, name, subnet), subnet6);
@@ -492,7 +496,8 @@ mod tests {
         }
         let rest = PruneNetworksRequest { without_labels: team(), ..Default::default() };
         assert_eq!(prune(rest), ["unused"]);
-        let left: Vec<&str> = cluster.store.networks().map(|one| one.spec.name.as_str()).collect();
+        let left: Vec<&str> =
+            cluster.store.networks().map(|network| network.spec.name.as_str()).collect();
         assert_eq!(left, ["used", allocator::DEFAULT_NETWORK]);
     }
 

@@ -99,77 +99,108 @@ pub fn set_networks(
     context: &Context<'_>,
     changes: &mut Changes,
 ) -> Result<Vec<Attachment>, AttachError> {
-    let AttachmentRequest { node, id, running, .. } = *request;
+    let AttachmentRequest { node, id, .. } = *request;
     let old = store.container(id);
     if store.node(node).is_none() || old.is_some_and(|old| old.node != node) {
         return Err(AttachError::WrongNode { id });
     }
-    let aliases = request.networks.iter().flat_map(|one| &one.aliases);
-    let names = request.names.iter().chain(aliases);
-    let is_wrong = |name: &String| name.len() > MAX_NAME_LEN || name.contains(char::is_control);
-    if names.clone().count() > MAX_NAMES || names.clone().any(is_wrong) {
-        return Err(AttachError::Names);
-    }
+    check_names(request)?;
+
     let others = || store.containers().filter(|other| other.node == node && other.id != id);
-    if old.is_none() && !request.networks.is_empty() && others().count() >= MAX_CONTAINERS_PER_NODE
-    {
+    let is_added = old.is_none() && !request.networks.is_empty();
+    if is_added && others().count() >= MAX_CONTAINERS_PER_NODE {
         return Err(AttachError::TooMany);
     }
+
+    let networks = attach(store, request, context, changes)?;
+
+    let bytes = name_bytes(&request.names, &networks);
+    let has_grown = bytes > old.map_or(0, |old| name_bytes(&old.names, &old.networks));
+    let other_bytes = others().map(|other| name_bytes(&other.names, &other.networks));
+    if has_grown && bytes + other_bytes.sum::<usize>() > MAX_NAME_BYTES_PER_NODE {
+        return Err(AttachError::TooManyNames);
+    }
+
+    save(old, request, &networks, context, changes);
+    Ok(networks)
+}
+
+fn check_names(request: &AttachmentRequest) -> Result<(), AttachError> {
+    let aliases = request.networks.iter().flat_map(|wanted| &wanted.aliases);
+    let mut names = request.names.iter().chain(aliases);
+    let is_wrong = |name: &String| name.len() > MAX_NAME_LEN || name.contains(char::is_control);
+    if names.clone().count() > MAX_NAMES || names.any(is_wrong) {
+        return Err(AttachError::Names);
+    }
+    Ok(())
+}
+
+/// Returns the requested attachments, with the addresses that the container has or with new ones.
+fn attach(
+    store: &Store,
+    request: &AttachmentRequest,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) -> Result<Vec<Attachment>, AttachError> {
+    let old = store.container(request.id);
     let mut networks: Vec<Attachment> = Vec::new();
-    for one in &request.networks {
-        let network = lookup::network_for_node(store, node, &one.network_id)?;
+    for wanted in &request.networks {
+        let network = lookup::network_for_node(store, request.node, &wanted.network_id)?;
         let name = &network.spec.name;
         if networks.iter().any(|placed| placed.network == network.id) {
             return Err(AttachError::DuplicateNetwork { name: name.clone() });
         }
+
         let mut held = old.into_iter().flat_map(|old| &old.networks);
         let held = held.find(|held| held.network == network.id).filter(|held| {
-            !allocator::static_matches(network, one, held.address.addr()).contains(&false)
+            !allocator::static_matches(network, wanted, held.address.addr()).contains(&false)
         });
         let address = match held {
             Some(held) => held.address,
             None if !network.spec.attachable && network.node().is_none() => {
                 return Err(AttachError::NotAttachable { name: name.clone() });
             }
-            None => allocator::for_container(store, network, one, context, changes)
+            None => allocator::for_container(store, network, wanted, context, changes)
                 .map_err(|reason| AttachError::Address { reason: reason.to_string() })?,
         };
-        networks.push(Attachment {
-            network: network.id,
-            address,
-            aliases: one.aliases.clone(),
-            stable: false,
-        });
+
+        let aliases = wanted.aliases.clone();
+        networks.push(Attachment { network: network.id, address, aliases, stable: false });
     }
-    let bytes = name_bytes(&request.names, &networks);
-    if bytes > old.map_or(0, |old| name_bytes(&old.names, &old.networks))
-        && bytes + others().map(|other| name_bytes(&other.names, &other.networks)).sum::<usize>()
-            > MAX_NAME_BYTES_PER_NODE
-    {
-        return Err(AttachError::TooManyNames);
-    }
+    Ok(networks)
+}
+
+/// Creates or updates the container's record, or deletes it if the container has no `networks`.
+fn save(
+    old: Option<&Arc<Container>>,
+    request: &AttachmentRequest,
+    networks: &[Attachment],
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
+    let AttachmentRequest { node, id, running, .. } = *request;
+    let names = request.names.clone();
+    let networks = networks.to_vec();
+
     match old {
         None if networks.is_empty() => {}
         None => {
-            let (meta, names) = (Meta::default(), request.names.clone());
-            let new = Container { id, meta, node, names, networks: networks.clone(), running };
+            let new = Container { id, meta: Meta::default(), node, names, networks, running };
             changes.create(context, new);
         }
         Some(old) if networks.is_empty() => changes.delete(&Object::Container(Arc::clone(old))),
         Some(old) => {
-            let (names, networks) = (request.names.clone(), networks.clone());
             let new = Container { names, networks, running, ..(**old).clone() };
             if **old != new {
                 changes.update(context, new);
             }
         }
     }
-    Ok(networks)
 }
 
 /// Returns the bytes that a container counts against [`MAX_NAME_BYTES_PER_NODE`].
 fn name_bytes(names: &[String], networks: &[Attachment]) -> usize {
-    let all = networks.iter().flat_map(|one| names.iter().chain(&one.aliases));
+    let all = networks.iter().flat_map(|attachment| names.iter().chain(&attachment.aliases));
     all.map(|name| name.len() + NAME_OVERHEAD_BYTES).sum()
 }
 
@@ -306,7 +337,6 @@ mod tests {
         );
         assert_eq!(put(&mut cluster, &with(7, "10.9.0.7", "fd00:9::7")).unwrap(), first);
         for (wanted, expected) in [
-            (with(8, "10.9.0.8", "fd00:9::9"), "needs an upgrade"),
             (with(8, "", "fd00:9::7"), "address fd00:9::7 of network c is held by container c7"),
             (with(8, "", "fd00:8::7"), "address fd00:8::7 is not in network c (fd00:9::/64)"),
         ] {

@@ -407,9 +407,7 @@ fn only_images_that_a_deployer_introduces_are_limited() {
         let grants = |limit: &v1::ImageLimit| limit.reader.clone().unwrap().grants;
         limits.map(|limit| format!("{} {:?}", limit.image, grants(limit))).collect::<Vec<_>>()
     };
-    assert!(deploy(cluster, "old", Some(&[])).is_empty(), "an older manager would lose the limit");
-    let state = v1::ClusterState { protocol: shoal_proto::PROTOCOL_VERSION, ..Default::default() };
-    cluster.put(crate::store::Cluster { meta: Default::default(), state });
+    assert!(deploy(cluster, "old", None).is_empty());
     assert!(deploy(cluster, "admin", None).is_empty());
     assert_eq!(deploy(cluster, "new", Some(&[])), ["new []"]);
     assert_eq!(deploy(cluster, "old", Some(&[])), ["new []"]);

@@ -351,8 +351,7 @@ impl Scan<'_> {
 
         // Resolving the warning would announce a recovery.
         self.keep(DiskNearlyFull, node.id);
-        let condition = if self.supports(DiskFull) { DiskFull } else { DiskNearlyFull };
-        self.report(condition, subject(), &format!("{text}: {}", reason.message), step);
+        self.report(DiskFull, subject(), &format!("{text}: {}", reason.message), step);
     }
 
     fn network_paths(&mut self) {

@@ -238,16 +238,13 @@ fn automatic_rollback_and_manual_backup_failures_expire() {
 
 #[test]
 fn command_output_is_queued_only_for_notifiers_that_ask_for_it() {
-    use shoal_proto::v1::{self, ClusterState};
+    use shoal_proto::v1;
 
     let mut fixture = Fixture::new();
     let create = |store: &Store, context: &mut Context<'_>, changes: &mut Changes| {
         let request = CreateNotifierRequest { include_output: true, ..request("all") };
         notifier::create(store, &request, context, changes).err()
     };
-    assert_eq!(fixture.cluster.commit(create), Some(notifier::NotifierError::OutdatedManagers));
-    let state = ClusterState { protocol: shoal_proto::PROTOCOL_VERSION, ..ClusterState::default() };
-    fixture.cluster.put(crate::store::Cluster { meta: Default::default(), state });
     assert_eq!(fixture.cluster.commit(create), None);
 
     let mut web = service(1, "web", 1);

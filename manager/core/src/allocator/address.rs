@@ -33,6 +33,7 @@ impl Usage<'_> {
         let name = || self.network.spec.name.clone();
         let subnet = self.network.subnet.ok_or_else(|| AllocationError::NoSubnet(name()))?;
         let wanted6 = self.static_ipv6(&wanted.address6)?;
+
         let is_static = !wanted.address.is_empty();
         let address = match is_static {
             true => self.static_ipv4(&wanted.address, subnet)?,
@@ -40,6 +41,7 @@ impl Usage<'_> {
                 .dynamic_ipv4(ipv6.as_deref(), wanted6, cursor)
                 .ok_or_else(|| exhausted(self.network, subnet))?,
         };
+
         match (ipv6, wanted6) {
             (Some(map), Some(wanted6)) => map.assign(self, address, wanted6)?,
             (Some(map), None) => map.assign_any(self, address, is_static)?,
@@ -55,16 +57,20 @@ impl Usage<'_> {
         wanted6: Option<Ipv6Addr>,
         cursor: &mut u32,
     ) -> Option<Ipv4Addr> {
-        let is_free = |one: Ipv4Addr| !self.is_held(one) && !self.is_requested(one.into());
+        let is_free =
+            |address: Ipv4Addr| !self.is_held(address) && !self.is_requested(address.into());
         let paired = ipv6.zip(wanted6).and_then(|(map, wanted6)| map.to_ipv4(wanted6));
-        if let Some(paired) = paired.filter(|one| is_free(*one) && !self.is_independent())
+        if let Some(paired) = paired.filter(|address| is_free(*address) && !self.is_independent())
             && self.check_host(paired.into(), self.network.subnet?).is_ok()
         {
             return Some(paired);
         }
+
         let pool = Pool::for_network(self.store, self.network)?;
         let derived = ipv6.and_then(|map| {
-            next_free(&pool, cursor, |one| map.derives_free_address(self, one) && is_free(one))
+            next_free(&pool, cursor, |address| {
+                map.derives_free_address(self, address) && is_free(address)
+            })
         });
         derived.or_else(|| next_free(&pool, cursor, is_free))
     }
@@ -96,7 +102,8 @@ impl Usage<'_> {
             let (network, address) = (self.network.spec.name.clone(), address.to_string());
             return Err(AllocationError::OutsideSubnet { network, address, subnet });
         }
-        if address == subnet.network() || (address.is_ipv4() && address == subnet.broadcast()) {
+        let is_broadcast = address.is_ipv4() && address == subnet.broadcast();
+        if address == subnet.network() || is_broadcast {
             return Err(self.unavailable(address, AddressConflict::NotHost));
         }
         match pool::reserved_for(self.network, address).map(str::to_owned) {
@@ -181,7 +188,9 @@ pub(crate) fn static_matches(
 /// Describes the holder of an address, by name if possible.
 fn describe_holder(view: &Store, holder: Key) -> String {
     match holder {
-        Key::Container(id) => view.container(id).map(|one| view.describe_container(one)),
+        Key::Container(id) => {
+            view.container(id).map(|container| view.describe_container(container))
+        }
         Key::Task(id) => {
             view.task(id).map(|task| format!("task {}.{}", task.service_name, task.slot))
         }

@@ -85,9 +85,13 @@ impl Ipv6Map {
         if derives && self.derives_free_address(usage, address) {
             return Ok(());
         }
+
         let derived = self.pruned(usage).to_ipv6(address).filter(|_| derives);
         let range = dual_stack::range(&usage.network.spec).ok().flatten().unwrap_or(self.subnet6);
-        let free = derived.into_iter().chain(range.hosts()).find(|one| self.is_free(usage, *one));
+        let free = derived
+            .into_iter()
+            .chain(range.hosts())
+            .find(|candidate| self.is_free(usage, *candidate));
         self.assign(
             usage,
             address,

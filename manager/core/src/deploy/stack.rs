@@ -98,7 +98,6 @@ fn normalize(store: &Store, spec: &mut StackSpec) -> Vec<String> {
 /// Checks the spec's settings, and rounds the sizes of its mirrors.
 fn validate_spec(store: &Store, spec: &mut StackSpec, now: SystemTime) -> Result<(), DeployError> {
     validate::stack(spec, now)?;
-
     backup::check_stack(store, spec, now)
         .map_err(|(name, error)| DeployError::Backup { name, error })?;
     mirror::check_declarations(store, spec)

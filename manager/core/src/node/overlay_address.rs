@@ -29,20 +29,15 @@ pub fn allocate_overlay_addresses(store: &Store, context: &Context<'_>, changes:
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::v1::ClusterState;
 
     use super::*;
-    use crate::store::{self, Meta};
     use crate::testing::{Cluster, node};
 
-    /// Allocates addresses for nodes with these protocol versions and last address bytes.
-    fn allocated(protocol: u32, nodes: &[(u32, Option<u8>)]) -> Vec<Option<u8>> {
+    /// Allocates addresses for nodes with these last address bytes.
+    fn allocated(nodes: &[Option<u8>]) -> Vec<Option<u8>> {
         let mut cluster = Cluster::default();
-        let state = ClusterState { protocol, ..ClusterState::default() };
-        cluster.put(store::Cluster { meta: Meta::default(), state });
-        for (number, (protocol, last)) in (1..).zip(nodes) {
+        for (number, last) in (1..).zip(nodes) {
             let mut node = node(number);
-            node.description.protocol = *protocol;
             node.overlay_address = last.map(|last| Ipv4Addr::new(169, 254, 192, last));
             cluster.put(node);
         }
@@ -52,10 +47,8 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_unique_stable_and_wait_for_the_upgrade() {
-        let nodes = [(10, None), (9, None), (10, Some(5)), (10, None)];
-        assert_eq!(allocated(10, &nodes), [Some(6), None, Some(5), Some(7)]);
-        assert_eq!(allocated(10, &[(10, None)]), [Some(1)]);
-        assert_eq!(allocated(9, &[(10, None)]), [None]);
+    fn addresses_are_unique_and_stable() {
+        assert_eq!(allocated(&[None, Some(5), None]), [Some(6), Some(5), Some(7)]);
+        assert_eq!(allocated(&[None]), [Some(1)]);
     }
 }

@@ -34,9 +34,11 @@ pub(super) fn record(
             }
         }
     }
+
     if latest == 0 || is_recorded || !is_active(service) {
         return;
     }
+
     let stack = service.stack.and_then(|stack| store.stack(stack));
     let run = v1::JobRun {
         service_id: service.id.to_string(),
@@ -65,6 +67,7 @@ fn observe(
 ) -> v1::JobRun {
     let number = run.number;
     let tasks = || store.service_tasks(service.id).filter(|task| task.job_iteration == number);
+
     let failed =
         tasks().filter(|task| matches!(task.state(), TaskState::Failed | TaskState::Rejected));
     if run.error.is_empty()
@@ -74,6 +77,7 @@ fn observe(
             if first.status.error.is_empty() { "a task failed" } else { &first.status.error };
         run.error = truncate(error, MAX_ERROR_LEN).replace(char::is_control, " ");
     }
+
     let has_succeeded = if number == service.job.iteration && is_active(service) {
         run.completions = job::completions(store, service).1;
         run.ended_at = service.job.ended_at;
@@ -87,6 +91,7 @@ fn observe(
         let slots: BTreeSet<_> = completed.map(|task| task.slot).collect();
         slots.len() as u64 >= run.completions.max(1)
     };
+
     let state = match run.ended_at {
         None => JobRunState::Running,
         Some(_) if has_succeeded => {

@@ -6,6 +6,7 @@
 //! never takes down a running task.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -14,7 +15,7 @@ use shoal_proto::v1::{ManualStop, TaskSpec, TaskState, UpdateState};
 use super::fencing::{self, Lost};
 use super::leader_state::LeaderState;
 use super::restart::{Decision, decide, delay_start, is_done, is_first_start, preemption_backoff};
-use super::slots::{self, Eviction, EvictionRules, by_slot};
+use super::slots::{self, DesiredSlots, Eviction, EvictionRules, Slots, by_slot};
 use super::update_budget::Budget;
 use super::updater::{self, Plan};
 use super::{
@@ -40,49 +41,24 @@ pub(super) fn reconcile(
         }
         _ => global::desired_slots(store, service, &slots),
     };
-    let eligible = std::cell::LazyCell::new(|| global::Eligibility::for_service(store, service));
-    let mut fence_expiry = None;
-    let mut resting = wanted.frozen.clone();
-    for (slot, tasks) in &mut slots {
-        let is_wanted = wanted.slots.contains_key(slot)
-            || wanted.frozen.contains(slot)
-            || is_completed_on_node(store, service, tasks);
-        let is_dormant = !is_wanted
-            && match service.is_global() {
-                true => global::make_dormant(store, service, &eligible, tasks, context, changes),
-                false => replicated::make_dormant(tasks, context, changes),
-            };
-        if is_dormant && tasks.iter().all(|task| task.dormant) {
-            resting.insert(*slot);
-        }
-        let is_wanted = is_wanted || is_dormant;
-        if !is_wanted {
-            for task in tasks.iter() {
-                let reason = || match service.is_global() {
-                    true => global::stop_reason(store, service, task.pinned_node),
-                    false => "scaled down".to_owned(),
-                };
-                let expires_at = remove_task(store, task, leader_state, reason, context, changes);
-                fence_expiry = earliest(fence_expiry, expires_at);
-            }
-        }
-        reaper::reap(tasks, is_wanted, changes);
-    }
+    let Retired { resting, fence_expiry } =
+        retire_slots(store, service, &mut slots, &wanted, leader_state, context, changes);
+
     let plan = updater::plan(store, service, &slots, &wanted, leader_state, context, changes);
     // `None` means that the spec has just changed; the next pass reconciles it.
     let Plan { mut budget, is_proven, is_updated, mut wake_at } = plan?;
     wake_at = earliest(wake_at, fence_expiry);
+
     for tasks in resting.iter().filter_map(|slot| slots.get(slot)).filter(|_| is_updated) {
-        supersede_storage(
-            &slot_storage::superseded_by_last(tasks, service.spec_version),
-            context,
-            changes,
-        );
+        let superseded = slot_storage::superseded_by_last(tasks, service.spec_version);
+        supersede_storage(&superseded, context, changes);
     }
+
     let unmet = dependency::unmet(store, service);
     let unmet = unmet.or_else(|| super::run_state::unmet_indirectly(store, service));
     let (outage, outage_deadline) = mirror_outage::awaited(store, service, context.now).unzip();
     wake_at = earliest(wake_at, outage_deadline);
+
     let spec = service.task_spec();
     let pass = Pass {
         store,
@@ -97,23 +73,58 @@ pub(super) fn reconcile(
         is_updated,
         now: context.now,
     };
-    // Update slots without a healthy task first, since that causes no downtime.
-    let runs = |slot: &Slot| {
-        let tasks = slots.get(slot).map(Vec::as_slice).unwrap_or_default();
-        tasks.iter().any(|task| task.is_live() && task.is_healthy())
-    };
-    let mut order: Vec<_> = wanted.slots.into_iter().collect();
-    order.sort_by_key(|(slot, _)| (Reverse(!runs(slot)), *slot));
-    for (slot, node) in order {
-        let tasks = slots.get(&slot).map(Vec::as_slice).unwrap_or_default();
-        let at = SlotPass { pass: &pass, slot, node, tasks }.run(&mut budget, context, changes);
-        wake_at = earliest(wake_at, at);
+    earliest(wake_at, pass.run(&slots, wanted, &mut budget, context, changes))
+}
+
+/// The result of [`retire_slots`].
+struct Retired {
+    /// The frozen and dormant slots, which keep their storage but get no new task.
+    resting: BTreeSet<Slot>,
+    /// When the next fencing lease of a removed task expires.
+    fence_expiry: Option<SystemTime>,
+}
+
+/// Removes the tasks of unwanted slots or makes them dormant, and trims each slot's history.
+fn retire_slots(
+    store: &Store,
+    service: &Service,
+    slots: &mut Slots<'_>,
+    wanted: &DesiredSlots,
+    leader_state: &LeaderState,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) -> Retired {
+    let eligible = std::cell::LazyCell::new(|| global::Eligibility::for_service(store, service));
+    let mut fence_expiry = None;
+    let mut resting = wanted.frozen.clone();
+
+    for (slot, tasks) in slots {
+        let is_wanted = wanted.slots.contains_key(slot)
+            || wanted.frozen.contains(slot)
+            || is_completed_on_node(store, service, tasks);
+        let is_dormant = !is_wanted
+            && match service.is_global() {
+                true => global::make_dormant(store, service, &eligible, tasks, context, changes),
+                false => replicated::make_dormant(tasks, context, changes),
+            };
+        if is_dormant && tasks.iter().all(|task| task.dormant) {
+            resting.insert(*slot);
+        }
+
+        let is_kept = is_wanted || is_dormant;
+        if !is_kept {
+            for task in tasks.iter() {
+                let reason = || match service.is_global() {
+                    true => global::stop_reason(store, service, task.pinned_node),
+                    false => "scaled down".to_owned(),
+                };
+                let expires_at = remove_task(store, task, leader_state, reason, context, changes);
+                fence_expiry = earliest(fence_expiry, expires_at);
+            }
+        }
+        reaper::reap(tasks, is_kept, changes);
     }
-    for slot in wanted.paused {
-        let tasks = slots.get(&slot).map(Vec::as_slice).unwrap_or_default();
-        SlotPass { pass: &pass, slot, node: None, tasks }.release_newest(context, changes);
-    }
-    wake_at
+    Retired { resting, fence_expiry }
 }
 
 /// Returns whether the slot's pinned node has completed a task of the current spec. The task is not
@@ -146,6 +157,37 @@ struct Pass<'a> {
     now: SystemTime,
 }
 
+impl Pass<'_> {
+    /// Takes the next step in each wanted slot. Returns when to check again.
+    fn run(
+        &self,
+        slots: &Slots<'_>,
+        wanted: DesiredSlots,
+        budget: &mut Budget,
+        context: &mut Context<'_>,
+        changes: &mut Changes,
+    ) -> Option<SystemTime> {
+        let tasks_of = |slot: Slot| slots.get(&slot).map(Vec::as_slice).unwrap_or_default();
+
+        // Update slots without a healthy task first, since that causes no downtime.
+        let runs =
+            |slot: Slot| tasks_of(slot).iter().any(|task| task.is_live() && task.is_healthy());
+        let mut order: Vec<_> = wanted.slots.into_iter().collect();
+        order.sort_by_key(|(slot, _)| (Reverse(!runs(*slot)), *slot));
+
+        let mut wake_at = None;
+        for (slot, node) in order {
+            let slot_pass = SlotPass { pass: self, slot, node, tasks: tasks_of(slot) };
+            wake_at = earliest(wake_at, slot_pass.run(budget, context, changes));
+        }
+        for slot in wanted.paused {
+            let slot_pass = SlotPass { pass: self, slot, node: None, tasks: tasks_of(slot) };
+            slot_pass.release_newest(context, changes);
+        }
+        wake_at
+    }
+}
+
 struct SlotPass<'a> {
     pass: &'a Pass<'a>,
     slot: Slot,
@@ -167,10 +209,12 @@ impl SlotPass<'_> {
         for task in self.tasks.iter().filter(lost).filter(|_| is_replaced) {
             stop(task, TaskState::Shutdown, unreachable_reason, context, changes);
         }
+
         let current = self.staying().find(|task| self.is_current(task));
         if let Some(failed) = self.failed_old_task(current) {
             return self.fill((&failed.spec, failed.spec_version), context, changes);
         }
+
         let newest = (self.pass.spec, self.pass.service.spec_version);
         if let Some(current) = current {
             if self.has_stale_storage(current) {
@@ -184,19 +228,23 @@ impl SlotPass<'_> {
             }
             return self.hand_over(current, budget, context, changes);
         }
+
         let last = slots::last(self.pass.service, self.tasks);
         let has_begun = |last: &Task| self.is_current(last) || self.is_stand_in(last);
         let Some(last) = last.filter(|last| !has_begun(last)) else {
             return self.fill(newest, context, changes);
         };
+
         // A start has no running task to protect, so it need not bring back the old spec first.
         let service = self.pass.service;
         let is_paused =
             matches!(service.update.state(), UpdateState::Paused | UpdateState::RollbackPaused);
         let is_starting = service.has_retired(last) && self.live().next().is_none();
-        if (is_starting && !is_paused) || budget.try_begin() {
+        let may_begin_at_once = is_starting && !is_paused;
+        if may_begin_at_once || budget.try_begin() {
             return self.fill(newest, context, changes);
         }
+
         // Until the slot may be updated, prefer its running task to any intended replacement.
         let runs = |task: &&Arc<Task>| task.state() == TaskState::Running;
         let running = self.staying().filter(runs).last();
@@ -238,6 +286,7 @@ impl SlotPass<'_> {
         let mut wanted =
             self.tasks.iter().copied().filter(|task| task.desired <= TaskState::Running);
         let last = wanted.rfind(is_older)?;
+
         let has_begun = match current {
             Some(current) => self.is_held(current) || self.is_starting_first(current),
             None => self.tasks.iter().any(|task| self.is_from_update(task)),
@@ -249,14 +298,15 @@ impl SlotPass<'_> {
             }
             false => self.pass.store.is_lost(last) || self.is_drained(last),
         };
+
         let has_old_task = self.live().any(|task| is_older(&task) && !self.is_drained(task));
         (has_begun && is_lost && !has_old_task && !self.pass.is_proven).then_some(last)
     }
 
     /// Returns whether the task is an old-spec replacement created during the update.
     fn is_stand_in(&self, task: &Task) -> bool {
-        let mut earlier = self.tasks.iter().take_while(|one| one.id != task.id);
-        let has_begun = earlier.any(|one| self.is_from_update(one));
+        let mut earlier = self.tasks.iter().take_while(|other| other.id != task.id);
+        let has_begun = earlier.any(|other| self.is_from_update(other));
         has_begun && !self.is_current(task) && !self.pass.is_proven
     }
 
@@ -289,8 +339,8 @@ impl SlotPass<'_> {
 
     fn predecessors(&self, spec_version: u64) -> Vec<Predecessor> {
         let mut all = slot_storage::predecessors(self.tasks, spec_version);
-        for older in all.iter_mut().filter(|one| !one.same_spec) {
-            let is_live = self.live().any(|one| one.id == older.task);
+        for older in all.iter_mut().filter(|older| !older.same_spec) {
+            let is_live = self.live().any(|task| task.id == older.task);
             older.start_first =
                 self.pass.start_first && is_live && spec_version == self.pass.service.spec_version;
         }
@@ -353,17 +403,9 @@ impl SlotPass<'_> {
         changes: &mut Changes,
     ) -> Option<SystemTime> {
         let is_obstructed = self.live().any(|other| slots::obstructs(other, current));
-        let is_ready = match self.pass.start_first && !is_obstructed {
-            // Waiting for health only protects a task that is healthy itself.
-            true => {
-                current.is_healthy()
-                    || current.state() == TaskState::Running
-                        && !self.live().any(|task| task.is_healthy())
-            }
-            false => current.state() >= TaskState::Ready,
-        };
-        let is_ready = is_ready || self.waits_for_address(current);
+        let is_ready = self.is_ready(current, is_obstructed) || self.waits_for_address(current);
         self.reclaim_address(current, context, changes);
+
         let is_unschedulable = current.node.is_none() && !current.status.error.is_empty();
         let moving = self.live().find(|task| task.id != current.id && task.moving);
         if let Some(moving) = moving.filter(|_| is_unschedulable) {
@@ -373,49 +415,84 @@ impl SlotPass<'_> {
             stop(current, TaskState::Remove, reason, context, changes);
             return None;
         }
+
         // A task that is waiting for a dependency must not displace a running task.
         let waits = self.unmet(Some(current), current.spec_version).or(self.pass.outage).is_some();
         let takes_over = is_ready
             && !waits
             && (!self.stops_old_task(current) || budget.try_take_over(self.slot));
-        // A lost task may have returned; keep the most advanced task.
-        let older = self.live().filter(|one| one.id != current.id && !self.is_current(one));
-        let older = older.filter(|one| !self.is_drained(one));
-        let stand_in = older.max_by_key(|other| other.state()).filter(|one| self.is_stand_in(one));
+        let stand_in = self.stand_in(current);
+
         for other in self.live().filter(|task| task.id != current.id) {
             if host_shutdown::is_still_needed(self.pass.store, self.pass.service, other) {
                 continue;
             }
-            let eviction = self.eviction(other);
+
             // Urgent evictions, such as drains, proceed even without a ready replacement.
-            let evicted = (is_unschedulable || waits)
-                && eviction.as_ref().is_some_and(Eviction::is_urgent)
-                || stand_in.is_some() && self.is_drained(other);
-            let is_kept = stand_in.is_some_and(|kept| kept.id == other.id);
-            if takes_over || evicted || (other.state() != TaskState::Running && !is_kept) {
-                let reason = || match eviction {
-                    Some(eviction) => eviction.stop_reason(),
-                    None if self.pass.start_first && is_obstructed => {
-                        "stopped first to free its host port".to_owned()
-                    }
-                    None if self.is_current(other) => "replaced".to_owned(),
-                    None => "replaced by an updated task".to_owned(),
-                };
+            let is_urgent = (is_unschedulable || waits)
+                && self.eviction(other).as_ref().is_some_and(Eviction::is_urgent);
+            let yields_to_stand_in = stand_in.is_some() && self.is_drained(other);
+            let is_stand_in = stand_in.is_some_and(|kept| kept.id == other.id);
+            let is_spare = other.state() != TaskState::Running && !is_stand_in;
+            if takes_over || is_urgent || yields_to_stand_in || is_spare {
+                let reason = || self.stop_reason(other, is_obstructed);
                 stop(other, TaskState::Shutdown, reason, context, changes);
             }
         }
-        let superseded = slot_storage::superseded_by(current, self.tasks, self.pass.is_updated);
-        supersede_storage(&superseded, context, changes);
-        for ended in self.tasks.iter().filter(|task| task.id != current.id) {
-            if ended.state().is_terminal() && superseded.iter().all(|one| one.id != ended.id) {
-                stop(ended, TaskState::Shutdown, String::new, context, changes);
-            }
-        }
+        self.retire_ended_tasks(current, context, changes);
+
         if let Some(stand_in) = stand_in.filter(|_| !takes_over) {
             self.release(stand_in, context, changes);
         }
         self.release(current, context, changes);
         self.fence_expiry()
+    }
+
+    /// Returns whether `current` has come far enough for the slot's other tasks to stop.
+    fn is_ready(&self, current: &Task, is_obstructed: bool) -> bool {
+        if !self.pass.start_first || is_obstructed {
+            return current.state() >= TaskState::Ready;
+        }
+        if current.is_healthy() {
+            return true;
+        }
+        // Waiting for health only protects a task that is healthy itself.
+        current.state() == TaskState::Running && !self.live().any(|task| task.is_healthy())
+    }
+
+    /// Returns the old-spec task that serves until `current` takes over, if the update created it.
+    fn stand_in(&self, current: &Task) -> Option<&Arc<Task>> {
+        // A lost task may have returned; keep the most advanced task.
+        self.live()
+            .filter(|task| {
+                task.id != current.id && !self.is_current(task) && !self.is_drained(task)
+            })
+            .max_by_key(|task| task.state())
+            .filter(|task| self.is_stand_in(task))
+    }
+
+    /// Describes why `task` gives up its slot.
+    fn stop_reason(&self, task: &Task, is_obstructed: bool) -> String {
+        match self.eviction(task) {
+            Some(eviction) => eviction.stop_reason(),
+            None if self.pass.start_first && is_obstructed => {
+                "stopped first to free its host port".to_owned()
+            }
+            None if self.is_current(task) => "replaced".to_owned(),
+            None => "replaced by an updated task".to_owned(),
+        }
+    }
+
+    /// Releases the storage that `current` supersedes, and shuts down the other terminated tasks.
+    fn retire_ended_tasks(&self, current: &Task, context: &Context<'_>, changes: &mut Changes) {
+        let superseded = slot_storage::superseded_by(current, self.tasks, self.pass.is_updated);
+        supersede_storage(&superseded, context, changes);
+
+        for ended in self.tasks.iter().filter(|task| task.id != current.id) {
+            if ended.state().is_terminal() && superseded.iter().all(|task| task.id != ended.id) {
+                stop(ended, TaskState::Shutdown, String::new, context, changes);
+            }
+        }
     }
 
     /// Returns whether `current` needs a static address held by an older task in its slot. That
@@ -477,6 +554,7 @@ impl SlotPass<'_> {
         let others = self.tasks.iter().filter(|other| own.is_none_or(|own| own.id != other.id));
         let service = self.pass.service;
         let mut ran = others.filter(|other| other.had_container() && !service.has_retired(other));
+
         let is_restart = match spec_version == service.spec_version && !service.is_updated() {
             // The task must still have been in use when the update began.
             true => ran.next_back().is_some_and(|last| {
@@ -503,6 +581,7 @@ impl SlotPass<'_> {
         {
             return Some(reason);
         }
+
         if host_shutdown::was_interrupted(self.tasks.iter().copied())
             && let Some(reason) = host_shutdown::waiting_reason(
                 self.pass.store,
@@ -518,6 +597,7 @@ impl SlotPass<'_> {
         {
             return Some(reason);
         }
+
         let others = self.tasks.iter().filter(|other| own.is_none_or(|own| own.id != other.id));
         // New-spec tasks wait for old-spec tasks, never the reverse.
         let is_older = spec_version != self.pass.service.spec_version;
@@ -571,9 +651,11 @@ impl SlotPass<'_> {
                 }
             }
         };
+
         if let Some(last) = last {
             stop(last, TaskState::Shutdown, String::new, context, changes);
         }
+
         let position = (self.slot, self.predecessors(spec_version));
         let mut task = new_task::task(self.pass.service, (spec, spec_version), position, context);
         task.pinned_node = self.node;
@@ -583,6 +665,7 @@ impl SlotPass<'_> {
         if let Some(until) = not_before {
             delay_start(&mut task, self.tasks.last().map(|last| &***last), until);
         }
+
         let reason = self.blocked(None, spec_version);
         if let Some(reason) =
             reason.or_else(|| colocation::waiting_reason(self.pass.store, spec, None))

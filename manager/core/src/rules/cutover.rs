@@ -49,11 +49,15 @@ pub fn apply(
         }
         (Some(requested), _) => requested,
     };
+
     if requested.node_id.parse().ok().and_then(|id| store.node(id)).is_none() {
         return Err(CutoverError::UnknownNode);
     }
-    let records = stack.spec.volumes.iter().filter_map(|one| store.volume_by_name(&one.name));
-    let reset = records.filter(|one| one.state == VolumeState::Reset).map(|one| &one.name).min();
+    let records = stack.spec.volumes.iter().filter_map(|volume| store.volume_by_name(&volume.name));
+    let reset = records
+        .filter(|record| record.state == VolumeState::Reset)
+        .map(|record| &record.name)
+        .min();
     if let Some(name) = reset {
         return Err(CutoverError::ResetVolume(name.clone()));
     }

@@ -120,7 +120,8 @@ pub fn update(
             return Err(IngressError::PortTaken { port, owner: service.spec.name.clone() });
         }
         // The ingress would forward requests to itself.
-        for service in store.routed_services().filter(|one| backends::uses_host_network(store, one))
+        for service in
+            store.routed_services().filter(|service| backends::uses_host_network(store, service))
         {
             let mut ports = service.routes().iter().filter_map(|route| route.target_port());
             if let Some(port) = ports.find(|port| settings.ports().contains(port)) {
@@ -128,12 +129,17 @@ pub fn update(
             }
         }
     }
+
     let acme = acme.filter(|acme| *acme != acme_settings(store));
     if acme.is_some() {
-        for failed in store.certificates().filter(|one| !one.unused && one.status.failures > 0) {
+        for failed in store
+            .certificates()
+            .filter(|certificate| !certificate.unused && certificate.status.failures > 0)
+        {
             certificates::renew_now(store, &failed.status.host, context, changes)?;
         }
     }
+
     edit_state(store, context, changes, |state| {
         state.settings = settings.or(state.settings.take());
         if acme.is_some() {
@@ -164,6 +170,7 @@ pub fn share(
     if let Some(name) = stacks.iter().find(|name| !is_name(name)) {
         return Err(IngressError::StackName(name.clone()));
     }
+
     let mut owners = store.host_owners(host);
     owners.extend(stacks.iter().cloned());
     let owners = Vec::from_iter(owners);
@@ -216,7 +223,7 @@ fn port_holder<'a>(store: &'a Store, settings: &IngressSettings) -> Option<(u16,
 pub(crate) fn port_taken_by(store: &Store, service: &Service, spec: &ServiceSpec) -> Option<u16> {
     let has_routes = !spec.routes.is_empty()
         || store.dashboard_domain().is_some()
-        || store.routed_services().any(|one| one.id != service.id);
+        || store.routed_services().any(|other| other.id != service.id);
     settings(store).ports().into_iter().filter(|_| has_routes).find(|port| {
         let own = PortSpec { published_port: (*port).into(), ..PortSpec::default() };
         spec.ports.iter().any(|port| port.overlaps(&own))
@@ -231,8 +238,11 @@ pub fn list_routes(store: &Store, stack: Option<StackId>) -> Vec<RouteStatus> {
     let [http, https] = settings.ports().map(|port| health::blocked(store, port));
     let alerts = store.alerts().filter(|alert| alert.condition == AlertCondition::RouteFailing);
     let alerted: BTreeSet<&str> = alerts.map(|alert| alert.subject.name.as_str()).collect();
+
     let mut routes = Vec::new();
-    for service in store.routed_services().filter(|one| stack.is_none() || one.stack == stack) {
+    for service in
+        store.routed_services().filter(|service| stack.is_none() || service.stack == stack)
+    {
         let ready_tasks = health::ready_tasks(store, service).count() as u32;
         let stack = service.stack.and_then(|id| store.stack(id));
         routes.extend(service.routes().iter().map(|route| {
@@ -240,11 +250,12 @@ pub fn list_routes(store: &Store, stack: Option<StackId>) -> Vec<RouteStatus> {
             let certificate = certificate.filter(|_| route.tls() != RouteTls::None);
             let failure = reports.failure(service, route);
             let failure = failure
-                .filter(|one| one.is_recent || alerted.contains(service.spec.name.as_str()))
+                .filter(|failure| failure.is_recent || alerted.contains(service.spec.name.as_str()))
                 .or_else(
                     || if route.tls() == RouteTls::None { http.clone() } else { https.clone() },
                 )
                 .unwrap_or_default();
+
             let status = RouteStatus {
                 failure: failure.kind.into(),
                 error: failure.reason,
@@ -261,6 +272,7 @@ pub fn list_routes(store: &Store, stack: Option<StackId>) -> Vec<RouteStatus> {
             ((&route.host, &route.path), status)
         }));
     }
+
     routes.sort_by_key(|(key, _)| *key);
     routes.into_iter().map(|(_, status)| status).collect()
 }

@@ -47,12 +47,14 @@ impl RevisedService {
             Some(old) if **old != service => changes.update(context, service),
             Some(_) => {}
         }
+
         if let Some(mut revision) = revision {
             let last = kept.last().filter(|last| last.spec_version != revision.spec_version);
             let failed = last.filter(|last| has_failed(store, last, context.now));
             if let Some(last) = failed {
                 changes.update(context, Revision { failed: true, ..(***last).clone() });
             }
+
             let known = known_ports(store, revision.id.service, failed.map(|last| last.id));
             revision.has_new_ports =
                 tracks_ports && revision.spec.ports.iter().any(|port| is_new(port, &known));
@@ -117,7 +119,7 @@ fn revision_of(service: &Service, number: u64, origin: &str) -> Revision {
 /// none. `failing` is about to be marked as failed.
 fn known_ports(store: &Store, service: ServiceId, failing: Option<RevisionId>) -> Vec<&PortSpec> {
     let mut ports = Vec::new();
-    for revision in store.revisions(service).rev().filter(|one| !one.has_new_ports) {
+    for revision in store.revisions(service).rev().filter(|revision| !revision.has_new_ports) {
         ports.extend(&revision.spec.ports);
         if !revision.failed && Some(revision.id) != failing {
             break;
@@ -172,6 +174,7 @@ fn has_failed(store: &Store, revision: &Revision, now: SystemTime) -> bool {
     if store.service(revision.id.service).is_some_and(has_worked) {
         return false;
     }
+
     let works = |task: &Task| {
         let since = task.status.since.as_ref().map_or(now, system_time);
         let is_steady = now.duration_since(since).is_ok_and(|passed| passed >= STABLE_PERIOD);
@@ -180,12 +183,13 @@ fn has_failed(store: &Store, revision: &Revision, now: SystemTime) -> bool {
             state => state == TaskState::Complete,
         }
     };
+
     let tasks = store.service_tasks(revision.id.service);
-    let own: Vec<_> = tasks.filter(|one| one.spec_version == revision.spec_version).collect();
+    let own: Vec<_> = tasks.filter(|task| task.spec_version == revision.spec_version).collect();
     let failed = |task: &Task| {
-        matches!(task.state(), TaskState::Failed | TaskState::Rejected)
-            && !task.status.lost_in_host_failure
-            || task.status.health() == Health::Unhealthy
+        let has_exited = matches!(task.state(), TaskState::Failed | TaskState::Rejected)
+            && !task.status.lost_in_host_failure;
+        has_exited || task.status.health() == Health::Unhealthy
     };
     own.iter().any(|task| failed(task)) && !own.iter().any(|task| works(task))
 }
@@ -215,6 +219,7 @@ pub fn with_spec(
         new.spec = Arc::new(spec);
         return RevisedService { service: new, revision: None };
     }
+
     let forced = |spec: &ServiceSpec| spec.task.as_ref().map_or(0, |task| task.force_update);
     let is_forced = forced(&spec) != forced(&old.spec);
     new.spec_version = version_of(store, old, &spec);
@@ -222,6 +227,7 @@ pub fn with_spec(
     new.spec = Arc::new(spec);
     crate::rules::image_policy::track(old, &mut new, context);
     new.job.skipped &= new.spec_version == old.spec_version && new.spec.schedule.is_none();
+
     if new.spec_version != old.spec_version {
         if !new.is_job() {
             new.update = UpdateStatus {
@@ -234,6 +240,7 @@ pub fn with_spec(
             begin_run(&mut new, context);
         }
     }
+
     let newest = store.revisions(old.id).next_back();
     let number = newest.map_or(0, |newest| newest.id.number) + 1;
     let revision = Some(revision_of(&new, number, origin));
@@ -265,17 +272,18 @@ fn version_of(store: &Store, old: &Service, spec: &ServiceSpec) -> u64 {
     // Release 0.1 changed host-mode ports within a spec version, so only the latest revision of a
     // version describes its tasks.
     let mut seen = BTreeSet::new();
-    let mut latest = store.revisions(old.id).rev().filter(|one| seen.insert(one.spec_version));
+    let mut latest =
+        store.revisions(old.id).rev().filter(|revision| seen.insert(revision.spec_version));
     let known = latest.find(|revision| has_same_tasks(spec, &revision.spec));
     known.map_or(old.last_spec_version + 1, |revision| revision.spec_version)
 }
 
 /// Returns whether two specs produce identical tasks. The name matters because tasks are named
 /// after their service.
-fn has_same_tasks(one: &ServiceSpec, other: &ServiceSpec) -> bool {
-    one.name == other.name
-        && one.task == other.task
-        && host_ports(&one.ports) == host_ports(&other.ports)
+fn has_same_tasks(spec: &ServiceSpec, other: &ServiceSpec) -> bool {
+    spec.name == other.name
+        && spec.task == other.task
+        && host_ports(&spec.ports) == host_ports(&other.ports)
 }
 
 /// Returns the host-mode mappings in a form that ignores their order, names and spelling.
@@ -359,6 +367,7 @@ pub fn roll_back_to(
     {
         set_replicas(&mut spec, replicas);
     }
+
     let origin = format!("{ROLLBACK_ORIGIN} {}", revision.id.number);
     let mut revised = with_spec(store, service, spec, &origin, context);
     let new = &mut revised.service;
@@ -376,7 +385,8 @@ fn rename(spec: &mut ServiceSpec, service: &Service) {
     let stack = spec.name.strip_suffix(&*service.short_name).unwrap_or_default();
     let short = before.strip_prefix(stack).unwrap_or(&before);
     let attached = spec.task.iter_mut().flat_map(|task| &mut task.networks);
-    for alias in attached.flat_map(|attached| &mut attached.aliases).filter(|one| *one == short) {
+    for alias in attached.flat_map(|attached| &mut attached.aliases).filter(|alias| *alias == short)
+    {
         *alias = service.short_name.to_string();
     }
 }

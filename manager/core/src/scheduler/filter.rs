@@ -52,11 +52,13 @@ impl Rejection {
 
     /// Describes this reason without its subject, such as "lack memory".
     pub(super) fn predicate(&self, count: usize) -> String {
-        let verb = |one: &str, many: &str| (if count == 1 { one } else { many }).to_owned();
+        let verb =
+            |singular: &str, plural: &str| (if count == 1 { singular } else { plural }).to_owned();
         let scope = |topology: &str| match topology {
             "" => "on it".to_owned(),
             topology => format!("in its {topology}"),
         };
+
         match self {
             Self::Down => format!("{} down", verb("is", "are")),
             Self::NotActive(state) => format!("{} {state}", verb("is", "are")),
@@ -66,7 +68,9 @@ impl Rejection {
             Self::Platform => format!("{} on an unsupported platform", verb("is", "are")),
             Self::Image(platforms) => format!("cannot run an image for {platforms}"),
             Self::Encryption => "cannot encrypt network traffic".to_owned(),
-            Self::HostFeature(one) => format!("{} {}", verb("lacks", "lack"), one.description()),
+            Self::HostFeature(feature) => {
+                format!("{} {}", verb("lacks", "lack"), feature.description())
+            }
             Self::Cpu => format!("{} cpu", verb("lacks", "lack")),
             Self::Memory => format!("{} memory", verb("lacks", "lack")),
             Self::Pids => format!("{} pids", verb("lacks", "lack")),
@@ -184,7 +188,7 @@ pub(super) fn schedulable(node: &Node, is_last_resort: bool) -> Option<Rejection
 fn host_features(kind: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
     let mut required = kind.host_features.iter().copied();
     required
-        .find(|one| crate::rules::host_features::lacks(&load.node, *one))
+        .find(|feature| crate::rules::host_features::lacks(&load.node, *feature))
         .map(Rejection::HostFeature)
 }
 

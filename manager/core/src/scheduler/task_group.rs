@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use shoal_proto::v1::{
-    NodeAvailability, NodeState, PlacementStrategy, PortSpec, TaskSpec, TaskState,
+    Affinity, NodeAvailability, NodeState, PlacementStrategy, PortSpec, TaskSpec, TaskState,
 };
 use shoal_proto::{NodeId, ServiceId};
 
@@ -101,33 +101,20 @@ impl TaskGroup {
         colocations: &mut Colocations,
     ) -> Self {
         let placement = task.spec.placement();
-        let own = store.service(task.service).map(|service| service.spec.name.clone());
-        let affinities = placement.affinities.iter().map(|affinity| {
-            let topology = affinity.topology.parse::<Subject>().ok();
-            let target = store.service_by_name(&affinity.service).map(|service| service.id);
-            let mut affinities = AffinityRule {
-                service: affinity.service.clone(),
-                topology,
-                text: affinity.topology.clone(),
-                anti: affinity.anti,
-                preferred: affinity.preferred,
-                is_own: own.as_ref() == Some(&affinity.service),
-                counts: BTreeMap::new(),
-            };
-            for load in loads.iter() {
-                let count = target.map_or(0, |target| load.service_task_count(target));
-                if let Some(value) = affinities.value(&load.node).filter(|_| count > 0) {
-                    *affinities.counts.entry(value).or_default() += count;
-                }
-            }
-            affinities
-        });
+        let own_name = store.service(task.service).map(|service| service.spec.name.as_str());
+        let affinities = placement
+            .affinities
+            .iter()
+            .map(|affinity| AffinityRule::new(store, affinity, own_name, loads));
+
         let departing = departing_counts(store, task.service);
-        let stranded =
-            store.mirrored_volumes().filter(|one| one.mirror.iter().any(|own| own.last_resort));
+        let stranded = store
+            .mirrored_volumes()
+            .filter(|volume| volume.mirror.iter().any(|own| own.last_resort));
         let last_resorts = stranded
             .filter_map(|volume| volume.node)
             .filter(|node| store.is_last_resort(*node, &task.service_name));
+
         let levels = spread_levels(&task.spec);
         Self {
             service: task.service,
@@ -179,7 +166,8 @@ impl TaskGroup {
         if has_companions {
             self.providers = companions(store, task);
         }
-        self.colocated.iter_mut().for_each(|one| one.locate_task(store, placed, task.slot));
+        self.colocated.iter_mut().for_each(|service| service.locate_task(store, placed, task.slot));
+
         if let Some(node) =
             task.pinned_node.or_else(|| colocation::mirror_node(store, &self.colocated, task))
         {
@@ -190,6 +178,7 @@ impl TaskGroup {
                 .emptier_node(store, task, loads.at(index), loads, now)
                 .unwrap_or(index));
         }
+
         // A held task may inherit resources from its slot, so it cannot use the shared ranking.
         let is_like_others = self.volumes.iter().all(Requirement::allows_any_node)
             && !self.wants_mirror()
@@ -198,9 +187,22 @@ impl TaskGroup {
         if task.desired < TaskState::Running || !is_like_others {
             return self.scan(store, task, loads, now);
         }
+
+        self.best_ranked(store, task, loads, now)
+    }
+
+    /// Finds the best node in the ranking that the group's tasks share.
+    fn best_ranked(
+        &mut self,
+        store: &Store,
+        task: &Task,
+        loads: &Loads,
+        now: SystemTime,
+    ) -> Result<usize, Unschedulable> {
         if let Some(error) = &self.refusal {
             return Err(error.clone());
         }
+
         let mut tree = match self.tree.take() {
             Some(tree) => tree,
             None => {
@@ -211,6 +213,7 @@ impl TaskGroup {
         let refused = |index: usize| filter::rejection(self, task, loads.at(index), None).is_some();
         let found = tree.take(&refused, &|index| self.rank(loads.at(index), now));
         self.tree = Some(tree);
+
         match found {
             Some(index) => Ok(index),
             None => {
@@ -230,9 +233,11 @@ impl TaskGroup {
         loads: &Loads,
         now: SystemTime,
     ) -> Option<usize> {
-        let earlier = || task.predecessors.iter().filter_map(|one| store.task(one.task));
-        let was_refused = earlier().max_by_key(|one| one.order())?.state() == TaskState::Rejected;
-        let has_files = earlier().any(|one| one.had_container());
+        let earlier =
+            || task.predecessors.iter().filter_map(|predecessor| store.task(predecessor.task));
+        let was_refused = earlier().max_by_key(|old| old.order())?.state() == TaskState::Rejected;
+        let has_files = earlier().any(|old| old.had_container());
+
         earlier().filter(|last| last.had_container() || !has_files).find_map(|last| {
             // Never abandon anonymous volumes because of changed preferences or a rejection: any
             // local user can cause a rejection by binding a port.
@@ -241,6 +246,7 @@ impl TaskGroup {
             if last.moving || last.preempted || placement_changed {
                 return None;
             }
+
             let index = loads.index_of(last.node?)?;
             let load = loads.at(index);
             let refuses = may_leave
@@ -267,15 +273,17 @@ impl TaskGroup {
             counts.push(staying(load, group.service, &group.departing));
             counts
         };
-        let mut earlier = task.predecessors.iter().filter_map(|one| store.task(one.task));
+        let mut earlier =
+            task.predecessors.iter().filter_map(|predecessor| store.task(predecessor.task));
         let inherits = earlier.any(|last| {
-            last.has_anonymous_volumes()
-                || last.had_container() && last.spec_version == task.spec_version
+            let inherits_layer = last.had_container() && last.spec_version == task.spec_version;
+            last.has_anonymous_volumes() || inherits_layer
         });
         let is_alone = crowding(self, current).iter().all(|count| *count == 0);
         if inherits || is_alone || !is_movable(&task.spec) || !self.colocated.is_empty() {
             return None;
         }
+
         let index = self.scan(store, task, loads, now).ok()?;
         let best = loads.at(index);
         let (is_flapping, fails, ..) = self.rank(best, now);
@@ -297,6 +305,7 @@ impl TaskGroup {
         if store.has_failed_over(last) {
             return None;
         }
+
         // A start is not a failover: the user expects the data from before the stop.
         let is_start = last.state().is_terminal() && store.service(task.service)?.has_retired(last);
         let remedy = "drain the node to start without them";
@@ -346,10 +355,12 @@ impl TaskGroup {
     ) -> Result<usize, Unschedulable> {
         let mut refusals: BTreeMap<Rejection, usize> = BTreeMap::new();
         let mut best: Option<(_, usize)> = None;
-        let candidates: Vec<usize> = match self.volumes.iter().find_map(|one| one.only.as_ref()) {
-            Some(nodes) => nodes.iter().filter_map(|node| loads.index_of(*node)).collect(),
-            None => (0..loads.iter().count()).collect(),
-        };
+        let candidates: Vec<usize> =
+            match self.volumes.iter().find_map(|volume| volume.only.as_ref()) {
+                Some(nodes) => nodes.iter().filter_map(|node| loads.index_of(*node)).collect(),
+                None => (0..loads.iter().count()).collect(),
+            };
+
         for index in candidates {
             let load = loads.at(index);
             let handed_over = self.handed_over(store, task, load.node.id);
@@ -363,6 +374,7 @@ impl TaskGroup {
                 best = Some((rank, index));
             }
         }
+
         match best {
             Some((_, index)) => Ok(index),
             None => Err(self.explain(refusals, store)),
@@ -388,8 +400,9 @@ impl TaskGroup {
         let is_tight = !self.colocated.is_empty()
             && !colocation::have_capacity(&self.colocated, &self.spec, load);
         let unmet = unmet.count()
-            + self.colocated.iter().filter(|one| !one.fits(load)).count()
+            + self.colocated.iter().filter(|service| !service.fits(load)).count()
             + usize::from(is_tight);
+
         let departing = self.departing.get(&load.node.id).copied().unwrap_or(0);
         let staying = staying(load, self.service, &self.departing);
         let (first, second) = match self.packs {
@@ -429,6 +442,7 @@ impl TaskGroup {
         if task.desired >= TaskState::Running {
             return None;
         }
+
         let service = self.service;
         let by_slot = self.by_slot.get_or_insert_with(|| {
             let mut by_slot: BTreeMap<Slot, Vec<Arc<Task>>> = BTreeMap::new();
@@ -442,6 +456,7 @@ impl TaskGroup {
         if of_slot.is_empty() {
             return None;
         }
+
         let value = |affinities: &AffinityRule, node| affinities.value(store.node(node)?);
         let affinities = self.affinities.iter().map(|affinities| {
             match (affinities.is_own, value(affinities, node)) {
@@ -453,6 +468,7 @@ impl TaskGroup {
             }
         });
         let affinities = affinities.collect();
+
         let here = of_slot.into_iter().filter(|older| older.node == Some(node));
         let older: Vec<Arc<Task>> = here.cloned().collect();
         let amounts = older.iter().fold(Amounts::default(), |amounts, older| {
@@ -473,9 +489,9 @@ impl TaskGroup {
 
     fn explain(&self, refusals: BTreeMap<Rejection, usize>, store: &Store) -> Unschedulable {
         let mut details: Vec<_> =
-            self.volumes.iter().filter_map(|one| one.location(store)).collect();
+            self.volumes.iter().filter_map(|volume| volume.location(store)).collect();
         details.dedup();
-        details.extend(self.volumes.iter().find_map(|one| one.remedy(store)));
+        details.extend(self.volumes.iter().find_map(|volume| volume.remedy(store)));
         match details.is_empty() {
             true => Unschedulable::Filtered(refusals),
             false => Unschedulable::Pinned { refusals, details },
@@ -492,6 +508,7 @@ fn departing_counts(store: &Store, service: ServiceId) -> BTreeMap<NodeId, usize
         let newest = newest.entry(slot(task)).or_insert_with(|| task.order());
         *newest = (*newest).max(task.order());
     }
+
     let mut departing = BTreeMap::new();
     for task in store.service_tasks(service).filter(|task| task.holds_resources()) {
         let stays = task.is_live() && newest.get(&slot(task)) == Some(&task.order());
@@ -515,6 +532,28 @@ fn companions(store: &Store, task: &Task) -> Vec<(String, Option<Arc<Task>>)> {
 }
 
 impl AffinityRule {
+    /// Counts the tasks of the rule's target. `own_name` names the service that has the rule.
+    fn new(store: &Store, affinity: &Affinity, own_name: Option<&str>, loads: &Loads) -> Self {
+        let mut rule = Self {
+            service: affinity.service.clone(),
+            topology: affinity.topology.parse::<Subject>().ok(),
+            text: affinity.topology.clone(),
+            anti: affinity.anti,
+            preferred: affinity.preferred,
+            is_own: own_name == Some(affinity.service.as_str()),
+            counts: BTreeMap::new(),
+        };
+
+        let target = store.service_by_name(&affinity.service).map(|service| service.id);
+        for load in loads.iter() {
+            let count = target.map_or(0, |target| load.service_task_count(target));
+            if let Some(value) = rule.value(&load.node).filter(|_| count > 0) {
+                *rule.counts.entry(value).or_default() += count;
+            }
+        }
+        rule
+    }
+
     fn value(&self, node: &Node) -> Option<String> {
         match &self.topology {
             None => Some(node.id.to_string()),

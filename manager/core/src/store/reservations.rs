@@ -60,7 +60,8 @@ impl Store {
         own: Option<StackId>,
     ) -> impl Iterator<Item = (&Arc<Stack>, &PortSpec)> {
         let stacks = self.reserving_stacks(own);
-        let all = stacks.flat_map(|stack| stack.reserved.ports.iter().map(move |one| (stack, one)));
+        let all =
+            stacks.flat_map(|stack| stack.reserved.ports.iter().map(move |port| (stack, port)));
         all.filter(|(_, port)| port.published_port != 0)
     }
 
@@ -68,7 +69,8 @@ impl Store {
     /// of other stacks. A node knows only the ports that are in use.
     pub(crate) fn avoid_owned_ports(&self, service: ServiceId, ports: &mut [PortSpec]) {
         let own = self.service(service).and_then(|service| service.stack);
-        for port in ports.iter_mut().filter(|one| one.is_node_assigned() && one.published_from == 0)
+        for port in
+            ports.iter_mut().filter(|port| port.is_node_assigned() && port.published_from == 0)
         {
             let owned = self.reserving_stacks(own).flat_map(|stack| {
                 let used = self.stack_services(stack.id).flat_map(|other| other.chosen_ports());
@@ -110,9 +112,11 @@ impl Store {
                 return Some(found(Claim::Port(port.into()), stack, other.reservation_name()));
             }
         }
+
         let had = old.map_or(&[][..], Service::routes);
         let had: BTreeSet<_> = had.iter().map(|route| (&route.host, &route.path)).collect();
-        for route in new.routes().iter().filter(|one| !had.contains(&(&one.host, &one.path))) {
+        for route in new.routes().iter().filter(|route| !had.contains(&(&route.host, &route.path)))
+        {
             for stack in self.reserving_stacks(new.stack) {
                 let is_taken = |other: &&String| {
                     hosts_overlap(other, &route.host)
@@ -138,20 +142,26 @@ impl Store {
         if cluster_protocol(self) <= RELEASE_0_1_PROTOCOL {
             return Ok(());
         }
+
         let changed = events.iter().filter_map(|event| match event.key() {
             Key::Service(id) => Some(id),
             _ => None,
         });
-        let (mut stacks, mut former) = (BTreeSet::new(), Vec::new());
+
+        let mut stacks = BTreeSet::new();
+        let mut former = Vec::new();
         for id in changed.collect::<BTreeSet<_>>() {
-            let [old, new] = [before.service(id), self.service(id)].map(|one| one.map(|s| &**s));
+            let old = before.service(id).map(Arc::as_ref);
+            let new = self.service(id).map(Arc::as_ref);
             let conflict = new.and_then(|new| self.conflict_since(old, new, self.host_owner(new)));
             if let Some((claim, stack, _)) = conflict {
                 let (holder, by) = (Key::Stack(stack), Key::Service(id));
                 return Err(Conflict::Taken { claim: claim.into(), holder, by });
             }
-            let [had, has] = [old, new].map(|one| {
-                let claims = one.map(|one| (one.routes(), Vec::from_iter(one.chosen_ports())));
+
+            let [had, has] = [old, new].map(|version| {
+                let claims = version
+                    .map(|service| (service.routes(), Vec::from_iter(service.chosen_ports())));
                 claims.unwrap_or_default()
             });
             if had != has {
@@ -159,6 +169,7 @@ impl Store {
                 former.extend(before.service(id));
             }
         }
+
         for id in stacks {
             let Some(old) = self.stack(id).filter(|stack| !stack.removing).cloned() else {
                 continue;
@@ -198,6 +209,7 @@ impl Store {
                     && !before.never_held(service, port)
             }));
         }
+
         let mut used = BTreeSet::new();
         for service in self.stack_services(stack.id) {
             for route in service.routes() {
@@ -205,6 +217,7 @@ impl Store {
             }
             used.extend(service.chosen_ports().map(|port| sort_key(&port)));
         }
+
         ports.retain(|port| used.insert(sort_key(port)));
         ports.sort_by_cached_key(sort_key);
         StackReservations { hosts: hosts.into_iter().cloned().collect(), ports }
@@ -222,17 +235,20 @@ impl Store {
     /// depends only on replicated state, and not on the time.
     fn never_held(&self, service: &Service, port: &PortSpec) -> bool {
         let revisions = || self.revisions(service.id);
-        let has_converged = |one: &&Arc<Revision>| match port.mode() {
-            PublishMode::Ingress => !one.has_new_ports,
+        let has_converged = |revision: &&Arc<Revision>| match port.mode() {
+            PublishMode::Ingress => !revision.has_new_ports,
             PublishMode::Host => {
-                one.spec_version != service.spec_version
-                    && !revisions().any(|same| same.spec_version == one.spec_version && same.failed)
+                revision.spec_version != service.spec_version
+                    && !revisions()
+                        .any(|same| same.spec_version == revision.spec_version && same.failed)
             }
         };
-        let mut earlier = revisions().filter(has_converged).flat_map(|one| &one.spec.ports);
+        let mut earlier =
+            revisions().filter(has_converged).flat_map(|revision| &revision.spec.ports);
         if earlier.any(|old| sort_key(old) == sort_key(port)) {
             return false;
         }
+
         let tasks = || {
             let all = self.service_tasks(service.id);
             all.filter(|task| task.spec_version == service.spec_version)
@@ -242,12 +258,16 @@ impl Store {
                 && !task.status.error.is_empty()
         };
         let has_run = |task: &Arc<Task>| task.had_container() || task.state() == TaskState::Running;
+
         let id = service.id.to_string();
         let mut conflicts =
             self.nodes_with_port_conflicts().flat_map(|node| &node.status.port_conflicts);
-        (tasks().any(is_refused) && !tasks().any(has_run))
-            || (port.mode() == PublishMode::Ingress
-                && conflicts.any(|one| !one.loopback && one.service_id == id && one.is_for(port)))
+        let has_no_started_task = tasks().any(is_refused) && !tasks().any(has_run);
+        let is_held_on_host = port.mode() == PublishMode::Ingress
+            && conflicts.any(|conflict| {
+                !conflict.loopback && conflict.service_id == id && conflict.is_for(port)
+            });
+        has_no_started_task || is_held_on_host
     }
 }
 
@@ -264,7 +284,9 @@ pub(crate) fn subtract_ranges(
 ) -> Vec<RangeInclusive<u32>> {
     let mut others = others.to_vec();
     others.sort_by_key(|other| *other.start());
-    let ((mut next, last), mut parts) = (range.into_inner(), Vec::new());
+
+    let (mut next, last) = range.into_inner();
+    let mut parts = Vec::new();
     for other in others {
         parts.push(next..=last.min(other.start().saturating_sub(1)));
         next = next.max(other.end().saturating_add(1));

@@ -5,7 +5,7 @@ use shoal_proto::PROTOCOL_VERSION;
 use super::ownership::cluster_at;
 use super::*;
 use crate::dispatch::catalog::{Catalog, discovery};
-use crate::rules::ingress::{compatibility, list_routes};
+use crate::rules::ingress::list_routes;
 use crate::store::{Change, Key};
 
 /// Builds stack `a`, whose service `web` has a protected and an open route.
@@ -96,25 +96,14 @@ fn service_with_the_same_full_name_cannot_replace_the_auth_service() {
 }
 
 #[test]
-fn older_nodes_and_clients_cannot_drop_the_check() {
-    assert_rejected(&mut cluster_at(9), "http://auth", "upgrade all managers");
-    let (cluster, mut old) = (&mut cluster_at(PROTOCOL_VERSION), node(1));
-    old.description.protocol = 9;
-    cluster.put(old.clone());
-    assert_rejected(cluster, "http://auth", "upgrade node node-1");
-    cluster.delete(Key::Node(old.id));
+fn older_clients_cannot_drop_the_check() {
+    let cluster = &mut cluster_at(PROTOCOL_VERSION);
     publish(cluster, protected("http://auth"));
-    assert!(compatibility::node_error(&cluster.store, &old).is_some());
-    for sent in ["a_web", "a_auth"].map(|name| frontend(cluster, name)) {
-        assert!(
-            sent.routes.iter().all(|route| !route.allow.is_empty() && route.basic_auth.is_some())
-        );
-        assert!(sent.http_routes().iter().all(|route| route.allow.is_empty()));
-    }
+
     let stored = &*cluster.store.service_by_name("a_web").unwrap().spec;
     let mut returned = stored.clone();
     returned.routes[0].forward_auth = None;
-    compatibility::restore_options(stored, &mut returned);
+    crate::deploy::restore_unknown_fields(9, stored, &mut returned);
     assert_eq!(&returned, stored);
 }
 

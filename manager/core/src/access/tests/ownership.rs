@@ -269,7 +269,7 @@ fn automatic_rollback_cannot_restore_a_released_port() {
 }
 
 #[test]
-fn old_tokens_have_broad_grants_and_old_managers_see_no_new_data() {
+fn old_tokens_have_broad_grants_until_they_are_narrowed() {
     let id = TokenId::from_bits(1).to_string();
     let public = v1::ApiToken {
         id,
@@ -279,21 +279,21 @@ fn old_tokens_have_broad_grants_and_old_managers_see_no_new_data() {
         ..Default::default()
     };
     let stored = v1::StoredToken { token: Some(public), ..Default::default() };
-    let old = Token::try_from(stored.clone()).unwrap();
+    let old = Token::try_from(stored).unwrap();
     assert_eq!(old.access.grants, ["domain=*", "network=x", "port=1024-65535"]);
-    assert_eq!(v1::StoredToken::from(&old), stored);
+    assert_eq!(Token::try_from(v1::StoredToken::from(&old)).unwrap(), old);
 
-    let (mixed, broad) = (&mut cluster_at(9), ["domain=*".to_owned()]);
-    assert!(token::with_grants(&mixed.store, &old, &[], &broad).is_err());
-    assert_eq!(try_deploy(mixed, &stack("a", &[port(8080)], &["x.org"]), &[]), "ok");
-    assert_eq!(try_deploy(mixed, &stack("a", &[port(22)], &[]), &[]), "port=22");
-    deploy_as_admin(mixed, stack("a", &[port(8080)], &[]));
-    deploy_as_admin(mixed, stack("a", &[], &[]));
-    assert_eq!(mixed.store.stack_by_name("a").unwrap().reserved, Default::default());
-
-    let narrowed = token::with_grants(&cluster_at(10).store, &old, &[], &broad).unwrap();
+    let narrowed = token::with_grants(&old, &[], &["domain=*".to_owned()]).unwrap();
     let read = Token::try_from(v1::StoredToken::from(&narrowed)).unwrap();
     assert_eq!(read.access.grants, ["network=x", "port=1024-65535"]);
+}
+
+#[test]
+fn log_of_release_0_1_is_replayed_without_reservations() {
+    let cluster = &mut cluster_at(9);
+    deploy_as_admin(cluster, stack("a", &[port(8080)], &["x.org"]));
+    deploy_as_admin(cluster, stack("a", &[], &[]));
+    assert_eq!(cluster.store.stack_by_name("a").unwrap().reserved, Default::default());
 }
 
 #[test]

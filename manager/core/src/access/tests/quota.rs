@@ -35,7 +35,6 @@ fn quota_counts_each_task_with_its_spec() {
     let cluster = &mut cluster_at(PROTOCOL_VERSION);
     assert_needs(cluster, &sized(0, 5001), "quota-tasks=10000");
     assert_needs(cluster, &sized(100, 600), "quota-size=100MiB");
-    assert_eq!(try_deploy(&mut cluster_at(9), &sized(100, 6000), &[]), "ok");
 }
 
 #[test]

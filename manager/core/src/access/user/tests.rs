@@ -104,16 +104,6 @@ fn session_is_renewed_on_use_and_expires_after_90_idle_days() {
 }
 
 #[test]
-fn invitation_is_refused_while_a_manager_is_too_old() {
-    let (mut cluster, mut old) = (Cluster::default(), edge_cluster(&[]));
-    old.state.protocol = 9;
-    cluster.put(old);
-    let result =
-        cluster.with(|store, context| invite(store, context, ADMIN, "a", Access::default()));
-    assert!(matches!(result, Err(UserError::Inactive)));
-}
-
-#[test]
 fn link_for_another_user_ends_with_the_admin_role_of_its_issuer() {
     let mut cluster = team();
     let (viewer, mut admin) = (record(&cluster, "ann"), record(&cluster, "ann"));

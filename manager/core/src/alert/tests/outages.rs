@@ -147,20 +147,15 @@ fn replacement_that_does_not_start_is_an_outage() {
 }
 
 #[test]
-fn full_disk_is_critical_once_all_managers_know_the_condition() {
-    let cases = [
-        (Fixture::upgraded(), AlertSeverity::Critical),
-        (Fixture::default(), AlertSeverity::Warning),
-    ];
-    for (mut fixture, severity) in cases {
-        for (condition, count) in [(NodeCondition::Restarting, 0), (NodeCondition::DiskFull, 1)] {
-            let mut node = node(1);
-            node.status.unschedulable_reason = Some(condition.with_message(String::new()));
-            fixture.cluster.put(node);
-            assert_eq!(fixture.after(1).len(), count);
-        }
-        assert_eq!(fixture.cluster.store.alerts().next().unwrap().severity, severity);
+fn full_disk_is_critical() {
+    let mut fixture = Fixture::upgraded();
+    for (condition, count) in [(NodeCondition::Restarting, 0), (NodeCondition::DiskFull, 1)] {
+        let mut node = node(1);
+        node.status.unschedulable_reason = Some(condition.with_message(String::new()));
+        fixture.cluster.put(node);
+        assert_eq!(fixture.after(1).len(), count);
     }
+    assert_eq!(fixture.cluster.store.alerts().next().unwrap().severity, AlertSeverity::Critical);
 }
 
 #[test]

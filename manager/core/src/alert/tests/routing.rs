@@ -83,8 +83,6 @@ fn notifiers_get_only_their_stacks_and_severities() {
 #[test]
 fn settings_that_would_be_ignored_are_refused() {
     let (hook, heartbeat) = (NotifierKind::Webhook, NotifierKind::Heartbeat);
-    let outdated = add(&mut Fixture::new(), "new", hook, |options| options.deploys = true);
-    assert_eq!(outdated, Err(NotifierError::OutdatedManagers));
     let fixture = &mut upgraded();
     add(fixture, "new", heartbeat, |options| options.deploys = true).unwrap_err();
     add(fixture, "new", heartbeat, |options| options.heartbeat_interval = Some(Default::default()))

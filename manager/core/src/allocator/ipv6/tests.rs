@@ -3,11 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use shoal_proto::v1::{NetworkAttachmentSpec, NetworkSpec, NodeRole, TaskState};
+use shoal_proto::v1::{NetworkAttachmentSpec, NetworkSpec, TaskState};
 use shoal_proto::{ContainerId, NetworkId, NodeId, TaskId};
 
 use crate::allocator::Allocator;
-use crate::rules::version;
 use crate::standalone_container::{AttachmentRequest, set_networks};
 use crate::store::{Attachment, Change, Changes, Key};
 use crate::testing::{
@@ -151,24 +150,6 @@ fn replacing_a_task_keeps_the_lease_and_the_network() {
 }
 
 #[test]
-fn leases_and_outdated_nodes_exclude_each_other() {
-    let mut cluster = cluster(|_| {});
-    // A later cluster refuses a node of protocol version 9 in any case.
-    let mut record = edge_cluster(&[]);
-    record.state.protocol = 10;
-    cluster.put(record);
-
-    assert!(version::check_node(&cluster.store, 9, NodeRole::Worker).is_ok());
-    attach(&mut cluster, 1, "", "fd00::100").unwrap();
-    assert!(version::check_node(&cluster.store, 9, NodeRole::Worker).is_err());
-    let mut old = node(2);
-    old.description.protocol = 9;
-    cluster.put(old);
-    assert!(attach(&mut cluster, 2, "", "fd00::200").unwrap_err().contains("upgrade"));
-    attach(&mut cluster, 2, "", "fd00::20").unwrap();
-}
-
-#[test]
 fn random_requests_keep_addresses_unique_and_stable() {
     let (mut random, mut held) = (Lcg(1), BTreeMap::new());
     let mut cluster = cluster(|spec| spec.subnet6 = "fd00::/124".to_owned());
@@ -188,7 +169,7 @@ fn random_requests_keep_addresses_unique_and_stable() {
         for (id, both) in &held {
             let container = cluster.store.container(ContainerId::from_bits(*id)).unwrap();
             assert_eq!(addresses(&cluster, &container.networks), *both);
-            assert!(both.split(' ').all(|one| seen.insert(one)), "{held:?}");
+            assert!(both.split(' ').all(|address| seen.insert(address)), "{held:?}");
         }
     }
 }

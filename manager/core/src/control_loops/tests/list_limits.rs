@@ -117,7 +117,7 @@ fn every_list_is_harmless_at_its_limit_and_rejected_beyond() {
         let spec = sample::stack(&path, limit);
         assert_eq!(check_request(&spec), Ok(()), "{name}");
         let mut leader = Leader::new(3);
-        // Some fields need a cluster of the current protocol version.
+        // Reservations apply only in a bootstrapped cluster.
         leader.put(edge_cluster(&[]));
         match leader.try_deploy(&spec) {
             Ok(()) => {

@@ -28,7 +28,8 @@ fn set(
 ) -> Result<SetRunStateResponse, RunStateError> {
     let (result, changes) = leader.cluster.propose(|store, context, changes| {
         let services = store.services().map(Arc::as_ref);
-        let services = services.filter(|one| names.is_empty() || names.contains(&&*one.short_name));
+        let services =
+            services.filter(|service| names.is_empty() || names.contains(&&*service.short_name));
         set_run_state(store, services.collect(), state, context, changes)
     });
     result.inspect(|_| leader.commit(changes))
@@ -201,12 +202,11 @@ fn start_waits_for_the_node_that_has_the_anonymous_volumes() {
 }
 
 #[test]
-fn unfinished_update_and_old_managers_prevent_a_restart() {
+fn unfinished_update_prevents_a_restart() {
     let mut spec = app();
     let mut leader = deployed(&spec);
     set_image(&mut spec, "web", "app:2");
     leader.deploy(&spec);
     let refusal = RunStateError::UnfinishedUpdate("app_web".to_owned());
     assert_eq!(set(&mut leader, ALL, Restarting), Err(refusal));
-    assert_eq!(set(&mut Leader::new(1), ALL, Restarting), Err(RunStateError::OutdatedManagers));
 }

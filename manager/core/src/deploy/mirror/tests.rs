@@ -99,8 +99,7 @@ fn problem(edit: impl FnOnce(&mut StackSpec)) -> Option<MirrorProblem> {
 
 #[test]
 fn refuses_volumes_that_cannot_be_mirrored() {
-    use MirrorProblem::{Conflict, External, Global, Size, Unsupported};
-    assert_eq!(deploy(&mut cluster_at(9), &app(1)), Err(Unsupported.of(NAME)));
+    use MirrorProblem::{Conflict, External, Global, Size};
     assert_eq!(problem(|spec| spec.volumes[0].mirror_bytes = u64::MAX), Some(Size(InvalidSize)));
     assert_eq!(problem(|spec| spec.volumes[0].external = true), Some(External));
     assert_eq!(
@@ -167,7 +166,8 @@ fn unchanged_file_converts_the_volume_once_its_node_is_capable() {
 
     let mut tracker =
         Tracker::new(Vec::new(), Duration::ZERO).with_conversions(second.converted_volumes);
-    let mut state = |one: &Cluster| tracker.poll(&one.store, one.now, Duration::ZERO).state();
+    let mut state =
+        |cluster: &Cluster| tracker.poll(&cluster.store, cluster.now, Duration::ZERO).state();
     assert_eq!(state(&cluster), RolloutState::InProgress);
     let id = record(&cluster).operation.unwrap().id;
     cluster.commit(|store, context, changes| {

@@ -21,6 +21,7 @@ pub(crate) fn frontend(store: &Store, service: &Service) -> ServiceFrontend {
     let ingress = service.ports.iter().filter(|port| port.mode() == PublishMode::Ingress);
     let host = service.spec.ports.iter().filter(|port| port.mode() == PublishMode::Host);
     let ports = ingress.chain(host.filter(|_| !service.removing)).cloned().collect();
+
     ServiceFrontend {
         password_files: backends::files(store, service, &routes),
         routes,
@@ -52,15 +53,16 @@ pub(crate) fn http_ingress(object: &Object) -> Option<Change> {
             crate::rules::floating_address::node_settings(cluster.state.ingress.as_ref()?)
                 .map(Change::IngressSettings)
         }
-        Object::Certificate(one) if !one.unused => Some(Change::Certificate(ProxyCertificate {
-            id: one.id.to_string(),
-            host: one.status.host.clone(),
-            pem: one
-                .pem
-                .clone()
-                .filter(|_| !crate::rules::ingress::certificates::is_for_dashboard(one)),
-            challenges: one.challenges.clone(),
-        })),
+        Object::Certificate(certificate) if !certificate.unused => {
+            Some(Change::Certificate(ProxyCertificate {
+                id: certificate.id.to_string(),
+                host: certificate.status.host.clone(),
+                pem: certificate.pem.clone().filter(|_| {
+                    !crate::rules::ingress::certificates::is_for_dashboard(certificate)
+                }),
+                challenges: certificate.challenges.clone(),
+            }))
+        }
         _ => None,
     }
 }

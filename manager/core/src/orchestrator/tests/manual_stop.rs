@@ -1,6 +1,5 @@
 //! Tests for manually stopped containers. Every pass has a new leader.
 
-use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::v1::{
     Dependency, ManualState, ManualStop, NodeAvailability, NodeState, RunState, TaskState,
 };
@@ -60,18 +59,12 @@ fn stopped_container_keeps_its_slot_and_is_not_expected_to_run() {
 }
 
 #[test]
-fn replacement_inherits_the_stop_and_is_withheld_from_old_nodes() {
-    for (is_lost, protocol, expected) in [
-        (false, PROTOCOL_VERSION, TaskState::Running),
-        (true, PROTOCOL_VERSION, TaskState::Running),
-        (false, 9, TaskState::Ready),
-    ] {
+fn replacement_inherits_the_stop() {
+    for is_lost in [false, true] {
         let mut cluster = stopped();
         let old = last(&cluster).id;
         evict(&mut cluster, is_lost);
-        let mut other = node(2);
-        other.description.protocol = protocol;
-        cluster.put(other);
+        cluster.put(node(2));
         let new = placed(last(&cluster), 2, TaskState::Ready);
         cluster.put(new);
         reconcile(&mut cluster);
@@ -82,7 +75,7 @@ fn replacement_inherits_the_stop_and_is_withheld_from_old_nodes() {
             reconcile(&mut cluster);
         }
         let new = last(&cluster);
-        assert_eq!((new.manual_stop, new.desired), (ManualStop::Inherited, expected));
+        assert_eq!((new.manual_stop, new.desired), (ManualStop::Inherited, TaskState::Running));
         assert!(manual_stop::is_stopped_by_operator(&cluster.store, &web(&cluster)));
     }
 }

@@ -34,7 +34,6 @@ fn deploy(cluster: &mut Cluster, closed_on: Option<u128>) -> Result<(), CutoverE
 
 #[test]
 fn a_deploy_neither_opens_nor_closes_an_existing_stack() {
-    assert_eq!(deploy(&mut cluster_at(9), Some(1)), Err(CutoverError::Outdated));
     let cluster = &mut cluster_at(PROTOCOL_VERSION);
     assert_eq!(deploy(cluster, Some(3)), Err(CutoverError::UnknownNode));
     deploy(cluster, Some(1)).unwrap();

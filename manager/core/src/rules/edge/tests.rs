@@ -5,7 +5,6 @@ use shoal_proto::v1::{FormerNode, HostCheck, NodeRole, PortConflict, PortSpec};
 use super::*;
 use crate::node::{NodeError, NodeUpdate, remove, update};
 use crate::rules::host_firewall::is_blocked_everywhere;
-use crate::rules::version::{VersionError, check_node};
 use crate::testing::{Cluster, edge_cluster, node, port, service, spec_of};
 
 const LABELED: &str = "node.labels.edge==true";
@@ -69,21 +68,6 @@ fn constraints_must_be_unforgeable_and_match_a_ready_node() {
     edit(&mut cluster, 1, |node| node.status.set_state(NodeState::Down));
     edit(&mut cluster, 2, |node| node.description.labels = [("edge".into(), "true".into())].into());
     assert!(matches!(check(&cluster, LABELED), Err(EdgeError::NoMatch(_))));
-}
-
-#[test]
-fn old_nodes_and_edge_constraints_exclude_each_other() {
-    let mut cluster = cluster(LABELED, 1);
-    // A later cluster refuses a node of protocol version 9 in any case.
-    let mut record = edge_cluster(&[LABELED]);
-    record.state.protocol = 10;
-    cluster.put(record);
-
-    let joins = [9, 10].map(|found| check_node(&cluster.store, found, NodeRole::Worker));
-    assert_eq!(joins, [Err(VersionError::IgnoresEdgeNodes), Ok(())]);
-    edit(&mut cluster, 2, |node| node.description.protocol = 9);
-    assert_eq!(check(&cluster, LABELED), Err(EdgeError::OutdatedNodes("node-2".to_owned())));
-    assert_eq!(check_constraints(&cluster.store, &[]), Ok(()));
 }
 
 #[test]

@@ -45,16 +45,19 @@ pub(super) enum Fitness {
 pub(super) fn fitness(store: &Store, node: &Node, address: &FloatingAddress) -> Fitness {
     let report = report(node, address);
     let is_blocked = |port: &u16| host_firewall::blocking(node, &format!("{port}/tcp")).is_some();
+    let has_blocked_port =
+        store.has_routes() && ingress::settings(store).ports().iter().any(is_blocked);
+    let has_proxy_failed = report.is_some_and(|report| report.proxy_unresponsive)
+        || node.status.warnings.as_ref().is_some_and(|all| !all.ingress.is_empty())
+        || has_blocked_port;
+
     if node.status.state() == NodeState::Down
-        || report.is_some_and(|one| one.state() == AddressState::Unavailable)
+        || report.is_some_and(|report| report.state() == AddressState::Unavailable)
     {
         Fitness::Unusable
     } else if node.is_shutting_down() {
         Fitness::ShuttingDown
-    } else if report.is_some_and(|one| one.proxy_unresponsive)
-        || node.status.warnings.as_ref().is_some_and(|all| !all.ingress.is_empty())
-        || (store.has_routes() && ingress::settings(store).ports().iter().any(is_blocked))
-    {
+    } else if has_proxy_failed {
         Fitness::ProxyFailed
     } else if node.spec.availability() == NodeAvailability::Drain {
         Fitness::Drained
@@ -85,7 +88,7 @@ pub fn reconcile(
     changes: &mut Changes,
 ) {
     let mut addresses = all(store).to_vec();
-    for (index, old) in all(store).iter().enumerate().filter(|(_, one)| !one.suspended) {
+    for (index, old) in all(store).iter().enumerate().filter(|(_, floating)| !floating.suspended) {
         let is_new = old
             .since
             .as_ref()
@@ -93,6 +96,7 @@ pub fn reconcile(
         if old.generation == 0 && is_new && awaits_reports(store, old) {
             continue;
         }
+
         let successor = successor(store, old, &addresses, contact);
         let new = &mut addresses[index];
         new.unverified &= holder_state(store, old) != Some(AddressState::Held);
@@ -105,6 +109,7 @@ pub fn reconcile(
             new.since = Some(timestamp(context.now));
         }
     }
+
     if addresses != all(store) {
         ingress::edit_state(store, context, changes, |state| state.addresses = addresses);
     }
@@ -118,11 +123,12 @@ fn successor(
 ) -> Option<NodeId> {
     let is_alive = |node: &Node| {
         node.is_restarting()
-            || contact(node.id).is_some_and(|one| {
-                let is_missing = node.raft_id.is_some() && !one.has_session;
-                one.silence < if is_missing { MANAGER_TIMEOUT } else { HOLDER_TIMEOUT }
+            || contact(node.id).is_some_and(|contact| {
+                let is_missing = node.raft_id.is_some() && !contact.has_session;
+                contact.silence < if is_missing { MANAGER_TIMEOUT } else { HOLDER_TIMEOUT }
             })
     };
+
     let is_displaced = holder_state(store, address) == Some(AddressState::Displaced);
     let current = holder(store, address)
         .filter(|node| !is_displaced && is_alive(node) && edge::includes(store, node))
@@ -130,17 +136,21 @@ fn successor(
     if current == Fitness::Healthy {
         return None;
     }
+
     let responsive = candidates(store, address).filter(|node| {
-        contact(node.id).is_some_and(|one| one.has_session && one.silence < CANDIDATE_TIMEOUT)
+        contact(node.id)
+            .is_some_and(|contact| contact.has_session && contact.silence < CANDIDATE_TIMEOUT)
     });
-    let is_ipv6 = |one: &FloatingAddress| one.address.contains(':');
+    let is_ipv6 = |floating: &FloatingAddress| floating.address.contains(':');
     let ranks = responsive.map(|node| {
         let id = node.id.to_string();
-        let lacks_it = report(node, address).is_none_or(|one| one.state() != AddressState::Held);
-        let conflicts = node.status.port_conflicts.iter().filter(|one| !one.loopback).count();
+        let lacks_it =
+            report(node, address).is_none_or(|report| report.state() != AddressState::Held);
+        let conflicts =
+            node.status.port_conflicts.iter().filter(|conflict| !conflict.loopback).count();
         let load = others
             .iter()
-            .filter(|one| one.node_id == id && is_ipv6(one) == is_ipv6(address))
+            .filter(|other| other.node_id == id && is_ipv6(other) == is_ipv6(address))
             .count();
         (fitness(store, node, address), lacks_it, conflicts, load, &node.spec.name, node.id)
     });
@@ -152,8 +162,10 @@ fn successor(
 pub fn is_moving(store: &Store) -> bool {
     all(store).iter().any(|address| {
         let Some(node) = holder(store, address) else { return false };
-        let (current, status) = (fitness(store, node, address), super::status(store, address));
-        (!status.active && status.error.is_empty())
+        let current = fitness(store, node, address);
+        let status = super::status(store, address);
+        let is_arriving = !status.active && status.error.is_empty();
+        is_arriving
             || candidates(store, address).any(|other| fitness(store, other, address) < current)
     })
 }
@@ -184,8 +196,10 @@ impl WebhookCall {
             return;
         }
         ingress::edit_state(store, context, changes, |state| {
-            let address = state.addresses.iter_mut().find(|one| one.address == self.address);
-            if let Some(address) = address.filter(|one| one.generation == self.generation) {
+            let address =
+                state.addresses.iter_mut().find(|floating| floating.address == self.address);
+            if let Some(address) = address.filter(|floating| floating.generation == self.generation)
+            {
                 error.unwrap_or_default().clone_into(&mut address.webhook_error);
                 if error.is_none() {
                     address.confirmed_generation = self.generation;
@@ -198,16 +212,16 @@ impl WebhookCall {
 /// Returns the calls for the addresses that a node holds and the webhook has not confirmed.
 #[must_use]
 pub fn webhook_calls(store: &Store) -> Vec<WebhookCall> {
-    let due = all(store).iter().filter(|one| {
-        one.confirmed_generation != one.generation
-            && holder_state(store, one) == Some(AddressState::Held)
+    let due = all(store).iter().filter(|floating| {
+        floating.confirmed_generation != floating.generation
+            && holder_state(store, floating) == Some(AddressState::Held)
     });
-    due.filter_map(|one| {
+    due.filter_map(|floating| {
         Some(WebhookCall {
             webhook: webhook(store)?.clone(),
-            address: one.address.clone(),
-            generation: one.generation,
-            node: holder(store, one)?.clone(),
+            address: floating.address.clone(),
+            generation: floating.generation,
+            node: holder(store, floating)?.clone(),
         })
     })
     .collect()

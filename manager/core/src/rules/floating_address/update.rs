@@ -107,6 +107,7 @@ pub fn update(
     if store.is_paused() && !request.add.is_empty() {
         return Err(AddressError::Paused);
     }
+
     let mut addresses = all(store).to_vec();
     for text in &request.remove {
         let ip = parse(text)?;
@@ -114,45 +115,60 @@ pub fn update(
         if !contains(store, &address) {
             return Err(AddressError::Unknown(ip));
         }
-        addresses.retain(|one| one.address != address);
+        addresses.retain(|floating| floating.address != address);
     }
     for text in &request.add {
-        let ip = parse(text)?;
-        let address = ip.to_string();
-        addresses.retain(|one| one.address != address || !one.suspended);
-        if addresses.iter().any(|one| one.address == address) {
-            continue;
-        }
-        if let Some(owner) = owner(store, ip) {
-            return Err(AddressError::InUse(ip, owner));
-        }
-        if addresses.len() >= MAX_ADDRESSES {
-            return Err(AddressError::TooMany);
-        }
-        addresses.push(FloatingAddress {
-            address,
-            key: format!("{:032x}", context.bits()),
-            unverified: true,
-            since: Some(timestamp(context.now)),
-            ..FloatingAddress::default()
-        });
+        add(store, &mut addresses, parse(text)?, context)?;
     }
+
     if super::webhook(store).is_some()
-        && request.webhook.as_ref().is_some_and(|one| one.url.is_empty())
-        && let Some(routed) = addresses.iter().find(|one| !is_on_subnet(store, one))
+        && request.webhook.as_ref().is_some_and(|webhook| webhook.url.is_empty())
+        && let Some(routed) = addresses.iter().find(|floating| !is_on_subnet(store, floating))
     {
         return Err(AddressError::NeedsWebhook(routed.address.clone()));
     }
+
     ingress::edit_state(store, context, changes, |state| {
         if let Some(webhook) = &request.webhook {
-            state.address_webhook = Some(webhook.clone()).filter(|one| !one.url.is_empty());
+            state.address_webhook = Some(webhook.clone()).filter(|webhook| !webhook.url.is_empty());
             for address in &mut addresses {
-                (address.confirmed_generation, address.webhook_error) = (0, String::new());
+                address.confirmed_generation = 0;
+                address.webhook_error = String::new();
             }
         }
         state.addresses = addresses;
         // The settings carry the assignments to the nodes.
         state.settings.get_or_insert_default();
+    });
+    Ok(())
+}
+
+/// Adds `ip` to `addresses` unless it is there. A suspended address is added again.
+fn add(
+    store: &Store,
+    addresses: &mut Vec<FloatingAddress>,
+    ip: IpAddr,
+    context: &mut Context<'_>,
+) -> Result<(), AddressError> {
+    let address = ip.to_string();
+    addresses.retain(|floating| floating.address != address || !floating.suspended);
+    if addresses.iter().any(|floating| floating.address == address) {
+        return Ok(());
+    }
+
+    if let Some(owner) = owner(store, ip) {
+        return Err(AddressError::InUse(ip, owner));
+    }
+    if addresses.len() >= MAX_ADDRESSES {
+        return Err(AddressError::TooMany);
+    }
+
+    addresses.push(FloatingAddress {
+        address,
+        key: format!("{:032x}", context.bits()),
+        unverified: true,
+        since: Some(timestamp(context.now)),
+        ..FloatingAddress::default()
     });
     Ok(())
 }

@@ -24,7 +24,9 @@ pub(crate) fn shares_namespace(spec: &TaskSpec) -> bool {
 }
 
 fn is_reachable(store: &Store, network: NetworkId) -> bool {
-    store.network(network).is_some_and(|one| !one.spec.internal && one.spec.lan.is_none())
+    store
+        .network(network)
+        .is_some_and(|network| !network.spec.internal && network.spec.lan.is_none())
 }
 
 /// Returns the spec that defines the network namespace of a service's tasks.
@@ -43,7 +45,8 @@ pub(crate) fn uses_host_network(store: &Store, service: &Service) -> bool {
 pub(crate) fn is_routable(store: &Store, service: &Service) -> bool {
     let mut attached = namespace_spec(store, service).into_iter().flat_map(|spec| &spec.networks);
     uses_host_network(store, service)
-        || attached.any(|one| one.network_id.parse().is_ok_and(|id| is_reachable(store, id)))
+        || attached
+            .any(|attachment| attachment.network_id.parse().is_ok_and(|id| is_reachable(store, id)))
 }
 
 /// A network namespace that a task has joined.
@@ -60,7 +63,7 @@ pub(crate) fn shared_namespace<'a>(
 ) -> Option<SharedNamespace<'a>> {
     let next = |task: &&'a Task| -> Option<&'a Task> {
         let service = mode(&task.spec).service()?;
-        let owner = task.colocated_tasks.iter().find(|one| one.service == service)?;
+        let owner = task.colocated_tasks.iter().find(|colocated| colocated.service == service)?;
         store.task(owner.task).filter(|owner| owner.holds_resources()).map(|owner| &**owner)
     };
     let first = shares_namespace(&task.spec).then_some(task);
@@ -68,10 +71,13 @@ pub(crate) fn shared_namespace<'a>(
     if mode(&owner.spec) == NamespaceMode::Host {
         return Some(SharedNamespace::Host);
     }
+
     let priority = |held: &&Attachment| {
         let id = held.network.to_string();
-        let attached = owner.spec.networks.iter().find(|one| one.network_id == id);
-        attached.and_then(|one| one.interface.as_ref()).map_or(0, |one| one.gateway_priority)
+        let attached = owner.spec.networks.iter().find(|requested| requested.network_id == id);
+        attached
+            .and_then(|requested| requested.interface.as_ref())
+            .map_or(0, |interface| interface.gateway_priority)
     };
     let reachable = owner.networks.iter().filter(|held| is_reachable(store, held.network));
     // Reverse, because `max_by_key` returns the last of equal elements.
@@ -93,6 +99,7 @@ pub(crate) fn files(
     let cas = routes.iter().flat_map(ca_references).map(|used| (used, true));
     let ids: BTreeMap<&String, bool> =
         passwords.chain(cas).map(|(used, is_ca)| (&used.payload_id, is_ca)).collect();
+
     let files = ids.into_iter().filter_map(|(id, is_ca)| {
         let data = &store.payload(id.parse().ok()?)?.data;
         let text =
@@ -100,6 +107,7 @@ pub(crate) fn files(
         Some((id.clone(), text))
     });
     let mut files: BTreeMap<String, String> = files.collect();
+
     for (id, former) in former_cas(store, service) {
         let former = former.parse().ok().and_then(|id| store.payload(id));
         // Only the current file counts against the quota.
@@ -120,7 +128,8 @@ fn former_cas<'a>(store: &'a Store, service: &'a Service) -> BTreeMap<&'a str, &
     if !matches!(service.update.state(), Updating | Paused | RollingBack | RollbackPaused) {
         return pairs;
     }
-    let former = store.revisions(service.id).rfind(|one| one.spec_version != service.spec_version);
+    let former =
+        store.revisions(service.id).rfind(|revision| revision.spec_version != service.spec_version);
     for old in former.into_iter().flat_map(|revision| &revision.spec.routes) {
         let Some(old_ca) = old.backend_ca() else { continue };
         let new = service.routes().iter().find(|new| new.host == old.host && new.path == old.path);

@@ -105,10 +105,16 @@ impl<'a> Check<'a> {
             .chain(super::dashboard::status(store))
             .chain(super::dashboard::next_status(store))
             .filter_map(|mut status| Some((status.route.take()?, status)))
-            .filter(|(one, _)| one.host == target.host || Some(&one.host) == wildcard.as_ref())
+            .filter(|(route, _)| {
+                route.host == target.host || Some(&route.host) == wildcard.as_ref()
+            })
             .collect();
-        routes.sort_by_key(|(one, _)| (one.host != target.host, std::cmp::Reverse(one.path.len())));
-        let shortest = routes.iter().map(|(one, _)| one.path.as_str()).min_by_key(|one| one.len());
+        routes.sort_by_key(|(route, _)| {
+            (route.host != target.host, std::cmp::Reverse(route.path.len()))
+        });
+
+        let shortest =
+            routes.iter().map(|(route, _)| route.path.as_str()).min_by_key(|path| path.len());
         let path = target.path.as_deref().or(shortest).unwrap_or("/").to_owned();
         Self { store, target, is_admin, routes, path }
     }
@@ -129,7 +135,8 @@ impl<'a> Check<'a> {
     /// Returns whether the request uses HTTPS, at the latest after the ingress has redirected it.
     fn ends_in_https(&self) -> bool {
         let route = self.matched().or(self.routes.last());
-        self.target.https == Some(true) || route.is_none_or(|(one, _)| one.tls() != RouteTls::None)
+        self.target.https == Some(true)
+            || route.is_none_or(|(route, _)| route.tls() != RouteTls::None)
     }
 
     fn starts_in_https(&self) -> bool {
@@ -152,6 +159,7 @@ impl<'a> Check<'a> {
         }
         self.judge_route(&mut report);
         self.judge_tasks(seen, &mut report);
+
         for step in [Step::Dns, Step::Ports, Step::Certificate, Step::Route, Step::Tasks] {
             if !report.0.iter().any(|result| result.step() == step) {
                 report.add(step, Outcome::Skipped, "not tested", "");
@@ -160,6 +168,7 @@ impl<'a> Check<'a> {
         let Report(mut results) = report;
         results.sort_by_key(|result| result.step);
         results.dedup();
+
         let failed = results.iter().find(|result| result.outcome() == Outcome::Failed);
         let scheme = if self.starts_in_https() { "https" } else { "http" };
         let port = self.target.port.map(|port| format!(":{port}")).unwrap_or_default();
@@ -180,12 +189,11 @@ struct Report(Vec<RouteCheckResult>);
 
 impl Report {
     fn add(&mut self, step: Step, outcome: Outcome, message: impl Into<String>, next_step: &str) {
-        let (message, next_step) = (message.into(), next_step.to_owned());
         self.0.push(RouteCheckResult {
             step: step.into(),
             outcome: outcome.into(),
-            message,
-            next_step,
+            message: message.into(),
+            next_step: next_step.to_owned(),
         });
     }
 }

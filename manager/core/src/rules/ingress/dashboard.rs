@@ -120,7 +120,8 @@ pub fn next_status(store: &Store) -> Option<RouteStatus> {
 }
 
 fn describe(store: &Store, domain: &DashboardDomain) -> RouteStatus {
-    let (route, settings) = (route(domain), settings(store));
+    let route = route(domain);
+    let settings = settings(store);
     let failure = health::blocked(store, settings.ports()[1]).unwrap_or_default();
     RouteStatus {
         url: route.url(&settings),
@@ -140,8 +141,7 @@ fn describe(store: &Store, domain: &DashboardDomain) -> RouteStatus {
 ///
 /// # Errors
 ///
-/// Returns an error if the request is invalid, the host or a port of the ingress is in use, or a
-/// node is outdated.
+/// Returns an error if the request is invalid, or the host or a port of the ingress is in use.
 pub fn set(
     store: &Store,
     request: &SetDashboardDomainRequest,
@@ -149,25 +149,13 @@ pub fn set(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<(), IngressError> {
-    let (host, old) = (request.host.as_str(), store.dashboard_domain());
+    let host = request.host.as_str();
+    let old = store.dashboard_domain();
     let Some(mut cluster) = store.cluster().map(|cluster| (**cluster).clone()) else {
         return Ok(());
     };
-    let mut new = domains(store).find(|known| known.host == host).cloned();
-    if new.is_none() && !host.is_empty() {
-        check_host_is_free(store, host, covers)?;
-        check_nodes(store)?;
-        let tls = if is_private_host(host) { RouteTls::Internal } else { RouteTls::Acme };
-        let passthrough_key = format!("{:032x}", context.bits());
-        new = Some(DashboardDomain { host: host.to_owned(), tls: tls.into(), passthrough_key });
-    }
-    if let (Some(new), Some(tls)) = (&mut new, request.tls) {
-        if !matches!(RouteTls::try_from(tls), Ok(RouteTls::Acme | RouteTls::Internal)) {
-            let value = request.tls().name().to_owned();
-            return Err(RouteError { field: "tls", value, expected: "acme or internal" }.into());
-        }
-        new.tls = tls;
-    }
+    let new = requested_domain(store, request, covers, context)?;
+
     if record(store, host).is_some_and(|record| !record.unused && record.status.failures > 0)
         && domains(store).any(|known| Some(known) == new.as_ref())
     {
@@ -176,6 +164,7 @@ pub fn set(
     if new.as_ref() == next(store).or(old) {
         return Ok(());
     }
+
     let ingress = cluster.state.ingress.get_or_insert_default();
     // The domain reaches the nodes as a part of the settings.
     ingress.settings.get_or_insert_default();
@@ -189,11 +178,39 @@ pub fn set(
     Ok(())
 }
 
+/// Returns the domain that `request` asks for, or `None` if it asks for the removal.
+fn requested_domain(
+    store: &Store,
+    request: &SetDashboardDomainRequest,
+    covers: &dyn Fn(&KeyPairPem) -> bool,
+    context: &mut Context<'_>,
+) -> Result<Option<DashboardDomain>, IngressError> {
+    let host = request.host.as_str();
+    let mut new = domains(store).find(|known| known.host == host).cloned();
+    if new.is_none() && !host.is_empty() {
+        check_host_is_free(store, host, covers)?;
+        check_nodes(store)?;
+        let tls = if is_private_host(host) { RouteTls::Internal } else { RouteTls::Acme };
+        let passthrough_key = format!("{:032x}", context.bits());
+        new = Some(DashboardDomain { host: host.to_owned(), tls: tls.into(), passthrough_key });
+    }
+
+    if let (Some(new), Some(tls)) = (&mut new, request.tls) {
+        if !matches!(RouteTls::try_from(tls), Ok(RouteTls::Acme | RouteTls::Internal)) {
+            let value = request.tls().name().to_owned();
+            return Err(RouteError { field: "tls", value, expected: "acme or internal" }.into());
+        }
+        new.tls = tls;
+    }
+    Ok(new)
+}
+
 /// Replaces the current domain if the next domain has its certificate.
 pub(super) fn activate_next(store: &Store, context: &Context<'_>, changes: &mut Changes) {
     let ready = next(store).filter(|next| {
-        record(store, &next.host)
-            .is_some_and(|one| !one.unused && one.pem.is_some() && one.status.failures == 0)
+        record(store, &next.host).is_some_and(|record| {
+            !record.unused && record.pem.is_some() && record.status.failures == 0
+        })
     });
     if let Some((next, cluster)) = ready.zip(store.cluster()) {
         let mut cluster = Cluster::clone(cluster);
@@ -206,8 +223,9 @@ fn activate(cluster: &mut Cluster, new: Option<DashboardDomain>) {
     let state = &mut cluster.state;
     let ingress = state.ingress.get_or_insert_default();
     // Links follow the domain, unless the URL only gives it another port.
-    let is_linked =
-        |one: &DashboardDomain| state.dashboard_url.starts_with(&format!("https://{}:", one.host));
+    let is_linked = |domain: &DashboardDomain| {
+        state.dashboard_url.starts_with(&format!("https://{}:", domain.host))
+    };
     let is_outdated = match (ingress.dashboard.as_ref(), &new) {
         (old, Some(new)) => old.is_none_or(|old| old.host != new.host) && !is_linked(new),
         (old, None) => old.is_some_and(is_linked),
@@ -215,7 +233,9 @@ fn activate(cluster: &mut Cluster, new: Option<DashboardDomain>) {
     if is_outdated {
         state.dashboard_url.clear();
     }
-    (ingress.dashboard, ingress.next_dashboard) = (new, None);
+
+    ingress.dashboard = new;
+    ingress.next_dashboard = None;
 }
 
 fn check_host_is_free(
@@ -231,10 +251,12 @@ fn check_host_is_free(
     if let Some(owner) = store.host_owners(&host).pop_first() {
         return Err(DomainError::Routed { host, owner }.into());
     }
-    let mut others = store.certificates().filter(|one| !one.unused && one.status.host != host);
-    let covering = others.find(|one| one.pem.as_ref().is_some_and(covers));
+
+    let mut others =
+        store.certificates().filter(|record| !record.unused && record.status.host != host);
+    let covering = others.find(|record| record.pem.as_ref().is_some_and(covers));
     let shared = dns::wildcard::find(store, &host).map(|(_, wildcard)| wildcard.to_owned());
-    match shared.or(covering.map(|one| one.status.host.clone())) {
+    match shared.or(covering.map(|record| record.status.host.clone())) {
         Some(certificate) => Err(DomainError::Covered { host, certificate }.into()),
         None => Ok(()),
     }

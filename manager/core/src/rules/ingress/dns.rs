@@ -126,22 +126,27 @@ pub fn any_provider_for<'a>(store: &'a Store, host: &str) -> Option<&'a DnsProvi
 pub fn writer<'a>(store: &'a Store, own: &'a DnsAccount, name: &str) -> Option<&'a DnsAccount> {
     let origin = own.provider.as_ref()?;
     let mut closer = closest(accounts(store), name);
-    closer.retain(|one| one.name != origin.name && zone_len(one, name) > zone_len(origin, name));
+    closer.retain(|provider| {
+        provider.name != origin.name && zone_len(provider, name) > zone_len(origin, name)
+    });
     if closer.is_empty() {
         return Some(own);
     }
+
     // A pattern that matches the text of another pattern also matches all of its names.
-    let target = closer.into_iter().find(|one| match origin.stacks.as_slice() {
-        [] => admits(one, "*"),
-        patterns => patterns.iter().all(|pattern| admits(one, pattern)),
+    let target = closer.into_iter().find(|provider| match origin.stacks.as_slice() {
+        [] => admits(provider, "*"),
+        patterns => patterns.iter().all(|pattern| admits(provider, pattern)),
     });
     account(store, &target?.name)
 }
 
 /// Returns whether two accounts send their requests to the same server.
-fn has_same_endpoint(one: &DnsAccount, other: &DnsAccount) -> bool {
-    let both = one.provider.as_ref().zip(other.provider.as_ref());
-    both.is_some_and(|(one, other)| one.kind == other.kind && one.endpoint == other.endpoint)
+fn has_same_endpoint(first: &DnsAccount, second: &DnsAccount) -> bool {
+    let both = first.provider.as_ref().zip(second.provider.as_ref());
+    both.is_some_and(|(first, second)| {
+        first.kind == second.kind && first.endpoint == second.endpoint
+    })
 }
 
 fn check(store: &Store, provider: &DnsProvider) -> Result<(), RouteError> {
@@ -150,6 +155,7 @@ fn check(store: &Store, provider: &DnsProvider) -> Result<(), RouteError> {
     };
     let DnsProvider { name, zones, stacks, wildcards, .. } = provider;
     let others: Vec<_> = providers(store).filter(|other| other.name != *name).collect();
+
     require(is_name(name), "name", name, "letters, digits, '_', '.' and '-'")?;
     require(!zones.is_empty(), "DNS provider", name, "at least one zone")?;
     require(others.len() < MAX_PROVIDERS, "DNS provider", name, "at most 100 providers")?;
@@ -161,6 +167,7 @@ fn check(store: &Store, provider: &DnsProvider) -> Result<(), RouteError> {
         let expected = "a name, or a pattern such as preview-*";
         require(is_name(&stack.replace('*', "x")), "stack", stack, expected)?;
     }
+
     for host in wildcards {
         let is_valid = host.starts_with('*') && check_host(host).is_ok();
         let expected = "*.DOMAIN in one of the provider's zones";
@@ -171,6 +178,7 @@ fn check(store: &Store, provider: &DnsProvider) -> Result<(), RouteError> {
         let is_free = others.iter().all(|other| !other.wildcards.contains(host));
         require(is_free, "wildcard", host, "a wildcard that no other provider has")?;
     }
+
     let waits = provider.propagation_timeout.iter().chain(&provider.propagation_delay);
     waits.map(std_duration).try_for_each(|wait| {
         require(wait <= MAX_WAIT, "propagation time", &format!("{wait:?}"), "at most 1h")
@@ -186,8 +194,11 @@ fn check(store: &Store, provider: &DnsProvider) -> Result<(), RouteError> {
 pub fn requested(store: &Store, request: &SetDnsProviderRequest) -> Result<DnsAccount, DnsError> {
     let provider = request.provider.clone().unwrap_or_default();
     check(store, &provider)?;
-    let (name, credentials) = (provider.name.clone(), request.credentials.trim().to_owned());
+
+    let name = provider.name.clone();
+    let credentials = request.credentials.trim().to_owned();
     let mut new = DnsAccount { provider: Some(provider), credentials };
+
     match (account(store, &name), request.replace) {
         (Some(_), false) => return Err(DnsError::Exists(name)),
         (None, true) => return Err(DnsError::NotFound(name)),
@@ -219,9 +230,10 @@ pub fn set(
         wildcard::check_provider(store, &provider)?;
     }
     replace(store, (&provider.name, Some(new)), request.force, context, changes)?;
-    let affected = store.certificates().filter(|one| {
-        (one.status.failures > 0 || !one.dns_challenges.is_empty())
-            && zone_len(&provider, &one.status.host).is_some()
+
+    let affected = store.certificates().filter(|record| {
+        (record.status.failures > 0 || !record.dns_challenges.is_empty())
+            && zone_len(&provider, &record.status.host).is_some()
     });
     for old in affected.take(MAX_RETRIES) {
         let mut record = (**old).clone();
@@ -259,7 +271,8 @@ fn replace(
 ) -> Result<(), DnsError> {
     let others = accounts(store).iter().filter(|account| name_of(account) != name);
     let mut after: Vec<DnsAccount> = others.cloned().chain(new).collect();
-    after.sort_by(|one, other| name_of(one).cmp(name_of(other)));
+    after.sort_by(|left, right| name_of(left).cmp(name_of(right)));
+
     let hosts = Vec::from_iter(hosts_losing_provider(store, &after));
     if !force && !hosts.is_empty() {
         let (listed, rest) = hosts.split_at(hosts.len().min(MAX_LISTED_HOSTS));
@@ -279,13 +292,14 @@ fn hosts_losing_provider<'a>(store: &'a Store, after: &[DnsAccount]) -> BTreeSet
         let routes = service.routes().iter().filter(|route| route.tls() == RouteTls::Acme);
         hosts.extend(routes.map(|route| route.host.as_str()).filter(|host| {
             let certificate = certificates::serving(store, host);
-            certificate.is_some_and(|one| !one.status.dns_provider.is_empty())
+            certificate.is_some_and(|record| !record.status.dns_provider.is_empty())
                 && provider_for(store, host, owner).is_some()
                 && !closest(after, host).iter().any(|provider| admits(provider, owner))
         }));
     }
+
     hosts.extend(store.dashboard_domain().map(|domain| domain.host.as_str()).filter(|host| {
-        store.certificate_by_host(host).is_some_and(|one| !one.status.dns_provider.is_empty())
+        store.certificate_by_host(host).is_some_and(|record| !record.status.dns_provider.is_empty())
             && any_provider_for(store, host).is_some()
             && closest(after, host).is_empty()
     }));

@@ -48,11 +48,12 @@ fn port_of<'a>(task: &'a Task, route: &HttpRoute) -> Option<&'a RoutedPort> {
 /// Returns whether a node is about to report the state of the route's port.
 pub(super) fn is_port_check_pending(store: &Store, service: &Service, route: &HttpRoute) -> bool {
     if let Some(auth) = store.auth_service(service, route)
-        && let Some(target) = route.forward_auth.as_ref().and_then(|one| one.target())
+        && let Some(target) = route.forward_auth.as_ref().and_then(|settings| settings.target())
         && is_port_check_pending(store, auth, &target)
     {
         return true;
     }
+
     let is_pending = |task: &Arc<Task>| {
         port_of(task, route).is_none_or(|port| {
             port.open
@@ -73,6 +74,7 @@ pub(super) fn blocked(store: &Store, port: u16) -> Option<Failure> {
             is_recent: true,
         });
     }
+
     let node = if edge::is_limited(store) { "edge node" } else { "node" };
     host_firewall::is_blocked_everywhere(store, &format!("{port}/tcp")).then(|| Failure {
         kind: RouteFailure::Blocked,
@@ -107,20 +109,38 @@ impl<'a> Reports<'a> {
         if let Some(failure) = forward_auth::outage(self.store, self, service, route) {
             return Some(failure);
         }
-        let (name, port) = (&service.spec.name, route.target_port()?);
+
+        let port = route.target_port()?;
         let mut closed = ready_tasks(self.store, service)
             .map(|task| port_of(task, route).filter(|port| !port.open));
         // The proxy tries the other tasks if one refuses a connection.
         if let Some(port) = closed.next()?.filter(|_| closed.all(|port| port.is_some())) {
-            return Some(refused(name, port));
+            return Some(refused(&service.spec.name, port));
         }
+
         if let Some(kind) = tls::failed_check(self.store, service, route) {
             let (reason, next_step) = tls::explain(kind, route)?;
             return Some(Failure { kind, reason, next_step, is_recent: true });
         }
-        let (report, node) = self.routes.get(&(&*route.host, &*route.path))?;
+
+        let &(report, node) = self.routes.get(&(&*route.host, &*route.path))?;
+        let kind = report.failure();
+        let (reason, next_step) = self.explain(kind, node, service, route, port)?;
+        Some(Failure { kind, reason, next_step, is_recent: report.recent })
+    }
+
+    /// Returns the reason and the next step for a failure that the proxy on `node` has reported.
+    fn explain(
+        &self,
+        kind: RouteFailure,
+        node: &Node,
+        service: &Service,
+        route: &HttpRoute,
+        port: u16,
+    ) -> Option<(String, String)> {
+        let name = &service.spec.name;
         let logs = format!("`ctl service logs {name}`");
-        let (reason, next_step) = match report.failure() {
+        let explanation = match kind {
             RouteFailure::Unspecified
             | RouteFailure::ConnectionRefused
             | RouteFailure::Blocked
@@ -132,7 +152,7 @@ impl<'a> Reports<'a> {
             | RouteFailure::BackendUntrusted
             | RouteFailure::BackendNameMismatch
             | RouteFailure::BackendExpired
-            | RouteFailure::BackendHandshake => tls::explain(report.failure(), route)?,
+            | RouteFailure::BackendHandshake => tls::explain(kind, route)?,
             RouteFailure::Unreachable
                 if super::backends::uses_host_network(self.store, service) =>
             {
@@ -174,7 +194,7 @@ impl<'a> Reports<'a> {
                 format!("Check the application's database and storage, and read {logs}."),
             ),
         };
-        Some(Failure { kind: report.failure(), reason, next_step, is_recent: report.recent })
+        Some(explanation)
     }
 }
 

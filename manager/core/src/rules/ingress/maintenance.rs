@@ -59,18 +59,23 @@ pub fn set(
     if let Some(page) = page {
         page.check()?;
     }
+
     let hosts: BTreeSet<&str> = routes(store, stack).map(|route| route.host.as_str()).collect();
     let mut entries = if host.is_empty() { Vec::new() } else { stack.maintenance.clone() };
-    entries.retain(|one| one.host.is_empty() || (one.host != *host && hosts.contains(&*one.host)));
-    let is_exempt = page.is_none() && entries.iter().any(|one| one.host.is_empty());
+    entries.retain(|entry| {
+        entry.host.is_empty() || (entry.host != *host && hosts.contains(&*entry.host))
+    });
+    let is_exempt = page.is_none() && entries.iter().any(|entry| entry.host.is_empty());
     if page.is_some() || is_exempt {
         entries.push(Maintenance { host: host.clone(), page: page.clone() });
         entries.sort_by(|a, b| a.host.cmp(&b.host));
     }
+
     // Exempting the last host ends the maintenance, which would otherwise surprise a later route.
     if is_exempt && routes(store, stack).all(|route| route.maintenance(&entries).is_none()) {
         entries.clear();
     }
+
     if page.is_some() && entries.iter().map(Message::encoded_len).sum::<usize>() > MAX_STACK_BYTES {
         return Err(MaintenanceError::TooLarge);
     }
@@ -89,12 +94,13 @@ fn select_stack<'a>(
         name if host.is_empty() => return Ok(&**lookup::stack(store, name)?),
         name => (vec![&**lookup::stack(store, name)?], format!("stack {name}")),
     };
+
     check_host(host)?;
     stacks.retain(|stack| routes(store, stack).any(|route| route.host == *host));
     match stacks[..] {
         [] => Err(MaintenanceError::UnknownHost { host: host.clone(), scope }),
         [stack] => Ok(stack),
-        _ => Err(MaintenanceError::SharedHost(join(stacks.iter().map(|one| &*one.spec.name)))),
+        _ => Err(MaintenanceError::SharedHost(join(stacks.iter().map(|stack| &*stack.spec.name)))),
     }
 }
 
@@ -103,14 +109,18 @@ fn describe(
     stack: &Stack,
     request: &SetMaintenanceRequest,
 ) -> SetMaintenanceResponse {
-    let (settings, mut response) = (super::settings(store), SetMaintenanceResponse::default());
+    let settings = super::settings(store);
+    let mut response = SetMaintenanceResponse::default();
     let is_selected = |route: &HttpRoute| request.host.is_empty() || route.host == request.host;
     for service in store.stack_services(stack.id) {
         let selected = service.routes().iter().filter(|route| is_selected(route));
         response.urls.extend(selected.clone().map(|route| route.url(&settings)));
-        let (name, mut ports) = (&service.spec.name, selected.filter_map(HttpRoute::target_port));
-        let is_published =
-            |port: &u16| service.spec.ports.iter().any(|one| one.target_port == u32::from(*port));
+
+        let name = &service.spec.name;
+        let mut ports = selected.filter_map(HttpRoute::target_port);
+        let is_published = |port: &u16| {
+            service.spec.ports.iter().any(|published| published.target_port == u32::from(*port))
+        };
         response.warnings.extend(match request.page {
             Some(_) => ports
                 .find(is_published)
@@ -120,6 +130,7 @@ fn describe(
             .then(|| format!("service {name} has no healthy task")),
         });
     }
+
     response.urls.sort();
     response
 }
@@ -156,8 +167,10 @@ pub(crate) fn of_service(store: &Store, service: &Service) -> Vec<Maintenance> {
 pub fn notes(store: &Store) -> Vec<String> {
     let stacks = store.stacks().filter(|stack| !stack.maintenance.is_empty());
     let notes = stacks.filter_map(|stack| {
-        let shown = routes(store, stack).filter(|one| one.maintenance(&stack.maintenance).is_some());
-        let (hosts, name) = (join(shown.map(|route| &*route.host)), &stack.spec.name);
+        let shown =
+            routes(store, stack).filter(|route| route.maintenance(&stack.maintenance).is_some());
+let hosts = join(shown.map(|route| &*route.host));
+let name = &stack.spec.name;
         (!hosts.is_empty()).then(|| {
             format!("maintenance is on for {hosts}; end it with \"ctl ingress maintenance off --stack {name}\"")
         })

@@ -25,24 +25,23 @@ mod tests {
     use crate::testing::Cluster;
 
     #[test]
-    fn needs_an_upgraded_cluster_and_survives_older_clients() {
+    fn survives_older_clients() {
         let with = |proxy_protocol| IngressSettings {
             proxy_protocol,
             trusted_proxies: vec!["192.0.2.1".to_owned()],
             ..IngressSettings::default()
         };
-        for (protocol, old, new, expected) in [
-            (9, None, Some(true), Err(IngressError::ProxyProtocolUnsupported)),
-            (9, None, Some(false), Ok(None)),
-            (10, None, Some(true), Ok(Some(true))),
-            (10, Some(true), None, Ok(Some(true))),
-            (10, Some(true), Some(false), Ok(None)),
+        for (old, new, expected) in [
+            (None, Some(false), None),
+            (None, Some(true), Some(true)),
+            (Some(true), None, Some(true)),
+            (Some(true), Some(false), None),
         ] {
             let ingress = Some(IngressState { settings: Some(with(old)), ..Default::default() });
-            let state = ClusterState { protocol, ingress, ..ClusterState::default() };
+            let state = ClusterState { ingress, ..ClusterState::default() };
             let mut cluster = Cluster::default();
             cluster.put(store::Cluster { meta: Meta::default(), state });
-            assert_eq!(merge(&cluster.store, with(new)), expected.map(with));
+            assert_eq!(merge(&cluster.store, with(new)), Ok(with(expected)));
         }
     }
 }

@@ -33,8 +33,9 @@ pub fn can_look_up(spec: &TaskSpec) -> bool {
 /// Returns the recorded platforms of the image in `spec`. They are empty if the lookup has failed.
 #[must_use]
 pub fn recorded<'a>(service: &'a Service, spec: &TaskSpec) -> Option<&'a [v1::Platform]> {
-    let found = service.image_platforms.iter().find(|one| one.image == spec.container().image);
-    found.filter(|_| can_look_up(spec)).map(|one| one.platforms.as_slice())
+    let found =
+        service.image_platforms.iter().find(|record| record.image == spec.container().image);
+    found.filter(|_| can_look_up(spec)).map(|record| record.platforms.as_slice())
 }
 
 /// Returns whether the first lookup of the task's image has yet to finish.
@@ -47,8 +48,9 @@ pub(crate) fn is_awaited(store: &Store, task: &Task) -> bool {
 pub(super) fn limits(service: &Service, spec: &TaskSpec) -> Vec<v1::Platform> {
     let provided = recorded(service, spec).unwrap_or_default();
     let requested = spec.image_platforms(&BTreeSet::new());
-    let is_provided =
-        |wanted: &Platform| provided.iter().any(|one| one.architecture == wanted.architecture);
+    let is_provided = |wanted: &Platform| {
+        provided.iter().any(|platform| platform.architecture == wanted.architecture)
+    };
     // A service names another architecture to run a mislabeled image, or to use emulation.
     let is_overridden = !requested.is_empty() && !requested.iter().any(is_provided);
     if is_overridden { Vec::new() } else { provided.to_vec() }
@@ -70,13 +72,15 @@ pub fn record(store: &Store, found: &[ImagePlatforms], changes: &mut Changes) {
 /// Returns the service's records with `found` added, and without the images that it no longer uses.
 #[must_use]
 pub fn merged(store: &Store, service: &Service, found: &[ImagePlatforms]) -> Vec<ImagePlatforms> {
-    let revisions = store.revisions(service.id).map(|one| one.spec.task());
+    let revisions = store.revisions(service.id).map(|revision| revision.spec.task());
     let tasks = store.service_tasks(service.id).map(|task| &*task.spec);
     let specs = revisions.chain(tasks).chain([service.spec.task()]);
     let images: BTreeSet<&str> = specs.map(|spec| spec.container().image.as_str()).collect();
+
     let records = images.into_iter().filter_map(|image| {
-        let known = found.iter().chain(&service.image_platforms).filter(|one| one.image == image);
-        let mut record = known.min_by_key(|one| one.platforms.is_empty())?.clone();
+        let known =
+            found.iter().chain(&service.image_platforms).filter(|record| record.image == image);
+        let mut record = known.min_by_key(|record| record.platforms.is_empty())?.clone();
         if !record.platforms.is_empty() {
             add_proven(store, service, &mut record);
         }
@@ -93,7 +97,7 @@ fn add_proven(store: &Store, service: &Service, record: &mut ImagePlatforms) {
     });
     for own in running.filter_map(|task| store.node(task.node?)?.description.platform.as_ref()) {
         if record.platforms.len() < MAX_PLATFORMS
-            && !record.platforms.iter().any(|one| own.can_run(one))
+            && !record.platforms.iter().any(|platform| own.can_run(platform))
         {
             record.platforms.push(own.clone());
         }
@@ -118,7 +122,9 @@ fn warning(store: &Store, service: &Service) -> Option<String> {
     let spec = service.spec.task();
     let provided = list(recorded(service, spec)?);
     let rules = PlacementRules::for_service(service);
-    let (mut nodes, mut missing) = (Vec::new(), BTreeSet::new());
+
+    let mut nodes = Vec::new();
+    let mut missing = BTreeSet::new();
     for node in store.nodes() {
         if let Some(own) = &node.description.platform
             && matches!(rules.violation(node), Some(Violation::Image(_)))
@@ -128,7 +134,9 @@ fn warning(store: &Store, service: &Service) -> Option<String> {
         }
     }
     let nodes = (!nodes.is_empty()).then(|| name_nodes(&nodes))?;
-    let (image, missing) = (without_digest(service.image()), list(missing));
+
+    let image = without_digest(service.image());
+    let missing = list(missing);
     let remedy = match spec.image_origin() {
         ImageOrigin::Local => format!("build it with \"platforms: [{provided}, {missing}]\""),
         ImageOrigin::Registry | ImageOrigin::Private => {

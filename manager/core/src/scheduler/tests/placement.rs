@@ -254,7 +254,11 @@ fn filters_nodes_by_platform() {
             host.description.platform = Some(of(platform));
             cluster.put(host);
         }
-        let web = service(1, "web", 2);
+        let mut web = service(1, "web", 2);
+        // The lookup of the image's platforms has failed, so they limit nothing.
+        let image = web.spec.task().container().image.clone();
+        web.image_platforms.push(shoal_proto::v1::ImagePlatforms { image, ..Default::default() });
+        cluster.put(web.clone());
         let placed = Placement { platforms: vec![of(platform)], ..Placement::default() };
         schedule_tasks(&mut cluster, &web, 2, placement(placed));
         assert_eq!(task_nodes(&cluster, &web), expected, "{platform}");

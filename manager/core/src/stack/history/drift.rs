@@ -47,7 +47,8 @@ pub fn record_edits(
     context: &Context<'_>,
     changes: &mut Changes,
 ) {
-    let (mut edited, mut deployed) = (BTreeSet::new(), BTreeSet::new());
+    let mut edited = BTreeSet::new();
+    let mut deployed = BTreeSet::new();
     let mut names = BTreeSet::new();
     for change in changes.as_slice() {
         match change {
@@ -62,9 +63,11 @@ pub fn record_edits(
             _ => {}
         }
     }
+
     if edited.is_subset(&deployed) {
         return;
     }
+
     // The commit reports conflicts.
     let Ok(next) = applied(store, changes) else { return };
     for id in edited.difference(&deployed) {
@@ -72,12 +75,13 @@ pub fn record_edits(
         // Scaling one service should not copy and compare all others.
         names.extend(last.edits.entries.iter().map(|edit| edit.name.clone()));
         let only_services = last.edits.entries.iter().all(|edit| edit.kind == "service");
-        let [before, after] = [store, &next].map(|one| match one.stack(*id) {
+        let [before, after] = [store, &next].map(|state| match state.stack(*id) {
             Some(stack) if only_services => {
-                snapshot::excerpt(one, stack, |name| names.contains(name))
+                snapshot::excerpt(state, stack, |name| names.contains(name))
             }
-            _ => snapshot::take(one, &last.snapshot.name),
+            _ => snapshot::take(state, &last.snapshot.name),
         });
+
         let mut new = edits_between(&before, &after, author, false);
         new.retain(|edit| edit.kind == "service" && !is_secret_version(&edit.path));
         let entries = merge(in_effect(last.edits.entries.clone(), &before), new);
@@ -101,17 +105,19 @@ pub fn record_deploy(
     let next = applied(store, changes)?;
     let Some(stack) = next.stack_by_name(name) else { return Ok(Vec::new()) };
     let last = store.stack_revisions(stack.id).next_back();
-    let [before, after] = [store, &next].map(|one| snapshot::take(one, name));
+    let [before, after] = [store, &next].map(|state| snapshot::take(state, name));
+
     let is_upload = restored.is_none() && cause.source.is_some_and(|source| source.uploaded);
     let old = last.map(|last| last.edits.clone());
     let old = old.unwrap_or(StackEdits { entries: Vec::new(), upload_only: true });
     let current = in_effect(old.entries.clone(), &before);
     let (mut entries, replaced): (Vec<_>, Vec<_>) = current.into_iter().partition(|edit| {
-        is_upload && edit.uploaded
-            || cause.after_failure && !edit.uploaded
-            || is_kept_scale(&next, stack, edit)
-            || restored.is_none() && is_orphan(&next, stack, edit)
+        let follows_upload = is_upload && edit.uploaded;
+        let outlasts_failure = cause.after_failure && !edit.uploaded;
+        let stays_orphaned = restored.is_none() && is_orphan(&next, stack, edit);
+        follows_upload || outlasts_failure || stays_orphaned || is_kept_scale(&next, stack, edit)
     });
+
     if let Some(restored) = restored {
         entries = merge(restored.edits.entries.clone(), entries);
     } else if is_upload {
@@ -122,8 +128,10 @@ pub fn record_deploy(
         let new = merge(adopted, edits_between(&before, &after, cause.author, true));
         entries = merge(entries, in_effect(new, &after));
     }
+
     let upload_only = old.upload_only && (is_upload || restored.is_some());
     let edits = StackEdits { entries: in_effect(entries, &after), upload_only };
+
     let mut is_written = false;
     for object in changes.objects_mut() {
         let Object::StackRevision(revision) = object else { continue };
@@ -163,21 +171,26 @@ pub(super) fn warnings(
     if foreign.is_empty() {
         return Vec::new();
     }
+
     let mut undone = Vec::new();
     for change in edits_between(before, after, None, false) {
-        let own = foreign.iter().filter(|one| one.name == change.name && one.kind == change.kind);
+        let own =
+            foreign.iter().filter(|edit| edit.name == change.name && edit.kind == change.kind);
         let known = undone.len();
         let hit = own.clone().filter(|edit| change.path.is_empty() || edit.path == change.path);
         undone.extend(hit.cloned());
         if undone.len() == known {
             // The user who created an object has set all of its other fields.
             let created = own.filter(|edit| edit.path.is_empty());
-            undone
-                .extend(created.map(|one| StackEdit { path: change.path.clone(), ..one.clone() }));
+            undone.extend(
+                created.map(|edit| StackEdit { path: change.path.clone(), ..edit.clone() }),
+            );
         }
     }
+
     let action = if is_rollback { "rollback" } else { "deploy" };
-    let describe = |one: StackDrift| format!("this {action} undoes a change: {}", one.description);
+    let describe =
+        |drift: StackDrift| format!("this {action} undoes a change: {}", drift.description);
     report::group(&undone).into_iter().map(describe).collect()
 }
 
@@ -222,7 +235,8 @@ fn merge(mut edits: Vec<StackEdit>, new: Vec<StackEdit>) -> Vec<StackEdit> {
 
 /// Returns the edits whose fields in `snapshot` differ from their original values.
 fn in_effect(mut edits: Vec<StackEdit>, snapshot: &StackSpec) -> Vec<StackEdit> {
-    let (parts, mut cache) = (diff::parts(snapshot), BTreeMap::new());
+    let parts = diff::parts(snapshot);
+    let mut cache = BTreeMap::new();
     edits.retain(|edit| {
         let part = parts.iter().find(|(key, _)| key.1 == edit.name && key.0 == edit.kind);
         if edit.path.is_empty() {
@@ -243,7 +257,12 @@ fn is_secret_version(path: &str) -> bool {
 }
 
 fn is_declared(stack: &Stack, edit: &StackEdit) -> bool {
-    stack.spec.services.iter().flat_map(|one| &one.spec).any(|spec| spec.name == edit.name)
+    stack
+        .spec
+        .services
+        .iter()
+        .flat_map(|declared| &declared.spec)
+        .any(|spec| spec.name == edit.name)
 }
 
 /// Returns whether `edit` concerns a service that the latest deploy has left alone.
@@ -255,9 +274,9 @@ fn is_orphan(store: &Store, stack: &Stack, edit: &StackEdit) -> bool {
 
 /// Returns whether `edit` is a manual scale that deploys keep.
 fn is_kept_scale(store: &Store, stack: &Stack, edit: &StackEdit) -> bool {
-    let omitting = stack.spec.services.iter().filter(|one| one.replicas_omitted());
+    let omitting = stack.spec.services.iter().filter(|declared| declared.replicas_omitted());
     !edit.uploaded
         && edit.path == REPLICAS
-        && omitting.flat_map(|one| &one.spec).any(|spec| spec.name == edit.name)
-        && store.service_by_name(&edit.name).and_then(|one| replicas(&one.spec)) > Some(0)
+        && omitting.flat_map(|declared| &declared.spec).any(|spec| spec.name == edit.name)
+        && store.service_by_name(&edit.name).and_then(|service| replicas(&service.spec)) > Some(0)
 }

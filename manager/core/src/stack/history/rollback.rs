@@ -41,38 +41,21 @@ pub fn roll_back(
     changes: &mut Changes,
 ) -> Result<DeploySummary, DeployError> {
     let (spec, mut notes) = restored_spec(store, revision, options);
-    let routes = store.stack_services(revision.id.stack).flat_map(|one| one.routes());
+    let routes = store.stack_services(revision.id.stack).flat_map(|service| service.routes());
     forward_auth::check_rollback(routes, forward_auth::declared_routes(&spec))?;
     notes.extend(secrets_changed_by(store, &spec).map(|name| format!("restoring secret {name}")));
+
     let mut summary = deploy_stack(store, spec.clone(), true, context, changes)?;
-    let status = |state: UpdateState, context: &Context<'_>| UpdateStatus {
-        state: state.into(),
-        started_at: Some(context.stamp()),
-        ended_at: (state == UpdateState::RolledBack).then(|| context.stamp()),
-        message: format!("stack rolled back to revision {}", revision.id.number),
-        after_failure: options.after_failure,
-        ..UpdateStatus::default()
-    };
-    for name in &summary.updated {
-        let started = changes.service_mut(name).map(|service| &mut service.update);
-        if let Some(update) = started.filter(|update| update.state() == UpdateState::Updating) {
-            *update = status(UpdateState::RollingBack, context);
-        }
-    }
+    mark_as_rolling_back(&summary.updated, revision, options, context, changes);
+
     if options.skip_jobs || options.after_failure {
-        let skipped =
-            skip_jobs(store, &spec, &status(UpdateState::RolledBack, context), context, changes);
+        let status = rollback_status(UpdateState::RolledBack, revision, options, context);
+        let skipped = skip_jobs(store, &spec, &status, context, changes);
         notes.extend(skipped.iter().map(|name| format!("not running {name} again")));
     }
-    // The next deploy must not take services from other compose files for deleted services.
-    if let Some(stack) = changes.stack_mut() {
-        let recorded = diff::services(&revision.snapshot);
-        Arc::make_mut(&mut stack.spec).services.retain(|service| {
-            service.spec.as_ref().is_some_and(|spec| {
-                recorded.contains_key(&*spec.name) && !revision.undeclared.contains(&spec.name)
-            })
-        });
-    }
+
+    forget_undeclared_services(revision, changes);
+
     if !options.after_failure {
         crate::rules::image_policy::reject_rolled_back(store, context, changes);
     }
@@ -83,13 +66,60 @@ pub fn roll_back(
     Ok(summary)
 }
 
+fn rollback_status(
+    state: UpdateState,
+    revision: &StackRevision,
+    options: RollbackOptions,
+    context: &Context<'_>,
+) -> UpdateStatus {
+    UpdateStatus {
+        state: state.into(),
+        started_at: Some(context.stamp()),
+        ended_at: (state == UpdateState::RolledBack).then(|| context.stamp()),
+        message: format!("stack rolled back to revision {}", revision.id.number),
+        after_failure: options.after_failure,
+        ..UpdateStatus::default()
+    }
+}
+
+/// Turns the updates that `changes` starts for the services `names` into rollbacks.
+fn mark_as_rolling_back(
+    names: &[String],
+    revision: &StackRevision,
+    options: RollbackOptions,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
+    for name in names {
+        let started = changes.service_mut(name).map(|service| &mut service.update);
+        if let Some(update) = started.filter(|update| update.state() == UpdateState::Updating) {
+            *update = rollback_status(UpdateState::RollingBack, revision, options, context);
+        }
+    }
+}
+
+/// Leaves only the services that `revision` declared in the stack's spec. The next deploy must not
+/// take services from other compose files for deleted services.
+fn forget_undeclared_services(revision: &StackRevision, changes: &mut Changes) {
+    let Some(stack) = changes.stack_mut() else { return };
+    let recorded = diff::services(&revision.snapshot);
+    Arc::make_mut(&mut stack.spec).services.retain(|service| {
+        service.spec.as_ref().is_some_and(|spec| {
+            recorded.contains_key(&*spec.name) && !revision.undeclared.contains(&spec.name)
+        })
+    });
+}
+
 /// Returns the source to store after a rollback to `revision`. Paths that tasks mount directly from a
 /// node are not restored, so they keep their latest stored files.
 #[must_use]
 pub fn restored_source(store: &Store, revision: &StackRevision) -> Option<StackSource> {
     let mut source = revision.source.clone()?;
     let latest = store.stack_revisions(revision.id.stack).next_back();
-    let Some(latest) = latest.and_then(|one| one.source.as_ref()) else { return Some(source) };
+    let Some(latest) = latest.and_then(|revision| revision.source.as_ref()) else {
+        return Some(source);
+    };
+
     for old in source.mounts.iter_mut().filter(|old| !old.host_path.is_empty()) {
         let same = latest
             .mounts
@@ -97,6 +127,7 @@ pub fn restored_source(store: &Store, revision: &StackRevision) -> Option<StackS
             .find(|now| (&now.host_path, &now.path) == (&old.host_path, &old.path));
         let Some(now) = same.filter(|now| now.stored_digest != old.stored_digest) else { continue };
         old.stored_digest.clone_from(&now.stored_digest);
+
         let is_mounted =
             |file: &ProjectFile| now.path == "." || Path::new(&file.path).starts_with(&now.path);
         source.mounted_files.retain(|file| !is_mounted(file));
@@ -111,13 +142,16 @@ pub fn restored_source(store: &Store, revision: &StackRevision) -> Option<StackS
 /// a node. Shoal never writes there.
 pub(crate) fn unrestored_paths(store: &Store, revision: &StackRevision) -> BTreeSet<String> {
     let latest = store.stack_revisions(revision.id.stack).next_back();
-    let current = latest.into_iter().flat_map(|one| &one.source).flat_map(|source| &source.mounts);
-    let current: BTreeMap<_, _> = current.map(|one| (&one.host_path, &one.stored_digest)).collect();
+    let current =
+        latest.into_iter().flat_map(|revision| &revision.source).flat_map(|source| &source.mounts);
+    let current: BTreeMap<_, _> =
+        current.map(|mount| (&mount.host_path, &mount.stored_digest)).collect();
     let changed = revision.source.iter().flat_map(|source| &source.mounts).filter(|old| {
         !old.host_path.is_empty()
             && !old.stored_digest.is_empty()
             && current.get(&old.host_path).is_some_and(|digest| **digest != old.stored_digest)
     });
+
     let number = revision.id.number;
     let warnings = changed.map(|old| {
         format!(
@@ -137,10 +171,12 @@ pub fn changed_secrets(store: &Store, revision: &StackRevision) -> Vec<String> {
 }
 
 fn secrets_changed_by<'a>(store: &Store, spec: &'a StackSpec) -> impl Iterator<Item = &'a str> {
-    let changed = spec.payloads.iter().filter(|one| !one.keep_data).filter_map(|declared| {
-        let name = declared.own_secret()?;
-        (*store.newest_payload(PayloadKind::Secret, name)?.data != *declared.data).then_some(name)
-    });
+    let changed =
+        spec.payloads.iter().filter(|declared| !declared.keep_data).filter_map(|declared| {
+            let name = declared.own_secret()?;
+            (*store.newest_payload(PayloadKind::Secret, name)?.data != *declared.data)
+                .then_some(name)
+        });
     changed.collect::<BTreeSet<_>>().into_iter()
 }
 
@@ -158,23 +194,26 @@ pub(crate) fn restored_spec(
     let mut notes = keep_backup_policies(&mut spec, &current, options.after_failure);
     notes.extend(keep_mirrors(store, &mut spec, &current));
     let mut spec = snapshot::with_data(store, &spec);
+
     // With an earlier password, the kept policies could not open their repositories.
     let policies = current.volumes.iter().flat_map(|volume| &volume.backup);
     let for_backups: BTreeSet<&str> = policies
         .flat_map(|policy| &policy.repository)
-        .flat_map(|one| [&*one.password_secret, &*one.credentials_secret])
+        .flat_map(|repository| [&*repository.password_secret, &*repository.credentials_secret])
         .collect();
     for declared in &current.payloads {
         if secret_name(declared).is_some_and(|name| for_backups.contains(name))
-            && !spec.payloads.iter().any(|one| secret_name(one) == secret_name(declared))
+            && !spec.payloads.iter().any(|other| secret_name(other) == secret_name(declared))
         {
             spec.payloads.push(declared.clone());
         }
     }
+
     for declared in &mut spec.payloads {
         let is_kept = |name| options.keep_secrets || for_backups.contains(name);
         declared.keep_data = declared.own_secret().is_some_and(is_kept);
     }
+
     // The project returns to the revision too, so a kept secret counts as rotated by hand.
     let mut supplied = current.project_secrets.clone();
     for declared in revision.snapshot.payloads.iter().rev() {
@@ -188,7 +227,7 @@ pub(crate) fn restored_spec(
 /// Reverts each deploy since `target` in `current`, newest first, and keeps the changes by hand.
 fn without_later_deploys(store: &Store, target: &StackRevision, current: StackSpec) -> StackSpec {
     let all = store.stack_revisions(target.id.stack);
-    let revisions: Vec<_> = all.filter(|one| one.id.number >= target.id.number).collect();
+    let revisions: Vec<_> = all.filter(|revision| revision.id.number >= target.id.number).collect();
     let deploys = revisions.windows(2).rev().filter(|pair| {
         pair[1].origin != super::EDITED_INCOMPLETE_ORIGIN
             || pair[0].id.number + 1 != pair[1].id.number
@@ -209,16 +248,22 @@ fn keep_backup_policies(
     let mut notes = Vec::new();
     // A bind mount has an entry only while it has a policy.
     spec.volumes.retain(|old| {
-        let tasks = current.services.iter().flat_map(|one| &one.spec).flat_map(|one| &one.task);
+        let tasks = current
+            .services
+            .iter()
+            .flat_map(|declared| &declared.spec)
+            .flat_map(|service| &service.task);
         after_failure
             || !old.is_path()
-            || current.volumes.iter().any(|one| one.name == old.name)
+            || current.volumes.iter().any(|volume| volume.name == old.name)
             || tasks.flat_map(crate::volume::mounts::of_task).all(|mount| mount.source != old.name)
     });
+
     // A policy that a failed deploy has removed comes back.
-    for volume in current.volumes.iter().filter(|one| one.backup.is_some() || !after_failure) {
+    for volume in current.volumes.iter().filter(|volume| volume.backup.is_some() || !after_failure)
+    {
         let name = &volume.name;
-        match spec.volumes.iter_mut().find(|one| one.name == *name) {
+        match spec.volumes.iter_mut().find(|old| old.name == *name) {
             Some(old) if old.backup != volume.backup => old.backup.clone_from(&volume.backup),
             None if volume.backup.is_some() => spec.volumes.push(volume.clone()),
             _ => continue,
@@ -247,16 +292,18 @@ fn skip_jobs<'a>(
         let pending = changes.service_mut(name);
         let Some(mut new) = pending.as_deref().or(old).cloned() else { continue };
         let is_job = new.spec.schedule.is_none() && (new.is_job() || one_shots.contains(name));
+
         // An unchanged job is left alone if it has succeeded, or runs without holding anything up.
         let is_left = |old: &Service| {
             let counts = orchestrator::counts(store, old);
             let has_succeeded = counts.desired == 0 && counts.completed >= counts.completions;
-            old.spec_version == new.spec_version
-                && (has_succeeded || counts.desired > 0 && !one_shots.contains(name))
+            let runs_unawaited = counts.desired > 0 && !one_shots.contains(name);
+            old.spec_version == new.spec_version && (has_succeeded || runs_unawaited)
         };
         if !is_job || old.is_some_and(is_left) {
             continue;
         }
+
         new.update = status.clone();
         new.job = old.map(|old| old.job.clone()).unwrap_or_default();
         new.job.skipped = true;

@@ -119,11 +119,10 @@ fn only_the_target_of_a_restore_receives_the_secrets() {
     cluster.commit(|store, context, changes| {
         start_restore(store, &request, context, changes).unwrap()
     });
-    let sent = |node| {
-        steps::for_node(&cluster.store, NodeId::from_bits(node)).steps.remove(0).backup_secrets
-    };
-    assert_eq!(sent(1), None);
-    assert_eq!(sent(2).unwrap().password, b"password");
+    let sent =
+        |node| steps::for_node(&cluster.store, NodeId::from_bits(node)).steps.remove(0).job_secrets;
+    assert!(sent(1).is_empty());
+    assert_eq!(sent(2)["data"].password, b"password");
 }
 
 #[test]

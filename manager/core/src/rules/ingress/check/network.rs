@@ -62,7 +62,10 @@ fn describe((Endpoint { address, https }, reply): &Probe) -> String {
 
 impl Check<'_> {
     fn floating(&self, address: IpAddr) -> Option<&FloatingAddress> {
-        ingress::state(self.store)?.addresses.iter().find(|one| one.address.parse() == Ok(address))
+        ingress::state(self.store)?
+            .addresses
+            .iter()
+            .find(|floating| floating.address.parse() == Ok(address))
     }
 
     /// Returns the node that has an address, or holds it as a floating address.
@@ -84,7 +87,8 @@ impl Check<'_> {
             let usual = [self.port(https), if is_node { self.port(https) } else { standard }];
             let given = self.target.port.filter(|_| https == self.starts_in_https());
             for port in given.map_or(usual, |port| [port; 2]) {
-                if self.is_admin || ((is_node || is_public(address)) && usual.contains(&port)) {
+                let is_usual_target = (is_node || is_public(address)) && usual.contains(&port);
+                if self.is_admin || is_usual_target {
                     endpoints.push(Endpoint { address: SocketAddr::new(address, port), https });
                 }
             }
@@ -106,9 +110,9 @@ impl Check<'_> {
     pub fn confirmed(&self, seen: &Observations) -> Vec<Endpoint> {
         let confirmed = seen.probes.iter().filter(|probe| is_confirmed(probe)).map(|probe| probe.0);
         let mut endpoints =
-            Vec::from_iter(confirmed.filter(|one| one.https || !self.ends_in_https()));
-        endpoints.sort_by_key(|one| (one.address.ip(), one.https));
-        endpoints.dedup_by_key(|one| one.address.ip());
+            Vec::from_iter(confirmed.filter(|endpoint| endpoint.https || !self.ends_in_https()));
+        endpoints.sort_by_key(|endpoint| (endpoint.address.ip(), endpoint.https));
+        endpoints.dedup_by_key(|endpoint| endpoint.address.ip());
         endpoints
     }
 
@@ -116,6 +120,7 @@ impl Check<'_> {
         let probes_of = |address: IpAddr| {
             Vec::from_iter(seen.probes.iter().filter(|probe| probe.0.address.ip() == address))
         };
+
         if let Some(error) = &seen.lookup_error {
             let message = format!("cannot resolve {}: {error}", self.target.host);
             report.add(Step::Dns, Outcome::Failed, message, &self.dns_advice());
@@ -125,15 +130,18 @@ impl Check<'_> {
                 self.judge_ports(address, &probes_of(address), report);
             }
         }
-        for address in self.fallback_addresses().iter().filter(|one| !seen.addresses.contains(one))
+        for address in
+            self.fallback_addresses().iter().filter(|address| !seen.addresses.contains(address))
         {
             self.judge_ports(*address, &probes_of(*address), report);
         }
+
         if let Some(failure) = ingress::health::blocked(self.store, self.port(self.ends_in_https()))
         {
             // A firewall may admit nothing but the load balancer.
             let mut confirmed = self.confirmed(seen).into_iter();
-            let is_certain = confirmed.all(|one| self.node_at(one.address.ip()).is_some());
+            let is_certain =
+                confirmed.all(|endpoint| self.node_at(endpoint.address.ip()).is_some());
             report.add(Step::Ports, failed_if(is_certain), failure.reason, &failure.next_step);
         }
     }
@@ -165,6 +173,7 @@ impl Check<'_> {
             add(Outcome::Ok, &format!("is node {name}"), "");
             return true;
         }
+
         if !is_reached && self.floating(address).is_some() {
             let text = "is a floating address that no node holds";
             add(Outcome::Failed, text, "`ctl ingress inspect` shows why.");
@@ -175,6 +184,7 @@ impl Check<'_> {
             add(Outcome::Warning, "works only on the manager itself", advice);
             return is_reached;
         }
+
         if is_reached {
             let advice = "If this is a load balancer or CDN, all clients appear with its address until \
                           you run `ctl ingress update --trusted-proxy-add`.";
@@ -183,12 +193,23 @@ impl Check<'_> {
             add(Outcome::Ok, "leads to this cluster", advice);
             return true;
         }
+
+        self.judge_unconfirmed(address, probes, report)
+    }
+
+    /// Judges an address that is not a node's and has not led to this cluster. Returns whether it
+    /// may be a proxy, whose ports are of interest.
+    fn judge_unconfirmed(&self, address: IpAddr, probes: &[&Probe], report: &mut Report) -> bool {
+        let mut add = |outcome: Outcome, text: &str, next_step: &str| {
+            report.add(Step::Dns, outcome, format!("{address} {text}"), next_step);
+        };
         let https = self.ends_in_https();
         let rank = |probe: &Probe| (!matches!(probe.1, Reply::Status(_)), probe.0.https != https);
         let Some(probe) = probes.iter().min_by_key(|probe| rank(probe)) else {
             add(Outcome::Warning, "is not a node's address, and only an admin may probe it", "");
             return false;
         };
+
         if matches!(probe.1, Reply::Status(502..=504 | 520..=530)) {
             add(Outcome::Warning, "is a proxy that cannot reach its servers", "");
             return true;
@@ -199,6 +220,7 @@ impl Check<'_> {
             add(Outcome::Warning, "is no node, but may be a load balancer in TCP mode", "");
             return true;
         }
+
         let found = describe(probe);
         match self.doubt(address, &probe.1) {
             Some(doubt) => add(Outcome::Warning, &format!("is unconfirmed: {found}"), doubt),
@@ -215,7 +237,7 @@ impl Check<'_> {
         let mut own = edge::nodes(self.store).flat_map(|node| addresses_of(node));
         let may_be_nat = address.is_ipv4()
             && is_public(address)
-            && !own.any(|one| one.is_ipv4() && is_public(one));
+            && !own.any(|address| address.is_ipv4() && is_public(address));
         Some(match reply {
             Reply::NoNetwork if address.is_ipv6() => {
                 "Test it from a host that has IPv6, and remove the AAAA record if it is outdated."
@@ -237,12 +259,15 @@ impl Check<'_> {
         let is_dashboard =
             self.store.dashboard_domain().is_some_and(|own| own.host == self.target.host);
         let has_https = probes.iter().any(|probe| probe.0.https && is_confirmed(probe));
+
         for https in [false, true].into_iter().filter(|https| !https || self.ends_in_https()) {
             let rank = |probe: &Probe| (!is_confirmed(probe), !matches!(probe.1, Reply::Status(_)));
             let of_scheme = probes.iter().filter(|probe| probe.0.https == https);
             let Some(probe) = of_scheme.min_by_key(|probe| rank(probe)) else { continue };
-            let (found, port) = (describe(probe), probe.0.address.port());
+            let found = describe(probe);
+            let port = probe.0.address.port();
             let severity = failed_if(https || !self.starts_in_https());
+
             // The manager's own connections may be exempt from the firewall.
             let blocking =
                 node.and_then(|node| host_firewall::blocking(node, &format!("{port}/tcp")));

@@ -5,7 +5,6 @@ use crate::testing::{Cluster, edge_cluster, ip, node, service, spec_of};
 fn cluster(node_address: &str) -> Cluster {
     let (mut cluster, mut node, mut web) = (Cluster::default(), node(1), service(1, "web", 1));
     node.status.address = format!("{node_address}:7300");
-    node.description.protocol = 0;
     for (host, path, tls) in [("*.x.org", "/", RouteTls::None), ("a.x.org", "/api", RouteTls::Acme)]
     {
         let (host, path, tls) = (host.to_owned(), path.to_owned(), tls.into());
@@ -31,8 +30,9 @@ fn failed_step(cluster: &Cluster, target: &Target, replies: &[(&str, Reply)]) ->
     let (check, mut seen) = (Check::new(&cluster.store, target, true), Observations::default());
     for (address, reply) in replies {
         seen.addresses.push(ip(address));
-        seen.probes
-            .extend(check.endpoints(ip(address)).into_iter().map(|one| (one, reply.clone())));
+        seen.probes.extend(
+            check.endpoints(ip(address)).into_iter().map(|endpoint| (endpoint, reply.clone())),
+        );
     }
     check.report(&seen, SystemTime::UNIX_EPOCH).failed_step()
 }
@@ -85,18 +85,4 @@ fn only_admins_probe_private_addresses_and_other_ports() {
         assert_eq!(ports(address, true), [443, 22]);
     }
     assert_eq!([ports("10.0.0.1", false), ports("203.0.113.1", false)], [[443], [443]]);
-}
-
-#[test]
-fn node_that_is_too_old_for_the_route_fails_it() {
-    let (mut cluster, mut old, mut api) = (cluster("10.0.0.1"), node(2), service(2, "api", 1));
-    (old.status.address, old.description.protocol) = ("10.0.0.2:7300".to_owned(), 9);
-    let (host, path, tls) = ("y.org".to_owned(), "/".to_owned(), RouteTls::None.into());
-    let route = HttpRoute { host, path, tls, port: 80, compress: true, ..HttpRoute::default() };
-    spec_of(&mut api).routes.push(route);
-    cluster.put(old);
-    cluster.put(api);
-    let replies = [("10.0.0.2", Reply::Status(403))];
-    assert_eq!(failed_step(&cluster, &target("y.org", "/"), &replies), Step::Route);
-    assert_eq!(failed_step(&cluster, &target("a.x.org", "/"), &replies), Step::Tasks);
 }

@@ -29,9 +29,10 @@ fn refusal(cluster: &mut Cluster, host: &str) -> String {
 
 fn proxies_have_a_key(cluster: &Cluster) -> bool {
     let mut records = cluster.store.certificates().cloned().map(Object::Certificate);
-    records.any(
-        |one| matches!(http_ingress(&one), Some(Change::Certificate(sent)) if sent.pem.is_some()),
-    )
+    records.any(|record| match http_ingress(&record) {
+        Some(Change::Certificate(sent)) => sent.pem.is_some(),
+        _ => false,
+    })
 }
 
 #[test]
@@ -83,8 +84,7 @@ fn domain_excludes_routes_wildcards_and_published_ports() {
 }
 
 #[test]
-fn host_must_be_free_and_the_cluster_upgraded() {
-    assert!(refusal(&mut super::cluster(), HOST).contains("finish the upgrade"));
+fn host_must_be_free() {
     let cluster = &mut cluster();
     deploy(cluster, stack("shop", &[("web", "*.x.org", "/")]));
     set(cluster, &request("y.org", "", "*.y.org")).unwrap();

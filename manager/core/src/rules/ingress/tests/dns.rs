@@ -59,8 +59,8 @@ pub(super) fn order(cluster: &mut Cluster, succeeds: bool) -> Vec<String> {
 /// Returns the hosts of the certificates that the proxies have.
 fn served(cluster: &mut Cluster) -> Vec<String> {
     plan(cluster);
-    let used = cluster.store.certificates().filter(|one| !one.unused && one.pem.is_some());
-    let mut hosts: Vec<String> = used.map(|one| one.status.host.clone()).collect();
+    let used = cluster.store.certificates().filter(|record| !record.unused && record.pem.is_some());
+    let mut hosts: Vec<String> = used.map(|record| record.status.host.clone()).collect();
     hosts.sort();
     hosts
 }
@@ -77,14 +77,13 @@ fn longest_zone_decides_which_stacks_may_validate_a_host() {
         ("a.pr.x.org", "shop", None),
     ] {
         let provider = dns::provider_for(&cluster.store, host, owner);
-        assert_eq!(provider.map(|one| one.name.as_str()), expected, "{host}");
+        assert_eq!(provider.map(|provider| provider.name.as_str()), expected, "{host}");
     }
 }
 
 #[test]
 fn unusable_settings_are_refused() {
     let mut valid = request("x.org", "", "");
-    assert_eq!(set(&mut super::cluster(), &valid), Err(DnsError::OldManagers));
     let cluster = &mut cluster();
     for wildcard in ["*.y.org", "a.x.org", "*.*.x.org"] {
         assert!(matches!(set(cluster, &request("x.org", "", wildcard)), Err(DnsError::Invalid(_))));

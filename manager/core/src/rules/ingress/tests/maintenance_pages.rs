@@ -5,9 +5,9 @@ use super::*;
 
 const SHOP: &[(&str, &str, &str)] = &[("web", "a.org", "/"), ("api", "b.org", "/")];
 
-fn shop_at(protocol: u32) -> Cluster {
+fn shop() -> Cluster {
     let mut cluster = Cluster::default();
-    let state = ClusterState { protocol, ..ClusterState::default() };
+    let state = ClusterState { protocol: PROTOCOL_VERSION, ..ClusterState::default() };
     cluster.put(store::Cluster { meta: Meta::default(), state });
     deploy(&mut cluster, stack("shop", SHOP));
     cluster
@@ -15,8 +15,8 @@ fn shop_at(protocol: u32) -> Cluster {
 
 /// Returns the URLs that show a page.
 fn shown(cluster: &Cluster) -> String {
-    let routes = list_routes(&cluster.store, None).into_iter().filter(|one| one.maintenance);
-    routes.map(|one| one.url.replace("https://", "")).collect::<Vec<_>>().join(" ")
+    let routes = list_routes(&cluster.store, None).into_iter().filter(|route| route.maintenance);
+    routes.map(|route| route.url.replace("https://", "")).collect::<Vec<_>>().join(" ")
 }
 
 /// Returns the URLs that show a page afterward, or the error.
@@ -30,7 +30,7 @@ fn turn(cluster: &mut Cluster, is_on: bool, stack: &str, host: &str) -> String {
 
 #[test]
 fn the_last_command_for_a_host_or_its_stack_wins() {
-    let cluster = &mut shop_at(PROTOCOL_VERSION);
+    let cluster = &mut shop();
     assert_eq!(turn(cluster, true, "", "a.org"), "a.org");
     assert_eq!(turn(cluster, false, "shop", ""), "");
     assert_eq!(turn(cluster, true, "shop", ""), "a.org b.org");
@@ -40,12 +40,11 @@ fn the_last_command_for_a_host_or_its_stack_wins() {
     assert!(cluster.store.stack_by_name("shop").unwrap().maintenance.is_empty());
     assert!(turn(cluster, true, "", "c.org").starts_with("no route"));
     assert!(turn(cluster, true, "", "").starts_with("invalid host"));
-    assert!(turn(&mut shop_at(9), true, "shop", "").contains("upgrade all managers"));
 }
 
 #[test]
 fn page_follows_the_host_within_its_stack_only() {
-    let cluster = &mut shop_at(PROTOCOL_VERSION);
+    let cluster = &mut shop();
     turn(cluster, true, "", "a.org");
     deploy(cluster, stack("shop", &[("api", "a.org", "/")]));
     let guests = ["blog".to_owned()];
@@ -55,13 +54,4 @@ fn page_follows_the_host_within_its_stack_only() {
     assert_eq!(shown(cluster), "a.org");
     assert!(turn(cluster, true, "", "a.org").contains("blog, shop share"));
     assert_eq!(turn(cluster, true, "blog", "a.org"), "a.org a.org/blog");
-}
-
-#[test]
-fn older_nodes_admit_no_client_during_maintenance() {
-    let cluster = &mut shop_at(PROTOCOL_VERSION);
-    turn(cluster, true, "", "a.org");
-    let service = cluster.store.service_by_name("shop_web").unwrap();
-    let frontend = crate::dispatch::catalog::discovery::frontend(&cluster.store, service);
-    assert!(!frontend.routes[0].allow.is_empty() && frontend.http_routes()[0].allow.is_empty());
 }

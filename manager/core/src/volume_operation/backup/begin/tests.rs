@@ -23,11 +23,11 @@ const VOLUMES: [(&str, &str); 8] = [
     ("stop", "db"),
 ];
 
-fn cluster(node_protocol: u32) -> Cluster {
+fn cluster() -> Cluster {
     let (mut cluster, mut app, mut host) = (Cluster::default(), stack(1, "app"), node(1));
     let state = shoal_proto::v1::ClusterState { protocol: PROTOCOL_VERSION, ..Default::default() };
     cluster.put(crate::store::Cluster { meta: Default::default(), state });
-    host.description.protocol = node_protocol;
+    host.description.protocol = PROTOCOL_VERSION;
     cluster.put(host);
     let declare = |(name, _): (&str, &str)| {
         let (location, password_secret) = ("/backups".into(), "key".into());
@@ -96,7 +96,7 @@ fn volumes_of_the_same_services_are_captured_together() {
         ("dump", "", "dump"),
         ("live", "", "live"),
     ] {
-        let mut cluster = cluster(PROTOCOL_VERSION);
+        let mut cluster = cluster();
         start(&mut cluster, first, run_id).unwrap();
         let secrets = steps::for_node(&cluster.store, node(1).id).steps.remove(0).job_secrets;
         assert_eq!(Vec::from_iter(secrets.into_keys()).join(" "), expected);
@@ -107,7 +107,7 @@ fn volumes_of_the_same_services_are_captured_together() {
 fn services_start_again_before_the_upload() {
     use VolumePhase::{Offline, Online, Stopping, Succeeded};
 
-    let mut cluster = cluster(PROTOCOL_VERSION);
+    let mut cluster = cluster();
     start(&mut cluster, "stop", "");
     // The fourth report repeats the first.
     let phases = [false, false, false, false, true].map(|saved| step(&mut cluster, "stop", saved));
@@ -119,22 +119,8 @@ fn services_start_again_before_the_upload() {
 }
 
 #[test]
-fn old_node_gets_the_old_steps_and_is_never_asked_to_pause() {
-    use VolumePhase::{Offline, Stopping, Succeeded};
-
-    let mut cluster = cluster(9);
-    let mut live = start(&mut cluster, "data", "").unwrap();
-    (live.phase, live.outcome) = (Succeeded.into(), "snapshot".into());
-    assert!(live.result("data").unwrap().inconsistency.contains("upgraded"));
-    let started = start(&mut cluster, "stop", "").unwrap();
-    assert!(started.backup.is_some() && started.jobs.is_empty());
-    let phases = [false; 3].map(|saved| step(&mut cluster, "stop", saved));
-    assert_eq!(phases, [Stopping, Offline, Succeeded]);
-}
-
-#[test]
 fn copy_leaves_the_record_of_its_original_unchanged() {
-    let mut cluster = cluster(PROTOCOL_VERSION);
+    let mut cluster = cluster();
     let original = Arc::clone(cluster.store.volume_by_name("dump").unwrap());
     cluster.commit(|store, context, changes| {
         let pair = (Arc::clone(&original), Volume::new("new", context));

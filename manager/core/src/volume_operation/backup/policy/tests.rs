@@ -114,20 +114,15 @@ fn covers_local_data_and_names_the_rest() {
 }
 
 #[test]
-fn names_outdated_nodes_anonymous_volumes_and_a_local_repository() {
+fn names_anonymous_volumes_and_a_local_repository() {
     use crate::testing::{placed, task};
 
-    let (mut cluster, mut old) = (cluster(&[mount("data")]), node(1));
-    old.description.protocol = 9;
-    cluster.put(old);
+    let mut cluster = cluster(&[mount("data")]);
     let mut running = placed(task(1, &service(1, "s1_db", 1), 1), 1, v1::TaskState::Running);
     running.status.anonymous_volumes = vec!["0123".into()];
     cluster.put(running);
     set(&mut cluster, &at("/backups"), 2).unwrap();
-    assert_eq!(
-        gaps(&cluster),
-        ["loss of a node", "anonymous volumes of service s1_db", "volume data"]
-    );
+    assert_eq!(gaps(&cluster), ["loss of a node", "anonymous volumes of service s1_db"]);
 }
 
 #[test]
@@ -199,7 +194,7 @@ fn clients_cannot_select_a_derived_password() {
 }
 
 #[test]
-fn rejects_invalid_settings_and_outdated_managers() {
+fn rejects_invalid_settings() {
     let mut cluster = cluster(&[]);
     let edits: [fn(&mut BackupPolicy); 6] = [
         |policy| policy.schedule = "nightly".into(),
@@ -214,13 +209,6 @@ fn rejects_invalid_settings_and_outdated_managers() {
         edit(request.policy.get_or_insert_default());
         assert!(set(&mut cluster, &request, 2).is_err(), "{request:?}");
     }
-    let state = v1::ClusterState { protocol: 9, ..Default::default() };
-    cluster.put(store::Cluster { meta: store::Meta::default(), state });
-    assert_eq!(set(&mut cluster, &at(BUCKET), 2), Err(PolicyError::OutdatedManagers));
-    assert!(
-        check_stack(&cluster.store, &spec(1, "data", BackupPolicy::default()), cluster.now)
-            .is_err()
-    );
 }
 
 #[test]

@@ -123,7 +123,6 @@ fn invalid_policy_is_refused_with_the_reason() {
         (ImageUpdatePolicy { interval: Some(Default::default()), ..auto() }, "interval must be"),
         (scheduled(""), "need a schedule"),
         (scheduled("0 0 30 2 *"), "never matches"),
-        (auto(), "upgrade all managers"),
     ] {
         let (result, _) = Cluster::default().propose(|store, context, changes| {
             deploy::deploy_stack(store, following(app(1), "a", &policy), true, context, changes)
