@@ -36,7 +36,7 @@ impl CloneNames<'_> {
     /// Returns the clone's name for an object that is named after either stack.
     pub(crate) fn counterpart(self, name: &str) -> Option<String> {
         let stack =
-            [self.clone, self.original].into_iter().find(|one| has_stack_prefix(name, one))?;
+            [self.clone, self.original].into_iter().find(|stack| has_stack_prefix(name, stack))?;
         Some(format!("{}{}", self.clone, &name[stack.len()..]))
     }
 }
@@ -47,15 +47,18 @@ pub fn isolate_clone(store: &Store, spec: &mut StackSpec) -> Vec<String> {
         spec.clone_origin.clone_from(&old.spec.clone_origin);
     }
     let Some(origin) = spec.clone_origin.clone() else { return Vec::new() };
+
     let name = spec.name.clone();
     let names = CloneNames { original: &origin.stack, clone: &name };
     let mut pass = Overrides { store, origin: &origin, names, notes: BTreeSet::new() };
+
     pass.networks(spec);
     pass.storage(spec);
-    for service in spec.services.iter_mut().flat_map(|one| &mut one.spec) {
+    for service in spec.services.iter_mut().flat_map(|declared| &mut declared.spec) {
         pass.service(service, &mut spec.networks);
     }
     pass.payloads(spec);
+
     pass.notes.into_iter().collect()
 }
 
@@ -65,15 +68,23 @@ pub fn isolate_clone(store: &Store, spec: &mut StackSpec) -> Vec<String> {
 /// Fails if the service belongs to a clone and has a setting that a deploy would override.
 pub(super) fn check_service(store: &Store, service: &Service) -> Result<(), DeployError> {
     let stack = service.stack.and_then(|id| store.stack(id));
-    let Some(stack) = stack.filter(|one| one.spec.clone_origin.is_some()) else { return Ok(()) };
+    let Some(stack) = stack.filter(|stack| stack.spec.clone_origin.is_some()) else {
+        return Ok(());
+    };
+
     let declared = StackService { spec: Some((*service.spec).clone()), ..Default::default() };
     let mut overrides =
         isolate_clone(store, &mut StackSpec { services: vec![declared], ..(*stack.spec).clone() });
-    let mut networks =
-        service.spec.task().networks.iter().map(|one| store.network(one.network_id.parse().ok()?));
+    let mut networks = service
+        .spec
+        .task()
+        .networks
+        .iter()
+        .map(|attached| store.network(attached.network_id.parse().ok()?));
     if networks.any(|network| network.is_none_or(|network| network.stack != service.stack)) {
         overrides.push(format!("service {}: joins only the clone's networks", service.spec.name));
     }
+
     match overrides.is_empty() {
         true => Ok(()),
         false => Err(DeployError::CloneOverride { stack: stack.spec.name.clone(), overrides }),
@@ -98,14 +109,18 @@ impl Overrides<'_> {
             if declared.external && mode_of(self.store, &old.name) == Some("none") {
                 continue;
             }
+
             if std::mem::take(&mut declared.external) {
                 let name = format!("{}_external-{}", self.names.clone, old.name);
                 self.note("network", &name, format!("replaces the external network {}", old.name));
-                let internal =
-                    self.store.network_by_name(&old.name).is_some_and(|one| one.spec.internal);
+                let internal = self
+                    .store
+                    .network_by_name(&old.name)
+                    .is_some_and(|network| network.spec.internal);
                 *old = NetworkSpec { name, internal, ..NetworkSpec::default() };
                 continue;
             }
+
             let name = self.names.own(&old.name);
             if self.names.counterpart(&old.name).is_none() {
                 self.note("network", &name, format!("replaces {}", old.name));
@@ -113,6 +128,7 @@ impl Overrides<'_> {
             if !old.subnet.is_empty() || !old.subnet6.is_empty() || old.lan.is_some() {
                 self.note("network", &name, "is an overlay network without a fixed subnet");
             }
+
             let NetworkSpec {
                 labels,
                 mtu,
@@ -141,10 +157,11 @@ impl Overrides<'_> {
     fn default_network(&self, networks: &mut Vec<StackNetwork>) -> String {
         let name = self.names.own("default");
         if let Some(found) =
-            networks.iter().find(|one| one.spec.iter().any(|spec| spec.name == name))
+            networks.iter().find(|network| network.spec.iter().any(|spec| spec.name == name))
         {
             return found.key.clone();
         }
+
         let spec = Some(NetworkSpec { name: name.clone(), ..NetworkSpec::default() });
         networks.push(StackNetwork { key: name.clone(), spec, external: false });
         name
@@ -152,16 +169,20 @@ impl Overrides<'_> {
 
     /// Renames the stack's secrets and configs, and drops those that only backups and routes used.
     fn payloads(&self, stack: &mut StackSpec) {
-        let services = stack.services.iter_mut().flat_map(|one| &mut one.spec);
+        let services = stack.services.iter_mut().flat_map(|declared| &mut declared.spec);
         let used: BTreeSet<_> = services
             .flat_map(references_mut)
-            .map(|one| (one.kind, one.payload_id.clone()))
+            .map(|reference| (reference.kind, reference.payload_id.clone()))
             .collect();
-        stack
+        stack.payloads.retain(|declared| {
+            declared.spec.iter().any(|spec| used.contains(&(spec.kind, declared.key.clone())))
+        });
+
+        let own = stack
             .payloads
-            .retain(|one| one.spec.iter().any(|spec| used.contains(&(spec.kind, one.key.clone()))));
-        let own =
-            stack.payloads.iter_mut().filter(|one| !one.external).flat_map(|one| &mut one.spec);
+            .iter_mut()
+            .filter(|declared| !declared.external)
+            .flat_map(|declared| &mut declared.spec);
         for spec in own.filter(|spec| spec.kind() != PayloadKind::Files) {
             spec.name = self.names.own(&spec.name);
         }

@@ -26,7 +26,7 @@ fn in_first_slot(name: &str) -> Option<String> {
 impl<'a> ComposeNames<'a> {
     pub(super) fn outside(store: &'a Store, stack: StackId) -> Self {
         let mut names = Self::default();
-        for service in store.services().filter(|one| one.stack != Some(stack)) {
+        for service in store.services().filter(|service| service.stack != Some(stack)) {
             let owner = service.spec.name.as_str();
             let explicit = service.container_name().and_then(|name| in_first_slot(name));
             names.explicit.extend(explicit.map(|name| (name, owner)));
@@ -52,6 +52,7 @@ impl<'a> ComposeNames<'a> {
         {
             return Err(DeployError::ComposeName { service, name, owner: owner.to_owned() });
         }
+
         if let Some(name) = container_name(spec)
             && old.and_then(Service::container_name) != Some(name)
             && let Some(&owner) = in_first_slot(name).and_then(|key| self.derived.get(&key))

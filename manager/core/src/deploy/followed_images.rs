@@ -18,7 +18,8 @@ pub fn keep_followed_images(
 ) -> Vec<String> {
     let mut warnings = policy_warnings(request, spec);
     let Some(stack) = store.stack_by_name(&spec.name) else { return warnings };
-    let services = spec.services.iter_mut().flat_map(|one| &mut one.spec);
+
+    let services = spec.services.iter_mut().flat_map(|declared| &mut declared.spec);
     for new in services.filter(|new| new.image_update.is_some() && !is_local(new)) {
         let followed = tag(new);
         // A new or renamed service takes the image of another that follows the tag.
@@ -26,8 +27,9 @@ pub fn keep_followed_images(
             image_policy::of(old).is_some() && !is_local(&old.spec) && tag(&old.spec) == followed
         });
         let Some(old) = peers.max_by_key(|old| old.spec.name == new.name) else { continue };
-        let is_rejected = image_policy::rejection(old, digest(new)).is_some_and(|one| {
-            matches!(one.reason(), ImageRejection::Failed | ImageRejection::RolledBack)
+
+        let is_rejected = image_policy::rejection(old, digest(new)).is_some_and(|rejection| {
+            matches!(rejection.reason(), ImageRejection::Failed | ImageRejection::RolledBack)
         });
         if is_rejected {
             warnings.push(format!(
@@ -37,6 +39,7 @@ pub fn keep_followed_images(
                 short_digest(digest(new))
             ));
         }
+
         if is_rejected || request.keep_followed_images {
             set_image(new, old.image(), old.spec.task().image_origin());
         }
@@ -53,37 +56,47 @@ pub(crate) fn set_image(spec: &mut ServiceSpec, image: &str, origin: ImageOrigin
 
 /// Warns of policies that cannot work as the user expects.
 fn policy_warnings(request: &DeployStackRequest, stack: &StackSpec) -> Vec<String> {
-    let services = || stack.services.iter().flat_map(|one| &one.spec);
-    let warning = |spec: &ServiceSpec| {
-        let policy = spec.image_update.as_ref()?;
-        let (name, followed) = (&spec.name, tag(spec));
-        if is_local(spec) {
-            return Some(format!(
-                "service {name} does not follow {followed}, because its image does not come from \
-                 a registry; push the image, or remove x-shoal-image-update"
-            ));
-        }
-        if spec.task().image_origin() == ImageOrigin::Private
-            && !request.registry_auths.contains_key(name)
-        {
-            return Some(format!(
-                "the cluster needs registry credentials to check {followed} for service {name}; \
-                 unless it has them, deploy with --with-registry-auth"
-            ));
-        }
-        let awaited =
-            spec.depends_on.iter().filter(|one| one.condition() == DependencyCondition::Completed);
-        let mut jobs = awaited.filter_map(|one| services().find(|job| job.name == one.service));
-        let job = jobs.find(|job| {
-            let is_auto = policy.mode() == ImageUpdateMode::Auto;
-            tag(job) == followed
-                && job.image_update.as_ref().is_none_or(|own| is_auto && own != policy)
-        })?;
-        Some(format!(
-            "service {name} can get a new image of {followed} that {} has not run; give both the \
-             same x-shoal-image-update",
-            job.name
-        ))
-    };
-    services().filter_map(warning).collect()
+    let services = stack.services.iter().flat_map(|declared| &declared.spec);
+    services.filter_map(|spec| policy_warning(request, stack, spec)).collect()
+}
+
+fn policy_warning(
+    request: &DeployStackRequest,
+    stack: &StackSpec,
+    spec: &ServiceSpec,
+) -> Option<String> {
+    let policy = spec.image_update.as_ref()?;
+    let name = &spec.name;
+    let followed = tag(spec);
+
+    if is_local(spec) {
+        return Some(format!(
+            "service {name} does not follow {followed}, because its image does not come from \
+             a registry; push the image, or remove x-shoal-image-update"
+        ));
+    }
+    if spec.task().image_origin() == ImageOrigin::Private
+        && !request.registry_auths.contains_key(name)
+    {
+        return Some(format!(
+            "the cluster needs registry credentials to check {followed} for service {name}; \
+             unless it has them, deploy with --with-registry-auth"
+        ));
+    }
+
+    let services = || stack.services.iter().flat_map(|declared| &declared.spec);
+    let is_auto = policy.mode() == ImageUpdateMode::Auto;
+    let lags_behind =
+        |job: &ServiceSpec| job.image_update.as_ref().is_none_or(|own| is_auto && own != policy);
+    let job = spec
+        .depends_on
+        .iter()
+        .filter(|dependency| dependency.condition() == DependencyCondition::Completed)
+        .filter_map(|dependency| services().find(|job| job.name == dependency.service))
+        .find(|job| tag(job) == followed && lags_behind(job))?;
+    Some(format!(
+        "service {name} can get a new image of {followed} that {} has not run; give both the \
+         same x-shoal-image-update",
+        job.name
+    ))
 }

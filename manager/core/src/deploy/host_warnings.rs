@@ -12,22 +12,27 @@ use crate::volume_operation::backup::policy::cluster_policy;
 
 /// Returns the warnings for the services that `changes` creates or updates.
 pub(super) fn collect(store: &Store, changes: &Changes) -> Vec<String> {
-    let (mut services, mut networks, mut policies) =
-        (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+    let mut services = BTreeMap::new();
+    let mut networks = BTreeMap::new();
+    let mut policies = BTreeMap::new();
     for change in changes.as_slice() {
         let Change::Put { object, .. } = change else { continue };
         match object {
-            Object::Service(one) if !one.removing => services.extend([(&one.spec.name, one)]),
-            Object::Network(one) => networks.extend([(one.id, &*one.spec)]),
+            Object::Service(service) if !service.removing => {
+                services.extend([(&service.spec.name, service)])
+            }
+            Object::Network(network) => networks.extend([(network.id, &*network.spec)]),
             Object::Stack(stack) => {
                 let volumes = stack.spec.volumes.iter();
-                policies.extend(
-                    volumes.filter_map(|one| Some((one.name.as_str(), one.backup.as_ref()?))),
-                );
+                policies
+                    .extend(volumes.filter_map(|volume| {
+                        Some((volume.name.as_str(), volume.backup.as_ref()?))
+                    }));
             }
             _ => {}
         }
     }
+
     let is_backed_up = |mount: &Mount| {
         let own: Option<&BackupPolicy> = policies.get(mount.source.as_str()).copied();
         mount.r#type() == MountType::Volume
@@ -35,39 +40,58 @@ pub(super) fn collect(store: &Store, changes: &Changes) -> Vec<String> {
             && own.or(cluster_policy(store)).is_some_and(|policy| !policy.disabled)
     };
     let ports = crate::rules::edge::port_warnings(store, services.values().copied());
+
     // Services with the same problem share a warning.
     let mut problems: BTreeMap<(String, &str), Vec<&str>> = BTreeMap::new();
     for (name, service) in services {
-        let (task, container) = (service.spec.task(), service.spec.task().container());
+        let task = service.spec.task();
+        let container = task.container();
         let rules = PlacementRules::from_spec(task);
-        let limits =
-            container.limit_features().into_iter().map(|one| (one, "will run there without them"));
+
+        let limits = container
+            .limit_features()
+            .into_iter()
+            .map(|feature| (feature, "will run there without them"));
         let mut required = required(store, task, &networks);
         // The scheduler has its own filter for encryption.
         if required.contains(&HostFeature::Vxlan) && crate::rules::encryption::is_on(store) {
             required.insert(HostFeature::Wireguard);
         }
-        let required = required.into_iter().map(|one| (one, "cannot run there"));
+        let required = required.into_iter().map(|feature| (feature, "cannot run there"));
         let backups = container.mounts.iter().any(is_backed_up);
         let backups = backups.then_some((HostFeature::Restic, "cannot be backed up there"));
+
         for (feature, effect) in limits.chain(required).chain(backups) {
-            let is_affected = |node: &&Node| {
-                lacks(node, feature)
-                    && node.spec.availability() != NodeAvailability::Drain
-                    && rules.violation(node).is_none()
-            };
-            let nodes: Vec<&Node> = store.nodes().map(|node| &**node).filter(is_affected).collect();
-            if !nodes.is_empty() {
-                let verb = if nodes.len() == 1 { "lacks" } else { "lack" };
-                let cause = format!("{} {verb} {}", name_nodes(&nodes), feature.description());
+            if let Some(cause) = describe_lacking_nodes(store, &rules, feature) {
                 problems.entry((cause, effect)).or_default().push(name);
             }
         }
     }
+
     let warnings = problems.into_iter().map(|((cause, effect), names)| {
         format!("{cause}, so {} {effect}; see \"ctl node check\"", names.join(", "))
     });
     warnings.chain(ports).collect()
+}
+
+/// Names the nodes that satisfy `rules` but lack `feature`. Returns `None` if there are none.
+fn describe_lacking_nodes(
+    store: &Store,
+    rules: &PlacementRules,
+    feature: HostFeature,
+) -> Option<String> {
+    let is_affected = |node: &&Node| {
+        lacks(node, feature)
+            && node.spec.availability() != NodeAvailability::Drain
+            && rules.violation(node).is_none()
+    };
+    let nodes: Vec<&Node> = store.nodes().map(|node| &**node).filter(is_affected).collect();
+    if nodes.is_empty() {
+        return None;
+    }
+
+    let verb = if nodes.len() == 1 { "lacks" } else { "lack" };
+    Some(format!("{} {verb} {}", name_nodes(&nodes), feature.description()))
 }
 
 #[cfg(test)]
@@ -86,7 +110,7 @@ mod tests {
         host.spec.name = "pi".to_owned();
         let missing = [HostFeature::MemoryLimits, HostFeature::Ipv6, HostFeature::Restic];
         host.status.warnings.get_or_insert_default().findings =
-            missing.map(|one| HostCheck::Kernel.note("", "").lacking(one)).to_vec();
+            missing.map(|feature| HostCheck::Kernel.note("", "").lacking(feature)).to_vec();
         cluster.put(host);
         let mut new = network(1, "net", "10.0.0.0/24");
         Arc::make_mut(&mut new.spec).enable_ipv6 = true;

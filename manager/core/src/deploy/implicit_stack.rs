@@ -8,10 +8,11 @@ use std::sync::Arc;
 use shoal_proto::StackId;
 use shoal_proto::v1::{MountType, PayloadKind, StackSpec, StackVolume};
 
+use super::stack::new_stack;
 use super::{DeployError, STACK_LABEL, volume};
 use crate::clock_random::Context;
 use crate::rules::name::is_name;
-use crate::store::{Changes, Meta, Object, Service, Stack, Store};
+use crate::store::{Changes, Object, Service, Store};
 use crate::volume::mounts;
 
 /// Returns the stack that `object` should join, or that a service already belongs to.
@@ -23,8 +24,10 @@ fn labeled_stack(store: &Store, object: &Object) -> Option<String> {
         _ if store.object(object.key()).is_some() => return None,
         Object::Service(service) => &service.spec.labels,
         Object::Network(network) => &network.spec.labels,
-        Object::Payload(one) if matches!(one.kind(), PayloadKind::Secret | PayloadKind::Config) => {
-            &one.spec.labels
+        Object::Payload(payload)
+            if matches!(payload.kind(), PayloadKind::Secret | PayloadKind::Config) =>
+        {
+            &payload.spec.labels
         }
         _ => return None,
     };
@@ -41,23 +44,19 @@ pub fn join_labeled_stack(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<(), DeployError> {
-    let found = changes.objects_mut().find_map(|one| Some((labeled_stack(store, one)?, one)));
+    let found =
+        changes.objects_mut().find_map(|object| Some((labeled_stack(store, object)?, object)));
     let Some((name, object)) = found else { return Ok(()) };
+
     let old = store.stack_by_name(&name).map(|old| &**old);
-    let mut stack = old.cloned().unwrap_or_else(|| Stack {
-        id: StackId::from_random(context.bits()),
-        meta: Meta::default(),
-        spec: Arc::new(StackSpec { name: name.clone(), ..StackSpec::default() }),
-        revision: 0,
-        removing: false,
-        reserved: Default::default(),
-        rollout: None,
-        cutover: None,
-        maintenance: Vec::new(),
+    let mut stack = old.cloned().unwrap_or_else(|| {
+        let spec = StackSpec { name: name.clone(), ..StackSpec::default() };
+        new_stack(StackId::from_random(context.bits()), Arc::new(spec))
     });
     if stack.removing {
         return Err(DeployError::Removing { name });
     }
+
     match object {
         Object::Service(service) => {
             let service = Arc::make_mut(service);
@@ -73,10 +72,13 @@ pub fn join_labeled_stack(
             }
         }
         // An ordinary stack would delete the network at once, because it does not declare it.
-        Object::Network(one) if stack.is_implicit() => Arc::make_mut(one).stack = Some(stack.id),
-        Object::Payload(one) => Arc::make_mut(one).stack = Some(stack.id),
+        Object::Network(network) if stack.is_implicit() => {
+            Arc::make_mut(network).stack = Some(stack.id)
+        }
+        Object::Payload(payload) => Arc::make_mut(payload).stack = Some(stack.id),
         _ => {}
     }
+
     if old != Some(&stack) {
         changes.put(context, stack);
     }

@@ -14,24 +14,29 @@ pub(crate) const STACK_LABELS: [&str; 2] = [STACK_LABEL, "com.docker.compose.pro
 pub(super) fn with_stack(mut stack: StackSpec) -> StackSpec {
     let name = stack.name.clone();
     let own = || STACK_LABELS.map(|label| (label.to_owned(), name.clone()));
+
     let networks = stack.networks.iter_mut().filter(|network| !network.external);
     networks.filter_map(|network| network.spec.as_mut()).for_each(|spec| spec.labels.extend(own()));
+
     let payloads = stack.payloads.iter_mut().filter(|payload| !payload.external);
     // Docker tools do not know project files, so they are not labeled.
     let payloads = payloads.filter_map(|payload| payload.spec.as_mut());
     payloads
         .filter(|spec| spec.kind() != PayloadKind::Files)
         .for_each(|spec| spec.labels.extend(own()));
+
     let mut volumes = BTreeSet::new();
     for volume in stack.volumes.iter_mut().filter(|volume| !volume.external) {
         volumes.insert(volume.name.clone());
         volume.options.iter_mut().for_each(|options| options.labels.extend(own()));
     }
+
     for spec in stack.services.iter_mut().filter_map(|service| service.spec.as_mut()) {
         spec.labels.extend(own());
         let container = spec.task.as_mut().and_then(|task| task.container.as_mut());
         let Some(container) = container else { continue };
         container.labels.extend(own());
+
         // Nodes create volumes from the options in the mounts.
         let is_own = |mount: &&mut Mount| volumes.contains(&mount.source);
         let mounts = container.mounts.iter_mut().filter(is_own);
@@ -74,12 +79,14 @@ mod tests {
         let task = declared(&mut spec, "web").task.get_or_insert_default();
         task.container.get_or_insert_default().mounts = vec![mount("app_data"), mount("other")];
         let mut spec = with_stack(spec);
-        let networks = spec.networks.iter().map(|one| has(&one.spec.as_ref().unwrap().labels));
+        let networks =
+            spec.networks.iter().map(|network| has(&network.spec.as_ref().unwrap().labels));
         assert_eq!(networks.collect::<Vec<_>>(), [true, false]);
         let service = declared(&mut spec, "web");
         let container = service.task.as_ref().unwrap().container.as_ref().unwrap();
         assert!(has(&service.labels) && has(&container.labels));
-        let mounts = container.mounts.iter().map(|one| has(&one.volume.as_ref().unwrap().labels));
+        let mounts =
+            container.mounts.iter().map(|mount| has(&mount.volume.as_ref().unwrap().labels));
         assert_eq!(mounts.collect::<Vec<_>>(), [true, false]);
     }
 }

@@ -48,7 +48,7 @@ pub(super) fn set_default_host_ip<'a>(
     let attached = service.task.iter().flat_map(|task| &task.networks);
     bridge::set_default_host_ip(
         &mut service.ports,
-        attached.filter_map(|one| find(&one.network_id)),
+        attached.filter_map(|attachment| find(&attachment.network_id)),
     );
 }
 
@@ -76,7 +76,8 @@ fn warn_if_only_lans(
     is_lan: impl Fn(&str) -> Option<bool>,
 ) -> Option<String> {
     let attached = &service.task.as_ref()?.networks;
-    let has_only_lans = attached.iter().all(|one| is_lan(&one.network_id) == Some(true));
+    let has_only_lans =
+        attached.iter().all(|attachment| is_lan(&attachment.network_id) == Some(true));
     if service.ports.is_empty() || attached.is_empty() || !has_only_lans {
         return None;
     }

@@ -21,6 +21,7 @@ pub(super) fn resolve_network_mode(
 ) -> Result<(), SpecError> {
     let object = format!("service {:?}", spec.name);
     let Some(task) = &mut spec.task else { return Ok(()) };
+
     let requested = task.networks.iter().find_map(|attached| mode_of(&attached.network_id));
     if let Some(mode) = requested {
         if task.networks.len() > 1 {
@@ -32,10 +33,12 @@ pub(super) fn resolve_network_mode(
         task.networks.clear();
         mode.clone_into(&mut task.container.get_or_insert_default().network_mode);
     }
+
     let mode = task.container.as_ref().map_or("", |container| &container.network_mode);
     if mode.is_empty() {
         return Ok(());
     }
+
     let is_shared = NamespaceMode::parse(mode).service().is_some();
     if !MODES.contains(&mode) && !is_shared {
         let known = MODES.join(", ");
@@ -43,6 +46,7 @@ pub(super) fn resolve_network_mode(
             format!("network mode {mode:?} is unknown; valid values: {known} and service:NAME");
         return Err(invalid(&object, rule));
     }
+
     if !task.networks.is_empty() {
         return Err(invalid(
             &object,

@@ -41,9 +41,10 @@ pub(super) fn detect_renames<'a>(
         }
     }
     candidates.sort_by_key(|(likeness, name, old)| (Reverse(*likeness), *name, &old.spec.name));
+
     let mut renamed = Renamed::new();
     for (_, name, old) in candidates {
-        let is_taken = renamed.values().any(|one| one.id == old.id);
+        let is_taken = renamed.values().any(|other| other.id == old.id);
         if !is_taken && !renamed.contains_key(name) {
             renamed.insert(name.clone(), old);
         }
@@ -57,15 +58,18 @@ fn similarity(old: &Service, new: &ServiceSpec) -> Option<Similarity> {
     if !validate::has_same_mode(old, new) || repository(&own.image) != repository(&other.image) {
         return None;
     }
+
     let port = |port: &PortSpec| (port.published_port, port.protocol);
-    let ports: BTreeSet<_> = old.published().map(|one| port(&one)).collect();
+    let ports: BTreeSet<_> = old.published().map(|published| port(&published)).collect();
+    let keeps_port =
+        new.ports.iter().any(|other| other.published_port != 0 && ports.contains(&port(other)));
     let name = container_name(&old.spec);
+    let keeps_name = name.is_some() && name == container_name(new);
     let writable: BTreeSet<_> = writable_sources(own).collect();
+
     if without_aliases(task) == without_aliases(next) {
         Some(Similarity::Task)
-    } else if new.ports.iter().any(|one| one.published_port != 0 && ports.contains(&port(one)))
-        || name.is_some() && name == container_name(new)
-    {
+    } else if keeps_port || keeps_name {
         Some(Similarity::Claim)
     } else {
         self::writable_sources(other)

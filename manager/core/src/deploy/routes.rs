@@ -111,6 +111,7 @@ pub(super) fn check(store: &Store, changes: &Changes) -> Result<(), DeployError>
         _ => None,
     });
     written.clone().try_for_each(|service| super::reservations::check(store, changes, service))?;
+
     let is_relevant = |service: &&Service| {
         !service.routes().is_empty() || (store.has_routes() && !service.spec.ports.is_empty())
     };
@@ -118,11 +119,13 @@ pub(super) fn check(store: &Store, changes: &Changes) -> Result<(), DeployError>
     if written.is_empty() {
         return Ok(());
     }
+
     let mut after = store.clone();
     if let Err(conflict) = after.apply(store.version() + 1, changes.as_slice().to_vec()) {
         // The commit reports conflicts that are not about routes.
         return explain(store, &written, conflict).map_or(Ok(()), Err);
     }
+
     check_ports(&after, &written)?;
     let mut parsed = BTreeSet::new();
     check_shared_certificates(store, &after, &written)?;
@@ -138,8 +141,9 @@ pub(super) fn check(store: &Store, changes: &Changes) -> Result<(), DeployError>
             check_auth(store, &after, service, route).map_err(|why| error(service, index, why))?;
         }
     }
+
     match written[0].stack {
-        Some(stack) => check_certificates(after.stack_services(stack).map(|one| &**one)),
+        Some(stack) => check_certificates(after.stack_services(stack).map(|service| &**service)),
         None => check_certificates(written.into_iter()),
     }
 }
@@ -156,6 +160,7 @@ fn explain(store: &Store, written: &[&Service], conflict: Conflict) -> Option<De
         return None;
     };
     let Claim::Route { host, path } = *claim else { return None };
+
     let find = |id| {
         let stored = store.service(id).map(|service| &**service);
         written.iter().copied().find(|service| service.id == id).or(stored)
@@ -163,6 +168,7 @@ fn explain(store: &Store, written: &[&Service], conflict: Conflict) -> Option<De
     let (service, holder) = (find(by)?, find(holder)?);
     let is_claimed = |route: &HttpRoute| route.host == host && route.path == path;
     let index = service.routes().iter().position(is_claimed)?;
+
     let problem = match holder.routes().iter().any(is_claimed) {
         true => RouteProblem::PathTaken(holder.spec.name.clone()),
         false => RouteProblem::HostTaken { host, owner: store.host_owner(holder).to_owned() },
@@ -179,7 +185,7 @@ fn check_ports(store: &Store, written: &[&Service]) -> Result<(), DeployError> {
         return Err(DeployError::IngressPort { service: owner, port });
     }
     let routed = written.iter().find(|service| !service.routes().is_empty());
-    routed.map_or(Ok(()), |one| Err(error(one, 0, RouteProblem::PortTaken { port, owner })))
+    routed.map_or(Ok(()), |service| Err(error(service, 0, RouteProblem::PortTaken { port, owner })))
 }
 
 /// Checks one route. `parsed` has the files that were checked before, and whether as a CA.
@@ -199,10 +205,12 @@ fn check_route(
             return Err(RouteProblem::IngressPort(port));
         }
     }
+
     for used in route.secrets() {
         let secret = used.payload_id.parse().ok().and_then(|id| store.payload(id));
         let secret = secret.filter(|secret| secret.kind() == used.kind());
         let secret = secret.ok_or_else(|| RouteProblem::MissingSecret(used.name.clone()))?;
+
         if backends::ca_references(route).any(|ca| ca == used)
             && parsed.insert((secret.id, true))
             && backends::certificates(&secret.data).is_empty()
@@ -305,12 +313,13 @@ fn check_shared_certificates(
     if ingress::state(before).is_none_or(|state| state.shared_hosts.is_empty()) {
         return Ok(());
     }
+
     let old = certificate_choices(before);
     for (host, (service, tls)) in certificate_choices(after) {
         if let Some(&(other, old_tls)) = old.get(host)
             && old_tls != tls
             && before.host_owner(other) != after.host_owner(service)
-            && written.iter().any(|one| one.id == service.id)
+            && written.iter().any(|changed| changed.id == service.id)
             && let Some(index) = service.routes().iter().position(|route| route.host == host)
         {
             return Err(error(

@@ -1,6 +1,6 @@
 //! Maps deploy errors to compose file keys, so that the client can show the offending line.
 
-use shoal_proto::v1::{PayloadSpec, StackSpec};
+use shoal_proto::v1::{NetworkSpec, PayloadSpec, ServiceSpec, StackSpec};
 
 use super::DeployError;
 
@@ -9,29 +9,11 @@ impl DeployError {
     /// specific key is responsible.
     #[must_use]
     pub fn source_path(&self, stack: &StackSpec) -> Option<String> {
-        let service = |name: &str| {
-            let mut declared = stack.services.iter();
-            let has_name = |spec: &shoal_proto::v1::ServiceSpec| spec.name == name;
-            let found = declared.find(|one| one.spec.as_ref().is_some_and(has_name))?;
-            Some(format!("services/{}", found.name))
-        };
-        let network = |name: &str| {
-            let mut declared = stack.networks.iter();
-            let has_name = |spec: &shoal_proto::v1::NetworkSpec| spec.name == name;
-            let found = declared.find(|one| one.spec.as_ref().is_some_and(has_name))?;
-            Some(format!("networks/{}", found.key))
-        };
-        let payload = |kind: &str, name: &str| {
-            let mut declared = stack.payloads.iter();
-            let has_name =
-                |spec: &PayloadSpec| spec.name == name && spec.kind().to_string() == kind;
-            let found = declared.find(|one| one.spec.as_ref().is_some_and(has_name))?;
-            Some(format!("{kind}s/{}", found.key))
-        };
-        let volume = |name: &str| {
-            let found = stack.volumes.iter().find(|one| one.name == name && !one.is_path())?;
-            Some(format!("volumes/{}", found.key))
-        };
+        let service = |name: &str| service_path(stack, name);
+        let network = |name: &str| network_path(stack, name);
+        let payload = |kind: &str, name: &str| payload_path(stack, kind, name);
+        let volume = |name: &str| volume_path(stack, name);
+
         match self {
             Self::ExternalVolume { name }
             | Self::SharedVolume { name, .. }
@@ -67,4 +49,30 @@ impl DeployError {
             _ => None,
         }
     }
+}
+
+fn service_path(stack: &StackSpec, name: &str) -> Option<String> {
+    let has_name = |spec: &ServiceSpec| spec.name == name;
+    let found =
+        stack.services.iter().find(|service| service.spec.as_ref().is_some_and(has_name))?;
+    Some(format!("services/{}", found.name))
+}
+
+fn network_path(stack: &StackSpec, name: &str) -> Option<String> {
+    let has_name = |spec: &NetworkSpec| spec.name == name;
+    let found =
+        stack.networks.iter().find(|network| network.spec.as_ref().is_some_and(has_name))?;
+    Some(format!("networks/{}", found.key))
+}
+
+fn payload_path(stack: &StackSpec, kind: &str, name: &str) -> Option<String> {
+    let has_name = |spec: &PayloadSpec| spec.name == name && spec.kind().to_string() == kind;
+    let found =
+        stack.payloads.iter().find(|payload| payload.spec.as_ref().is_some_and(has_name))?;
+    Some(format!("{kind}s/{}", found.key))
+}
+
+fn volume_path(stack: &StackSpec, name: &str) -> Option<String> {
+    let found = stack.volumes.iter().find(|volume| volume.name == name && !volume.is_path())?;
+    Some(format!("volumes/{}", found.key))
 }

@@ -191,8 +191,8 @@ fn undeclared_service_is_removed_and_can_be_restored() {
     let mut cluster = Cluster::default();
     let both = stack_spec("app", &["web", "db"]);
     deploy(&mut cluster, &both).unwrap();
-    let one = deploy(&mut cluster, &stack_spec("app", &["web"])).unwrap();
-    assert_eq!(one.removed, ["app_db"]);
+    let summary = deploy(&mut cluster, &stack_spec("app", &["web"])).unwrap();
+    assert_eq!(summary.removed, ["app_db"]);
     assert!(service_of(&cluster, "app_db").removing && !service_of(&cluster, "app_web").removing);
 
     let again = deploy(&mut cluster, &stack_spec("app", &["web"])).unwrap();
@@ -509,8 +509,8 @@ fn service_without_stack_uses_default_network() {
         create_service(store, service_spec("one", 1), context, changes)
     });
     assert!(taken.unwrap_err().to_string().contains("a service named one already exists"));
-    let one = (**cluster.store.service_by_name("one").unwrap()).clone();
-    cluster.put(Service { removing: true, ..one });
+    let service = (**cluster.store.service_by_name("one").unwrap()).clone();
+    cluster.put(Service { removing: true, ..service });
     let (leaving, _) = cluster.propose(|store, context, changes| {
         create_service(store, service_spec("one", 1), context, changes)
     });
@@ -837,10 +837,10 @@ fn stack_networks_are_committed_with_subnets() {
     assert!(refused.to_string().contains("overlaps network a_net0"), "{refused}");
     deploy(&mut cluster, &with("a", &["", "10.208.0.0/22"])).unwrap();
     assert!(cluster.store.networks().all(|network| network.subnet.is_some()));
-    let [one, other] =
+    let [first, second] =
         ["b", "c"].map(|name| propose(&mut cluster, &with(name, &["10.77.0.0/24"])).1);
-    cluster.apply(one);
-    assert!(cluster.store.apply(cluster.store.version() + 1, other).is_err());
+    cluster.apply(first);
+    assert!(cluster.store.apply(cluster.store.version() + 1, second).is_err());
 }
 
 #[test]

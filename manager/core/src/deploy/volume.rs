@@ -58,16 +58,19 @@ pub(super) fn check_conflicts(
     spec: &StackSpec,
 ) -> Result<(), DeployError> {
     for volume in &spec.volumes {
-        let is_new =
-            !old.iter().flat_map(|old| &old.spec.volumes).any(|one| one.name == volume.name);
+        let is_new = !old
+            .iter()
+            .flat_map(|old| &old.spec.volumes)
+            .any(|earlier| earlier.name == volume.name);
         if is_new
             && !volume.external
             && let Some(stack) = rival_stack(store, &spec.name, &volume.name)
         {
             return Err(DeployError::VolumeCollision { name: volume.name.clone(), stack });
         }
+
         let mut before = old.iter().flat_map(|old| &old.spec.volumes);
-        let before = before.find(|one| one.name == volume.name).and_then(source);
+        let before = before.find(|earlier| earlier.name == volume.name).and_then(source);
         let (Some(before), Some(now)) = (before, source(volume)) else { continue };
         if before.kind == Kind::Dir
             && now.kind != Kind::Dir

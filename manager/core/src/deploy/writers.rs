@@ -9,7 +9,7 @@ use shoal_proto::v1::{Mount, MountType, UpdateOrder, VolumeReplicas};
 use super::DeployError;
 use super::label::STACK_LABEL;
 use crate::clock_random::Context;
-use crate::store::{Change, Changes, Object, Service, ServiceMode, Store, Volume};
+use crate::store::{Change, Changes, Object, Service, ServiceMode, Stack, Store, Volume};
 use crate::volume::describe;
 use crate::volume::mounts::{self, FIRST_SLOT};
 
@@ -39,7 +39,9 @@ pub fn check_writers(
 ) -> Result<Vec<String>, DeployError> {
     let pending_stack = changes.stack_mut().cloned();
     let services = changes.as_slice().iter().filter_map(|change| match change {
-        Change::Put { object: Object::Service(one), .. } if !one.removing => Some(Arc::clone(one)),
+        Change::Put { object: Object::Service(service), .. } if !service.removing => {
+            Some(Arc::clone(service))
+        }
         _ => None,
     });
     let mut check = Check {
@@ -49,32 +51,20 @@ pub fn check_writers(
         warnings: Vec::new(),
         shared: Vec::new(),
     };
+
     for service in services {
         // The deploy of a whole stack has made these checks.
         if pending_stack.as_ref().is_none_or(|stack| stack.is_implicit()) {
-            let stack = pending_stack.as_ref().or_else(|| Some(&**store.stack(service.stack?)?));
-            let stack = stack.map(|stack| Arc::clone(&stack.spec)).unwrap_or_default();
-            super::clone_overrides::check_service(store, &service)?;
-            check.warnings.extend(super::sharing::check(
-                store,
-                &stack,
-                [&*service.spec].into_iter(),
-            )?);
+            check.warnings.extend(check_single_service(store, &service, pending_stack.as_ref())?);
         }
         for mount in mounts::of_service(&service).filter(|mount| mount.is_node_local()) {
-            let Some(name) = mounts::source(&service, mount, FIRST_SLOT) else { continue };
-            check.project_path(&service, mount, &name)?;
-            check.storage_change(&service, mount);
-            let mut copies = store.copies(&name).peekable();
-            let is_portable = copies.peek().is_some() && copies.all(|(_, copy)| copy.portable);
-            if !mount.read_only && !is_portable {
-                let choice = check.choose(&service, mount, &name, context)?;
-                check.start_first(&service, &name, choice);
-            }
+            check.local_mount(&service, mount, context)?;
         }
     }
+
     check.warnings.extend(super::mirror::check_users(store, changes, options.is_rollback)?);
     check.records.into_values().for_each(|record| changes.put(context, record));
+
     if !check.shared.is_empty() {
         check.warnings.push(format!(
             "{} on one node, which corrupts most databases; set x-shoal-replicas to shared or \
@@ -85,6 +75,19 @@ pub fn check_writers(
     check.warnings.extend(super::host_warnings::collect(store, changes));
     check.warnings.dedup();
     Ok(check.warnings)
+}
+
+/// Makes the checks of a stack deploy for a service that is created or updated on its own.
+fn check_single_service(
+    store: &Store,
+    service: &Service,
+    pending_stack: Option<&Stack>,
+) -> Result<Vec<String>, DeployError> {
+    super::clone_overrides::check_service(store, service)?;
+
+    let stack = pending_stack.or_else(|| Some(&**store.stack(service.stack?)?));
+    let stack = stack.map(|stack| Arc::clone(&stack.spec)).unwrap_or_default();
+    super::sharing::check(store, &stack, [&*service.spec].into_iter())
 }
 
 struct Check<'a> {
@@ -141,6 +144,26 @@ fn earlier_paths<'a>(
 }
 
 impl Check<'_> {
+    /// Checks a mount whose data is on one node.
+    fn local_mount(
+        &mut self,
+        service: &Service,
+        mount: &Mount,
+        context: &mut Context<'_>,
+    ) -> Result<(), DeployError> {
+        let Some(name) = mounts::source(service, mount, FIRST_SLOT) else { return Ok(()) };
+        self.project_path(service, mount, &name)?;
+        self.storage_change(service, mount);
+
+        let mut copies = self.store.copies(&name).peekable();
+        let is_portable = copies.peek().is_some() && copies.all(|(_, copy)| copy.portable);
+        if !mount.read_only && !is_portable {
+            let choice = self.choose(service, mount, &name, context)?;
+            self.start_first(service, &name, choice);
+        }
+        Ok(())
+    }
+
     /// Determines and records how the service's replicas use a writable mount.
     fn choose(
         &mut self,
@@ -153,23 +176,33 @@ impl Check<'_> {
         if service.is_global() || mounts::has_slot_template(service, mount) {
             return Ok(Separate);
         }
-        let (replicas, is_path) = (concurrency(service), mount.r#type() == MountType::Bind);
+
+        let replicas = concurrency(service);
+        let is_path = mount.r#type() == MountType::Bind;
         let flag = if is_path { Unspecified } else { self.options.replicas };
         let choice = match (mounts::replicas(self.store, service, mount), flag) {
             (choice, _) if replicas <= 1 => choice,
             (Unspecified, Unspecified) if is_path || self.store.nodes().nth(1).is_none() => Shared,
             (Unspecified, Unspecified) => {
-                let (service, volume) = (service.spec.name.clone(), name.to_owned());
-                return Err(DeployError::ReplicasUndecided { service, volume, replicas });
+                return Err(DeployError::ReplicasUndecided {
+                    service: service.spec.name.clone(),
+                    volume: name.to_owned(),
+                    replicas,
+                });
             }
             (Unspecified, choice) | (choice, Unspecified) => choice,
             (choice, flag) if choice == flag || choice == mount.replicas() => choice,
             _ => return Err(DeployError::ReplicasDecided { volume: name.to_owned() }),
         };
+
         if replicas > 1 && choice == Shared && mount.replicas() != Shared && flag != Shared {
-            let (service, data) = (&service.spec.name, describe(name));
-            self.shared.push(format!("{replicas} replicas of {service} share {data}"));
+            self.shared.push(format!(
+                "{replicas} replicas of {} share {}",
+                service.spec.name,
+                describe(name)
+            ));
         }
+
         let old = self.store.volume_by_name(name);
         let recorded = old.map_or(Unspecified, |old| old.replicas);
         if is_path || choice == recorded {
@@ -184,6 +217,7 @@ impl Check<'_> {
                 "all replicas now use volume {name} of slot 1; the other slots' volumes are kept"
             )),
         });
+
         let record = self.records.entry(name.to_owned()).or_insert_with(|| {
             old.map_or_else(|| Volume::new(name, context), |old| (**old).clone())
         });
@@ -237,13 +271,15 @@ impl Check<'_> {
         if before.any(|old| (&old.node_id, &old.source) == (&mount.node_id, &mount.source)) {
             return Ok(());
         }
+
         let earlier = earlier_paths(self.store, service, mount, (path, node.id));
         let (local, remote): (Vec<_>, Vec<_>) =
             earlier.into_iter().partition(|old| old.node == Some(node.id));
         let is_new = self.store.volume_on(path, node.id).is_none();
         let replaced = local.first().filter(|old| {
-            (is_new || old.services().next().is_some())
-                && mounts::of_service(service).all(|one| one.source != old.source)
+            let is_relevant = is_new || old.services().next().is_some();
+            is_relevant
+                && mounts::of_service(service).all(|other| other.source != old.source)
                 && !mounts::overlap(&old.name, path)
         });
         let service = &service.spec.name;
@@ -253,8 +289,10 @@ impl Check<'_> {
                 old.name
             ));
         }
+
         for old in remote {
-            let (path, node) = (old.name.clone(), old.node_name.clone());
+            let path = old.name.clone();
+            let node = old.node_name.clone();
             match (mount.read_only, self.options.relocate_paths) {
                 (false, false) => {
                     return Err(DeployError::DataOnOtherNode {

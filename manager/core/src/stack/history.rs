@@ -68,74 +68,125 @@ pub fn record(
 ) -> Result<Option<u64>, Conflict> {
     let next = applied(store, changes)?;
     let Some(stack) = next.stack_by_name(name) else { return Ok(None) };
-    let (old, last) = (store.stack(stack.id), store.stack_revisions(stack.id).next_back());
-    let (before, after) = (snapshot::take(store, name), snapshot::take(&next, name));
+    let old = store.stack(stack.id);
+    let last = store.stack_revisions(stack.id).next_back().map(Arc::as_ref);
+
+    let before = snapshot::take(store, name);
+    let after = snapshot::take(&next, name);
     let is_changed = !diff::is_empty(&before, &after);
-    let mut number = old.map_or(0, |old| old.revision);
-    let mut added = Vec::new();
+    let is_undoable = is_changed && !before.services.is_empty();
     let is_incomplete = old.is_some_and(|old| is_incomplete(store, old));
     let verdict =
         cause.after_failure.then_some(FAILED_ORIGIN).or(is_incomplete.then_some(INCOMPLETE_ORIGIN));
+
     // Without this revision, undoing the deploy would also undo earlier updates of single services.
-    if let Some(old) = old.filter(|_| is_changed && !before.services.is_empty())
-        && last.is_none_or(|last| {
-            snapshot::has_drifted(&last.snapshot, &before)
-                || snapshot::undoes_scale(&last.snapshot, &before, &after)
-        })
+    let mut number = old.map_or(0, |old| old.revision);
+    let mut added = Vec::new();
+    if let Some(old) = old.filter(|_| is_undoable)
+        && has_unrecorded_changes(last, &before, &after)
     {
         let source = last.and_then(|last| last.source.as_ref());
-        let origin = match verdict {
-            Some(INCOMPLETE_ORIGIN) => EDITED_INCOMPLETE_ORIGIN,
-            other => other.unwrap_or("changed between deploys"),
-        };
-        let cause = Cause { origin, author: None, source, ..cause };
+        let cause = Cause { origin: origin_of_edits(verdict), author: None, source, ..cause };
         let recorded = last.map_or(&before, |last| &last.snapshot);
         number += 1;
         added.push(revision(old, number, recorded, &before, cause));
     }
+
     let undo = match is_incomplete {
-        true => completed(store, stack).nth(1).map(|one| one.id.number),
+        _ if !is_undoable => None,
+        true => completed(store, stack).nth(1).map(|revision| revision.id.number),
         false => Some(number),
     };
-    let undo = undo.filter(|_| is_changed && !before.services.is_empty());
-    let equal = last.filter(|last| {
-        !is_changed
-            && last.id.number == number
-            && snapshot::is_equivalent(&last.snapshot, &after)
-            && (cause.source.is_none() || project(cause.source) == project(last.source.as_ref()))
+
+    let repeated = last.filter(|last| {
+        !is_changed && last.id.number == number && is_same_deploy(last, &after, cause)
     });
-    match equal {
-        Some(last) if cause.source.is_some() && cause.source != last.source.as_ref() => {
-            let mut source = cause.source.cloned();
-            // A revision keeps the commit that introduced it.
-            let mut author = last.author.clone();
-            if let Some((new, old)) = source.as_mut().zip(last.source.as_ref()) {
-                new.commit = old.commit.clone().or(new.commit.take());
-                // An export attributes the stored files to the author.
-                if new.mounted_files != old.mounted_files {
-                    author = cause.author.cloned();
-                }
-            }
-            changes.update(context, StackRevision { source, author, ..(**last).clone() });
+    if let Some(last) = repeated {
+        update_source(last, cause, context, changes);
+    } else {
+        if let Some((last, origin)) = last.zip(verdict.map(str::to_owned)) {
+            changes.update(context, StackRevision { origin, ..last.clone() });
         }
-        Some(_) => {}
-        None => {
-            if let Some((last, origin)) = last.zip(verdict.map(str::to_owned)) {
-                changes.update(context, StackRevision { origin, ..(**last).clone() });
-            }
-            number += 1;
-            added.push(revision(stack, number, &before, &after, cause));
-        }
+        number += 1;
+        added.push(revision(stack, number, &before, &after, cause));
     }
-    let oldest = store.stack_revisions(stack.id).rev().skip(MAX_REVISIONS - added.len());
-    for expired in oldest.filter(|one| Some(one.id.number) != undo) {
-        changes.delete(&Object::StackRevision(Arc::clone(expired)));
-    }
-    added.into_iter().for_each(|revision| changes.create(context, revision));
+
+    add_revisions(store, stack, added, undo, context, changes);
     if let Some(stack) = changes.stack_mut() {
         stack.revision = number;
     }
     Ok(undo)
+}
+
+/// Returns whether the revision `last` cannot undo a deploy that leads from `before` to `after`.
+fn has_unrecorded_changes(
+    last: Option<&StackRevision>,
+    before: &StackSpec,
+    after: &StackSpec,
+) -> bool {
+    last.is_none_or(|last| {
+        snapshot::has_drifted(&last.snapshot, before)
+            || snapshot::undoes_scale(&last.snapshot, before, after)
+    })
+}
+
+/// Returns the origin of a revision that saves changes made by hand. `verdict` is the new origin of
+/// the revision that they changed, if that did not succeed.
+fn origin_of_edits(verdict: Option<&str>) -> &str {
+    match verdict {
+        Some(INCOMPLETE_ORIGIN) => EDITED_INCOMPLETE_ORIGIN,
+        Some(origin) => origin,
+        None => "changed between deploys",
+    }
+}
+
+/// Returns whether a deploy that results in `after` has the snapshot and the project of `last`.
+fn is_same_deploy(last: &StackRevision, after: &StackSpec, cause: Cause<'_>) -> bool {
+    let has_same_project =
+        cause.source.is_none() || project(cause.source) == project(last.source.as_ref());
+    has_same_project && snapshot::is_equivalent(&last.snapshot, after)
+}
+
+/// Gives the revision `last` the source of a deploy that repeats it.
+fn update_source(
+    last: &StackRevision,
+    cause: Cause<'_>,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
+    if cause.source.is_none() || cause.source == last.source.as_ref() {
+        return;
+    }
+
+    let mut source = cause.source.cloned();
+    let mut author = last.author.clone();
+    if let Some((new, old)) = source.as_mut().zip(last.source.as_ref()) {
+        // A revision keeps the commit that introduced it.
+        new.commit = old.commit.clone().or(new.commit.take());
+        // An export attributes the stored files to the author.
+        if new.mounted_files != old.mounted_files {
+            author = cause.author.cloned();
+        }
+    }
+    changes.update(context, StackRevision { source, author, ..last.clone() });
+}
+
+/// Creates the revisions `added`, and deletes those beyond the limit except the revision `undo`.
+fn add_revisions(
+    store: &Store,
+    stack: &Stack,
+    added: Vec<StackRevision>,
+    undo: Option<u64>,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
+    let oldest = store.stack_revisions(stack.id).rev().skip(MAX_REVISIONS - added.len());
+    for expired in oldest.filter(|revision| Some(revision.id.number) != undo) {
+        changes.delete(&Object::StackRevision(Arc::clone(expired)));
+    }
+    for revision in added {
+        changes.create(context, revision);
+    }
 }
 
 /// Returns whether the latest revision is stuck behind a migration, or in an update of its own. A
@@ -143,21 +194,26 @@ pub fn record(
 fn is_incomplete(store: &Store, stack: &Stack) -> bool {
     use StackRolloutState::{Failed, InProgress};
     let Some(last) = store.stack_revisions(stack.id).next_back() else { return false };
-    stack.rollout.as_ref().is_some_and(|rollout| matches!(rollout.state(), Failed | InProgress))
+    let is_unfinished = stack
+        .rollout
+        .as_ref()
+        .is_some_and(|rollout| matches!(rollout.state(), Failed | InProgress));
+
+    is_unfinished
         && store.stack_services(stack.id).filter(|service| !service.removing).any(|service| {
             let update = &service.update;
-            matches!(update.state(), UpdateState::Paused | UpdateState::RollbackPaused)
-                && update.started_version >= last.meta.created_version
-                || crate::orchestrator::pending_one_shots(store, service).next().is_some()
+            let is_paused =
+                matches!(update.state(), UpdateState::Paused | UpdateState::RollbackPaused)
+                    && update.started_version >= last.meta.created_version;
+            is_paused || crate::orchestrator::pending_one_shots(store, service).next().is_some()
         })
 }
 
 /// Returns the revisions, newest first, except those that are marked as incomplete.
 fn completed<'a>(store: &'a Store, stack: &Stack) -> impl Iterator<Item = &'a Arc<StackRevision>> {
-    store
-        .stack_revisions(stack.id)
-        .rev()
-        .filter(|one| ![INCOMPLETE_ORIGIN, EDITED_INCOMPLETE_ORIGIN].contains(&&*one.origin))
+    store.stack_revisions(stack.id).rev().filter(|revision| {
+        ![INCOMPLETE_ORIGIN, EDITED_INCOMPLETE_ORIGIN].contains(&&*revision.origin)
+    })
 }
 
 /// Returns the revision that a rollback restores by default. It skips failed deploys, and the
@@ -184,7 +240,8 @@ pub fn is_repeated(
     source: Option<&StackSource>,
     changes: &Changes,
 ) -> bool {
-    let last = store.stack_by_name(name).and_then(|one| store.stack_revisions(one.id).next_back());
+    let last =
+        store.stack_by_name(name).and_then(|stack| store.stack_revisions(stack.id).next_back());
     last.is_some_and(|last| last.source.as_ref() == source)
         && applied(store, changes).is_ok_and(|next| {
             diff::is_empty(&snapshot::take(store, name), &snapshot::take(&next, name))
@@ -251,7 +308,8 @@ fn revision(
     after: &StackSpec,
     cause: Cause<'_>,
 ) -> StackRevision {
-    let (all, declared) = (diff::services(after), diff::services(&stack.spec));
+    let all = diff::services(after);
+    let declared = diff::services(&stack.spec);
     let undeclared = all.into_keys().filter(|name| !declared.contains_key(name));
     StackRevision {
         id: StackRevisionId { stack: stack.id, number },

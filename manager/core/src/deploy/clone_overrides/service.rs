@@ -23,21 +23,23 @@ impl Overrides<'_> {
         if remove_proxy_settings(spec) {
             notes.push("has no labels or variables for reverse proxies".to_owned());
         }
-        if let Some(schedule) = spec.schedule.as_mut().filter(|one| !one.suspended) {
+        if let Some(schedule) = spec.schedule.as_mut().filter(|schedule| !schedule.suspended) {
             schedule.suspended = true;
             notes.push("has its schedule suspended".to_owned());
         }
         if spec.image_update.take().is_some() {
             notes.push("does not follow new images".to_owned());
         }
-        spec.depends_on.retain_mut(|one| self.redirect(&mut one.service, &mut notes));
+
+        spec.depends_on.retain_mut(|dependency| self.redirect(&mut dependency.service, &mut notes));
         if let Some(task) = &mut spec.task {
-            task.volumes_from.retain_mut(|one| self.redirect(&mut one.service, &mut notes));
+            task.volumes_from.retain_mut(|source| self.redirect(&mut source.service, &mut notes));
             self.namespaces(task, networks, &mut notes);
             self.addresses(&spec.name, task, &mut notes);
             self.placement(&spec.name, task, &mut notes);
         }
         self.confine(spec, &mut notes);
+
         notes.into_iter().for_each(|text| self.note("service", &spec.name, text));
     }
 
@@ -71,23 +73,27 @@ impl Overrides<'_> {
     }
 
     fn unpublish(&self, spec: &mut ServiceSpec) -> Vec<String> {
-        let (store, may_publish) = (self.store, self.has_label(spec, PUBLISH_LABEL));
-        let (mut ports, mut hosts) = (Vec::<PortSpec>::new(), Vec::<String>::new());
+        let store = self.store;
+        let may_publish = self.has_label(spec, PUBLISH_LABEL);
+        let mut ports = Vec::<PortSpec>::new();
+        let mut hosts = Vec::<String>::new();
         if let Some(original) = store.stack_by_name(self.names.original).filter(|_| may_publish) {
             for service in store.stack_services(original.id) {
                 ports.extend(
-                    service.spec.ports.iter().filter(|one| one.published_port != 0).cloned(),
+                    service.spec.ports.iter().filter(|port| port.published_port != 0).cloned(),
                 );
                 hosts.extend(service.spec.routes.iter().map(|route| route.host.clone()));
             }
         }
+
         let is_dropped =
-            |port: &mut PortSpec| !may_publish || ports.iter().any(|one| one.overlaps(port));
+            |port: &mut PortSpec| !may_publish || ports.iter().any(|taken| taken.overlaps(port));
         let ports = spec.ports.extract_if(.., is_dropped).map(|port| match port.published_port {
             0 => format!("does not publish container port {}", port.target_port),
             number => format!("does not publish port {number}/{}", port.protocol()),
         });
-        let routes = spec.routes.extract_if(.., |one| !may_publish || hosts.contains(&one.host));
+        let routes =
+            spec.routes.extract_if(.., |route| !may_publish || hosts.contains(&route.host));
         ports.chain(routes.map(|route| format!("does not serve {}", route.host))).collect()
     }
 
@@ -99,6 +105,7 @@ impl Overrides<'_> {
     ) {
         let Some(container) = &mut task.container else { return };
         let had_network_mode = !container.network_mode.is_empty();
+
         for (key, mode) in [
             ("network_mode", &mut container.network_mode),
             ("pid", &mut container.pid_mode),
@@ -112,6 +119,7 @@ impl Overrides<'_> {
                 notes.push(format!("does not use \"{key}: {}\"", take(mode)));
             }
         }
+
         if had_network_mode && container.network_mode.is_empty() {
             let network_id = self.default_network(networks);
             task.networks = vec![NetworkAttachmentSpec { network_id, ..Default::default() }];
@@ -121,14 +129,18 @@ impl Overrides<'_> {
     /// Drops fixed names and addresses. The original's names become aliases in the clone's networks,
     /// so that configuration files that contain them reach the clone.
     fn addresses(&self, service: &str, task: &mut TaskSpec, notes: &mut Vec<String>) {
-        let name =
-            task.container.as_mut().map(|one| take(&mut one.name)).filter(|name| !name.is_empty());
+        let name = task
+            .container
+            .as_mut()
+            .map(|container| take(&mut container.name))
+            .filter(|name| !name.is_empty());
         notes.extend(name.iter().map(|name| format!("has no container_name {name}")));
         let original = service
             .strip_prefix(self.names.clone)
             .map(|rest| format!("{}{rest}", self.names.original));
+
         for attached in &mut task.networks {
-            let mac = attached.interface.as_mut().map(|one| take(&mut one.mac_address));
+            let mac = attached.interface.as_mut().map(|interface| take(&mut interface.mac_address));
             let fixed = [
                 take(&mut attached.address),
                 take(&mut attached.address6),
@@ -137,8 +149,8 @@ impl Overrides<'_> {
             notes.extend(
                 fixed
                     .iter()
-                    .filter(|one| !one.is_empty())
-                    .map(|one| format!("has no fixed address {one}")),
+                    .filter(|address| !address.is_empty())
+                    .map(|address| format!("has no fixed address {address}")),
             );
             for alias in name.iter().chain(&original) {
                 if !attached.aliases.contains(alias) {
@@ -155,18 +167,18 @@ impl Overrides<'_> {
                 take(&mut task.priority)
             ));
         }
-        for affinity in task.placement.iter_mut().flat_map(|one| &mut one.affinities) {
+
+        for affinity in task.placement.iter_mut().flat_map(|placement| &mut placement.affinities) {
             if let Some(own) = self.names.counterpart(&affinity.service) {
                 affinity.service = own;
             }
         }
+
         if let Some(node) = self.origin.nodes.get(service).and_then(|id| self.store.host(id)) {
-            let (all, pin) = (
-                &mut task.placement.get_or_insert_default().constraints,
-                format!("node.id=={}", node.id),
-            );
-            if !all.contains(&pin) {
-                all.push(pin);
+            let pin = format!("node.id=={}", node.id);
+            let constraints = &mut task.placement.get_or_insert_default().constraints;
+            if !constraints.contains(&pin) {
+                constraints.push(pin);
             }
         }
     }

@@ -15,6 +15,27 @@ use crate::volume::{describe, mounts};
 /// Host directories with the sockets of the agent and of other daemons.
 const SOCKET_DIRS: [&str; 2] = ["/run", "/var/run"];
 
+/// Returns a mount of `subpath` in the volume `source` that replaces the bind mount `bind`.
+fn volume_instead_of(bind: &Mount, source: String, subpath: String) -> Mount {
+    // Like a bind mount, the volume hides the image's files and is shared by the replicas.
+    let replicas = match bind.replicas() {
+        VolumeReplicas::Unspecified => VolumeReplicas::Shared,
+        chosen => chosen,
+    };
+    Mount {
+        create_host_path: bind.create_host_path && !["", SINGLE_FILE].contains(&&*subpath),
+        source,
+        subpath,
+        target: bind.target.clone(),
+        read_only: bind.read_only,
+        disposable: bind.disposable && !bind.read_only,
+        no_copy: true,
+        replicas: replicas.into(),
+        volume: Some(VolumeOptions::default()),
+        ..Mount::default()
+    }
+}
+
 /// Returns whether a bind mount gives access to sockets, which a read-only mount does not prevent.
 fn has_sockets(mount: &Mount) -> bool {
     let path = Path::new(&mount.source);
@@ -31,49 +52,68 @@ fn has_outside_data(options: Option<&VolumeOptions>) -> bool {
 impl Overrides<'_> {
     pub(super) fn storage(&mut self, stack: &mut StackSpec) {
         let mut used = Vec::new();
-        for spec in stack.services.iter_mut().flat_map(|one| &mut one.spec) {
+        for spec in stack.services.iter_mut().flat_map(|declared| &mut declared.spec) {
             let Some(container) = spec.task.as_mut().and_then(|task| task.container.as_mut())
             else {
                 continue;
             };
-            container
-                .mounts
-                .retain_mut(|one| one.r#type() != MountType::Bind || self.bind(&spec.name, one));
+            container.mounts.retain_mut(|mount| {
+                mount.r#type() != MountType::Bind || self.bind(&spec.name, mount)
+            });
             let volumes =
-                container.mounts.iter_mut().filter(|one| one.r#type() == MountType::Volume);
+                container.mounts.iter_mut().filter(|mount| mount.r#type() == MountType::Volume);
             used.extend(volumes.map(|mount| (&spec.name, mount)));
         }
+
         // The declaration of a host path holds only its backup policy.
         stack.volumes.retain(|volume| !volume.name.starts_with('/'));
         for (_, mount) in used.iter().filter(|(_, mount)| !mount.source.is_empty()) {
-            if stack.volumes.iter().all(|one| one.name != mount.source) {
-                let (key, name, options) =
-                    (mount.source.clone(), mount.source.clone(), mount.volume.clone());
-                stack.volumes.push(StackVolume { key, name, options, ..Default::default() });
+            if stack.volumes.iter().all(|volume| volume.name != mount.source) {
+                stack.volumes.push(StackVolume {
+                    key: mount.source.clone(),
+                    name: mount.source.clone(),
+                    options: mount.volume.clone(),
+                    ..Default::default()
+                });
             }
         }
+
         let mut replaced = BTreeMap::<String, StackVolume>::new();
         for volume in &mut stack.volumes {
             let is_shared =
-                used.iter().any(|(_, one)| one.source == volume.name && one.shared_storage);
+                used.iter().any(|(_, mount)| mount.source == volume.name && mount.shared_storage);
             let own = replaced
                 .entry(volume.name.clone())
                 .or_insert_with(|| self.volume(volume, is_shared));
             *volume = own.clone();
         }
+
         for (service, mount) in used {
-            let own = replaced.get(&mount.source);
-            if let Some(own) = own {
-                (mount.source, mount.external) = (own.name.clone(), own.external);
-                mount.volume =
-                    mount.volume.take().or_else(|| own.options.clone()).filter(|_| !own.external);
-            }
-            if has_outside_data(mount.volume.as_ref())
-                || own.is_some_and(|own| own.external || has_outside_data(own.options.as_ref()))
-            {
-                mount.no_copy = true;
-                self.make_read_only(service, mount);
-            }
+            self.redirect_mount(service, mount, &replaced);
+        }
+    }
+
+    /// Points a mount at the clone's volume, and makes it read-only if the clone does not own the
+    /// data. `replaced` has the clone's volumes by their original names.
+    fn redirect_mount(
+        &mut self,
+        service: &str,
+        mount: &mut Mount,
+        replaced: &BTreeMap<String, StackVolume>,
+    ) {
+        let own = replaced.get(&mount.source);
+        if let Some(own) = own {
+            mount.source.clone_from(&own.name);
+            mount.external = own.external;
+            mount.volume =
+                mount.volume.take().or_else(|| own.options.clone()).filter(|_| !own.external);
+        }
+
+        let is_foreign =
+            own.is_some_and(|own| own.external || has_outside_data(own.options.as_ref()));
+        if is_foreign || has_outside_data(mount.volume.as_ref()) {
+            mount.no_copy = true;
+            self.make_read_only(service, mount);
         }
     }
 
@@ -82,11 +122,13 @@ impl Overrides<'_> {
         let mut new = StackVolume { backup: None, ..old.clone() };
         let has_options_on_node = !has_outside_data(old.options.as_ref())
             && self.store.copies(&old.name).any(|(_, copy)| copy.external_storage);
-        if has_options_on_node && (old.external || self.names.own(&old.name) != old.name)
-            || is_shared && old.external
-        {
+        let loses_options =
+            has_options_on_node && (old.external || self.names.own(&old.name) != old.name);
+        let is_shared_external = is_shared && old.external;
+        if loses_options || is_shared_external {
             return StackVolume { external: true, options: None, mirror_bytes: 0, ..new };
         }
+
         // The key is the same in every deploy, while the name may contain the stack's name.
         if old.key == old.name && !old.name.contains("{{") {
             new.name = self.names.own(&old.name);
@@ -96,6 +138,7 @@ impl Overrides<'_> {
         } else if !old.name.starts_with("{{.Service.Name}}") {
             new.name = self.names.own(&old.name);
         }
+
         if new.name != old.name {
             self.note("volume", &new.name, format!("replaces {}", old.name));
         }
@@ -113,29 +156,15 @@ impl Overrides<'_> {
     fn bind(&mut self, service: &str, mount: &mut Mount) -> bool {
         if let Some((source, subpath)) = self.copy_of_path(service, mount) {
             self.note("volume", &source, format!("replaces {}", mount.source));
-            // Like a bind mount, the volume hides the image's files and is shared by the replicas.
-            let replicas = match mount.replicas() {
-                VolumeReplicas::Unspecified => VolumeReplicas::Shared,
-                chosen => chosen,
-            };
-            *mount = Mount {
-                create_host_path: mount.create_host_path && !["", SINGLE_FILE].contains(&&*subpath),
-                source,
-                subpath,
-                target: mount.target.clone(),
-                read_only: mount.read_only,
-                disposable: mount.disposable && !mount.read_only,
-                no_copy: true,
-                replicas: replicas.into(),
-                volume: Some(VolumeOptions::default()),
-                ..Mount::default()
-            };
+            *mount = volume_instead_of(mount, source, subpath);
             return true;
         }
+
         if has_sockets(mount) {
             self.note("service", service, format!("does not mount {}", mount.source));
             return false;
         }
+
         // The clone's services exchange their sockets in a directory of their own.
         if SOCKET_DIRS.iter().any(|dir| Path::new(&mount.target).starts_with(dir))
             && !mount.read_only
@@ -143,11 +172,16 @@ impl Overrides<'_> {
         {
             let source = self.names.own(&file_name(&mount.source));
             self.note("volume", &source, format!("replaces {}", mount.source));
-            let (target, volume) = (mount.target.clone(), Some(VolumeOptions::default()));
-            let replicas = VolumeReplicas::Shared.into();
-            *mount = Mount { source, target, volume, replicas, ..Mount::default() };
+            *mount = Mount {
+                source,
+                target: mount.target.clone(),
+                volume: Some(VolumeOptions::default()),
+                replicas: VolumeReplicas::Shared.into(),
+                ..Mount::default()
+            };
             return true;
         }
+
         if Path::new(&mount.source) == Path::new("/") && mount.recursive != "disabled" {
             "disabled".clone_into(&mut mount.recursive);
             self.note("service", service, "mounts / without its submounts");

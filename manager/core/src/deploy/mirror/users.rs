@@ -17,56 +17,60 @@ pub(in crate::deploy) fn check_users(
     changes: &Changes,
     is_rollback: bool,
 ) -> Result<BTreeSet<String>, DeployError> {
-    let (mut changed, mut deployed) = (BTreeMap::new(), None);
+    let mut changed = BTreeMap::new();
+    let mut deployed = None;
     for change in changes.as_slice() {
         match change {
-            Change::Put { object: Object::Service(one), .. } => changed.extend([(one.id, &**one)]),
-            Change::Put { object: Object::Stack(one), .. } if !one.is_implicit() => {
-                deployed = Some(&**one);
+            Change::Put { object: Object::Service(service), .. } => {
+                changed.extend([(service.id, &**service)])
+            }
+            Change::Put { object: Object::Stack(stack), .. } if !stack.is_implicit() => {
+                deployed = Some(&**stack);
             }
             _ => {}
         }
     }
-    let (mirrored, mut warnings) = (mirrored_sources(store, deployed), BTreeSet::new());
+
+    let mirrored = mirrored_sources(store, deployed);
+    let mut warnings = BTreeSet::new();
     if mirrored.is_empty() {
         return Ok(warnings);
     }
-    let unchanged = store.services().map(|one| &**one).filter(|one| !changed.contains_key(&one.id));
+
+    let unchanged = store
+        .services()
+        .map(|service| &**service)
+        .filter(|service| !changed.contains_key(&service.id));
     let services: Vec<&Service> =
-        unchanged.chain(changed.values().copied()).filter(|one| !one.removing).collect();
+        unchanged.chain(changed.values().copied()).filter(|service| !service.removing).collect();
     let is_mirrored =
         |mount: &Mount| mount.r#type() == MountType::Volume && mirrored.contains(&*mount.source);
+
     for user in &services {
         for own in mounts::of_service(user).filter(|mount| is_mirrored(mount)) {
             let name = &own.source;
             let group = Vec::from_iter(services.iter().filter(|other| share_node(user, other)));
-            let is_declared =
-                deployed.iter().flat_map(|one| &one.spec.volumes).any(|one| one.name == *name);
-            if !is_declared && group.iter().all(|one| !changed.contains_key(&one.id)) {
+            let is_declared = deployed
+                .iter()
+                .flat_map(|stack| &stack.spec.volumes)
+                .any(|volume| volume.name == *name);
+            if !is_declared && group.iter().all(|member| !changed.contains_key(&member.id)) {
                 continue;
             }
+
             check_mount(user, own).map_err(|why| why.of(name))?;
+            let was_mounted = deployed.is_none() && is_current(store, user, own);
             for member in group {
-                let service = &member.spec.name;
                 for other in mounts::of_service(member).filter(|mount| !is_mirrored(mount)) {
-                    if let Some(advice) = pinning_advice(store, other) {
-                        let (service, data) = (service.clone(), describe(&other.source));
-                        let error = MirrorProblem::Tied { service, data, advice }.of(name);
-                        let is_kept = deployed.is_none()
-                            && is_current(store, user, own)
-                            && is_current(store, member, other);
+                    if let Some(tie) = tie_to_node(store, member, other) {
+                        let error = tie.of(name);
+                        let is_kept = was_mounted && is_current(store, member, other);
                         if !is_rollback && !is_kept {
                             return Err(error);
                         }
                         warnings.insert(error.to_string());
                     }
-                    if other.r#type() == MountType::Volume && other.source.is_empty() {
-                        warnings.insert(format!(
-                            "service {service}: the anonymous volume at {} is not mirrored, and \
-                             starts empty after a failover",
-                            other.target
-                        ));
-                    }
+                    warnings.extend(anonymous_volume_warning(member, other));
                 }
             }
         }
@@ -74,22 +78,48 @@ pub(in crate::deploy) fn check_users(
     Ok(warnings)
 }
 
+/// Returns the problem if the unmirrored `mount` keeps `service` on one node.
+fn tie_to_node(store: &Store, service: &Service, mount: &Mount) -> Option<MirrorProblem> {
+    let advice = pinning_advice(store, mount)?;
+    Some(MirrorProblem::Tied {
+        service: service.spec.name.clone(),
+        data: describe(&mount.source),
+        advice,
+    })
+}
+
+fn anonymous_volume_warning(service: &Service, mount: &Mount) -> Option<String> {
+    let is_anonymous = mount.r#type() == MountType::Volume && mount.source.is_empty();
+    is_anonymous.then(|| {
+        format!(
+            "service {}: the anonymous volume at {} is not mirrored, and starts empty after a \
+             failover",
+            service.spec.name, mount.target
+        )
+    })
+}
+
 /// Returns whether `service` already has `mount` in the store.
 fn is_current(store: &Store, service: &Service, mount: &Mount) -> bool {
-    store.service(service.id).is_some_and(|old| mounts::of_service(old).any(|one| one == mount))
+    store.service(service.id).is_some_and(|old| mounts::of_service(old).any(|other| other == mount))
 }
 
 /// Returns the mount sources that ask for a mirror once the stack `deployed` is committed.
 fn mirrored_sources<'a>(store: &'a Store, deployed: Option<&'a Stack>) -> BTreeSet<&'a str> {
     let recorded = store.mirror_candidates().filter(|volume| volume.mirror_bytes > 0);
     let mut sources: BTreeSet<&str> = recorded.map(|volume| volume.source.as_str()).collect();
-    for volume in deployed.iter().flat_map(|one| &one.spec.volumes).filter(|one| !one.external) {
+    for volume in
+        deployed.iter().flat_map(|stack| &stack.spec.volumes).filter(|volume| !volume.external)
+    {
         sources.remove(volume.name.as_str());
     }
-    let others = store.stacks().map(|one| &**one);
-    let others = others.filter(|one| deployed.is_none_or(|new| new.id != one.id));
+
+    let others = store.stacks().map(|stack| &**stack);
+    let others = others.filter(|stack| deployed.is_none_or(|new| new.id != stack.id));
     let declared = others.chain(deployed).flat_map(|stack| &stack.spec.volumes);
-    sources.extend(declared.filter(|one| one.mirror_bytes > 0).map(|one| one.name.as_str()));
+    sources.extend(
+        declared.filter(|volume| volume.mirror_bytes > 0).map(|volume| volume.name.as_str()),
+    );
     sources
 }
 
@@ -99,8 +129,10 @@ fn share_node(user: &Service, other: &Service) -> bool {
         let providers = service.spec.task.iter().flat_map(|task| task.colocated_services());
         providers.chain([service.spec.name.as_str()])
     }
-    user.id == other.id
-        || !other.is_global() && anchors(user).any(|name| anchors(other).any(|one| one == name))
+    if user.id == other.id {
+        return true;
+    }
+    !other.is_global() && anchors(user).any(|name| anchors(other).any(|anchor| anchor == name))
 }
 
 /// Checks the mount of a mirrored volume.

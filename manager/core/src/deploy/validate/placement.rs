@@ -16,13 +16,37 @@ pub(super) fn check(object: &str, spec: &ServiceSpec, task: &TaskSpec) -> Result
     if let Some(message) = contradiction(&placement.constraints) {
         return Err(invalid(object, message));
     }
+
     for level in &placement.spread {
         level
             .parse::<Subject>()
             .map_err(|error| invalid(object, format!("spread over {level:?}: {error}")))?;
     }
+    check_affinities(object, task)?;
+    for platform in &placement.platforms {
+        if platform.os.is_empty() && platform.architecture.is_empty() {
+            return Err(invalid(object, "a platform has neither os nor architecture"));
+        }
+    }
+
+    let limits = task.container.as_ref().and_then(|container| container.limits.clone());
+    check_resources(object, &limits.unwrap_or_default(), &task.reservations.unwrap_or_default())?;
+
+    let is_global = spec.mode.as_ref().and_then(|mode| mode.mode.as_ref()).is_some_and(|mode| {
+        use shoal_proto::v1::service_mode::Mode;
+        matches!(mode, Mode::Global(_) | Mode::GlobalJob(_))
+    });
+    if is_global && (placement.max_replicas_per_node > 0 || !placement.spread.is_empty()) {
+        let rule = "max_replicas_per_node and spread preferences cannot be used with a global service, \
+             which runs one task on each node";
+        return Err(invalid(object, rule));
+    }
+    Ok(())
+}
+
+fn check_affinities(object: &str, task: &TaskSpec) -> Result<(), SpecError> {
     let mut required: BTreeMap<(&str, &str), bool> = BTreeMap::new();
-    for affinity in &placement.affinities {
+    for affinity in &task.placement().affinities {
         let word = if affinity.anti { "anti-affinity" } else { "affinity" };
         if !is_name(&affinity.service) {
             let rule = format!("{word} to {:?}: invalid service name", affinity.service);
@@ -36,6 +60,7 @@ pub(super) fn check(object: &str, spec: &ServiceSpec, task: &TaskSpec) -> Result
         if affinity.preferred {
             continue;
         }
+
         let key = (affinity.service.as_str(), affinity.topology.as_str());
         if required.insert(key, affinity.anti).is_some_and(|other| other != affinity.anti) {
             let rule = format!(
@@ -44,22 +69,6 @@ pub(super) fn check(object: &str, spec: &ServiceSpec, task: &TaskSpec) -> Result
             );
             return Err(invalid(object, rule));
         }
-    }
-    for platform in &placement.platforms {
-        if platform.os.is_empty() && platform.architecture.is_empty() {
-            return Err(invalid(object, "a platform has neither os nor architecture"));
-        }
-    }
-    let limits = task.container.as_ref().and_then(|container| container.limits.clone());
-    check_resources(object, &limits.unwrap_or_default(), &task.reservations.unwrap_or_default())?;
-    let is_global = spec.mode.as_ref().and_then(|mode| mode.mode.as_ref()).is_some_and(|mode| {
-        use shoal_proto::v1::service_mode::Mode;
-        matches!(mode, Mode::Global(_) | Mode::GlobalJob(_))
-    });
-    if is_global && (placement.max_replicas_per_node > 0 || !placement.spread.is_empty()) {
-        let rule = "max_replicas_per_node and spread preferences cannot be used with a global service, \
-             which runs one task on each node";
-        return Err(invalid(object, rule));
     }
     Ok(())
 }

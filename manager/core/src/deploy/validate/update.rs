@@ -34,17 +34,20 @@ pub(super) fn check(
         }
         check_config(object, field, config, task)?;
     }
+
     let back = spec.rollback.as_ref().map(UpdateConfig::failure_action);
     if back == Some(UpdateFailureAction::Rollback) {
         let rule = "rollback: the failure action must be pause or continue; a rollback cannot be rolled \
              back";
         return Err(invalid(object, rule));
     }
+
     let restart = task.restart.unwrap_or_default();
     if restart.condition() == RestartCondition::None && restart.max_attempts > 0 {
         let rule = "restart: max_attempts cannot be used with the condition none";
         return Err(invalid(object, rule));
     }
+
     let grace = task.container.as_ref().and_then(|container| container.stop_grace_period.as_ref());
     for (name, wait) in
         [("a restart delay", restart.delay.as_ref()), ("a stop grace period", grace)]
@@ -54,6 +57,7 @@ pub(super) fn check(
             return Err(invalid(object, rule));
         }
     }
+
     let Some(schedule) = &spec.schedule else { return Ok(()) };
     if !is_job {
         let rule = "schedule: only jobs can be scheduled; use mode replicated-job or global-job";
@@ -75,6 +79,7 @@ fn check_config(
         let rule = format!("{field}: the max failure ratio {ratio} is not between 0 and 1");
         return Err(invalid(object, rule));
     }
+
     for (name, set) in [("delay", &config.delay), ("progress deadline", &config.progress_deadline)]
     {
         if duration(set).is_some_and(|set| set > MAX_UPDATE_WAIT) {
@@ -82,6 +87,7 @@ fn check_config(
             return Err(invalid(object, rule));
         }
     }
+
     let deadline = duration(&config.progress_deadline);
     if deadline.is_some_and(|deadline| deadline.is_zero()) {
         return Err(invalid(
@@ -89,6 +95,7 @@ fn check_config(
             format!("{field}: the progress deadline must be greater than 0"),
         ));
     }
+
     let monitor = duration(&config.monitor).unwrap_or_default();
     if monitor > MAX_TASK_WAIT {
         let rule = format!("{field}: a monitor period of more than a day is not allowed");

@@ -76,6 +76,7 @@ impl Difference<'_> {
     fn fields(&self, secrets: &[&str], reveal: bool) -> Vec<FieldDiff> {
         let Some(new) = self.new.map(Part::fields) else { return Vec::new() };
         let old = self.old.map(Part::fields).unwrap_or_default();
+
         let show = |field: &Field| match field.class {
             Class::Environment | Class::Secret => HIDDEN.to_owned(),
             Class::Plain | Class::Default | Class::Derived => mask(&field.text, secrets),
@@ -84,6 +85,7 @@ impl Difference<'_> {
             let is_revealed = reveal && field.class != Class::Secret && show(field) != field.text;
             is_revealed.then(|| field.text.clone())
         };
+
         let (explicit, implied) = changed_paths(&old, &new);
         let changed = if explicit.is_empty() && self.old.is_some() { implied } else { explicit };
         let fields = changed.into_iter().map(|path| FieldDiff {
@@ -131,13 +133,17 @@ pub(super) fn parts(stack: &StackSpec) -> BTreeMap<(&'static str, &str), Part<'_
     for (name, spec) in services(stack) {
         parts.insert(("service", name), Part::Service(spec));
     }
-    for spec in stack.networks.iter().filter(|one| !one.external).flat_map(|one| &one.spec) {
+    for spec in
+        stack.networks.iter().filter(|network| !network.external).flat_map(|network| &network.spec)
+    {
         parts.insert(("network", spec.name.as_str()), Part::Network(spec));
     }
-    for volume in stack.volumes.iter().filter(|one| !one.external || one.backup.is_some()) {
+    for volume in stack.volumes.iter().filter(|volume| !volume.external || volume.backup.is_some())
+    {
         parts.insert(("volume", volume.name.as_str()), Part::Volume(volume));
     }
-    for payload in stack.payloads.iter().filter(|one| !one.external) {
+
+    for payload in stack.payloads.iter().filter(|payload| !payload.external) {
         let Some(spec) = &payload.spec else { continue };
         let kind = match spec.kind() {
             PayloadKind::Secret => "secret",
@@ -175,8 +181,9 @@ pub(super) fn between(
     sources: [Option<&StackSource>; 2],
     reveal: bool,
 ) -> Vec<ObjectDiff> {
-    let variables = sources.into_iter().filter_map(super::project).flat_map(|one| &one.variables);
-    let of_files = sources.into_iter().flatten().flat_map(|one| &one.file_variables);
+    let variables =
+        sources.into_iter().filter_map(super::project).flat_map(|project| &project.variables);
+    let of_files = sources.into_iter().flatten().flat_map(|source| &source.file_variables);
     let sensitive = variables.chain(of_files).filter(|(name, value)| {
         let name = name.to_ascii_uppercase();
         value.len() >= MIN_MASKED_LEN && SENSITIVE_WORDS.iter().any(|word| name.contains(word))
@@ -184,6 +191,7 @@ pub(super) fn between(
     let mut secrets: Vec<&str> = sensitive.map(|(_, value)| value.as_str()).collect();
     secrets.sort_by_key(|secret| Reverse(secret.len()));
     secrets.truncate(MAX_MASKED_VALUES);
+
     let objects = differences(old, new).into_iter().map(|difference| ObjectDiff {
         kind: difference.kind.to_owned(),
         name: difference.name.to_owned(),
@@ -195,22 +203,25 @@ pub(super) fn between(
 
 /// Names the changed services in one line, or the other objects if no service has changed.
 pub(super) fn describe(old: &StackSpec, new: &StackSpec) -> String {
-    let (mut all, prefix) = (differences(old, new), format!("{}_", new.name));
-    if all.iter().any(|one| one.kind == "service") {
-        all.retain(|one| one.kind == "service");
+    let prefix = format!("{}_", new.name);
+    let mut all = differences(old, new);
+    if all.iter().any(|change| change.kind == "service") {
+        all.retain(|change| change.kind == "service");
     }
+
     let verbs = [
         (DiffAction::Create, "created"),
         (DiffAction::Update, "updated"),
         (DiffAction::Remove, "removed"),
     ];
     let clauses = verbs.into_iter().filter_map(|(action, verb)| {
-        let mut names = all.iter().filter(|one| one.action() == action).map(|one| {
-            match (one.kind, one.name.strip_prefix(&prefix).unwrap_or(one.name)) {
-                ("service", name) => name.to_owned(),
-                (kind, name) => format!("{kind} {name}"),
-            }
-        });
+        let mut names =
+            all.iter().filter(|change| change.action() == action).map(|change| {
+                match (change.kind, change.name.strip_prefix(&prefix).unwrap_or(change.name)) {
+                    ("service", name) => name.to_owned(),
+                    (kind, name) => format!("{kind} {name}"),
+                }
+            });
         let listed = names.by_ref().take(MAX_DESCRIBED).collect::<Vec<_>>().join(", ");
         match names.count() {
             _ if listed.is_empty() => None,
@@ -218,6 +229,7 @@ pub(super) fn describe(old: &StackSpec, new: &StackSpec) -> String {
             more => Some(format!("{verb} {listed} and {more} more")),
         }
     });
+
     match all.is_empty() {
         true => "source only".to_owned(),
         false => clauses.collect::<Vec<_>>().join("; "),

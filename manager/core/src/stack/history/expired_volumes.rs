@@ -12,11 +12,13 @@ use crate::volume::{mounts, ready_node};
 #[must_use]
 pub fn expired_volumes(store: &Store, stack: &Stack) -> Vec<String> {
     let Some(oldest) = store.stack_revisions(stack.id).next() else { return Vec::new() };
-    let declared = store.stack_revisions(stack.id).flat_map(|one| &one.snapshot.services);
-    let of_services = store.stack_services(stack.id).flat_map(|one| store.revisions(one.id));
-    let tasks = declared.flat_map(|one| &one.spec).map(|spec| spec.task());
-    let tasks = tasks.chain(of_services.map(|one| one.spec.task()));
+    let declared = store.stack_revisions(stack.id).flat_map(|revision| &revision.snapshot.services);
+    let of_services =
+        store.stack_services(stack.id).flat_map(|service| store.revisions(service.id));
+    let tasks = declared.flat_map(|service| &service.spec).map(|spec| spec.task());
+    let tasks = tasks.chain(of_services.map(|revision| revision.spec.task()));
     let kept: BTreeSet<_> = tasks.flat_map(mounts::of_task).map(|mount| &mount.source).collect();
+
     let expired = store.volumes().filter(|volume| {
         is_project_version(&stack.spec.name, &volume.name)
             && !kept.contains(&volume.name)

@@ -63,6 +63,7 @@ pub(super) fn of_volume(volume: &StackVolume) -> Fields {
     let Some(policy) = &volume.backup else { return fields };
     fields.remove("x-shoal-backup.pause");
     fields.remove("x-shoal-backup.disabled");
+
     let implied = if policy.disabled {
         Some(("x-shoal-backup", "false"))
     } else if !policy.pause && !policy.stop && policy.dump.is_none() {
@@ -71,6 +72,7 @@ pub(super) fn of_volume(volume: &StackVolume) -> Fields {
         let is_default = *policy == BackupPolicy { pause: true, ..BackupPolicy::default() };
         is_default.then_some(("x-shoal-backup", "true"))
     };
+
     if !policy.stop {
         fields.remove("x-shoal-backup.stop");
     }
@@ -95,10 +97,11 @@ fn add(fields: &mut Fields, field: &str, path: &str, value: &Value) {
         Value::Object(entries)
             if MAPS.iter().any(|suffix| field.ends_with(suffix)) && field != "options" =>
         {
-            for (name, value) in entries.iter().filter(|one| !STACK_LABELS.contains(&&**one.0)) {
+            for (name, value) in entries.iter().filter(|entry| !STACK_LABELS.contains(&&**entry.0))
+            {
                 // The options of log drivers and network filesystems can hold credentials.
-                let is_secret =
-                    field.ends_with("log.options") || field.ends_with("options") && name == "o";
+                let is_mount_option = field.ends_with("options") && name == "o";
+                let is_secret = field.ends_with("log.options") || is_mount_option;
                 let class = if is_secret { Class::Secret } else { Class::Plain };
                 fields.insert(join(path, name), Field::new(text(value), class));
             }
@@ -135,6 +138,7 @@ fn add_list(fields: &mut Fields, field: &str, path: &str, items: &[Value]) {
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     for (index, item) in items.iter().enumerate() {
         let mut item = item.as_object().cloned().unwrap_or_default();
+
         // Every field of the element repeats the key.
         let fits = |name: &&str| item.get(*name).is_some_and(|key| text(key).len() <= MAX_KEY_LEN);
         let name = ELEMENT_KEYS.into_iter().find(fits);
@@ -144,9 +148,11 @@ fn add_list(fields: &mut Fields, field: &str, path: &str, items: &[Value]) {
             1 => format!("{path}[{key}]"),
             count => format!("{path}[{key}#{count}]"),
         };
+
         let mut own = Fields::new();
         add(&mut own, field, &path, &Value::Object(item));
-        let is_bare = own.values().all(|one| matches!(one.class, Class::Default | Class::Derived));
+        let is_bare =
+            own.values().all(|field| matches!(field.class, Class::Default | Class::Derived));
         let class = if is_bare { Class::Plain } else { Class::Derived };
         fields.insert(path, Field::new("true", class));
         fields.extend(own);

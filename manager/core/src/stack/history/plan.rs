@@ -55,10 +55,11 @@ pub fn plan(
     let old = store.stack_by_name(name);
     let last = old.and_then(|old| store.stack_revisions(old.id).next_back());
     let sources = [last.and_then(|last| last.source.as_ref()), source];
-    let [before, after] = [store, &next].map(|one| snapshot::take(one, name));
+    let [before, after] = [store, &next].map(|state| snapshot::take(state, name));
     let is_upload = source.is_some_and(|source| source.uploaded);
     let undone =
         last.map(|last| drift::warnings(&last.edits, &before, &after, is_rollback, is_upload));
+
     let mut plan = StackPlan {
         stack: name.to_owned(),
         revision: old.map_or(0, |old| old.revision),
@@ -69,21 +70,26 @@ pub fn plan(
         orphaned_services: summary.orphaned,
         removed_mirrors: summary.removed_mirrors,
     };
+
     let mut services: Vec<Arc<Service>> =
         summary.stack.into_iter().flat_map(|id| next.stack_services(id)).cloned().collect();
-    services.sort_by(|one, other| one.spec.name.cmp(&other.spec.name));
+    services.sort_by(|left, right| left.spec.name.cmp(&right.spec.name));
     note_existing_volumes(store, [&before, &after], &mut plan);
     add_starts(store, &services, &mut plan.changes);
+
     let changed = services.iter().filter(|new| store.service(new.id) != Some(*new));
-    let desired: u64 = changed.clone().map(|one| orchestrator::counts(&next, one).desired).sum();
+    let desired: u64 =
+        changed.clone().map(|service| orchestrator::counts(&next, service).desired).sum();
     if desired > MAX_SIMULATED_TASKS {
         plan.warnings.push(format!("cannot predict more than {MAX_SIMULATED_TASKS} tasks"));
     } else {
         let changed = changed.map(|service| service.id).collect();
         plan.warnings.extend(simulate(&mut next, &changed, context));
-        plan.tasks = services.iter().filter_map(|one| task_plan(store, &next, one)).collect();
+        plan.tasks =
+            services.iter().filter_map(|service| task_plan(store, &next, service)).collect();
     }
     summary.converted_volumes.iter().for_each(|volume| add_conversion(store, volume, &mut plan));
+
     let volume_nodes = after.volumes.iter().filter_map(|volume| {
         Some((volume.name.clone(), next.volume_by_name(&volume.name)?.node?.to_string()))
     });
@@ -93,9 +99,10 @@ pub fn plan(
 /// Adds the conversion of the volume `name`, which can happen although no spec changes.
 fn add_conversion(store: &Store, name: &str, plan: &mut StackPlan) {
     let Some(volume) = store.volume_by_name(name) else { return };
-    if !plan.changes.iter().any(|one| one.kind == "volume" && one.name == volume.source) {
+    if !plan.changes.iter().any(|change| change.kind == "volume" && change.name == volume.source) {
         let storage = |is_mirror| Some(if is_mirror { "mirror" } else { "directory" }.to_owned());
-        let (before, after) = (storage(volume.mirror.is_some()), storage(volume.mirror.is_none()));
+        let before = storage(volume.mirror.is_some());
+        let after = storage(volume.mirror.is_none());
         plan.changes.push(ObjectDiff {
             kind: "volume".to_owned(),
             name: name.to_owned(),
@@ -108,9 +115,11 @@ fn add_conversion(store: &Store, name: &str, plan: &mut StackPlan) {
             }],
         });
     }
+
     for task in store.volume_tasks(volume.id).filter(|task| task.is_live()) {
-        let (service, task) = (task.service_name.to_string(), name_of(task));
-        match plan.tasks.iter_mut().find(|one| one.service == service) {
+        let service = task.service_name.to_string();
+        let task = name_of(task);
+        match plan.tasks.iter_mut().find(|tasks| tasks.service == service) {
             Some(known) if known.restart.contains(&task) || known.stop.contains(&task) => {}
             Some(known) => known.restart.push(task),
             None => {
@@ -128,12 +137,13 @@ fn note_existing_volumes(store: &Store, [before, after]: [&StackSpec; 2], plan: 
             continue;
         }
         for change in
-            plan.changes.iter_mut().filter(|one| one.kind == "volume" && one.name == *name)
+            plan.changes.iter_mut().filter(|change| change.kind == "volume" && change.name == *name)
         {
             change.set_action(DiffAction::Update);
         }
+
         let users: BTreeSet<&str> =
-            store.volumes_named(name).flat_map(|one| one.services()).collect();
+            store.volumes_named(name).flat_map(|volume| volume.services()).collect();
         plan.notes.push(match Vec::from_iter(users).join(", ").as_str() {
             "" => format!("volume {name} already exists and keeps its data"),
             users => format!("volume {name} already exists and is used by {users}"),
@@ -150,14 +160,16 @@ fn add_starts(before: &Store, services: &[Arc<Service>], changes: &mut Vec<Objec
         {
             continue;
         }
+
         let field = FieldDiff {
             path: "state".to_owned(),
             before: Some("stopped".to_owned()),
             after: Some("started".to_owned()),
             ..FieldDiff::default()
         };
-        let (kind, name) = ("service".to_owned(), service.spec.name.clone());
-        match changes.iter_mut().find(|one| one.kind == kind && one.name == name) {
+        let kind = "service".to_owned();
+        let name = service.spec.name.clone();
+        match changes.iter_mut().find(|change| change.kind == kind && change.name == name) {
             Some(change) => change.fields.push(field),
             None => {
                 let action = DiffAction::Update.into();
@@ -173,9 +185,11 @@ fn simulate(
     services: &BTreeSet<ServiceId>,
     context: &mut Context<'_>,
 ) -> BTreeSet<String> {
-    let (mut leader, mut warnings) = (LeaderState::default(), BTreeSet::new());
+    let mut leader = LeaderState::default();
+    let mut warnings = BTreeSet::new();
     let mut allocator = Allocator::default();
     allocator.enqueue_all(store);
+
     for _ in 0..MAX_ROUNDS {
         step(store, |store, changes| settle(store, services, context, changes));
         step(store, |store, changes| {
@@ -192,6 +206,7 @@ fn simulate(
         if !has_progress {
             break;
         }
+
         step(store, |store, changes| {
             for task in store.tasks().filter(|task| task.preempted && task.holds_resources()) {
                 warnings.insert(format!("task {} would be {}", name_of(task), task.stop_reason));
@@ -206,7 +221,8 @@ fn simulate(
 fn step(store: &mut Store, decide: impl FnOnce(&Store, &mut Changes)) -> bool {
     let mut changes = Changes::default();
     decide(store, &mut changes);
-    let (version, changes) = (store.version() + 1, changes.into_vec());
+    let version = store.version() + 1;
+    let changes = changes.into_vec();
     if store.apply(version, changes.clone()).is_err() {
         // As in the control loops, a change that conflicts with an earlier change is dropped.
         changes.iter().for_each(|change| drop(store.apply(version, vec![change.clone()])));
@@ -258,6 +274,7 @@ fn task_plan(before: &Store, after: &Store, service: &Service) -> Option<TaskPla
     let (old, new) = (live_tasks(before, service.id), live_tasks(after, service.id));
     let loses_network = network_change::pending_for(after, service).is_some();
     let mut plan = TaskPlan::default();
+
     for (slot, task) in &old {
         match new.get(slot) {
             None => plan.stop.push(name_of(task)),
@@ -267,6 +284,7 @@ fn task_plan(before: &Store, after: &Store, service: &Service) -> Option<TaskPla
             Some(_) => {}
         }
     }
+
     for (slot, task) in &new {
         plan.start += u32::from(!old.contains_key(slot));
         if task.node.is_none() && !task.status.error.is_empty() && !loses_network {

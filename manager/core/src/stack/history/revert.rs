@@ -24,25 +24,28 @@ pub(super) fn stack(before: &StackSpec, deployed: &StackSpec, current: &StackSpe
             versions => select(versions).cloned(),
         };
         let declared =
-            before.services.iter().chain(&current.services).find(|one| one.name == *name);
+            before.services.iter().chain(&current.services).find(|service| service.name == *name);
         Some(StackService { spec: Some(spec?), ..declared?.clone() })
     });
     let mut merged = StackSpec { services: services.collect(), ..before.clone() };
+
     let [old, new, now] = all.map(payloads);
     let mut needed: BTreeSet<_> = old.keys().cloned().collect();
     let choose = |name: &(i32, String)| {
         let versions = [&old, &new, &now].map(|payloads| payloads.get(name).copied());
         select(versions).or(versions[0]).or(versions[2])
     };
+
     for spec in merged.services.iter_mut().flat_map(|service| &mut service.spec) {
         for used in references_mut(spec) {
             let name = (used.kind, used.name.clone());
-            used.payload_id = choose(&name).map(|one| one.key.clone()).unwrap_or_default();
+            used.payload_id = choose(&name).map(|payload| payload.key.clone()).unwrap_or_default();
             needed.insert(name);
         }
         for attached in spec.task.iter().flat_map(|task| &task.networks) {
-            if !merged.networks.iter().any(|one| one.key == attached.network_id) {
-                let added = current.networks.iter().find(|one| one.key == attached.network_id);
+            if !merged.networks.iter().any(|network| network.key == attached.network_id) {
+                let added =
+                    current.networks.iter().find(|network| network.key == attached.network_id);
                 merged.networks.extend(added.cloned());
             }
         }
@@ -69,7 +72,9 @@ fn services(stack: &StackSpec) -> BTreeMap<String, ServiceSpec> {
 fn payloads(stack: &StackSpec) -> BTreeMap<(i32, String), &StackPayload> {
     let oldest_first = stack.payloads.iter().rev();
     oldest_first
-        .filter_map(|one| one.spec.as_ref().map(|spec| ((spec.kind, spec.name.clone()), one)))
+        .filter_map(|payload| {
+            payload.spec.as_ref().map(|spec| ((spec.kind, spec.name.clone()), payload))
+        })
         .collect()
 }
 
@@ -89,7 +94,7 @@ fn service(versions: [&ServiceSpec; 3]) -> ServiceSpec {
 fn message(versions: [&DynamicMessage; 3]) -> DynamicMessage {
     let mut merged = DynamicMessage::new(versions[0].descriptor());
     for field in versions[0].descriptor().fields() {
-        let values = versions.map(|one| one.get_field(&field));
+        let values = versions.map(|version| version.get_field(&field));
         let [old, new, now] =
             [0, 1, 2].map(|index| versions[index].has_field(&field).then_some(&*values[index]));
         let value = match values.each_ref().map(|value| &**value) {
@@ -108,6 +113,7 @@ fn message(versions: [&DynamicMessage; 3]) -> DynamicMessage {
             }
             _ => now.cloned(),
         };
+
         if let Some(value) = value {
             merged.set_field(&field, value);
         }
@@ -118,7 +124,8 @@ fn message(versions: [&DynamicMessage; 3]) -> DynamicMessage {
 /// Merges lists of `NAME=value` by name.
 fn environment(versions: [&Vec<Value>; 3]) -> Vec<Value> {
     let [old, new, now] = versions.map(|list| {
-        let named = list.iter().filter_map(|one| Some((one.as_str()?.split('=').next()?, one)));
+        let named =
+            list.iter().filter_map(|entry| Some((entry.as_str()?.split('=').next()?, entry)));
         named.collect::<BTreeMap<_, _>>()
     });
     let names: BTreeSet<&str> = old.keys().chain(now.keys()).copied().collect();

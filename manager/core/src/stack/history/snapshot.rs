@@ -28,7 +28,9 @@ pub(super) fn excerpt(store: &Store, stack: &Stack, is_wanted: impl Fn(&str) -> 
     let declared = declared.filter(|spec| spec.kind() != PayloadKind::Files);
     let mut payloads: Vec<_> =
         declared.filter_map(|spec| store.newest_payload(spec.kind(), &spec.name)).collect();
-    let (mut services, mut networks) = (Vec::new(), BTreeMap::new());
+
+    let mut services = Vec::new();
+    let mut networks = BTreeMap::new();
     let wanted = store.stack_services(stack.id).filter(|service| is_wanted(&service.spec.name));
     for service in wanted.filter(|service| !service.removing) {
         let mut spec = (*service.spec).clone();
@@ -39,17 +41,22 @@ pub(super) fn excerpt(store: &Store, stack: &Stack, is_wanted: impl Fn(&str) -> 
                 networks.insert(&network.spec.name, network);
             }
         }
+
         let used = references_mut(&mut spec);
         payloads.extend(used.filter_map(|used| store.payload(used.payload_id.parse().ok()?)));
         services.push(StackService {
             name: service.short_name.to_string(),
             spec: Some(spec),
-            replicas_omitted: store.declaration(service).and_then(|one| one.replicas_omitted),
+            replicas_omitted: store
+                .declaration(service)
+                .and_then(|declared| declared.replicas_omitted),
         });
     }
-    services.sort_by(|one, other| one.name.cmp(&other.name));
+
+    services.sort_by(|left, right| left.name.cmp(&right.name));
     payloads.sort_by_key(|payload| (Reverse(payload.number), payload.id));
     payloads.dedup_by_key(|payload| payload.id);
+
     let networks = networks.into_iter().map(|(name, network)| StackNetwork {
         key: name.clone(),
         spec: Some(network_change::pending_spec(store, network).unwrap_or(&network.spec).clone()),
@@ -72,7 +79,8 @@ pub(super) fn excerpt(store: &Store, stack: &Stack, is_wanted: impl Fn(&str) -> 
 /// Adds the data of the stack's own payloads. If services used several versions of a payload, they
 /// all get the version that was the newest.
 pub(super) fn with_data(store: &Store, snapshot: &StackSpec) -> StackSpec {
-    let (mut spec, mut newest) = (snapshot.clone(), BTreeMap::new());
+    let mut spec = snapshot.clone();
+    let mut newest = BTreeMap::new();
     for declared in spec.payloads.iter_mut().filter(|payload| !payload.external) {
         let Some(version) = declared.key.parse().ok().and_then(|id| store.payload(id)) else {
             continue;

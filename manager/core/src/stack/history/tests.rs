@@ -51,7 +51,7 @@ fn history_is_bounded_and_skips_unchanged_deploys() {
     }
     let stored = (*cluster.store.stack_by_name("app").unwrap().spec).clone();
     assert_eq!(deploy(&mut cluster, &stored), None, "the stored spec must keep its secret");
-    assert!(revisions(&cluster).iter().map(|one| one.id.number).eq(6..=15));
+    assert!(revisions(&cluster).iter().map(|revision| revision.id.number).eq(6..=15));
 }
 
 #[test]
@@ -88,10 +88,11 @@ fn diff_hides_environment_values_and_interpolated_passwords() {
     let project = Some(ComposeProject { variables, ..ComposeProject::default() });
     let source = StackSource { project, ..StackSource::default() };
     let changes = diff::between(&old, &new, [None, Some(&source)], false);
-    let fields: Vec<_> = changes[0].fields.iter().map(|one| (&*one.path, one.after())).collect();
+    let fields: Vec<_> =
+        changes[0].fields.iter().map(|field| (&*field.path, field.after())).collect();
     assert_eq!(fields, [("command", "[--password=(hidden)]"), ("environment.URL", "(hidden)")]);
-    assert!(changes[0].fields.iter().all(|one| one.revealed_after.is_none()));
+    assert!(changes[0].fields.iter().all(|field| field.revealed_after.is_none()));
     let changes = diff::between(&old, &new, [None, Some(&source)], true);
-    let values: Vec<_> = changes[0].fields.iter().map(|one| one.revealed_after()).collect();
+    let values: Vec<_> = changes[0].fields.iter().map(|field| field.revealed_after()).collect();
     assert_eq!(values, ["[--password=a\"bcd]", "private"]);
 }

@@ -90,7 +90,7 @@ impl Scene {
 
     fn drift(&self) -> String {
         let all = of(&self.0.store, self.stack()).into_iter();
-        all.map(|one| one.description).collect::<Vec<_>>().join("\n")
+        all.map(|drift| drift.description).collect::<Vec<_>>().join("\n")
     }
 }
 

@@ -16,16 +16,21 @@ pub(crate) const REPLICAS: &str = "deploy.replicas";
 
 /// Returns the fields of a service.
 pub(crate) fn of_service(spec: &ServiceSpec) -> Fields {
-    let (mut spec, mut fields) = (spec.clone(), Fields::new());
+    let mut spec = spec.clone();
+    let mut fields = Fields::new();
     let prefix = spec.labels.get(STACK_LABEL).map(|stack| format!("{stack}_")).unwrap_or_default();
     let short = |name: &str| name.strip_prefix(&prefix).unwrap_or(name).to_owned();
+
     add(&mut fields, "labels", "deploy.labels", &json!(std::mem::take(&mut spec.labels)));
     take_mode(&mut spec, &mut fields);
-    spec.depends_on.iter_mut().for_each(|one| one.service = short(&one.service));
-    for dependency in spec.depends_on.iter().filter(|one| !one.required) {
+    spec.depends_on
+        .iter_mut()
+        .for_each(|dependency| dependency.service = short(&dependency.service));
+    for dependency in spec.depends_on.iter().filter(|dependency| !dependency.required) {
         set(&mut fields, &format!("depends_on[{}].required", dependency.service), "false", "true");
     }
     add_ports(&std::mem::take(&mut spec.ports), &mut fields);
+
     let task = spec.task.get_or_insert_default();
     take_policies(task, spec.schedule.is_some(), &mut fields);
     let rules = std::mem::take(&mut task.placement.get_or_insert_default().affinities);
@@ -36,17 +41,20 @@ pub(crate) fn of_service(spec: &ServiceSpec) -> Fields {
         let items: Vec<Value> = own.map(|rule| to_json(&rule)).collect();
         add_list(&mut fields, "affinities", &format!("deploy.placement.{key}"), &items);
     }
+
     let container = task.container.get_or_insert_default();
     for attached in &mut task.networks {
         attached.network_id = short(&attached.network_id);
         attached.aliases.retain(|alias| *alias != short(&spec.name) && *alias != container.name);
     }
     let has_one_network = task.networks.len() == 1;
+
     // The walk replaces these values unless the lists are empty.
     for (key, is_set) in [("entrypoint", container.set_command), ("command", container.set_args)] {
         fields.extend(is_set.then(|| (key.to_owned(), Field::new("[]", Class::Plain))));
     }
     add_payloads(&std::mem::take(&mut container.payloads), &mut fields);
+
     fields.extend(flatten(to_json(&spec)));
     if let Some(network) = fields.get_mut("networks[default]").filter(|_| has_one_network) {
         network.class = Class::Default;
@@ -85,6 +93,7 @@ fn take_policies(task: &mut TaskSpec, is_scheduled: bool, fields: &mut Fields) {
     let action = Field::new(if reports { "report" } else { "restart" }, class);
     fields.insert("x-shoal-on-unhealthy".to_owned(), action);
     task.on_unhealthy = 0;
+
     let policy = task.restart.get_or_insert_default();
     let condition = match policy.condition() {
         // Only a service without `restart` has this combination.
@@ -110,6 +119,7 @@ fn add_ports(ports: &[PortSpec], fields: &mut Fields) {
         0 => json!(first),
         _ => json!(format!("{first}-{}", first.saturating_add(extra))),
     };
+
     let items = ports.iter().map(|port| {
         let mut item = to_json(&PortSpec {
             extra_ports: 0,
