@@ -100,6 +100,7 @@ impl Allocator {
         let mut networks = allocate_networks(&mut view, context);
         let static_services = self.static_services.iter().filter_map(|id| view.service(*id));
         self.static_addresses = collect_static_addresses(static_services);
+
         let mut allocated =
             Allocated { before: store, ipv4: BTreeSet::new(), ipv6: BTreeMap::new() };
         let mut holders = Changes::default();
@@ -115,9 +116,11 @@ impl Allocator {
                 self.pending.insert(id);
             }
         }
+
         for task in store.new_tasks() {
             self.allocate_task(&view, task, &mut allocated, context, &mut holders);
         }
+
         // Leases precede their holders, which may be deferred to a later commit.
         networks.extend(allocated.ipv6.keys());
         for (old, new) in networks.iter().filter_map(|id| store.network(*id).zip(view.network(*id)))
@@ -137,17 +140,12 @@ impl Allocator {
         changes: &mut Changes,
     ) -> bool {
         let ports = port::publish(view, service);
-        let requested: BTreeSet<NetworkId> = match service.spec.endpoint_mode() {
-            EndpointMode::Vip => {
-                let spec = service.spec.task.as_ref();
-                let attached = spec.into_iter().flat_map(|spec| &spec.networks);
-                attached.filter_map(|attached| attached.network_id.parse().ok()).collect()
-            }
-            EndpointMode::Dnsrr => BTreeSet::new(),
-        };
+        let requested = vip_networks(service);
         // Nodes cannot load balance traffic on a LAN, which bypasses them.
-        let is_routed = |id: &NetworkId| view.network(*id).is_none_or(|one| one.spec.lan.is_none());
+        let is_routed =
+            |id: &NetworkId| view.network(*id).is_none_or(|network| network.spec.lan.is_none());
         let balanced: BTreeSet<NetworkId> = requested.iter().copied().filter(is_routed).collect();
+
         let is_requested = |vip: &Vip| match vip.stable {
             true => {
                 requested.contains(&vip.network) && !stable_address::is_static(service, vip.network)
@@ -160,6 +158,7 @@ impl Allocator {
         let mut vips: Vec<Vip> = service.vips.iter().filter(is_kept).copied().collect();
         // An address that only an old task uses is released in a later run.
         let mut is_settled = vips.iter().all(is_requested);
+
         let stable = requested.iter().filter(|id| stable_address::is_wanted(service, **id));
         let wanted = balanced.iter().map(|id| (*id, false)).chain(stable.map(|id| (*id, true)));
         for (network, stable) in wanted {
@@ -173,6 +172,7 @@ impl Allocator {
                 Err(_) => is_settled = false,
             }
         }
+
         let has_all = is_settled
             && ports.iter().all(|port| port.published_port != 0 || port.is_node_assigned());
         let unchanged = vips == service.vips && ports == service.ports;
@@ -197,26 +197,22 @@ impl Allocator {
             match stable.map_or_else(|| self.attach(view, requested, allocated), Ok) {
                 Ok(attachment) => networks.push(attachment),
                 Err(error) => {
-                    let reason = error.to_string();
                     allocated.ipv6 = ipv6_before;
                     for held in networks.iter().filter(|held| !held.stable) {
                         allocated.ipv4.remove(&(held.network, held.address.addr()));
                         self.full.remove(&held.network);
                     }
-                    if task.status.error != reason {
-                        let mut task = (**task).clone();
-                        set_message(&mut task, "waiting for IP addresses", context);
-                        task.status.error = reason;
-                        changes.update(context, task);
-                    }
+                    report_failure(task, error.to_string(), context, changes);
                     return;
                 }
             }
         }
+
         let mut task = (**task).clone();
         task.networks = networks;
         let service = view.service(task.service);
-        task.ports = service.map(|one| port::for_task(view, one, &task)).unwrap_or_default();
+        task.ports =
+            service.map(|service| port::for_task(view, service, &task)).unwrap_or_default();
         task.status.set_state(TaskState::Pending);
         task.status.since = Some(context.stamp());
         view.avoid_owned_ports(task.service, &mut task.ports);
@@ -242,8 +238,9 @@ impl Allocator {
                 cause.unwrap_or_else(|| AllocationError::NoSubnet(network.spec.name.clone()))
             );
         }
-        let (id, is_dynamic) =
-            (network.id, requested.address.is_empty() && requested.address6.is_empty());
+
+        let id = network.id;
+        let is_dynamic = requested.address.is_empty() && requested.address6.is_empty();
         if let Some(subnet) = self.full.get(&id).filter(|_| is_dynamic) {
             return Err(address::exhausted(network, *subnet));
         }
@@ -253,6 +250,7 @@ impl Allocator {
             allocated: &allocated.ipv4,
             requested: &self.static_addresses,
         };
+
         let mut ipv6 = allocated.ipv6.get(&id).cloned().or_else(|| Ipv6Map::new(network));
         let chosen = usage.choose(requested, ipv6.as_mut(), self.cursors.entry(id).or_default());
         if let Err(
@@ -261,10 +259,32 @@ impl Allocator {
         {
             self.full.insert(id, *subnet);
         }
+
         let address = chosen?;
         allocated.ipv4.insert((id, address.addr()));
         allocated.ipv6.extend(ipv6.map(|map| (id, map)));
         Ok(Attachment { network: id, address, aliases: requested.aliases.clone(), stable: false })
+    }
+}
+
+/// Returns the networks on which the service asks for a VIP.
+fn vip_networks(service: &Service) -> BTreeSet<NetworkId> {
+    match service.spec.endpoint_mode() {
+        EndpointMode::Vip => {
+            let attached = service.spec.task.iter().flat_map(|spec| &spec.networks);
+            attached.filter_map(|attached| attached.network_id.parse().ok()).collect()
+        }
+        EndpointMode::Dnsrr => BTreeSet::new(),
+    }
+}
+
+/// Records in the task's status why it has no addresses.
+fn report_failure(task: &Task, reason: String, context: &Context<'_>, changes: &mut Changes) {
+    if task.status.error != reason {
+        let mut task = task.clone();
+        set_message(&mut task, "waiting for IP addresses", context);
+        task.status.error = reason;
+        changes.update(context, task);
     }
 }
 
@@ -309,7 +329,7 @@ fn check_available(store: &Store, network: &Network) -> Result<(), AllocationErr
 /// Returns the service's network attachments that request a static address.
 fn static_attachments(service: &Service) -> impl Iterator<Item = &NetworkAttachmentSpec> {
     let attached = service.spec.task.iter().flat_map(|spec| &spec.networks);
-    attached.filter(|one| !one.address.is_empty() || !one.address6.is_empty())
+    attached.filter(|attachment| !attachment.address.is_empty() || !attachment.address6.is_empty())
 }
 
 fn has_static_address(service: &Service) -> bool {
@@ -321,8 +341,12 @@ fn collect_static_addresses<'a>(
     services: impl Iterator<Item = &'a Arc<Service>>,
 ) -> BTreeSet<(NetworkId, IpAddr)> {
     let fixed = services.flat_map(|service| static_attachments(service));
-    let fixed = fixed.flat_map(|one| [(one, &one.address), (one, &one.address6)]);
-    fixed.filter_map(|(one, text)| one.network_id.parse().ok().zip(text.parse().ok())).collect()
+    let fixed = fixed.flat_map(|attachment| {
+        [(attachment, &attachment.address), (attachment, &attachment.address6)]
+    });
+    fixed
+        .filter_map(|(attachment, text)| attachment.network_id.parse().ok().zip(text.parse().ok()))
+        .collect()
 }
 
 /// Sets the task's status message, unless the task is in restart backoff and its message shows the
@@ -360,7 +384,7 @@ fn container_cursor(store: &Store, network: &Network) -> Option<u32> {
     let held = store.containers().flat_map(|container| &container.networks);
     let held = held.filter(|held| held.network == network.id);
     let ends: BTreeSet<u32> =
-        held.filter_map(|one| pool.offset_after(one.address.addr())).collect();
+        held.filter_map(|attachment| pool.offset_after(attachment.address.addr())).collect();
     Some(
         ends.into_iter()
             .fold(0, |cursor, end| if end - 1 - cursor <= MAX_GAP { end } else { cursor }),
@@ -383,10 +407,10 @@ fn stage_update<T: Stamped + Clone>(
     context: &Context<'_>,
     changes: &mut Changes,
 ) {
-    let mut one = Changes::default();
-    one.update(context, object.clone());
+    let mut staged = Changes::default();
+    staged.update(context, object.clone());
     let version = view.version();
-    if view.apply(version, one.into_vec()).is_ok() {
+    if view.apply(version, staged.into_vec()).is_ok() {
         changes.update(context, object);
     }
 }

@@ -16,7 +16,7 @@ use crate::mirror::Mirrors;
 use crate::orchestrator::{self, LeaderState};
 use crate::rules::{node_shutdown, payload_version};
 use crate::scheduler::Scheduler;
-use crate::store::{Change, Changes, Conflict, Event, Key, Object, Store, Volume};
+use crate::store::{Change, Changes, Conflict, Event, Key, Node, Object, Store, Volume};
 use crate::volume_operation::backup::{BackupScheduler, policy};
 use crate::{volume, volume_operation};
 use dependents::DependentIndex;
@@ -160,6 +160,7 @@ impl Control {
                 self.services.extend(self.dependents.dependents(&task.service_name));
                 continue;
             }
+
             self.allocator.observe(event);
             self.backups.observe(event);
             self.mirrors.observe(event);
@@ -169,54 +170,64 @@ impl Control {
                 Event::Deleted(Object::Service(service)) => self.dependents.remove(service.id),
                 _ => {}
             }
-            // A stack that is being removed releases its payloads in batches.
-            // An implicit stack is deleted with its last object.
-            if let Event::Put { old: Some(Object::Payload(old)), .. }
-            | Event::Deleted(Object::Payload(old)) = event
-            {
-                self.stacks.extend(old.stack);
+
+            self.enqueue_affected(store, event);
+        }
+    }
+
+    /// Queues the services and stacks that `event` affects.
+    fn enqueue_affected(&mut self, store: &Store, event: &Event) {
+        // A stack that is being removed releases its payloads in batches.
+        // An implicit stack is deleted with its last object.
+        if let Event::Put { old: Some(Object::Payload(old)), .. }
+        | Event::Deleted(Object::Payload(old)) = event
+        {
+            self.stacks.extend(old.stack);
+        }
+
+        let object = match event {
+            Event::Put { new, .. } => new,
+            Event::Deleted(old) => old,
+        };
+        match object {
+            Object::Service(service) => {
+                self.has_old_payloads = true;
+                self.touch(service.id, &service.spec.name, service.stack);
             }
-            let object = match event {
-                Event::Put { new, .. } => new,
-                Event::Deleted(old) => old,
-            };
-            match object {
-                Object::Service(service) => {
-                    self.has_old_payloads = true;
-                    self.touch(service.id, &service.spec.name, service.stack);
-                }
-                Object::Task(task) => {
-                    self.has_old_payloads |= task.state().is_terminal();
-                    let stack = store.service(task.service).and_then(|service| service.stack);
-                    self.touch(task.service, &task.service_name, stack);
-                }
-                Object::Stack(stack) => drop(self.stacks.insert(stack.id)),
-                Object::Network(network) => self.stacks.extend(network.stack),
-                // Tasks on a down or drained node must be rescheduled.
-                Object::Node(node) => {
-                    let there = store.node_tasks(node.id).map(|task| task.service);
-                    let old = match event {
-                        Event::Put { old: Some(Object::Node(old)), .. } => Some(old),
-                        _ => None,
-                    };
-                    if old.is_some_and(|old| old.differs_only_in_logs(node)) {
-                        continue;
-                    }
-                    // A port conflict that begins or ends decides the outcome of an update.
-                    let both = old.into_iter().chain([node]);
-                    let conflicts = both.flat_map(|node| &node.status.port_conflicts);
-                    let refused =
-                        conflicts.filter_map(|one| one.service_id.parse::<ServiceId>().ok());
-                    for service in there.chain(refused).chain(self.dependents.global()) {
-                        self.services.insert(service);
-                        self.settled.remove(&service);
-                    }
-                }
-                Object::Payload(_) | Object::Revision(_) | Object::StackRevision(_) => {
-                    self.has_old_payloads = true;
-                }
-                _ => {}
+            Object::Task(task) => {
+                self.has_old_payloads |= task.state().is_terminal();
+                let stack = store.service(task.service).and_then(|service| service.stack);
+                self.touch(task.service, &task.service_name, stack);
             }
+            Object::Stack(stack) => drop(self.stacks.insert(stack.id)),
+            Object::Network(network) => self.stacks.extend(network.stack),
+            Object::Node(node) => self.enqueue_for_node(store, event, node),
+            Object::Payload(_) | Object::Revision(_) | Object::StackRevision(_) => {
+                self.has_old_payloads = true;
+            }
+            _ => {}
+        }
+    }
+
+    /// Queues the services that the change `event` to `node` affects.
+    fn enqueue_for_node(&mut self, store: &Store, event: &Event, node: &Node) {
+        let old = match event {
+            Event::Put { old: Some(Object::Node(old)), .. } => Some(&**old),
+            _ => None,
+        };
+        if old.is_some_and(|old| old.differs_only_in_logs(node)) {
+            return;
+        }
+
+        // Tasks on a down or drained node must be rescheduled.
+        let there = store.node_tasks(node.id).map(|task| task.service);
+        // A port conflict that begins or ends decides the outcome of an update.
+        let conflicts = old.into_iter().chain([node]).flat_map(|node| &node.status.port_conflicts);
+        let refused =
+            conflicts.filter_map(|conflict| conflict.service_id.parse::<ServiceId>().ok());
+        for service in there.chain(refused).chain(self.dependents.global()) {
+            self.services.insert(service);
+            self.settled.remove(&service);
         }
     }
 
@@ -228,13 +239,13 @@ impl Control {
     }
 
     fn reconcile_volumes(&mut self, view: &mut View, context: &mut Context<'_>) {
-        let mut changes = Changes::default();
-        volume_operation::reconcile(&view.store, context, &mut changes);
-        view.stage(changes);
+        view.run(|store, changes| volume_operation::reconcile(store, context, changes));
+
         self.volumes.extend(
             self.expiring_volumes.iter().filter(|(_, at)| **at <= context.now).map(|(id, _)| *id),
         );
         self.expiring_volumes.retain(|_, at| *at > context.now);
+
         while !view.is_full()
             && let Some(id) = self.volumes.pop_first()
         {
@@ -246,9 +257,11 @@ impl Control {
                 self.volumes.insert(id);
             }
         }
+
         if self.has_storage_changes {
-            let (store, mut changes) = (&view.store, Changes::default());
-            let is_covered = |one: &Volume| policy::effective(store, one, None).is_ok();
+            let store = &view.store;
+            let mut changes = Changes::default();
+            let is_covered = |record: &Volume| policy::effective(store, record, None).is_ok();
             volume::storage::reconcile(store, is_covered, context, &mut changes);
             // The changes may fail to commit.
             self.has_storage_changes = !changes.is_empty();
@@ -263,27 +276,64 @@ impl Control {
     /// changes fail to commit.
     pub fn run(&mut self, store: &Store, uptime: Duration, context: &mut Context<'_>) -> Pass {
         self.leader_state.observe(store, uptime);
-        if self.ran_at == SystemTime::UNIX_EPOCH && node_shutdown::suspends_quorum(store) {
-            self.booted_at = Some(uptime);
-        }
-        let since_boot = self.booted_at.map(|at| uptime.saturating_sub(at));
-        let boot_delay = since_boot.and_then(|time| node_shutdown::placement_delay(store, time));
-        self.booted_at = self.booted_at.filter(|_| boot_delay.is_some());
+        let boot_delay = self.boot_delay(store, uptime);
         let is_held = store.holds_tasks();
         if std::mem::replace(&mut self.was_held, is_held) && !is_held {
             self.resync(store);
         }
+        self.enqueue_due_services(context.now);
+
         let mut view = View::new(store.clone(), self.batch_limit);
-        // If the wall clock moved backward, the stored deadlines are no longer valid.
-        let is_set_back = context.now < std::mem::replace(&mut self.ran_at, context.now);
-        let is_due = |at: &SystemTime| is_set_back || *at <= context.now;
-        let due = self.waiting.iter().filter(|(_, at)| is_due(at)).map(|(id, _)| *id);
-        self.services.extend(due);
         // First, so that a full batch never delays a failover.
-        let mut changes = Changes::default();
-        let mirror_delay = self.mirrors.run_if_due(&view.store, uptime, context, &mut changes);
-        view.stage(changes);
+        let mirror_delay =
+            view.run(|store, changes| self.mirrors.run_if_due(store, uptime, context, changes));
         self.reconcile_volumes(&mut view, context);
+        self.reconcile_services(&mut view, is_held, context);
+        self.reconcile_stacks(&mut view, context);
+        view.run(|store, changes| self.allocator.run(store, context, changes));
+        let retry_at = self.schedule(&mut view, is_held, boot_delay, context);
+
+        if std::mem::take(&mut self.has_old_payloads) {
+            view.run(payload_version::collect);
+        }
+        let backup_at = view.run(|store, changes| self.backups.run(store, context, changes));
+        let is_idle = !is_held && view.decided.is_empty() && self.services.is_empty();
+        let move_at = match is_idle {
+            true => view.run(|store, changes| {
+                orchestrator::rebalance(store, &mut self.leader_state, context, changes)
+            }),
+            false => None,
+        };
+
+        let mirror_at = mirror_delay.map(|delay| context.now + delay);
+        let wake_at = self.wake_at(&[retry_at, mirror_at, move_at, backup_at], context.now);
+        Pass { changes: merge(store, view.decided), wake_at }
+    }
+
+    /// Returns how long placement still waits for the hosts of a cluster that boots.
+    fn boot_delay(&mut self, store: &Store, uptime: Duration) -> Option<Duration> {
+        let is_first_run = self.ran_at == SystemTime::UNIX_EPOCH;
+        if is_first_run && node_shutdown::suspends_quorum(store) {
+            self.booted_at = Some(uptime);
+        }
+
+        let since_boot = self.booted_at.map(|at| uptime.saturating_sub(at));
+        let delay = since_boot.and_then(|time| node_shutdown::placement_delay(store, time));
+        self.booted_at = self.booted_at.filter(|_| delay.is_some());
+        delay
+    }
+
+    /// Queues the services whose timed reconciliation is due, and records the time of this run.
+    fn enqueue_due_services(&mut self, now: SystemTime) {
+        // If the wall clock moved backward, the stored deadlines are no longer valid.
+        let is_set_back = now < std::mem::replace(&mut self.ran_at, now);
+        let due = self.waiting.iter().filter(|(_, at)| is_set_back || **at <= now);
+        self.services.extend(due.map(|(id, _)| *id));
+    }
+
+    /// Reconciles queued services until the batch is full. While a recovery holds the tasks, only
+    /// stops and removals proceed.
+    fn reconcile_services(&mut self, view: &mut View, is_held: bool, context: &mut Context<'_>) {
         let mut deferred = BTreeSet::new();
         while !view.is_full()
             && let Some(id) = self.services.pop_first()
@@ -294,6 +344,7 @@ impl Control {
                 continue;
             }
             self.stacks.extend(service.stack.filter(|_| service.is_stopped()));
+
             let mut changes = Changes::default();
             let wake_at = orchestrator::reconcile_service(
                 &view.store,
@@ -302,6 +353,7 @@ impl Control {
                 context,
                 &mut changes,
             );
+
             if changes.is_empty() && orchestrator::is_settled(&view.store, &service) {
                 self.settled.insert(id);
             }
@@ -311,6 +363,9 @@ impl Control {
             self.waiting.extend(wake_at.map(|at| (id, at)));
         }
         self.services.extend(deferred);
+    }
+
+    fn reconcile_stacks(&mut self, view: &mut View, context: &mut Context<'_>) {
         for id in std::mem::take(&mut self.stacks) {
             let Some(stack) = view.store.stack(id).cloned() else { continue };
             let mut changes = Changes::default();
@@ -320,44 +375,42 @@ impl Control {
                 self.stacks.insert(id);
             }
         }
-        let mut changes = Changes::default();
-        self.allocator.run(&view.store, context, &mut changes);
-        view.stage(changes);
-        let mut changes = Changes::default();
-        let retry_at = match boot_delay {
+    }
+
+    /// Assigns pending tasks to nodes, and lets the orchestrator react to the assignments. Returns
+    /// when the scheduler must run again.
+    fn schedule(
+        &mut self,
+        view: &mut View,
+        is_held: bool,
+        boot_delay: Option<Duration>,
+        context: &mut Context<'_>,
+    ) -> Option<SystemTime> {
+        let first_placed = view.decided.len();
+        let retry_at = view.run(|store, changes| match boot_delay {
             _ if is_held => None,
             Some(delay) => Some(context.now + delay),
-            None => self.scheduler.run(&view.store, context, &mut changes),
-        };
-        let placed = view.decided.len();
-        view.stage(changes);
+            None => self.scheduler.run(store, context, changes),
+        });
+
         let mut changes = Changes::default();
-        orchestrator::reconcile_placed(&view.store, &view.decided[placed..], context, &mut changes);
+        orchestrator::reconcile_placed(
+            &view.store,
+            &view.decided[first_placed..],
+            context,
+            &mut changes,
+        );
         view.stage_partial(changes, |_| false);
-        if std::mem::take(&mut self.has_old_payloads) {
-            let mut changes = Changes::default();
-            payload_version::collect(&view.store, &mut changes);
-            view.stage(changes);
-        }
-        let mut changes = Changes::default();
-        let backup_at = self.backups.run(&view.store, context, &mut changes);
-        view.stage(changes);
-        let mut move_at = None;
-        if !is_held && view.decided.is_empty() && self.services.is_empty() {
-            let mut changes = Changes::default();
-            move_at =
-                orchestrator::rebalance(&view.store, &mut self.leader_state, context, &mut changes);
-            view.stage(changes);
-        }
-        let changes = merge(store, view.decided);
-        let mut wake_at = earliest(retry_at, self.waiting.values().min().copied());
-        wake_at = earliest(wake_at, mirror_delay.map(|delay| context.now + delay));
-        wake_at = earliest(wake_at, earliest(move_at, backup_at));
-        wake_at = earliest(wake_at, self.expiring_volumes.values().min().copied());
+        retry_at
+    }
+
+    /// Returns when to run again, given the `deadlines` that this run's loops have returned.
+    fn wake_at(&self, deadlines: &[Option<SystemTime>], now: SystemTime) -> Option<SystemTime> {
         if !self.services.is_empty() || !self.stacks.is_empty() || !self.volumes.is_empty() {
-            wake_at = Some(context.now);
+            return Some(now);
         }
-        Pass { changes, wake_at }
+        let timers = self.waiting.values().chain(self.expiring_volumes.values());
+        deadlines.iter().copied().fold(timers.min().copied(), earliest)
     }
 }
 
@@ -379,6 +432,14 @@ impl View {
         self.changed.len() >= self.batch_limit
     }
 
+    /// Runs one control loop on the view, and stages its changes.
+    fn run<T>(&mut self, decide: impl FnOnce(&Store, &mut Changes) -> T) -> T {
+        let mut changes = Changes::default();
+        let result = decide(&self.store, &mut changes);
+        self.stage(changes);
+        result
+    }
+
     /// Applies a loop's changes to the view. Returns `false` if some tasks were deferred to the
     /// next pass. Later loops only see the applied changes, so the pass stays consistent.
     fn stage(&mut self, changes: Changes) -> bool {
@@ -394,15 +455,18 @@ impl View {
         let new = changes.iter().filter_map(Change::changed);
         let new: BTreeSet<Key> = new.filter(|key| !self.changed.contains(key)).collect();
         let fits = self.changed.len() + new.len() <= self.batch_limit;
+
         if fits && self.store.apply(version, changes.clone()).is_ok() {
             self.changed.extend(new);
             self.decided.extend(changes);
             return true;
         }
+
         // A revision and its service must be applied atomically.
-        if fits && changes.iter().any(|one| matches!(one.changed(), Some(Key::Revision(_)))) {
+        if fits && changes.iter().any(|change| matches!(change.changed(), Some(Key::Revision(_)))) {
             return true;
         }
+
         // Apply the changes individually. A change that conflicts with an earlier change in this
         // pass is dropped; the commit requeues its objects.
         let mut has_all = true;
@@ -436,22 +500,10 @@ fn merge(committed: &Store, decided: Vec<Change>) -> Vec<Change> {
             order.push(key);
         }
     }
-    let mut merged: Vec<Change> = order
-        .into_iter()
-        .filter_map(|key| {
-            let committed = committed.object(key).map_or(0, |object| object.meta().version);
-            match last.remove(&key)? {
-                Change::Put { object, .. } => Some(Change::Put { expected: committed, object }),
-                // The object was created and deleted within this pass.
-                Change::Delete { .. } if committed == 0 => None,
-                Change::Delete { key, .. } => Some(Change::Delete { expected: committed, key }),
-                other @ (Change::Report { .. }
-                | Change::Observe { .. }
-                | Change::Expect { .. }
-                | Change::RecordEvent(_)) => Some(other),
-            }
-        })
-        .collect();
+
+    let mut merged: Vec<Change> =
+        order.into_iter().filter_map(|key| rebase(committed, key, last.remove(&key)?)).collect();
+
     let nodes: BTreeSet<Key> = merged.iter().filter_map(node_of).collect();
     // Drop preconditions on nodes whose task assignments were deferred.
     let expected = expected.into_iter().filter_map(|(key, version)| match key {
@@ -459,6 +511,7 @@ fn merge(committed: &Store, decided: Vec<Change>) -> Vec<Change> {
         _ => nodes.contains(&key).then_some((key, version)),
     });
     merged.extend(expected.map(|(key, version)| Change::Expect { version, key }));
+
     // Preconditions describe the state before the change set, so they come first.
     merged.sort_by_key(|change| match change {
         Change::Expect { .. } => 0,
@@ -469,6 +522,21 @@ fn merge(committed: &Store, decided: Vec<Change>) -> Vec<Change> {
         | Change::RecordEvent(_) => 2,
     });
     merged
+}
+
+/// Makes the last change to the object `key` expect the object's committed version.
+fn rebase(committed: &Store, key: Key, change: Change) -> Option<Change> {
+    let expected = committed.object(key).map_or(0, |object| object.meta().version);
+    match change {
+        Change::Put { object, .. } => Some(Change::Put { expected, object }),
+        // The object was created and deleted within this pass.
+        Change::Delete { .. } if expected == 0 => None,
+        Change::Delete { key, .. } => Some(Change::Delete { expected, key }),
+        other @ (Change::Report { .. }
+        | Change::Observe { .. }
+        | Change::Expect { .. }
+        | Change::RecordEvent(_)) => Some(other),
+    }
 }
 
 /// Returns the node of the task that `change` writes, if any.

@@ -60,12 +60,14 @@ pub fn reconcile_service(
     changes: &mut Changes,
 ) -> Option<SystemTime> {
     job_runs::record(store, service, context, changes);
+
     if service.removing {
         return removal::reconcile_service(store, service, leader_state, context, changes);
     }
     if host_shutdown::stop_due(store, service, context, changes) {
         return Some(context.now);
     }
+
     if service.is_stopped() {
         // A stack stops its services itself, to order them.
         if service.stack.is_none() {
@@ -79,6 +81,7 @@ pub fn reconcile_service(
         }
         return None;
     }
+
     let recheck_at = run_state::recheck_at(store, service, context.now);
     let recheck_at = earliest(recheck_at, host_shutdown::recheck_at(store, service, context.now));
     if service.is_job() {
@@ -87,6 +90,7 @@ pub fn reconcile_service(
             job::reconcile(store, service, leader_state, context, changes),
         );
     }
+
     let (is_rolled_back, check_at) =
         new_ports::reconcile(store, service, leader_state, context, changes);
     if is_rolled_back {
@@ -115,25 +119,9 @@ pub fn counts(store: &Store, service: &Service) -> ServiceCounts {
         return ServiceCounts::default();
     }
     if service.is_job() {
-        let (completed, completions) = job::completions(store, service);
-        let concurrent = match service.mode() {
-            ServiceMode::ReplicatedJob { concurrent, .. } => concurrent,
-            _ => completions,
-        };
-        let in_progress =
-            service.job.iteration > 0 && service.job.ended_at.is_none() && !service.is_stopped();
-        let desired =
-            if in_progress { concurrent.min(completions - completed.min(completions)) } else { 0 };
-        let running = job::running(store, service);
-        return ServiceCounts {
-            running,
-            desired,
-            completed,
-            completions,
-            updated: running,
-            stopped: 0,
-        };
+        return job_counts(store, service);
     }
+
     let running = store.service_tasks(service.id).filter(|task| {
         task.is_healthy() && task.desired <= TaskState::Running && is_reported(store, task)
     });
@@ -142,6 +130,7 @@ pub fn counts(store: &Store, service: &Service) -> ServiceCounts {
         counts.running += 1;
         counts.updated += u64::from(task.spec_version == service.spec_version);
     }
+
     if !service.removing {
         let wanted = match service.mode() {
             ServiceMode::Replicated(replicas) => replicas,
@@ -154,6 +143,21 @@ pub fn counts(store: &Store, service: &Service) -> ServiceCounts {
         counts.desired = wanted - counts.stopped;
     }
     counts
+}
+
+fn job_counts(store: &Store, service: &Service) -> ServiceCounts {
+    let (completed, completions) = job::completions(store, service);
+    let concurrent = match service.mode() {
+        ServiceMode::ReplicatedJob { concurrent, .. } => concurrent,
+        _ => completions,
+    };
+
+    let in_progress =
+        service.job.iteration > 0 && service.job.ended_at.is_none() && !service.is_stopped();
+    let desired =
+        if in_progress { concurrent.min(completions - completed.min(completions)) } else { 0 };
+    let running = job::running(store, service);
+    ServiceCounts { running, desired, completed, completions, updated: running, stopped: 0 }
 }
 
 /// Returns whether the task's status is current: its node is neither down nor unknown.
@@ -192,13 +196,14 @@ pub(crate) fn is_settled(store: &Store, service: &Service) -> bool {
     if service.is_job() {
         return true;
     }
+
     let mut live = 0;
     for task in store.service_tasks(service.id) {
         if task.state().is_terminal() {
             // This task's storage must be released once another task in its slot runs with
             // different storage.
             if slot_storage::retains_storage(task)
-                && store.service_tasks(service.id).any(|one| has_other_storage(task, one))
+                && store.service_tasks(service.id).any(|other| has_other_storage(task, other))
             {
                 return false;
             }
@@ -209,6 +214,7 @@ pub(crate) fn is_settled(store: &Store, service: &Service) -> bool {
         }
         live += 1;
     }
+
     let wanted = match service.mode() {
         ServiceMode::Replicated(replicas) => replicas,
         _ => global::count(store, service),

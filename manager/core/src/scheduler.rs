@@ -59,6 +59,7 @@ impl Scheduler {
             return;
         }
         self.version = version;
+
         for event in events {
             let (old, new) = match event {
                 Event::Put { old, new } => (old.as_ref(), Some(new)),
@@ -99,6 +100,7 @@ impl Scheduler {
             return wake_at;
         }
         sort_queue(&mut due);
+
         let mut pass = Pass {
             store,
             with_claims: store.clone(),
@@ -108,6 +110,7 @@ impl Scheduler {
             added: Vec::new(),
             used: BTreeSet::new(),
         };
+
         let mut group: Option<TaskGroup> = None;
         let needs_platforms = image_platforms::are_needed(store);
         for task in due {
@@ -123,6 +126,7 @@ impl Scheduler {
                 pass.place(group, task, context, changes);
             }
         }
+
         pass.finish(changes);
         wake_at
     }
@@ -167,22 +171,26 @@ impl Pass<'_> {
         if let Some(reason) = group.waits_for_storage_node(self.store, task) {
             return Self::hold(task, reason, context, changes);
         }
+
         let written = &mut self.colocations.written;
         group.volumes = match placement::for_task_cached(&self.with_claims, task, written) {
             Ok(requirements) => requirements,
             Err(reason) => return Self::hold(task, reason.to_string(), context, changes),
         };
+
         let mut reason = match group.find((self.store, &self.added), task, self.loads, context.now)
         {
             Ok(index) => return self.assign(group, index, task, context, changes),
             Err(reason) => reason.to_string(),
         };
+
         let evicted = self.preemption.plan(self.store, group, task, self.loads);
         if let Some(plan) = evicted {
             for victim in plan.victims {
                 let mut victim = (*victim).clone();
                 victim.desired = TaskState::Shutdown;
-                let (name, slot, priority) = (&task.service_name, task.slot, task.spec.priority);
+                let (name, slot) = (&task.service_name, task.slot);
+                let priority = task.spec.priority;
                 victim.preempted = true;
                 victim.stop_reason = format!("preempted by {name}.{slot} of priority {priority}");
                 changes.update(context, victim);
@@ -215,6 +223,7 @@ impl Pass<'_> {
         let mut placed = task.clone();
         let node = Arc::clone(&self.loads.at(index).node);
         self.claim_volumes(group, &mut placed, &node, context, changes);
+
         let load = self.loads.at(index);
         placed.node = Some(load.node.id);
         let handed_over = group.handed_over(self.store, task, load.node.id);
@@ -222,23 +231,28 @@ impl Pass<'_> {
         let reserved = task.spec.generic_reservations.iter();
         placed.generic_resources =
             reserved.filter_map(|wanted| load.pick_generic(wanted, older)).collect();
+
         let companions = group.providers.iter();
         let companions = companions.filter_map(|(service, other)| {
-            let (service, other) = (service.clone(), other.as_ref()?);
-            Some(ColocatedTask { service, task: other.id, slot: other.slot })
+            let other = other.as_ref()?;
+            Some(ColocatedTask { service: service.clone(), task: other.id, slot: other.slot })
         });
         placed.colocated_tasks = companions.collect();
+
         placed.status.set_state(TaskState::Assigned);
         placed.status.since = Some(context.stamp());
         placed.status.message = format!("assigned to {}", load.node.spec.name);
         placed.status.error.clear();
         placed.volume_warning =
             volume_warning::for_placement(self.store, task, &node).unwrap_or_default();
+
         self.used.insert(load.node.id);
         group.placed(load);
         self.loads.add(&placed);
         self.added.push(placed.clone());
-        let (has_claims, recorded) = (!placed.volume_claims.is_empty(), changes.as_slice().len());
+
+        let has_claims = !placed.volume_claims.is_empty();
+        let recorded = changes.as_slice().len();
         changes.update(context, placed);
         if has_claims {
             self.preview(changes, recorded);

@@ -31,7 +31,9 @@ impl RouteSet {
 
     /// Indexes the subnets of `networks`.
     pub(super) fn from_networks<'a>(networks: impl IntoIterator<Item = &'a Arc<Network>>) -> Self {
-        let subnets = networks.into_iter().flat_map(|one| [one.subnet, one.subnet6.map(IpNet::V6)]);
+        let subnets = networks
+            .into_iter()
+            .flat_map(|network| [network.subnet, network.subnet6.map(IpNet::V6)]);
         Self(IpNet::aggregate(&subnets.flatten().collect()))
     }
 

@@ -27,13 +27,14 @@ impl Pool {
         let end = u32::from(subnet.broadcast());
         let end = u32::from(range.broadcast()).checked_add(1).unwrap_or(end).min(end);
         let count = end.checked_sub(first).filter(|count| *count > 0)?;
+
         let reserved = network.spec.aux_addresses.values().map(String::as_str);
         // The nodes themselves may be on a LAN network's subnet.
         let nodes = network.spec.lan.iter().flat_map(|_| store.nodes());
         let reserved =
             reserved.chain(nodes.filter_map(|node| node.status.address.split(':').next()));
         let floating = crate::rules::floating_address::all(store).iter();
-        let reserved = reserved.chain(floating.map(|one| one.address.as_str()));
+        let reserved = reserved.chain(floating.map(|entry| entry.address.as_str()));
         let reserved = reserved.filter_map(|text| text.parse().ok()).collect();
         Some(Self { first, count, reserved })
     }

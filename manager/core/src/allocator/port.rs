@@ -31,6 +31,7 @@ pub fn find_port_conflict(store: &Store, name: &str, ports: &[PortSpec]) -> Opti
     let mut ports = ports.iter().filter(is_explicit).peekable();
     // Fast path: most services publish no ports.
     ports.peek()?;
+
     let picks = NodeAssignedPorts::from_store(store);
     let conflict = |port: &PortSpec| {
         let mut taken = port.candidates().map(|number| {
@@ -45,6 +46,7 @@ pub fn find_port_conflict(store: &Store, name: &str, ports: &[PortSpec]) -> Opti
         let (port, protocol) = (*port.candidates().start(), port.protocol());
         Some(PortInUse { port, protocol, owner: owner.to_owned(), is_picked })
     };
+
     // Report the port that conflicts, not the start of its range.
     let port = ports.find(|port| conflict(port).is_some())?;
     port.individual_ports().find_map(|port| conflict(&port))
@@ -92,12 +94,16 @@ pub(super) fn for_task(store: &Store, service: &Service, task: &Task) -> Vec<Por
     if task.spec_version == service.spec_version {
         return ports;
     }
-    let revision = store.revisions(service.id).rfind(|one| one.spec_version == task.spec_version);
+
+    let revision =
+        store.revisions(service.id).rfind(|revision| revision.spec_version == task.spec_version);
     let earlier = revision.map(|revision| &revision.spec.ports).or_else(|| {
-        let allocated = store.service_tasks(service.id).filter(|one| one.state() > TaskState::New);
-        let same = allocated.filter(|one| one.spec_version == task.spec_version);
-        same.max_by_key(|one| one.order()).map(|one| &one.ports)
+        let allocated =
+            store.service_tasks(service.id).filter(|other| other.state() > TaskState::New);
+        let same = allocated.filter(|other| other.spec_version == task.spec_version);
+        same.max_by_key(|other| other.order()).map(|other| &other.ports)
     });
+
     ports.retain(|port| port.mode() == PublishMode::Ingress);
     let earlier = earlier.into_iter().flatten();
     ports.extend(earlier.filter(|port| port.mode() == PublishMode::Host).cloned());
@@ -134,7 +140,7 @@ pub(crate) fn find_agent_port<'a>(
     });
     match port.mode() {
         PublishMode::Ingress => found.flatten().next(),
-        PublishMode::Host => found.next()?.filter(|_| found.all(|one| one.is_some())),
+        PublishMode::Host => found.next()?.filter(|_| found.all(|conflict| conflict.is_some())),
     }
 }
 

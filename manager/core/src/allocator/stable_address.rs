@@ -19,7 +19,7 @@ pub(super) fn is_wanted(service: &Service, network: NetworkId) -> bool {
 
 /// Returns whether the service requests a static address, which may be its former stable address.
 pub(super) fn is_static(service: &Service, network: NetworkId) -> bool {
-    static_attachments(service).any(|one| one.network_id == network.to_string())
+    static_attachments(service).any(|attachment| attachment.network_id == network.to_string())
 }
 
 /// Returns the unfinished tasks that have `vip` as their own address.
@@ -43,6 +43,7 @@ pub(super) fn attach(
     let network = store.network(requested.network_id.parse().ok()?)?;
     super::check_available(store, network).ok()?;
     let vip = service.vips.iter().find(|vip| vip.stable && vip.network == network.id)?;
+
     let is_static = !requested.address.is_empty() || !requested.address6.is_empty();
     // Only the tasks of one slot wait for each other.
     let mut live = store.service_tasks(service.id).filter(|other| other.is_live());

@@ -80,6 +80,7 @@ pub(super) fn choose(store: &Store, spec: &NetworkSpec) -> Result<SubnetAllocati
         }
         subnet.trunc()
     };
+
     let gateway = if spec.gateway.is_empty() {
         subnet.hosts().next()
     } else {
@@ -91,6 +92,7 @@ pub(super) fn choose(store: &Store, spec: &NetworkSpec) -> Result<SubnetAllocati
     let Some(gateway) = gateway else {
         return Err(SubnetError::Gateway { gateway: spec.gateway.clone(), subnet });
     };
+
     let subnet6 = subnet6::choose(store, spec)?;
     Ok(SubnetAllocation { subnet, gateway: gateway.into(), subnet6 })
 }
@@ -221,9 +223,10 @@ pub(super) fn overlap(store: &Store, spec: &NetworkSpec, subnet: IpNet) -> Optio
         let mut all =
             crate::rules::floating_address::all(store).iter().filter(|_| spec.lan.is_none());
         let found =
-            all.find(|one| one.address.parse::<IpAddr>().is_ok_and(|ip| subnet.contains(&ip)))?;
+            all.find(|entry| entry.address.parse::<IpAddr>().is_ok_and(|ip| subnet.contains(&ip)))?;
         Some(format!("the floating address {}", found.address))
     };
+
     first_overlap(local_networks(store, spec).into_iter(), subnet)
         .map(|network| format!("the local {network}"))
         .or_else(|| first_overlap(other_cluster_networks(store, spec), subnet))
@@ -231,8 +234,8 @@ pub(super) fn overlap(store: &Store, spec: &NetworkSpec, subnet: IpNet) -> Optio
         .or_else(floating)
 }
 
-fn overlaps(one: &IpNet, other: &IpNet) -> bool {
-    one.contains(other) || other.contains(one)
+fn overlaps(first: &IpNet, second: &IpNet) -> bool {
+    first.contains(second) || second.contains(first)
 }
 
 /// Returns the cluster networks except the one that `spec` describes.
@@ -248,7 +251,7 @@ pub(super) fn other_cluster_networks<'a>(
 pub(super) fn local_networks<'a>(store: &'a Store, spec: &NetworkSpec) -> Vec<&'a Arc<Network>> {
     match spec.node_id.parse() {
         Ok(node) => store.local_networks(node).collect(),
-        Err(_) => store.networks().filter(|one| !one.spec.node_id.is_empty()).collect(),
+        Err(_) => store.networks().filter(|network| !network.spec.node_id.is_empty()).collect(),
     }
 }
 

@@ -26,17 +26,18 @@ pub(super) fn choose(store: &Store, spec: &NetworkSpec) -> Result<Option<Ipv6Net
     if !spec.enable_ipv6 {
         return Ok(None);
     }
+
     let pool = pool(store);
     let cluster_subnets = RouteSet::from_networks(other_cluster_networks(store, spec));
     let local_subnets = RouteSet::from_networks(local_networks(store, spec));
     let free = |routed: RouteSet, avoid_local: bool| {
         let ranges = pool.subnets(PREFIX_LENGTH).into_iter().flatten();
-        allocation_order(store, ranges, PREFIX_LENGTH - pool.prefix_len()).find(|one| {
-            !(routed.overlaps(*one)
-                || cluster_subnets.overlaps(*one)
-                || (avoid_local && local_subnets.overlaps(*one)))
+        allocation_order(store, ranges, PREFIX_LENGTH - pool.prefix_len()).find(|subnet| {
+            let is_taken_locally = avoid_local && local_subnets.overlaps(*subnet);
+            !(routed.overlaps(*subnet) || cluster_subnets.overlaps(*subnet) || is_taken_locally)
         })
     };
+
     // A worker whose routes or local networks cover the whole pool must not block allocation.
     match free(RouteSet::from_nodes(store.nodes()), true)
         .or_else(|| free(RouteSet::from_managers(store), !spec.node_id.is_empty()))

@@ -67,7 +67,10 @@ fn addresses_are_unique_and_exhaustion_is_reported() {
             let different: BTreeSet<IpAddr> = held.iter().copied().collect();
             assert_eq!(different.len(), held.len(), "seed {seed}: {held:?}");
             let (first, last) = (ip("10.9.0.1"), ip("10.9.0.14"));
-            assert!(held.iter().all(|one| (first..=last).contains(one)), "seed {seed}: {held:?}");
+            assert!(
+                held.iter().all(|address| (first..=last).contains(address)),
+                "seed {seed}: {held:?}"
+            );
             let waiting: Vec<&str> =
                 cluster.store.new_tasks().map(|task| task.status.error.as_str()).collect();
             assert!(waiting.is_empty() || held.len() == 14, "seed {seed}: {held:?}");
@@ -87,7 +90,7 @@ fn static_address_is_not_allocated_as_vip() {
     allocate(&mut allocator, &mut cluster);
     assert_eq!(cluster.task(1).networks[0].address.addr(), ip("10.9.0.2"));
     let vips: Vec<IpAddr> =
-        cluster.store.services().flat_map(|one| &one.vips).map(|vip| vip.address).collect();
+        cluster.store.services().flat_map(|service| &service.vips).map(|vip| vip.address).collect();
     assert_eq!(vips, [ip("10.9.0.3")]);
 }
 
@@ -239,9 +242,10 @@ fn each_address_has_unique_ipv6_address() {
             }
             let net = cluster.store.network(NetworkId::from_bits(1)).unwrap();
             let held = held(&cluster);
-            let seconds: BTreeSet<_> = held.iter().filter_map(|one| net.ipv6_for(*one)).collect();
+            let seconds: BTreeSet<_> =
+                held.iter().filter_map(|address| net.ipv6_for(*address)).collect();
             assert_eq!(seconds.len(), held.len(), "seed {seed}: {held:?}");
-            assert!(seconds.iter().all(|one| net.subnet6.unwrap().contains(one)));
+            assert!(seconds.iter().all(|address| net.subnet6.unwrap().contains(address)));
         }
     }
 }
@@ -569,8 +573,8 @@ fn subnet_is_not_reused_while_node_is_down() {
     away.status.set_state(NodeState::Down);
     cluster.put(away);
     let (second, third) = (ranges(&mut cluster, 3), ranges(&mut cluster, 4));
-    for (one, other) in [(first, second), (first, third), (second, third)] {
-        assert!(one.0 != other.0 && one.1 != other.1, "{one:?}");
+    for (left, right) in [(first, second), (first, third), (second, third)] {
+        assert!(left.0 != right.0 && left.1 != right.1, "{left:?}");
     }
 }
 

@@ -43,14 +43,18 @@ pub(crate) fn pending_one_shots<'a>(
         .spec
         .depends_on
         .iter()
-        .filter(|one| one.condition() == DependencyCondition::Completed);
-    awaited.filter(move |one| !is_met(store, one)).map(|one| &*one.service)
+        .filter(|dependency| dependency.condition() == DependencyCondition::Completed);
+    awaited
+        .filter(move |dependency| !is_met(store, dependency))
+        .map(|dependency| &*dependency.service)
 }
 
 /// Returns the full names of the services, such as migrations, whose completion others wait for.
 pub(crate) fn one_shots(stack: &StackSpec) -> impl Iterator<Item = &str> {
-    let all = stack.services.iter().flat_map(|one| &one.spec).flat_map(|spec| &spec.depends_on);
-    all.filter(|one| one.condition() == DependencyCondition::Completed).map(|one| &*one.service)
+    let all =
+        stack.services.iter().flat_map(|declared| &declared.spec).flat_map(|spec| &spec.depends_on);
+    all.filter(|dependency| dependency.condition() == DependencyCondition::Completed)
+        .map(|dependency| &*dependency.service)
 }
 
 /// Returns the tasks of the service's current spec version or job run.
@@ -64,7 +68,7 @@ fn current_tasks<'a>(
 }
 
 fn first_unmet(store: &Store, service: &Service) -> Option<String> {
-    service.spec.depends_on.iter().find(|one| !is_met(store, one)).map(waiting_reason)
+    service.spec.depends_on.iter().find(|dependency| !is_met(store, dependency)).map(waiting_reason)
 }
 
 pub(super) fn waiting_reason(dependency: &Dependency) -> String {
@@ -88,28 +92,23 @@ pub(super) fn is_met(store: &Store, dependency: &Dependency) -> bool {
     if other.spec.schedule.is_some() && dependency.condition() == DependencyCondition::Started {
         return true;
     }
+
     // An optional dependency is only awaited until its first failure.
     let has_failed = |task: &Arc<Task>| {
+        let stays_unhealthy = dependency.condition() == DependencyCondition::Healthy
+            && task.status.health() == Health::Unhealthy;
         matches!(task.state(), TaskState::Failed | TaskState::Rejected)
             || task.is_suspended()
-            || dependency.condition() == DependencyCondition::Healthy
-                && task.status.health() == Health::Unhealthy
+            || stays_unhealthy
     };
     if !dependency.required && (other.is_stopped() || current_tasks(store, other).any(has_failed)) {
         return true;
     }
-    if other.is_job() && dependency.condition() == DependencyCondition::Completed {
-        return super::job::has_succeeded(store, other);
-    }
+
     if dependency.condition() == DependencyCondition::Completed {
-        let done = current_tasks(store, other).filter(|task| task.state() == TaskState::Complete);
-        let done: BTreeSet<Slot> = done.map(|task| task.slot).collect();
-        let wanted = match other.mode() {
-            ServiceMode::Replicated(replicas) => replicas,
-            _ => global::count(store, other),
-        };
-        return !done.is_empty() && done.len() as u64 >= wanted;
+        return has_completed(store, other);
     }
+
     current_tasks(store, other).any(|task| match (dependency.condition(), task.state()) {
         _ if task.status.is_stopped_manually() => false,
         (DependencyCondition::Healthy, TaskState::Complete) => {
@@ -122,4 +121,19 @@ pub(super) fn is_met(store: &Store, dependency: &Dependency) -> bool {
         (DependencyCondition::Started, TaskState::Failed) => task.had_container(),
         _ => false,
     })
+}
+
+/// Returns whether the service has completed in every slot, or its latest job run has succeeded.
+fn has_completed(store: &Store, service: &Service) -> bool {
+    if service.is_job() {
+        return super::job::has_succeeded(store, service);
+    }
+
+    let done = current_tasks(store, service).filter(|task| task.state() == TaskState::Complete);
+    let done: BTreeSet<Slot> = done.map(|task| task.slot).collect();
+    let wanted = match service.mode() {
+        ServiceMode::Replicated(replicas) => replicas,
+        _ => global::count(store, service),
+    };
+    !done.is_empty() && done.len() as u64 >= wanted
 }

@@ -46,6 +46,7 @@ pub(crate) fn diagnose<'a>(store: &'a Store, service: &Service, now: SystemTime)
     let has_finished = service.is_job() && service.job.ended_at.is_some();
     let has_failed_run =
         has_finished && !service.job.message.is_empty() && !job::has_succeeded(store, service);
+
     let mut found = Diagnosis { has_failed_run, ..Diagnosis::default() };
     for mut tasks in slots::by_slot(store, service).into_values() {
         let Some(last) = slots::last(service, &tasks) else { continue };
@@ -57,8 +58,10 @@ pub(crate) fn diagnose<'a>(store: &'a Store, service: &Service, now: SystemTime)
                     == (last.spec_version, last.job_iteration)
                 && time_in_state(task, now) < FAILURE_WINDOW
         });
+
         let oom_killed = tasks.iter().copied().find(|task| task.status.oom_killed);
         found.oom_killed = found.oom_killed.or(oom_killed.map(Arc::as_ref));
+
         // A slow loop has not ended until a task has clearly outlived the previous task.
         let looping = tasks.last().filter(|_| tasks.len() >= MAX_CONSECUTIVE_EXITS as usize);
         let period = looping.map_or(STABLE_PERIOD, |task| STABLE_PERIOD.max(2 * run_time(task)));
@@ -95,6 +98,7 @@ impl<'a> Diagnosis<'a> {
             }
             return;
         }
+
         let is_waiting = last.is_live() && last.node.is_none() && last.held_until(now).is_none();
         if is_waiting && !last.status.error.is_empty() {
             self.unschedulable.get_or_insert(last);
@@ -102,10 +106,11 @@ impl<'a> Diagnosis<'a> {
         let previous: &'a Task = terminated.last().copied().map_or(last, Arc::as_ref);
         let is_unhealthy = |task: &&Task| task.status.health() == Health::Unhealthy;
         self.unhealthy = self.unhealthy.or([last, previous].into_iter().find(is_unhealthy));
+
         // `failures` restarts from one after a run of ten seconds, so it misses slow loops.
         let exits = terminated.iter().filter(|task| {
-            task.state() == TaskState::Failed
-                || task.state() == TaskState::Complete && !service.is_job()
+            let has_ended_early = task.state() == TaskState::Complete && !service.is_job();
+            task.state() == TaskState::Failed || has_ended_early
         });
         // A long restart delay is a common way to repeat a command that succeeds.
         let is_periodic = previous.status.error.is_empty()
@@ -139,16 +144,19 @@ fn is_long_running(store: &Store, service: &Service, task: &Task) -> bool {
     let is_awaited = |condition| {
         let others = service.stack.into_iter().flat_map(|stack| store.stack_services(stack));
         let mut dependencies = others.flat_map(|other| &other.spec.depends_on);
-        dependencies.any(|one| one.service == service.spec.name && one.condition() == condition)
+        dependencies.any(|dependency| {
+            dependency.service == service.spec.name && dependency.condition() == condition
+        })
     };
+
     // A migration that others only wait to start depends on its database. The database does not.
     let is_backend =
         || service.spec.depends_on.is_empty() && is_awaited(DependencyCondition::Started);
     let ran = run_time(task);
-    (is_server(service, task)
-        || ran >= MAX_ONE_SHOT_PERIOD
-        || ran >= MAX_SETUP_PERIOD && is_backend())
-        && !is_awaited(DependencyCondition::Completed)
+    let has_outlasted_setup = ran >= MAX_SETUP_PERIOD && is_backend();
+    let looks_long_running =
+        is_server(service, task) || ran >= MAX_ONE_SHOT_PERIOD || has_outlasted_setup;
+    looks_long_running && !is_awaited(DependencyCondition::Completed)
 }
 
 fn run_time(task: &Task) -> Duration {

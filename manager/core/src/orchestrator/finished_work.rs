@@ -30,10 +30,11 @@ pub(crate) fn is_in_copy(
     service: &Service,
     is_copied: impl Fn(&str) -> bool,
 ) -> bool {
-    let mut written =
-        mounts::of_service(service).filter(|one| !one.read_only && one.is_node_local()).peekable();
+    let mut written = mounts::of_service(service)
+        .filter(|mount| !mount.read_only && mount.is_node_local())
+        .peekable();
     is_complete(store, service)
-        && (written.peek().is_none() || written.any(|one| is_copied(&one.source)))
+        && (written.peek().is_none() || written.any(|mount| is_copied(&mount.source)))
 }
 
 /// Makes the service count as complete until its spec changes.

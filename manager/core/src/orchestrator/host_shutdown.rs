@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 
 use shoal_proto::ServiceId;
 use shoal_proto::api::time::{abs_diff, system_time};
-use shoal_proto::v1::{DependencyCondition, HostShutdownStep, TaskState};
+use shoal_proto::v1::{Dependency, DependencyCondition, HostShutdownStep, TaskState};
 
 use super::run_state::dependencies;
 use super::{dependency, stop};
@@ -27,7 +27,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Returns the names of the services that must outlive the tasks of `service`.
 pub(crate) fn dependency_names(store: &Store, service: ServiceId) -> Vec<String> {
     let roots = Vec::from_iter(store.service(service).map(Arc::as_ref));
-    dependencies(store, roots, |_| true).values().map(|one| one.spec.name.clone()).collect()
+    dependencies(store, roots, |_| true).values().map(|other| other.spec.name.clone()).collect()
 }
 
 /// Returns whether the task's node is waiting for the task to be shut down.
@@ -48,9 +48,9 @@ pub(super) fn stop_due(
     let is_evicted = matches!(service.mode(), ServiceMode::Replicated(_)) && !service.is_stopped();
     let mut has_stopped = false;
     for task in store.service_tasks(service.id).filter(|task| is_due(store, task)) {
-        if task.status.host_shutdown() == HostShutdownStep::Stop
-            || !is_evicted && !has_stopping_client(store, service)
-        {
+        let is_told_to_stop = task.status.host_shutdown() == HostShutdownStep::Stop;
+        let is_unneeded = || !is_evicted && !has_stopping_client(store, service);
+        if is_told_to_stop || is_unneeded() {
             stop(task, TaskState::Shutdown, || STOP_REASON.to_owned(), context, changes);
             has_stopped = true;
         }
@@ -69,8 +69,11 @@ fn is_last_replica(store: &Store, task: &Task) -> bool {
         let all = store.service_tasks(task.service);
         all.filter(|other| other.id != task.id && other.is_live() && !store.is_lost(other))
     };
-    let outlasts =
-        |other: &Arc<Task>| other.is_healthy() && (!is_due(store, other) || other.slot > task.slot);
+
+    let outlasts = |other: &Arc<Task>| {
+        let stops_later = !is_due(store, other) || other.slot > task.slot;
+        other.is_healthy() && stops_later
+    };
     let may_start = |other: &Arc<Task>| other.slot != task.slot && other.status.error.is_empty();
     task.is_healthy() && !others().any(outlasts) && others().any(may_start)
 }
@@ -115,9 +118,42 @@ pub(super) fn waiting_reason(
     let Some((own, host)) = own.and_then(|task| Some((task, store.node(task.node?)?))) else {
         return Some("waiting for a node".to_owned());
     };
+
+    let all = dependencies(store, vec![service], |_| true);
+    let is_cycle = all.contains_key(&service.id);
+    if is_cycle {
+        return None;
+    }
+
     let created = system_time(&own.meta.created_at);
     let booted = system_time(&host.status.changed_at.unwrap_or_default());
     let may_await_host = abs_diff(now, created.max(booted)) < DEPENDENCY_HOST_TIMEOUT;
+    let has_host_rebooted = booted > created;
+
+    for needed in all.into_values().chain([service]).flat_map(|other| &other.spec.depends_on) {
+        let Some(other) = store.service_by_name(&needed.service) else { continue };
+        // A task that has moved to a running host may be useful without its dependency.
+        let is_essential = has_host_rebooted || needed.condition() == DependencyCondition::Healthy;
+        let awaits_host = may_await_host && is_essential && is_away(store, other);
+        if awaits_host || awaits_start(store, needed, other) {
+            return Some(dependency::waiting_reason(needed));
+        }
+    }
+    None
+}
+
+/// Returns whether `service` has no ready task, and a host shutdown has left a task unscheduled.
+fn is_away(store: &Store, service: &Service) -> bool {
+    let is_unplaced = |task: &Arc<Task>| {
+        let follows_shutdown =
+            || is_replacement(store, task) || awaited_node(store, task).is_some();
+        task.is_live() && task.node.is_none() && follows_shutdown()
+    };
+    ready_tasks(store, service).next().is_none() && store.service_tasks(service.id).any(is_unplaced)
+}
+
+/// Returns whether `needed` is unmet while its `service` starts after a host shutdown.
+fn awaits_start(store: &Store, needed: &Dependency, service: &Service) -> bool {
     let is_returning = |task: &Arc<Task>| {
         task.is_live()
             && task.node.is_some()
@@ -125,27 +161,7 @@ pub(super) fn waiting_reason(
             && !store.is_lost(task)
             && is_replacement(store, task)
     };
-    let is_unplaced = |task: &Arc<Task>| {
-        task.is_live()
-            && task.node.is_none()
-            && (is_replacement(store, task) || awaited_node(store, task).is_some())
-    };
-    let all = dependencies(store, vec![service], |_| true);
-    if all.contains_key(&service.id) {
-        return None;
-    }
-    let mut declared = all.into_values().chain([service]).flat_map(|one| &one.spec.depends_on);
-    let awaited = declared.find(|one| {
-        let Some(other) = store.service_by_name(&one.service) else { return false };
-        let tasks = || store.service_tasks(other.id);
-        // A task that has moved to a running host may be useful without its dependency.
-        let is_away = may_await_host
-            && (booted > created || one.condition() == DependencyCondition::Healthy)
-            && ready_tasks(store, other).next().is_none()
-            && tasks().any(is_unplaced);
-        is_away || tasks().any(is_returning) && !dependency::is_met(store, one)
-    });
-    awaited.map(dependency::waiting_reason)
+    store.service_tasks(service.id).any(is_returning) && !dependency::is_met(store, needed)
 }
 
 /// Returns when to check [`is_still_needed`] and [`waiting_reason`] again.
@@ -156,6 +172,7 @@ pub(super) fn recheck_at(store: &Store, service: &Service, now: SystemTime) -> O
     let is_held = |task: &Task| {
         task.desired == TaskState::Ready && task.node.is_some() && slots.contains(&task.slot)
     };
+
     let mut live = tasks().filter(|task| task.is_live() && !store.is_lost(task));
     live.any(|task| is_due(store, task) || is_held(task)).then(|| now + CHECK_INTERVAL)
 }

@@ -27,7 +27,7 @@ pub(super) fn reconcile(
 ) -> Option<SystemTime> {
     let mut slots = by_slot(store, service);
     let wanted = desired_slots(store, service, &slots);
-    let mut wake_at = match cron::evaluate(store, service, context) {
+    let wake_at = match cron::evaluate(store, service, context) {
         cron::CronDecision::Wait(at) => at,
         // The next pass reconciles the updated service.
         cron::CronDecision::Changed(new) => {
@@ -35,44 +35,21 @@ pub(super) fn reconcile(
             return None;
         }
     };
-    let allows_older = service
-        .spec
-        .schedule
-        .as_ref()
-        .is_some_and(|schedule| schedule.concurrency() == ConcurrencyPolicy::Allow);
-    for (slot, tasks) in &mut slots {
-        // Keep completed slots, so that the task is not rerun when its node becomes eligible again.
-        let is_done_there = has_completed(service, tasks)
-            && tasks
-                .iter()
-                .filter_map(|task| task.pinned_node)
-                .any(|node| store.node(node).is_some());
-        let is_wanted =
-            wanted.slots.contains_key(slot) || wanted.frozen.contains(slot) || is_done_there;
-        for task in tasks.iter() {
-            let is_older = task.job_iteration != service.job.iteration;
-            let stays = is_wanted || (is_older && allows_older);
-            if !stays {
-                let reason = || "no longer needed by the job run".to_owned();
-                let expires_at = remove_task(store, task, leader_state, reason, context, changes);
-                wake_at = earliest(wake_at, expires_at);
-            } else if is_older && !allows_older && task.is_live() {
-                let reason = || "a newer run has started".to_owned();
-                stop(task, TaskState::Shutdown, reason, context, changes);
-            }
-        }
-        reaper::reap(tasks, is_wanted, changes);
-    }
+
+    let fence_expiry =
+        retire_tasks(store, service, &mut slots, &wanted, leader_state, context, changes);
+    let wake_at = earliest(wake_at, fence_expiry);
     if service.job.iteration == 0 {
         return wake_at;
     }
+
     let unmet = dependency::unmet(store, service);
     let unmet = unmet.or_else(|| super::run_state::unmet_indirectly(store, service));
     let mut run = Run {
         store,
         service,
         leader_state,
-        is_exclusive: service.task_spec().fenced && !allows_older,
+        is_exclusive: service.task_spec().fenced && !allows_older_runs(service),
         spec: service.task_spec(),
         unmet: unmet.as_deref(),
         concurrent: match service.mode() {
@@ -84,24 +61,65 @@ pub(super) fn reconcile(
         errors: Vec::new(),
         wake_at,
     };
-    let empty = Vec::new();
-    let now = context.now;
+
     // Process occupied slots first, because they count toward the concurrency limit.
-    let in_order = |is_first: bool| {
-        let slots = &slots;
-        wanted.slots.iter().filter(move |(slot, _)| {
-            let tasks = slots.get(slot).map(Vec::as_slice).unwrap_or_default();
-            tasks.iter().any(|task| occupies_slot(store, service, leader_state, task, now))
-                == is_first
-        })
-    };
-    let order: Vec<(Slot, Option<shoal_proto::NodeId>)> =
-        in_order(true).chain(in_order(false)).map(|(slot, node)| (*slot, *node)).collect();
-    for (slot, node) in order {
-        run.slot(slot, node, slots.get(&slot).unwrap_or(&empty), context, changes);
+    let tasks_of = |slot: &Slot| slots.get(slot).map(Vec::as_slice).unwrap_or_default();
+    let now = context.now;
+    let (occupied, vacant): (Vec<_>, Vec<_>) = wanted.slots.iter().partition(|(slot, _)| {
+        tasks_of(slot).iter().any(|task| occupies_slot(store, service, leader_state, task, now))
+    });
+    for (slot, node) in occupied.into_iter().chain(vacant) {
+        run.slot(*slot, *node, tasks_of(slot), context, changes);
     }
+
     run.end(wanted.slots.len(), context, changes);
     run.wake_at
+}
+
+/// Returns whether earlier runs may continue beside the latest run.
+fn allows_older_runs(service: &Service) -> bool {
+    let schedule = service.spec.schedule.as_ref();
+    schedule.is_some_and(|schedule| schedule.concurrency() == ConcurrencyPolicy::Allow)
+}
+
+/// Removes the tasks of unwanted slots, stops those of earlier runs, and trims each slot's history.
+/// Returns when the next fencing lease of a removed task expires.
+fn retire_tasks(
+    store: &Store,
+    service: &Service,
+    slots: &mut Slots<'_>,
+    wanted: &DesiredSlots,
+    leader_state: &LeaderState,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) -> Option<SystemTime> {
+    let allows_older = allows_older_runs(service);
+    let mut fence_expiry = None;
+    for (slot, tasks) in slots {
+        // Keep completed slots, so that the task is not rerun when its node becomes eligible again.
+        let is_done_there = has_completed(service, tasks)
+            && tasks
+                .iter()
+                .filter_map(|task| task.pinned_node)
+                .any(|node| store.node(node).is_some());
+        let is_wanted =
+            wanted.slots.contains_key(slot) || wanted.frozen.contains(slot) || is_done_there;
+
+        for task in tasks.iter() {
+            let is_older = task.job_iteration != service.job.iteration;
+            let may_continue = is_older && allows_older;
+            if !is_wanted && !may_continue {
+                let reason = || "no longer needed by the job run".to_owned();
+                let expires_at = remove_task(store, task, leader_state, reason, context, changes);
+                fence_expiry = earliest(fence_expiry, expires_at);
+            } else if is_older && !allows_older && task.is_live() {
+                let reason = || "a newer run has started".to_owned();
+                stop(task, TaskState::Shutdown, reason, context, changes);
+            }
+        }
+        reaper::reap(tasks, is_wanted, changes);
+    }
+    fence_expiry
 }
 
 /// Returns whether the task occupies its slot in the current run, even if it is stopping or
@@ -199,66 +217,91 @@ impl Run<'_> {
     ) {
         if has_completed(self.service, tasks) {
             self.completed += 1;
-            // Stop replacements that were created before the completion was reported.
-            let is_spare = |task: &&&Arc<Task>| {
-                task.job_iteration == self.service.job.iteration
-                    && task.state() < TaskState::Starting
-            };
-            for task in tasks.iter().filter(is_spare) {
-                let reason = || "the previous task already completed".to_owned();
-                stop(task, TaskState::Shutdown, reason, context, changes);
-            }
-            if let Some(done) = tasks.iter().rfind(|task| task.state() == TaskState::Complete) {
-                supersede_storage(
-                    &slot_storage::superseded_by(done, tasks, true),
-                    context,
-                    changes,
-                );
-            }
+            self.tidy_completed_slot(tasks, context, changes);
             return;
         }
+
         let (of_run, older): (Vec<&&Arc<Task>>, Vec<_>) =
             tasks.iter().partition(|task| task.job_iteration == self.service.job.iteration);
         let mut is_taken = false;
-        for task in older.iter().filter(|task| self.is_exclusive && !task.state().is_terminal()) {
-            let lost = self.leader_state.lost(self.store, task, context.now);
-            is_taken |= lost != Lost::Gone;
-            if let Lost::Until(at) = lost {
-                self.wake_at = earliest(self.wake_at, Some(at));
-            }
+        for task in older {
+            is_taken |= self.awaits_older_task(task, context.now);
         }
-        for task in &of_run {
-            match self.leader_state.lost(self.store, task, context.now) {
-                Lost::No => {}
-                lost => {
-                    stop(task, TaskState::Shutdown, unreachable_reason, context, changes);
-                    if let Lost::Until(at) = lost {
-                        is_taken = true;
-                        self.wake_at = earliest(self.wake_at, Some(at));
-                    }
-                    continue;
-                }
-            }
-            if task.state().is_terminal() {
-                continue;
-            }
-            is_taken = true;
-            if !task.is_live() {
-                continue;
-            }
-            if self.store.is_on_drained_node(task) {
-                let reason = || "node is drained".to_owned();
-                stop(task, TaskState::Shutdown, reason, context, changes);
-                continue;
-            }
-            self.release(task, tasks, context, changes);
-            supersede_storage(&slot_storage::superseded_by(task, tasks, true), context, changes);
+        for task in of_run {
+            is_taken |= self.advance_task(task, tasks, context, changes);
         }
+
         if is_taken {
             self.live += 1;
-            return;
+        } else {
+            self.fill(slot, node, tasks, context, changes);
         }
-        self.fill(slot, node, tasks, context, changes);
+    }
+
+    /// Stops the replacements that were created before the completion was reported, and supersedes
+    /// the storage of earlier attempts.
+    fn tidy_completed_slot(
+        &self,
+        tasks: &[&Arc<Task>],
+        context: &Context<'_>,
+        changes: &mut Changes,
+    ) {
+        let is_spare = |task: &&&Arc<Task>| {
+            task.job_iteration == self.service.job.iteration && task.state() < TaskState::Starting
+        };
+        for task in tasks.iter().filter(is_spare) {
+            let reason = || "the previous task already completed".to_owned();
+            stop(task, TaskState::Shutdown, reason, context, changes);
+        }
+
+        if let Some(done) = tasks.iter().rfind(|task| task.state() == TaskState::Complete) {
+            supersede_storage(&slot_storage::superseded_by(done, tasks, true), context, changes);
+        }
+    }
+
+    /// Returns whether the slot must wait for `task`, which belongs to an earlier run.
+    fn awaits_older_task(&mut self, task: &Task, now: SystemTime) -> bool {
+        if !self.is_exclusive || task.state().is_terminal() {
+            return false;
+        }
+
+        let lost = self.leader_state.lost(self.store, task, now);
+        if let Lost::Until(at) = lost {
+            self.wake_at = earliest(self.wake_at, Some(at));
+        }
+        lost != Lost::Gone
+    }
+
+    /// Stops or releases a task of the current run. Returns whether it still occupies its slot.
+    fn advance_task(
+        &mut self,
+        task: &Task,
+        slot: &[&Arc<Task>],
+        context: &Context<'_>,
+        changes: &mut Changes,
+    ) -> bool {
+        let lost = self.leader_state.lost(self.store, task, context.now);
+        if lost != Lost::No {
+            stop(task, TaskState::Shutdown, unreachable_reason, context, changes);
+            let Lost::Until(at) = lost else { return false };
+            self.wake_at = earliest(self.wake_at, Some(at));
+            return true;
+        }
+        if task.state().is_terminal() {
+            return false;
+        }
+        if !task.is_live() {
+            return true;
+        }
+
+        if self.store.is_on_drained_node(task) {
+            let reason = || "node is drained".to_owned();
+            stop(task, TaskState::Shutdown, reason, context, changes);
+        } else {
+            self.release(task, slot, context, changes);
+            supersede_storage(&slot_storage::superseded_by(task, slot, true), context, changes);
+        }
+        true
     }
 
     fn waits_for(
@@ -302,7 +345,8 @@ impl Run<'_> {
         context: &mut Context<'_>,
         changes: &mut Changes,
     ) {
-        let (mut failures, mut not_before) = (0, preemption_backoff(tasks, context.now));
+        let mut failures = 0;
+        let mut not_before = preemption_backoff(tasks, context.now);
         let mut of_run =
             tasks.iter().filter(|task| task.job_iteration == self.service.job.iteration);
         // Lost tasks were already marked for shutdown.
@@ -311,13 +355,17 @@ impl Run<'_> {
         if let Some(last) = last.filter(|last| last.desired < TaskState::Shutdown) {
             match decide(&policy(&self.spec), last, context.now) {
                 Decision::NoRestart => {
-                    let (name, error) = (&last.service_name, last.status_text());
-                    self.errors.push(format!("{name}.{slot}: {error}"));
+                    self.errors.push(format!(
+                        "{}.{slot}: {}",
+                        last.service_name,
+                        last.status_text()
+                    ));
                     return;
                 }
                 Decision::Restart { failures: more, at } => (failures, not_before) = (more, at),
             }
         }
+
         if self.live >= self.concurrent {
             return;
         }
@@ -325,6 +373,7 @@ impl Run<'_> {
             stop(last, TaskState::Shutdown, String::new, context, changes);
         }
         self.live += 1;
+
         // A run inherits no storage from the previous run.
         let of_run: Vec<&Arc<Task>> = tasks
             .iter()
@@ -336,6 +385,7 @@ impl Run<'_> {
         let mut task = new_task::task(self.service, spec, position, context);
         task.pinned_node = node;
         task.failures = failures;
+
         if let Some(until) = not_before {
             delay_start(&mut task, last, until);
         }
@@ -343,6 +393,7 @@ impl Run<'_> {
             task.desired = TaskState::Ready;
             task.waiting_for = reason;
         }
+
         self.wake_at = earliest(self.wake_at, not_before);
         changes.create(context, task);
     }
@@ -356,6 +407,7 @@ impl Run<'_> {
         if is_over == self.service.job.ended_at.is_some() {
             return;
         }
+
         let mut service = self.service.clone();
         service.job.ended_at = is_over.then(|| context.stamp());
         service.job.message = match (is_over, self.errors.first()) {

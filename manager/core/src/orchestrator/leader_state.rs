@@ -47,7 +47,7 @@ impl LeaderState {
         self.ahead_since.retain(|id, _| store.task(*id).is_some());
         self.failing_since.retain(|id, _| store.service(*id).is_some());
         self.port_conflict_since.retain(|id, _| {
-            store.revisions(id.service).next_back().is_some_and(|one| one.id == *id)
+            store.revisions(id.service).next_back().is_some_and(|revision| revision.id == *id)
         });
     }
 

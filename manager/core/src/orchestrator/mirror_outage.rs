@@ -22,9 +22,12 @@ pub(super) fn awaited(
     service: &Service,
     now: SystemTime,
 ) -> Option<(String, SystemTime)> {
-    service.spec.depends_on.iter().filter(|one| one.required).find_map(|one| {
-        let until = deadline(store, store.service_by_name(&one.service)?, now)?;
-        Some((format!("waiting for {} to restart on its mirrored volume", one.service), until))
+    service.spec.depends_on.iter().filter(|dependency| dependency.required).find_map(|dependency| {
+        let until = deadline(store, store.service_by_name(&dependency.service)?, now)?;
+        Some((
+            format!("waiting for {} to restart on its mirrored volume", dependency.service),
+            until,
+        ))
     })
 }
 

@@ -4,12 +4,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use shoal_proto::NetworkId;
 use shoal_proto::v1::TaskState;
 
 use super::stopped;
 use crate::clock_random::Context;
 use crate::rules::network_change;
-use crate::store::{Changes, Key, Network, Stack, Store, Task};
+use crate::store::{Changes, Key, Network, Service, Stack, Store, Task};
 
 /// Records the next step for each of the stack's networks that must be recreated.
 pub(super) fn reconcile(
@@ -18,7 +19,8 @@ pub(super) fn reconcile(
     context: &Context<'_>,
     changes: &mut Changes,
 ) {
-    let (mut networks, mut services) = (BTreeSet::new(), BTreeSet::new());
+    let mut networks = BTreeSet::new();
+    let mut services = BTreeSet::new();
     for network in store.stack_networks(stack.id) {
         let Some(spec) = network_change::pending_spec(store, network) else { continue };
         let own: Vec<Key> = store.address_holders(network.id).collect();
@@ -31,6 +33,7 @@ pub(super) fn reconcile(
             }));
             continue;
         }
+
         let network = Network {
             meta: network.meta.clone(),
             ..Network::new(network.id, spec.clone(), network.stack)
@@ -38,26 +41,40 @@ pub(super) fn reconcile(
         // The allocator assigns the subnets, or reports on the tasks why it cannot.
         changes.update(context, network);
     }
+
+    for service in services.into_iter().filter_map(|id| store.service(id)) {
+        release_addresses(store, service, &networks, context, changes);
+    }
+}
+
+/// Stops the service's tasks that are attached to `networks`, and then drops its addresses there.
+fn release_addresses(
+    store: &Store,
+    service: &Service,
+    networks: &BTreeSet<NetworkId>,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
     let is_attached = |task: &&Arc<Task>| {
         task.holds_resources() && task.networks.iter().any(|held| networks.contains(&held.network))
     };
-    for service in services.into_iter().filter_map(|id| store.service(id)) {
-        let tasks: Vec<_> = store.service_tasks(service.id).filter(is_attached).collect();
-        // The service's addresses go last, because a task may be using its stable address.
-        if tasks.is_empty() {
-            let mut service = (**service).clone();
-            service.vips.retain(|vip| !networks.contains(&vip.network));
-            changes.update(context, service);
+    let tasks: Vec<_> = store.service_tasks(service.id).filter(is_attached).collect();
+
+    // The service's addresses go last, because a task may be using its stable address.
+    if tasks.is_empty() {
+        let mut service = service.clone();
+        service.vips.retain(|vip| !networks.contains(&vip.network));
+        changes.update(context, service);
+    }
+
+    for task in tasks.into_iter().filter(|task| task.is_live() || store.is_lost(task)) {
+        let desired = task.desired.max(TaskState::Shutdown);
+        let reason = || "its network was recreated".to_owned();
+        let mut task = stopped(task, desired, reason, context);
+        // An unreachable node cannot confirm the shutdown.
+        if store.is_lost(&task) {
+            task.networks.retain(|held| !networks.contains(&held.network));
         }
-        for task in tasks.into_iter().filter(|task| task.is_live() || store.is_lost(task)) {
-            let desired = task.desired.max(TaskState::Shutdown);
-            let reason = || "its network was recreated".to_owned();
-            let mut task = stopped(task, desired, reason, context);
-            // An unreachable node cannot confirm the shutdown.
-            if store.is_lost(&task) {
-                task.networks.retain(|held| !networks.contains(&held.network));
-            }
-            changes.update(context, task);
-        }
+        changes.update(context, task);
     }
 }

@@ -36,6 +36,7 @@ pub(super) fn conflicts<'a>(
     {
         return Vec::new();
     }
+
     let id = service.id.to_string();
     let is_failure = |(_, conflict): &Reported<'_>| {
         // In a range, a port without a listener is the source port of an outbound connection.
@@ -44,12 +45,14 @@ pub(super) fn conflicts<'a>(
             && conflict.affects(&id, ports)
             && ports.iter().any(|port| conflict.is_for(port) && counts(port))
     };
+
     let nodes = store.nodes_with_port_conflicts().filter(|node| {
         node.status.state() == NodeState::Ready
             && node.spec.availability() != NodeAvailability::Drain
     });
-    let all =
-        nodes.flat_map(|node| node.status.port_conflicts.iter().map(move |one| (&**node, one)));
+    let all = nodes.flat_map(|node| {
+        node.status.port_conflicts.iter().map(move |conflict| (&**node, conflict))
+    });
     all.filter(is_failure).collect()
 }
 
@@ -60,7 +63,7 @@ pub(super) fn shares_conflict(
     service: &Service,
     conflicts: &[Reported<'_>],
 ) -> bool {
-    let is_held = |port: &&PortSpec| conflicts.iter().any(|(_, one)| one.is_for(port));
+    let is_held = |port: &&PortSpec| conflicts.iter().any(|(_, conflict)| conflict.is_for(port));
     revision.spec.ports.iter().filter(is_held).any(|old| {
         let mut ports = service.spec.ports.iter();
         ports.any(|port| port.shares_number(old) && port.address() == old.address())
@@ -81,12 +84,14 @@ pub(super) fn rollback_target<'a>(
     let previous = revision::previous(store, service)?;
     let is_rollback = latest.origin.starts_with(revision::ROLLBACK_ORIGIN)
         || matches!(service.update.state(), UpdateState::RollingBack | UpdateState::RollbackPaused);
+
     // The managers accept such a port only if the other service is giving it up.
     let is_handed_over = |(node, conflict): &Reported<'_>| {
         let tasks = store.node_tasks(node.id);
         let mut others = tasks.filter(|task| task.service != service.id && task.holds_resources());
         others.any(|task| task.status.host_ports(&task.ports).any(|port| conflict.is_for(port)))
     };
+
     let applies = action == UpdateFailureAction::Rollback
         && !is_rollback
         && !conflicts.iter().all(is_handed_over)
@@ -112,6 +117,7 @@ pub(super) fn reconcile(
     let conflicts = conflicts(store, service, &revision::new_ports(store, service));
     let target = rollback_target(store, service, &conflicts);
     let lasted = leader_state.port_conflict_for(latest.id, target.is_some());
+
     let Some((node, conflict)) = conflicts.first() else {
         return (false, confirm(store, service, latest, context, changes));
     };
@@ -119,10 +125,12 @@ pub(super) fn reconcile(
     if lasted < PORT_CONFLICT_TIMEOUT {
         return (false, Some(context.now + (PORT_CONFLICT_TIMEOUT - lasted)));
     }
+
     let message = conflict.describe(&service.spec.name, &node.spec.name);
     let mut back = revision::roll_back_to(store, service, target, &message, context);
     if back.service.spec_version == service.spec_version {
-        let (state, now) = (UpdateState::RolledBack.into(), Some(context.stamp()));
+        let state = UpdateState::RolledBack.into();
+        let now = Some(context.stamp());
         back.service.update =
             UpdateStatus { state, started_at: now, ended_at: now, message, ..Default::default() };
     }

@@ -58,20 +58,25 @@ fn hold_overlapping(store: &Store, placed: &[&Task], context: &Context<'_>, chan
             && task.node.is_some()
             && !store.is_lost(task)
     };
+
     let placed = || placed.iter().filter(|task| is_released(task));
     let ids: BTreeSet<_> = placed().map(|task| task.id).collect();
     let services: BTreeSet<_> = placed().map(|task| task.service).collect();
     let services = services.into_iter().filter_map(|id| store.service(id));
+
     // A job shuts down a lost task before it creates the replacement.
-    for service in services.filter(|one| !one.is_job() && !updater::may_overlap(one)) {
+    for service in services.filter(|service| !service.is_job() && !updater::may_overlap(service)) {
         for tasks in slots::by_slot(store, service).values() {
-            let Some(old) = tasks.iter().find(|one| is_released(one) && !ids.contains(&one.id))
+            let Some(old) = tasks.iter().find(|task| is_released(task) && !ids.contains(&task.id))
             else {
                 continue;
             };
             for task in tasks.iter().filter(|task| ids.contains(&task.id)) {
-                let (desired, waiting_for) = (TaskState::Ready, slots::waiting_reason(old));
-                changes.update(context, Task { desired, waiting_for, ..(***task).clone() });
+                let waiting_for = slots::waiting_reason(old);
+                changes.update(
+                    context,
+                    Task { desired: TaskState::Ready, waiting_for, ..(***task).clone() },
+                );
             }
         }
     }

@@ -33,6 +33,7 @@ pub(super) fn reconcile_service(
     if is_still_needed(store, service) {
         return Some(context.now + NEEDED_CHECK_INTERVAL);
     }
+
     let mut left = false;
     let mut wake_at = None;
     for task in store.service_tasks(service.id) {
@@ -40,6 +41,7 @@ pub(super) fn reconcile_service(
         if let Lost::Until(at) = lost {
             wake_at = earliest(wake_at, Some(at));
         }
+
         // Lost tasks can be deleted, because a returning node stops all unassigned tasks. Fenced
         // tasks are kept until their lease expires, in case the service is redeployed.
         if task.state().is_terminal() || lost == Lost::Gone {
@@ -50,6 +52,7 @@ pub(super) fn reconcile_service(
             stop(task, TaskState::Remove, reason, context, changes);
         }
     }
+
     if !left {
         changes.delete(&Object::from(service.clone()));
     }
@@ -62,6 +65,7 @@ pub(super) fn reconcile_service(
 fn is_still_needed(store: &Store, service: &Service) -> bool {
     let Some(stack) = service.stack.and_then(|id| store.stack(id)) else { return false };
     let runs = |task: &&Arc<Task>| task.is_live() && task.state() == TaskState::Running;
+
     // A removal by hand is newer than the latest revision, and is never delayed.
     let deployed =
         store.stack_revisions(stack.id).next_back().map(|last| last.meta.created_version);
@@ -72,14 +76,20 @@ fn is_still_needed(store: &Store, service: &Service) -> bool {
     {
         return false;
     }
+
     let others = || store.stack_services(stack.id).filter(|other| !other.removing);
     let needs_it = |other: &Arc<Service>| {
         let tasks =
             store.service_tasks(other.id).filter(runs).filter(|task| !other.is_current(task));
         let old: BTreeSet<u64> = tasks.map(|task| task.spec_version).collect();
-        let revisions = store.revisions(other.id).filter(|one| old.contains(&one.spec_version));
-        revisions.flat_map(|one| &one.spec.depends_on).any(|one| one.service == service.spec.name)
-            || !old.is_empty() && dependency::pending_one_shots(store, other).next().is_some()
+        let revisions =
+            store.revisions(other.id).filter(|revision| old.contains(&revision.spec_version));
+        let depends_on_it = revisions
+            .flat_map(|revision| &revision.spec.depends_on)
+            .any(|dependency| dependency.service == service.spec.name);
+        let awaits_migration =
+            !old.is_empty() && dependency::pending_one_shots(store, other).next().is_some();
+        depends_on_it || awaits_migration
     };
     others().any(needs_it) && !others().any(|other| obstructs(store, service, other))
 }
@@ -87,21 +97,24 @@ fn is_still_needed(store: &Store, service: &Service) -> bool {
 /// Returns whether `other` may need the data, name, address, port or capacity that `removed` holds.
 fn obstructs(store: &Store, removed: &Service, other: &Service) -> bool {
     let mut written =
-        mounts::of_service(removed).filter(|one| !one.read_only && !one.source.is_empty());
-    let is_unschedulable =
-        |task: &Arc<Task>| task.is_live() && task.node.is_none() && !task.status.error.is_empty();
-    written.any(|own| {
+        mounts::of_service(removed).filter(|mount| !mount.read_only && !mount.source.is_empty());
+    let shares_data = written.any(|own| {
         mounts::of_service(other)
-            .any(|one| !one.source.is_empty() && mounts::overlap(&own.source, &one.source))
-    }) || removed.container_name().is_some_and(|name| other.container_name() == Some(name))
-        || removed.spec.ports.iter().any(|port| port.is_fixed_host_port())
-        || removed
-            .spec
-            .task()
-            .networks
-            .iter()
-            .any(|one| !one.address.is_empty() || !one.address6.is_empty())
-        || store.service_tasks(other.id).any(is_unschedulable)
+            .any(|mount| !mount.source.is_empty() && mounts::overlap(&own.source, &mount.source))
+    });
+    let shares_name =
+        removed.container_name().is_some_and(|name| other.container_name() == Some(name));
+
+    let has_fixed_port = removed.spec.ports.iter().any(|port| port.is_fixed_host_port());
+    let attachments = &removed.spec.task().networks;
+    let has_fixed_address = attachments
+        .iter()
+        .any(|attached| !attached.address.is_empty() || !attached.address6.is_empty());
+
+    let lacks_capacity = store
+        .service_tasks(other.id)
+        .any(|task| task.is_live() && task.node.is_none() && !task.status.error.is_empty());
+    shares_data || shares_name || has_fixed_port || has_fixed_address || lacks_capacity
 }
 
 /// Tears down a stack marked for removal: its services, then its networks, then the stack itself.
@@ -119,49 +132,79 @@ pub(super) fn reconcile_stack(
         }
         return;
     }
+
     let services: Vec<&Arc<Service>> = store.stack_services(stack.id).collect();
     if stack.removing {
         for service in next_to_remove(&services).filter(|service| !service.removing) {
             changes.update(context, service.marked_for_removal());
         }
     }
-    let networks = store.stack_networks(stack.id);
-    let (gone, kept): (Vec<_>, Vec<_>) = networks.partition(|network| {
-        let key = Key::Network(network.id);
-        match stack.removing {
-            true => revision::needed_by(store, key).is_empty(),
-            // Revisions keep the network alive for rollbacks; standalone containers do not.
-            false => {
-                let mut users = store.users(key);
-                !stack.declares(network) && !users.any(|user| !matches!(user, Key::Container(_)))
-            }
-        }
-    });
+
+    let (unused_networks, used_networks): (Vec<_>, Vec<_>) =
+        store.stack_networks(stack.id).partition(|network| is_unused(store, stack, network));
     // Payloads are removed after all services.
     let is_over = stack.removing && services.is_empty();
     let payloads = is_over.then(|| store.payloads()).into_iter().flatten();
-    let payloads = payloads.filter(|payload| payload.stack == Some(stack.id));
-    let (unused, used): (Vec<_>, Vec<_>) = payloads
+    let (unused_payloads, used_payloads): (Vec<_>, Vec<_>) = payloads
+        .filter(|payload| payload.stack == Some(stack.id))
         .partition(|payload| revision::needed_by(store, Key::Payload(payload.id)).is_empty());
-    let keys = gone.iter().map(|network| Key::Network(network.id));
-    let keys = keys.chain(unused.iter().map(|payload| Key::Payload(payload.id)));
+
+    delete_unused(store, &unused_networks, &unused_payloads, context, changes);
+    if is_over {
+        delete_stack(stack, &used_networks, &used_payloads, context, changes);
+    }
+}
+
+/// Returns whether a network of `stack` can be deleted.
+fn is_unused(store: &Store, stack: &Stack, network: &Network) -> bool {
+    let key = Key::Network(network.id);
+    if stack.removing {
+        return revision::needed_by(store, key).is_empty();
+    }
+    // Revisions keep the network alive for rollbacks; standalone containers do not.
+    !stack.declares(network) && store.users(key).all(|user| matches!(user, Key::Container(_)))
+}
+
+/// Deletes `networks` and `payloads`, together with the revisions that refer to them.
+fn delete_unused(
+    store: &Store,
+    networks: &[&Arc<Network>],
+    payloads: &[&Arc<Payload>],
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
+    let keys = networks.iter().map(|network| Key::Network(network.id));
+    let keys = keys.chain(payloads.iter().map(|payload| Key::Payload(payload.id)));
     revision::delete_referencing(store, &keys.collect(), changes);
-    detach_containers(store, &gone.iter().map(|network| network.id).collect(), context, changes);
-    for network in gone {
+    detach_containers(
+        store,
+        &networks.iter().map(|network| network.id).collect(),
+        context,
+        changes,
+    );
+
+    for &network in networks {
         changes.delete(&Object::Network(Arc::clone(network)));
     }
-    for payload in unused {
+    for &payload in payloads {
         changes.delete(&Object::Payload(Arc::clone(payload)));
     }
-    if !is_over {
-        return;
-    }
-    // Objects that are still in use are detached from the stack instead.
-    for network in kept {
+}
+
+/// Detaches the objects that are still in use from the stack, and deletes the stack after the last.
+fn delete_stack(
+    stack: &Stack,
+    networks: &[&Arc<Network>],
+    payloads: &[&Arc<Payload>],
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
+    for &network in networks {
         changes.update(context, Network { stack: None, ..(**network).clone() });
     }
+
     let mut written = 0;
-    for payload in used {
+    for &payload in payloads {
         if written > MAX_RELEASED_BYTES {
             // Committing this batch requeues the stack.
             return;
@@ -169,6 +212,7 @@ pub(super) fn reconcile_stack(
         written += payload.data.len();
         changes.update(context, Payload { stack: None, ..(**payload).clone() });
     }
+
     changes.delete(&Object::from(stack.clone()));
 }
 
@@ -176,7 +220,8 @@ pub(super) fn reconcile_stack(
 /// all services if there is a cycle.
 fn next_to_remove<'a>(services: &[&'a Arc<Service>]) -> impl Iterator<Item = &'a Arc<Service>> {
     let dependencies = services.iter().flat_map(|service| &service.spec.depends_on);
-    let needed: BTreeSet<&str> = dependencies.map(|one| one.service.as_str()).collect();
+    let needed: BTreeSet<&str> =
+        dependencies.map(|dependency| dependency.service.as_str()).collect();
     let is_cycle = services.iter().all(|service| needed.contains(service.spec.name.as_str()));
     services
         .iter()

@@ -65,6 +65,7 @@ pub(crate) fn retry_now(
     for task in store.service_tasks(service.id).filter(is_given_up) {
         changes.update(context, Task { desired: TaskState::Shutdown, ..(**task).clone() });
     }
+
     let pauses = |task: &&Arc<Task>| {
         task.is_live() && !task.is_suspended() && task.held_until(context.now).is_some()
     };
@@ -91,6 +92,7 @@ pub(super) fn decide(policy: &RestartPolicy, last: &Task, now: SystemTime) -> De
         let at = system_time(&last.meta.created_at).min(now) + INITIAL_DELAY;
         return Decision::Restart { failures: 0, at: (at > now).then_some(at) };
     }
+
     let failed = last.state() != TaskState::Complete;
     let wanted = match policy.condition() {
         RestartCondition::Any => true,
@@ -98,9 +100,11 @@ pub(super) fn decide(policy: &RestartPolicy, last: &Task, now: SystemTime) -> De
         RestartCondition::None => false,
     };
     let never_came_up = last.first_start && last.status.failed_during_startup;
-    if !wanted || (never_came_up && policy.require_successful_start) {
+    let is_failed_start = never_came_up && policy.require_successful_start;
+    if !wanted || is_failed_start {
         return Decision::NoRestart;
     }
+
     let window = policy.window.as_ref().map(std_duration).filter(|window| !window.is_zero());
     // Clamp the end time between creation and now, so that a wrong clock can neither extend nor
     // skip the delay.
@@ -108,15 +112,17 @@ pub(super) fn decide(policy: &RestartPolicy, last: &Task, now: SystemTime) -> De
     let ended = last.status.since.as_ref().map_or(now, |at| system_time(at).max(created).min(now));
     let started = last.not_before.as_ref().map_or(created, |at| created.max(system_time(at)));
     let lived = ended.duration_since(started).unwrap_or_default();
+
     // A task that was rejected or failed before becoming healthy is never stable, however long that
     // took. A task that succeeded before its first health check did run.
-    let never_ran =
-        last.state() == TaskState::Rejected || failed && last.status.health() == Health::Starting;
+    let failed_while_starting = failed && last.status.health() == Health::Starting;
+    let never_ran = last.state() == TaskState::Rejected || failed_while_starting;
     let stable = !never_ran && lived >= window.unwrap_or(DEFAULT_WINDOW);
     let failures = if stable { 1 } else { last.failures.saturating_add(1) };
     if policy.max_attempts > 0 && failures > policy.max_attempts {
         return Decision::NoRestart;
     }
+
     let delay = delay(policy, failures);
     let at = ended + delay;
     Decision::Restart { failures, at: (at > now).then_some(at) }

@@ -82,6 +82,7 @@ pub fn evaluate(
     let Some(service) = store.service(awaited.service).filter(|service| !service.removing) else {
         return failure(format!("service {name} was removed during the rollout"));
     };
+
     if let Some(result) = stopped::evaluate(store, service, awaited) {
         return result;
     }
@@ -93,6 +94,7 @@ pub fn evaluate(
         let reason = format!("{name}: network {} is being recreated", network.spec.name);
         return (RolloutOutcome::InProgress(vec![reason]), None);
     }
+
     let view = View::new(store, service, awaited, now);
     match service.is_job() {
         true if service.job.iteration > awaited.job_iteration => {
@@ -162,6 +164,7 @@ impl<'a> View<'a> {
                 job::desired_slots(store, service, &slots)
             }
         };
+
         let state = service.update.state();
         let is_paused = matches!(state, UpdateState::Paused | UpdateState::RollbackPaused);
         let is_left_paused = is_paused && awaited.is_paused;
@@ -181,7 +184,9 @@ impl<'a> View<'a> {
     /// Returns whether the stack's rollout is an unattended one, which is undone if it fails.
     fn is_undone(&self) -> bool {
         let rollout = self.service.stack.and_then(|id| self.store.stack(id)?.rollout.as_ref());
-        rollout.is_some_and(|one| one.is_guarded() && (one.is_git_sync() || !one.images.is_empty()))
+        rollout.is_some_and(|rollout| {
+            rollout.is_guarded() && (rollout.is_git_sync() || !rollout.images.is_empty())
+        })
     }
 
     /// Returns whether the task is neither terminated nor lost.
@@ -246,11 +251,7 @@ impl<'a> View<'a> {
     }
 
     fn outcome(&self, all_filled: bool) -> RolloutOutcome {
-        let (name, update) = (self.name(), &self.service.update);
-        let describe = |what: &str| match update.message.as_str() {
-            "" => format!("service {name} {what}"),
-            message => format!("service {name} {what}: {message}"),
-        };
+        let name = self.name();
         let is_superseded = self.service.spec_version != self.awaited.spec_version;
         if !all_filled
             && !is_superseded
@@ -258,66 +259,20 @@ impl<'a> View<'a> {
         {
             return RolloutOutcome::Failed(vec![format!("{name}: {reason}")]);
         }
-        match update.state() {
-            UpdateState::Updating | UpdateState::RollingBack if !is_superseded => {
-                return RolloutOutcome::InProgress(self.reasons());
-            }
-            // The failure is reported once the rollback finishes.
-            UpdateState::RollingBack => {
-                return RolloutOutcome::InProgress(vec![describe("is rolling back")]);
-            }
-            UpdateState::RolledBack
-                if is_superseded
-                    || new_ports::was_rolled_back(self.store, self.service, self.awaited.since) =>
-            {
-                return RolloutOutcome::Failed(vec![describe("was rolled back")]);
-            }
-            // The leader rolls the stack back, so the user has nothing to decide.
-            UpdateState::Paused
-                if !is_superseded
-                    && !self.is_left_paused
-                    && !self.must_complete
-                    && self.is_undone() =>
-            {
-                return RolloutOutcome::Failed(vec![describe("failed to update")]);
-            }
-            // Resuming or rolling back only a migration does not help its dependents.
-            UpdateState::Paused | UpdateState::RollbackPaused
-                if self.must_complete && !is_superseded && !self.is_left_paused =>
-            {
-                return RolloutOutcome::Failed(vec![describe("failed")]);
-            }
-            UpdateState::Paused if !is_superseded && !self.is_left_paused => {
-                return RolloutOutcome::Failed(vec![
-                    describe("update is paused"),
-                    format!(
-                        "run \"ctl service update {name}\" to resume or \"ctl service rollback \
-                         {name}\" to roll back"
-                    ),
-                ]);
-            }
-            UpdateState::RollbackPaused if !self.is_left_paused => {
-                return RolloutOutcome::Failed(vec![
-                    describe("rollback is paused"),
-                    format!("run \"ctl service update {name}\" to resume"),
-                ]);
-            }
-            _ if is_superseded => {
-                let text =
-                    format!("service {name} was modified by another request during the rollout");
-                return RolloutOutcome::Failed(vec![text]);
-            }
-            _ => {}
+        if let Some(outcome) = self.update_outcome(is_superseded) {
+            return outcome;
         }
+
         // A new global service without eligible nodes has not converged; nodes may become eligible
         // later.
         let has_none = self.wanted.slots.is_empty()
             && self.service.is_global()
-            && update.state() == UpdateState::None;
+            && self.service.update.state() == UpdateState::None;
         if has_none {
             let reason = global::no_node_reason(self.store, self.service);
             return RolloutOutcome::InProgress(vec![format!("{name}: {reason}")]);
         }
+
         if all_filled && !self.has_leftovers() {
             return RolloutOutcome::Converged;
         }
@@ -325,6 +280,60 @@ impl<'a> View<'a> {
             broken if broken.is_empty() => RolloutOutcome::InProgress(self.reasons()),
             broken => RolloutOutcome::Failed(broken),
         }
+    }
+
+    /// Returns the outcome if the state of the service's update decides it. `is_superseded` says
+    /// whether the service has another spec than the awaited one.
+    fn update_outcome(&self, is_superseded: bool) -> Option<RolloutOutcome> {
+        let name = self.name();
+        let update = &self.service.update;
+        let describe = |what: &str| match update.message.as_str() {
+            "" => format!("service {name} {what}"),
+            message => format!("service {name} {what}: {message}"),
+        };
+        let is_own_pause = !is_superseded && !self.is_left_paused;
+
+        let failures = match update.state() {
+            UpdateState::Updating | UpdateState::RollingBack if !is_superseded => {
+                return Some(RolloutOutcome::InProgress(self.reasons()));
+            }
+            // The failure is reported once the rollback finishes.
+            UpdateState::RollingBack => {
+                return Some(RolloutOutcome::InProgress(vec![describe("is rolling back")]));
+            }
+            UpdateState::RolledBack
+                if is_superseded
+                    || new_ports::was_rolled_back(self.store, self.service, self.awaited.since) =>
+            {
+                vec![describe("was rolled back")]
+            }
+            // The leader rolls the stack back, so the user has nothing to decide.
+            UpdateState::Paused if is_own_pause && !self.must_complete && self.is_undone() => {
+                vec![describe("failed to update")]
+            }
+            // Resuming or rolling back only a migration does not help its dependents.
+            UpdateState::Paused | UpdateState::RollbackPaused
+                if is_own_pause && self.must_complete =>
+            {
+                vec![describe("failed")]
+            }
+            UpdateState::Paused if is_own_pause => vec![
+                describe("update is paused"),
+                format!(
+                    "run \"ctl service update {name}\" to resume or \"ctl service rollback \
+                     {name}\" to roll back"
+                ),
+            ],
+            UpdateState::RollbackPaused if !self.is_left_paused => vec![
+                describe("rollback is paused"),
+                format!("run \"ctl service update {name}\" to resume"),
+            ],
+            _ if is_superseded => {
+                vec![format!("service {name} was modified by another request during the rollout")]
+            }
+            _ => return None,
+        };
+        Some(RolloutOutcome::Failed(failures))
     }
 
     fn job(&self) -> (RolloutOutcome, Option<Progress>) {
@@ -337,9 +346,11 @@ impl<'a> View<'a> {
             state: TaskState::Complete,
             activity: self.activity(),
         });
+
         let ended = job.ended_at.as_ref().map(system_time);
-        let outcome = if ended.is_some_and(|at| at >= self.awaited.since) && !job.message.is_empty()
-        {
+        let has_just_ended = ended.is_some_and(|at| at >= self.awaited.since);
+        let has_all_completions = completed == wanted && wanted > 0;
+        let outcome = if has_just_ended && !job.message.is_empty() {
             RolloutOutcome::Failed(vec![format!("job {}: {}", self.name(), job.message)])
         } else if ended.is_some() && completed < wanted && !job.message.is_empty() {
             let name = self.name();
@@ -347,7 +358,7 @@ impl<'a> View<'a> {
                 format!("job {name}: {}", job.message),
                 format!("run \"ctl service update --force {name}\" to rerun the job"),
             ])
-        } else if job.iteration > 0 && (ended.is_some() || (completed == wanted && wanted > 0)) {
+        } else if job.iteration > 0 && (ended.is_some() || has_all_completions) {
             RolloutOutcome::Converged
         } else {
             // A job with bounded retries reports its failure when the run finishes.
@@ -373,6 +384,7 @@ impl<'a> View<'a> {
         if newest().any(|task| task.state() == TaskState::Running && self.is_active(task)) {
             return None;
         }
+
         let last = newest().rfind(|task| has_exited(task))?;
         let is_recent = system_time(&last.meta.created_at) >= self.awaited.since;
         let policy = last.spec.restart.unwrap_or_default();
@@ -380,6 +392,7 @@ impl<'a> View<'a> {
             "" => otherwise.to_owned(),
             error => error.to_owned(),
         };
+
         match decide(&policy, last, self.now) {
             // A slot that will not restart has failed, however long ago, unless a retry was just
             // requested.
@@ -411,6 +424,7 @@ impl<'a> View<'a> {
             let text: Vec<String> = text.filter(|text| !text.is_empty()).collect();
             (!text.is_empty()).then(|| (*slot, text.join("; ")))
         }));
+
         let in_progress = !self.service.is_updated() && !self.is_left_paused;
         if reasons.is_empty() && in_progress {
             return vec![format!("{}: {}", self.name(), self.service.update.state())];
@@ -447,8 +461,11 @@ impl<'a> View<'a> {
 }
 
 fn has_exited(task: &Task) -> bool {
-    matches!(task.state(), TaskState::Complete | TaskState::Failed | TaskState::Rejected)
-        || task.state() == TaskState::Shutdown && task.status.is_stopped_by_host()
+    match task.state() {
+        TaskState::Complete | TaskState::Failed | TaskState::Rejected => true,
+        TaskState::Shutdown => task.status.is_stopped_by_host(),
+        _ => false,
+    }
 }
 
 #[cfg(test)]

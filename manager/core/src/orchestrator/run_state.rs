@@ -50,7 +50,7 @@ pub(crate) fn dependencies<'a>(
 ) -> BTreeMap<ServiceId, &'a Service> {
     let mut found = BTreeMap::new();
     while let Some(service) = roots.pop() {
-        let names = service.spec.depends_on.iter().map(|one| one.service.as_str());
+        let names = service.spec.depends_on.iter().map(|dependency| dependency.service.as_str());
         let names = names.chain(service.spec.task().colocated_services());
         for other in names.filter_map(|name| store.service_by_name(name)) {
             if !other.removing && follow(other) && found.insert(other.id, &**other).is_none() {
@@ -83,18 +83,21 @@ pub(super) fn reconcile<'a>(
     context: &Context<'_>,
     changes: &mut Changes,
 ) {
-    let stopped: Vec<_> = services.filter(|one| one.is_stopped() && !one.removing).collect();
+    let stopped: Vec<_> =
+        services.filter(|service| service.is_stopped() && !service.removing).collect();
     let mut active = stopped.clone();
     active.retain(|service| remaining(store, service).next().is_some());
     let needed = dependencies(store, active.clone(), |_| true);
     let is_cycle = active.iter().all(|service| needed.contains_key(&service.id));
+
     let mut is_finished = active.is_empty();
-    for service in stopped.iter().filter(|one| is_cycle || !needed.contains_key(&one.id)) {
+    for service in stopped.iter().filter(|service| is_cycle || !needed.contains_key(&service.id)) {
         for task in store.service_tasks(service.id).filter(|task| must_stop(store, service, task)) {
             is_finished = false;
             stop(task, TaskState::Shutdown, || "service was stopped".to_owned(), context, changes);
         }
     }
+
     for service in stopped {
         if is_finished && service.run.state() == RunState::Restarting {
             changes.update(context, with_state(store, service, RunState::Started, context));

@@ -19,7 +19,8 @@ const MAX_LINEAGES: usize = 4;
 /// tasks, oldest first.
 pub(super) fn holders<'a>(tasks: &[&'a Arc<Task>]) -> Vec<&'a Arc<Task>> {
     let all = lineage_heads(tasks);
-    let mut holders: Vec<_> = all.iter().copied().filter(|one| !is_abandoned(one, &all)).collect();
+    let mut holders: Vec<_> =
+        all.iter().copied().filter(|head| !is_abandoned(head, &all)).collect();
     if holders.len() > MAX_LINEAGES {
         holders.drain(1..=holders.len() - MAX_LINEAGES);
     }
@@ -71,8 +72,8 @@ fn lineage_heads<'a>(tasks: &[&'a Arc<Task>]) -> Vec<&'a Arc<Task>> {
 
 /// Returns whether the slot abandoned this provisional lineage and continued with older storage.
 fn is_abandoned(holder: &Task, all: &[&Arc<Task>]) -> bool {
-    let mut older = all.iter().filter(|one| one.status.lineage < holder.status.lineage);
-    older.any(|one| one.is_live() || one.order() > holder.order())
+    let mut older = all.iter().filter(|other| other.status.lineage < holder.status.lineage);
+    older.any(|other| other.is_live() || other.order() > holder.order())
 }
 
 /// Returns the tasks after the last task marked for removal. Removal deletes that task's storage,
@@ -154,7 +155,7 @@ mod tests {
     fn before(spec_version: u64, tasks: &[(u64, u64, TaskState)]) -> Vec<u128> {
         let tasks = slot(tasks);
         let found = predecessors(&tasks.iter().collect::<Vec<_>>(), spec_version);
-        found.iter().map(|one| one.task.bits()).collect()
+        found.iter().map(|predecessor| predecessor.task.bits()).collect()
     }
 
     /// Returns the tasks whose storage is superseded by the last task.
@@ -162,7 +163,7 @@ mod tests {
         let tasks = slot(tasks);
         let found =
             superseded_by(tasks.last().unwrap(), &tasks.iter().collect::<Vec<_>>(), is_updated);
-        found.iter().map(|one| one.id.bits()).collect()
+        found.iter().map(|task| task.id.bits()).collect()
     }
 
     #[test]

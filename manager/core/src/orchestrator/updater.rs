@@ -177,6 +177,7 @@ pub(crate) fn is_safe_to_resume(store: &Store, service: &Service, now: SystemTim
             && !store.is_lost(task)
             && now.duration_since(since).is_ok_and(|ran| ran >= period)
     };
+
     let stable: BTreeSet<Slot> =
         new.iter().filter(|task| is_stable(task)).map(|task| task.slot).collect();
     let mut ended = new.iter().filter(|task| task.had_container() && task.state().is_terminal());
@@ -200,6 +201,7 @@ pub(super) fn plan(
     let began = service.update.started_at.as_ref().map(system_time);
     let in_progress = matches!(state, UpdateState::Updating | UpdateState::RollingBack);
     let updater = Updater { store, service, rules, began, now: context.now, in_progress };
+
     if !in_progress {
         leader_state.stop_tracking(slots.values().flatten().map(|task| task.id));
     }
@@ -253,6 +255,7 @@ impl Updater<'_> {
     ) -> SlotSummary {
         let mut summary = SlotSummary { slots: wanted.slots.len(), ..SlotSummary::default() };
         let mut failing = BTreeSet::new();
+
         for slot in wanted.slots.keys() {
             let tasks = slots.get(slot).map(Vec::as_slice).unwrap_or_default();
             let older_runs = tasks.iter().any(|task| self.is_older_and_runs(task));
@@ -291,6 +294,7 @@ impl Updater<'_> {
                 }
             }
         }
+
         for elapsed in leader_state.failing_for(self.service.id, &failing) {
             let left = self.rules.deadline.saturating_sub(elapsed);
             if !left.is_zero() {
@@ -324,54 +328,92 @@ impl Updater<'_> {
         tasks.iter().rfind(live).copied()
     }
 
+    /// Returns the slot's tasks that this update has created and not removed, oldest first.
+    fn of_update<'t>(
+        &self,
+        tasks: &[&'t Arc<Task>],
+    ) -> impl DoubleEndedIterator<Item = &'t Arc<Task>> {
+        tasks.iter().copied().filter(move |task| {
+            task.desired < TaskState::Remove && self.is_current(task) && self.is_from_update(task)
+        })
+    }
+
     fn stage(&self, tasks: &[&Arc<Task>], leader_state: &mut LeaderState) -> Stage {
-        let wanted = || tasks.iter().filter(|task| task.desired < TaskState::Remove);
-        let of_update =
-            || wanted().filter(|task| self.is_current(task) && self.is_from_update(task));
-        let failed = of_update()
+        let failure = self
+            .of_update(tasks)
             .filter(|task| !task.status.lost_in_host_failure)
-            .rfind(|task| matches!(task.state(), TaskState::Failed | TaskState::Rejected));
-        let failure = || failed.map(|task| explain(task));
+            .rfind(|task| matches!(task.state(), TaskState::Failed | TaskState::Rejected))
+            .map(|task| explain(task));
+
         let Some(current) = self.current(tasks) else {
-            if let Some(text) = failure() {
-                return Stage::Failed(text, None);
-            }
-            return match slots::last(self.service, tasks) {
-                None => Stage::Empty,
-                // The task completed as intended.
-                Some(last) if self.service.is_current(last) && is_done(last) => Stage::Good,
-                Some(last) if self.is_current(last) && self.is_given_up(last) => {
-                    Stage::Failed(explain(last), None)
-                }
-                // The task exited or its node was lost, and it will be replaced.
-                Some(last) if self.is_current(last) => Stage::Busy(self.now + self.rules.deadline),
-                Some(_) => Stage::Old,
+            return match failure {
+                Some(text) => Stage::Failed(text, None),
+                None => self.stage_without_task(tasks),
             };
         };
+
         if self.awaits_health(current) {
             // The monitor period restarts when the task recovers.
             leader_state.stop_tracking(std::iter::once(current.id));
         } else if current.state() == TaskState::Running {
-            let ran = match self.in_progress && self.is_from_update(current) {
-                true => leader_state.running_for(current),
-                false => self.rules.monitor,
-            };
-            if ran < self.rules.monitor {
-                let until = self.now + (self.rules.monitor - ran);
-                return failure()
-                    .map_or(Stage::Busy(until), |text| Stage::Failed(text, Some(until)));
+            return self.running_stage(current, tasks, failure, leader_state);
+        }
+
+        match failure {
+            Some(text) => Stage::Failed(text, None),
+            None => self.starting_stage(current, tasks, leader_state),
+        }
+    }
+
+    /// Returns the stage of a slot that has no live task of the current spec.
+    fn stage_without_task(&self, tasks: &[&Arc<Task>]) -> Stage {
+        match slots::last(self.service, tasks) {
+            None => Stage::Empty,
+            // The task completed as intended.
+            Some(last) if self.service.is_current(last) && is_done(last) => Stage::Good,
+            Some(last) if self.is_current(last) && self.is_given_up(last) => {
+                Stage::Failed(explain(last), None)
             }
-            let has_older = tasks.iter().any(|task| {
-                task.id != current.id && !task.state().is_terminal() && !self.store.is_lost(task)
-            });
-            return match has_older {
-                true => Stage::Busy(self.now + self.rules.deadline),
-                false => Stage::Good,
-            };
+            // The task exited or its node was lost, and it will be replaced.
+            Some(last) if self.is_current(last) => Stage::Busy(self.now + self.rules.deadline),
+            Some(_) => Stage::Old,
         }
-        if let Some(text) = failure() {
-            return Stage::Failed(text, None);
+    }
+
+    /// Returns the stage of a slot whose task `current` runs. `failure` is the error of an earlier
+    /// attempt, which counts until `current` has passed the monitor period.
+    fn running_stage(
+        &self,
+        current: &Task,
+        tasks: &[&Arc<Task>],
+        failure: Option<String>,
+        leader_state: &mut LeaderState,
+    ) -> Stage {
+        let ran = match self.in_progress && self.is_from_update(current) {
+            true => leader_state.running_for(current),
+            false => self.rules.monitor,
+        };
+        if ran < self.rules.monitor {
+            let until = self.now + (self.rules.monitor - ran);
+            return failure.map_or(Stage::Busy(until), |text| Stage::Failed(text, Some(until)));
         }
+
+        let has_older = tasks.iter().any(|task| {
+            task.id != current.id && !task.state().is_terminal() && !self.store.is_lost(task)
+        });
+        match has_older {
+            true => Stage::Busy(self.now + self.rules.deadline),
+            false => Stage::Good,
+        }
+    }
+
+    /// Returns the stage of a slot whose task `current` has yet to run or to become healthy.
+    fn starting_stage(
+        &self,
+        current: &Task,
+        tasks: &[&Arc<Task>],
+        leader_state: &mut LeaderState,
+    ) -> Stage {
         // The deadline starts again when the slot's node returns from a host shutdown.
         let interrupted = tasks.iter().rfind(|task| task.status.is_stopped_by_host());
         let host = interrupted.and_then(|task| self.store.node(task.node?));
@@ -380,14 +422,16 @@ impl Updater<'_> {
             return Stage::Busy(self.now + self.rules.deadline);
         }
         let returned = host.and_then(|host| host.status.changed_at.as_ref()).map(system_time);
+
         // Consecutive short-lived tasks share one deadline.
         let mut first = current;
-        for task in of_update().rev().skip_while(|task| task.id != current.id) {
-            first = task;
+        for task in self.of_update(tasks).rev().skip_while(|task| task.id != current.id) {
+            first = task.as_ref();
             if task.failures <= 1 {
                 break;
             }
         }
+
         let created = system_time(&first.meta.created_at);
         let since = self.began.max(returned).map_or(created, |began| began.max(created));
         let elapsed = leader_state.elapsed_since(first.id, since, self.now);
@@ -395,6 +439,7 @@ impl Updater<'_> {
         if !left.is_zero() {
             return Stage::Busy(self.now + left);
         }
+
         let deadline = self.rules.deadline.as_secs_f64();
         Stage::Overdue(format!("{} within {deadline} s", stuck(current)))
     }
@@ -485,6 +530,7 @@ impl Updater<'_> {
             };
             self.put(update, context, changes);
         }
+
         let mut plan = Plan { is_updated: true, ..self.active_plan(summary) };
         plan.budget.begin = usize::MAX;
         // No timer is needed in other cases.
@@ -505,11 +551,16 @@ impl Updater<'_> {
                 UpdateFailureAction::Continue => {}
                 UpdateFailureAction::Rollback if !is_rollback => match self.rollback_target() {
                     Ok(earlier) => {
-                        let (store, text) = (self.store, summary.failure_message());
-                        let mut back =
-                            revision::roll_back_to(store, self.service, earlier, &text, context);
+                        let text = summary.failure_message();
+                        let mut back = revision::roll_back_to(
+                            self.store,
+                            self.service,
+                            earlier,
+                            &text,
+                            context,
+                        );
                         back.service.update.after_failure = true;
-                        back.put(store, context, changes);
+                        back.put(self.store, context, changes);
                         return None;
                     }
                     Err(reason) => {
@@ -522,6 +573,7 @@ impl Updater<'_> {
                 }
             }
         }
+
         let is_updated = summary.old + summary.busy + summary.empty == 0;
         if is_updated {
             self.finish(is_rollback, summary, context, changes);
@@ -595,6 +647,7 @@ pub(super) fn check_rollback(
     if let Some(port) = ingress::port_taken_by(store, service, &earlier.spec) {
         return Err(RollbackBlocked::IngressPort(port));
     }
+
     if let Some(name) = container_name(&earlier.spec)
         && let Some(owner) = store.service_by_container(name)
         && owner.id != service.id
@@ -604,6 +657,7 @@ pub(super) fn check_rollback(
             owner: owner.spec.name.clone(),
         });
     }
+
     ingress::forward_auth::check_rollback(service.routes(), &earlier.spec.routes)?;
     for route in &earlier.spec.routes {
         let own = Key::Service(service.id);
@@ -612,6 +666,7 @@ pub(super) fn check_rollback(
             return Err(RollbackBlocked::HostInUse { host, owner });
         }
     }
+
     let restored = Service { spec: earlier.spec.clone(), ..service.clone() };
     if let Some((_, _, reserved)) = store.reservation_conflict(&restored, store.host_owner(service))
     {

@@ -72,7 +72,7 @@ impl ColocatedService {
         !is_elsewhere
             && self.rules.violation(&load.node).is_none()
             && self.volumes.iter().all(|volume| volume.allows(load.node.id))
-            && (self.is_on(load) || generic.all(|one| load.pick_generic(one, &[]).is_some()))
+            && (self.is_on(load) || generic.all(|wanted| load.pick_generic(wanted, &[]).is_some()))
     }
 }
 

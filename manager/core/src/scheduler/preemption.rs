@@ -51,53 +51,75 @@ impl Preemption {
         task: &Task,
         loads: &Loads,
     ) -> Option<PreemptionPlan> {
-        let mut best: Option<Candidate> = None;
-        for load in loads.iter() {
-            if task.pinned_node.is_some_and(|node| node != load.node.id) {
-                continue;
-            }
-            let handed_over = kind.handed_over(store, task, load.node.id);
-            let shortage = filter::capacity(task, load, handed_over.as_ref());
-            if !shortage.is_some_and(|refusal| refusal.is_capacity())
-                || filter::eligibility(kind, task, load, handed_over.as_ref()).is_some()
-            {
-                continue;
-            }
-            let is_preempted = |older: &&Arc<Task>| self.preempted.contains(&older.id);
-            let older = filter::older(handed_over.as_ref());
-            let older: Vec<Arc<Task>> =
-                older.iter().filter(|older| !is_preempted(older)).cloned().collect();
-            let Some(victims) = self.victims(store, task, load, &older) else { continue };
-            let highest = victims.iter().map(|victim| victim.spec.priority).max();
-            let cost = (highest.unwrap_or(i32::MIN), victims.len(), load.node.id);
-            if best.as_ref().is_none_or(|(best, ..)| cost < *best) {
-                best = Some((cost, victims, older));
-            }
-        }
-        let ((_, _, node), victims, older) = best?;
+        let ((_, _, node), victims, older) = loads
+            .iter()
+            .filter_map(|load| self.candidate(store, kind, task, load))
+            .min_by_key(|(cost, ..)| *cost)?;
+
         self.preempted.extend(victims.iter().map(|victim| victim.id));
         let handed_over = self.handed_over.entry(node).or_default();
         for older in &older {
             *handed_over = handed_over.plus(Amounts::reserved(&older.spec));
         }
+
         let load = loads.at(loads.index_of(node)?);
+        let promised = self.promise(task, load, &older);
+        let message =
+            format!("waiting for lower-priority tasks to stop on {}", load.node.spec.name);
+        Some(PreemptionPlan { victims, promised, message })
+    }
+
+    /// Returns the preemption that lets `task` run on a node that only lacks capacity.
+    fn candidate(
+        &self,
+        store: &Store,
+        kind: &mut TaskGroup,
+        task: &Task,
+        load: &NodeLoad,
+    ) -> Option<Candidate> {
+        if task.pinned_node.is_some_and(|node| node != load.node.id) {
+            return None;
+        }
+        let handed_over = kind.handed_over(store, task, load.node.id);
+        let shortage = filter::capacity(task, load, handed_over.as_ref());
+        if !shortage.is_some_and(|refusal| refusal.is_capacity())
+            || filter::eligibility(kind, task, load, handed_over.as_ref()).is_some()
+        {
+            return None;
+        }
+
+        let older: Vec<Arc<Task>> = filter::older(handed_over.as_ref())
+            .iter()
+            .filter(|older| !self.preempted.contains(&older.id))
+            .cloned()
+            .collect();
+        let victims = self.victims(store, task, load, &older)?;
+
+        let highest = victims.iter().map(|victim| victim.spec.priority).max();
+        let cost = (highest.unwrap_or(i32::MIN), victims.len(), load.node.id);
+        Some((cost, victims, older))
+    }
+
+    /// Returns `task` as it will be assigned to the node, and claims the generic resources that are
+    /// neither free yet nor handed over by the tasks `older`.
+    fn promise(&mut self, task: &Task, load: &NodeLoad, older: &[Arc<Task>]) -> Task {
         let mut promised = task.clone();
-        promised.node = Some(node);
+        promised.node = Some(load.node.id);
         promised.status.set_state(TaskState::Assigned);
-        let claims = self.claims.entry(node).or_default();
+
+        let claims = self.claims.entry(load.node.id).or_default();
         for wanted in &task.spec.generic_reservations {
             let free = u64::try_from(load.generic_free(&wanted.kind)).unwrap_or(0);
             let count = free.min(wanted.count);
             let part = GenericReservation { count, ..wanted.clone() };
             promised.generic_resources.extend(load.pick_generic(&part, &[]));
+
             let taken_over: i64 = older.iter().map(|older| held(older, &wanted.kind)).sum();
             let taken_over = u64::try_from(taken_over).unwrap_or(0);
             *claims.entry(wanted.kind.clone()).or_default() +=
                 (wanted.count - count).saturating_sub(taken_over);
         }
-        let name = &load.node.spec.name;
-        let message = format!("waiting for lower-priority tasks to stop on {name}");
-        Some(PreemptionPlan { victims, promised, message })
+        promised
     }
 
     /// Selects the tasks to stop so that `task` fits on the node. The list is empty if tasks that
@@ -123,10 +145,12 @@ impl Preemption {
         running.sort_by_key(|other| {
             (other.spec.priority, std::cmp::Reverse(other.meta.created_version), other.id)
         });
+
         let mut free = Free::new(load, task, self.claims.get(&load.node.id));
         let handed_over = self.handed_over.get(&load.node.id).copied().unwrap_or_default();
         free.amounts = free.amounts.plus(handed_over);
         ending.drain(..).chain(older).for_each(|other| free.add(other));
+
         let mut victims = Vec::new();
         let mut running = running.into_iter();
         while !free.is_enough(task) {
@@ -134,6 +158,7 @@ impl Preemption {
             free.add(victim);
             victims.push(Arc::clone(victim));
         }
+
         // Drop victims that later victims made unnecessary.
         let mut index = 0;
         while index < victims.len() {

@@ -25,6 +25,7 @@ pub(crate) fn relocation_refusal(
             return refusal(&service.spec.name, violation.into());
         }
     }
+
     // Only affinities depend on the tasks of other nodes.
     let has_affinities = tasks.iter().any(|task| !task.spec.placement().affinities.is_empty());
     let mut loads = if has_affinities { Loads::from_store(store) } else { Loads::default() };
@@ -57,7 +58,7 @@ pub(crate) fn standing_refusal<'a>(
 ) -> Option<String> {
     let violation = || {
         services
-            .find_map(|one| PlacementRules::for_service(one).violation(node))
+            .find_map(|service| PlacementRules::for_service(service).violation(node))
             .map(Rejection::from)
     };
     filter::schedulable(node, false).or_else(violation).map(|rejection| rejection.predicate(1))

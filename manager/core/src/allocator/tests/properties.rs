@@ -51,7 +51,10 @@ fn assert_invariants(cluster: &Cluster, before: &BTreeMap<Key, IpAddr>) {
     let held = held(cluster);
     let different: BTreeSet<IpAddr> = held.iter().copied().collect();
     assert_eq!(different.len(), held.len(), "{held:?}");
-    assert!(held.iter().all(|one| (ip("10.9.0.1")..=ip("10.9.0.14")).contains(one)), "{held:?}");
+    assert!(
+        held.iter().all(|address| (ip("10.9.0.1")..=ip("10.9.0.14")).contains(address)),
+        "{held:?}"
+    );
     for (key, address) in allocations(cluster) {
         let was = before.get(&key);
         assert!(was.is_none_or(|was| *was == address), "{key} had {was:?} and has {address}");

@@ -106,7 +106,8 @@ fn network_dependent_waits_for_provider_in_same_slot() {
     leader.settle();
     leader.fail("t_vpn.1");
     leader.settle();
-    let provider = |slot: &str| newest(&leader, slot).colocated_tasks.first().map(|one| one.task);
+    let provider =
+        |slot: &str| newest(&leader, slot).colocated_tasks.first().map(|colocated| colocated.task);
     for number in 1..=2 {
         let vpn = newest(&leader, &format!("t_vpn.{number}")).id;
         assert_eq!(provider(&format!("t_app.{number}")), Some(vpn), "{number}");
@@ -195,8 +196,9 @@ fn volume_dependent_runs_with_completed_or_scaled_down_provider() {
     declared(&mut spec, "data").mode = replicas(1);
     leader.deploy(&spec);
     leader.settle();
-    let has =
-        |leader: &Leader| newest(leader, "t_app.1").colocated_tasks.first().map(|one| one.task);
+    let has = |leader: &Leader| {
+        newest(leader, "t_app.1").colocated_tasks.first().map(|colocated| colocated.task)
+    };
     assert_eq!(
         has(&leader),
         Some(newest(&leader, "t_data.1").id),
@@ -218,7 +220,8 @@ fn recreated_slot_gets_new_volumes() {
     leader.settle();
     let store = &leader.cluster.store;
     let live = store.tasks().filter(|task| task.is_live() && &*task.service_name == "t_app");
-    let has: Vec<_> = live.map(|task| task.colocated_tasks.first().map(|one| one.task)).collect();
+    let has: Vec<_> =
+        live.map(|task| task.colocated_tasks.first().map(|colocated| colocated.task)).collect();
     assert_eq!(has, [Some(newest(&leader, "t_data.1").id)]);
 }
 

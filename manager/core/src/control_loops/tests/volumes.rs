@@ -49,8 +49,9 @@ impl Leader {
     fn settle_volumes(&mut self) {
         self.settle();
         let store = self.cluster.store.clone();
-        for record in
-            store.volumes().filter(|one| one.is_unwritten() || one.state == VolumeState::Adopting)
+        for record in store
+            .volumes()
+            .filter(|volume| volume.is_unwritten() || volume.state == VolumeState::Adopting)
         {
             if let Some(node) = record.node.filter(|node| store.node(*node).is_some()) {
                 self.report_copy(node.bits(), &record.name, |copy| {

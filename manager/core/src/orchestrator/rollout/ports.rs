@@ -50,8 +50,9 @@ pub fn port_rollback_hint(store: &Store, awaited: &RolloutTarget) -> Option<Stri
     let service = store.service(awaited.service)?;
     let conflicts = new_ports::conflicts(store, service, &revision::new_ports(store, service));
     conflicts.first()?;
+
     let mut earlier = store.revisions(service.id).rev().skip(1);
-    let target = earlier.find(|one| !new_ports::shares_conflict(one, service, &conflicts))?;
+    let target = earlier.find(|old| !new_ports::shares_conflict(old, service, &conflicts))?;
     let to = match revision::previous(store, service)?.id == target.id {
         true => String::new(),
         false => format!("--to {} ", target.id.number),
@@ -79,6 +80,7 @@ fn waiting_task<'a>(store: &'a Store, service: &Service) -> Option<&'a Task> {
                     .any(|held| task.status.host_ports(&task.ports).any(|own| own.overlaps(held)))
         })
     };
+
     let waiting = store.service_tasks(service.id).filter(|task| {
         task.is_live()
             && task.state() == TaskState::Pending

@@ -70,22 +70,25 @@ impl Tracker {
     pub fn poll(&mut self, store: &Store, now: SystemTime, uptime: Duration) -> RolloutStatus {
         let targets = &self.targets;
         let reported_at = *self.reported_at.get_or_insert_with(|| {
-            let is_new = |one| super::has_new_ingress_port(store, one, now);
+            let is_new = |target| super::has_new_ingress_port(store, target, now);
             if targets.iter().any(is_new) { uptime + PORT_REPORT_DELAY } else { uptime }
         });
+
         let (mut status, waits_for_ports) = evaluate(store, targets, now);
         self.conversions.iter().for_each(|name| add_conversion(store, name, &mut status));
+
         self.fails_at =
             waits_for_ports.then(|| self.fails_at.unwrap_or(uptime + PORT_CONFLICT_TIMEOUT));
         if self.fails_at.is_some_and(|at| at <= uptime) {
             status.set_state(RolloutState::Failed);
-            let hint = |one| super::port_rollback_hint(store, one);
+            let hint = |target| super::port_rollback_hint(store, target);
             status.reasons.extend(targets.iter().filter_map(hint));
         }
+
         // Time that the tasks have already been running counts toward the monitor period. If
         // nothing is running, nothing can exit.
         let end_of_monitor = || {
-            let since = targets.iter().filter_map(|one| super::up_since(store, one)).max();
+            let since = targets.iter().filter_map(|target| super::up_since(store, target)).max();
             let ran = since.map_or(MAX_MONITOR, |at| now.duration_since(at).unwrap_or_default());
             reported_at.max(uptime + self.monitor.saturating_sub(ran))
         };
@@ -107,9 +110,12 @@ impl Tracker {
 /// Keeps `status` in progress while the volume `name` is converted, and fails it if that has failed.
 fn add_conversion(store: &Store, name: &str, status: &mut RolloutStatus) {
     let Some(volume) = store.volume_by_name(name) else { return };
-    let operation =
-        volume.operation.as_ref().filter(|one| one.kind() == VolumeOperationKind::Convert);
+    let operation = volume
+        .operation
+        .as_ref()
+        .filter(|operation| operation.kind() == VolumeOperationKind::Convert);
     let has_failed = status.state() == RolloutState::Failed;
+
     if operation.is_some_and(|operation| operation.is_running()) {
         if !has_failed {
             status.set_state(RolloutState::InProgress);
@@ -120,7 +126,7 @@ fn add_conversion(store: &Store, name: &str, status: &mut RolloutStatus) {
             status.set_state(RolloutState::Failed);
             status.reasons.clear();
         }
-        let error = operation.map(|one| format!(": {}", one.error)).unwrap_or_default();
+        let error = operation.map(|operation| format!(": {}", operation.error)).unwrap_or_default();
         status.reasons.push(format!("{volume} was not converted, and keeps its data{error}"));
     }
 }
@@ -128,8 +134,11 @@ fn add_conversion(store: &Store, name: &str, status: &mut RolloutStatus) {
 /// Evaluates the combined rollout status of all services, and whether it waits only for ports.
 fn evaluate(store: &Store, awaited: &[RolloutTarget], now: SystemTime) -> (RolloutStatus, bool) {
     let mut status = RolloutStatus::default();
-    let (mut failures, mut missing, mut all_converged) = (Vec::new(), Vec::new(), true);
+    let mut failures = Vec::new();
+    let mut missing = Vec::new();
+    let mut all_converged = true;
     let mut others_converged = true;
+
     for service in awaited {
         let (outcome, progress) = super::evaluate(store, service, now);
         status.services.extend(progress.map(|progress| ServiceProgress {
@@ -140,6 +149,7 @@ fn evaluate(store: &Store, awaited: &[RolloutTarget], now: SystemTime) -> (Rollo
             activity: progress.activity,
             warnings: super::warnings(store, service),
         }));
+
         let conflicts = super::port_conflicts(store, service);
         let is_converged = outcome == RolloutOutcome::Converged;
         all_converged &= is_converged && conflicts.is_empty();
@@ -148,12 +158,14 @@ fn evaluate(store: &Store, awaited: &[RolloutTarget], now: SystemTime) -> (Rollo
             // The failure is reported once the rollback finishes.
             false => !super::awaits_port_rollback(store, service),
         };
+
         match outcome {
             RolloutOutcome::Failed(reasons) => failures.extend(reasons),
             RolloutOutcome::InProgress(reasons) if conflicts.is_empty() => missing.extend(reasons),
             RolloutOutcome::InProgress(_) | RolloutOutcome::Converged => missing.extend(conflicts),
         }
     }
+
     let (state, reasons) = match (failures.is_empty(), all_converged) {
         (false, _) => (RolloutState::Failed, failures),
         (true, true) => (RolloutState::Done, Vec::new()),

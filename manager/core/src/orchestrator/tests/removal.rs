@@ -53,11 +53,11 @@ fn dependents_are_removed_first_unless_cyclic() {
         let app = Stack { removing: true, ..stack(1, "app") };
         cluster.put(app.clone());
         for (number, name, needs) in [(1, "web", Some("db")), (2, "db", of_db)] {
-            let mut one = service(number, name, 1);
-            one.stack = Some(app.id);
+            let mut member = service(number, name, 1);
+            member.stack = Some(app.id);
             let on = |other: &str| Dependency { service: other.to_owned(), ..Default::default() };
-            spec_of(&mut one).depends_on.extend(needs.map(on));
-            cluster.put(one);
+            spec_of(&mut member).depends_on.extend(needs.map(on));
+            cluster.put(member);
         }
         cluster.commit(|store, context, changes| {
             crate::orchestrator::reconcile_stack(store, &app, context, changes);

@@ -480,7 +480,11 @@ fn new_spec_inherits_storage_of_latest_task() {
     script.run_agents();
     script.assert_state("1:2, updating");
     let running = script.cluster.task(newest(&script.cluster, "web.1").bits());
-    assert!(running.predecessors.iter().any(|one| one.task == id), "{:?}", running.predecessors);
+    assert!(
+        running.predecessors.iter().any(|predecessor| predecessor.task == id),
+        "{:?}",
+        running.predecessors
+    );
 }
 
 #[test]
@@ -493,7 +497,7 @@ fn start_first_marks_running_predecessor() {
     script.cluster.apply(vec![crate::store::Change::Report { task: old, status }]);
     script.deploy("app:2");
     let new = script.cluster.store.tasks().find(|task| task.spec_version == 2).unwrap();
-    assert!(matches!(new.predecessors[..], [one] if one.task == old && one.start_first));
+    assert!(matches!(new.predecessors[..], [only] if only.task == old && only.start_first));
 }
 
 #[test]
@@ -514,7 +518,7 @@ fn failure_rolls_back_and_keeps_old_tasks() {
     script.assert_state(&format!("1:1 2:1 3:1, rolled back {reason}"));
     assert_eq!(newest(&script.cluster, "web.3"), untouched);
     let revisions = script.cluster.store.revisions(WEB);
-    let origins = revisions.map(|one| (one.id.number, one.origin.as_str()));
+    let origins = revisions.map(|revision| (revision.id.number, revision.origin.as_str()));
     let origins: Vec<_> = origins.collect();
     assert_eq!(origins, [(1, "created"), (2, "updated"), (3, "rolled back to revision 1")]);
     // Spec versions are not reused.
@@ -734,7 +738,7 @@ fn ten_revisions_are_kept() {
         script.deploy(&format!("app:{number}"));
     }
     let revisions = script.cluster.store.revisions(WEB);
-    let numbers: Vec<u64> = revisions.map(|one| one.id.number).collect();
+    let numbers: Vec<u64> = revisions.map(|revision| revision.id.number).collect();
     assert_eq!(numbers, (5..=14).collect::<Vec<u64>>());
 }
 

@@ -75,11 +75,14 @@ fn assert_invariants(store: &Store, bound: u64) {
         let mut names = BTreeSet::new();
         let mut allocated = 0;
         for task in store.node_tasks(host.id).filter(|task| task.holds_resources()) {
-            let of_task: u64 =
-                task.generic_resources.iter().map(|one| one.count + one.names.len() as u64).sum();
+            let of_task: u64 = task
+                .generic_resources
+                .iter()
+                .map(|resource| resource.count + resource.names.len() as u64)
+                .sum();
             assert_eq!(of_task, wanted(task), "{} holds what it reserved", task.id);
             allocated += of_task;
-            for held in task.generic_resources.iter().flat_map(|one| &one.names) {
+            for held in task.generic_resources.iter().flat_map(|resource| &resource.names) {
                 assert!(names.insert(held), "{held} of {name} is allocated twice");
             }
         }

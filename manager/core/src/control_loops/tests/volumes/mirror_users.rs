@@ -196,9 +196,11 @@ fn clients_that_fail_during_a_failover_return_with_the_database() {
 fn only_the_standby_gets_templates_and_they_have_no_environment() {
     let leader = deployed();
     let templates = |number| {
-        assignments(&leader, number).changes.into_iter().find_map(|one| match one.change? {
-            Assigned::StandbyTasks(all) => Some(all.tasks),
-            _ => None,
+        assignments(&leader, number).changes.into_iter().find_map(|assigned| {
+            match assigned.change? {
+                Assigned::StandbyTasks(all) => Some(all.tasks),
+                _ => None,
+            }
         })
     };
     assert_eq!([1, 2].map(templates), [None, None]);

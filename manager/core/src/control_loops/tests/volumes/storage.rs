@@ -134,6 +134,6 @@ fn advice_after_a_lost_node_begins_with_the_backup() {
     }
     alerts_after(&mut leader, 90);
     let mut alerts = leader.cluster.store.alerts();
-    let alert = alerts.find(|one| one.condition.name() == "service_unschedulable").unwrap();
+    let alert = alerts.find(|alert| alert.condition.name() == "service_unschedulable").unwrap();
     assert!(alert.summary.contains("is on node-2") && !alert.summary.contains("ctl"), "{alert:?}");
 }

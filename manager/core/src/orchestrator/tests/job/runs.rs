@@ -16,7 +16,7 @@ fn every_minute(concurrency: ConcurrencyPolicy) -> Script {
 }
 
 fn states(script: &Script) -> Vec<String> {
-    script.cluster.store.job_runs().map(|one| one.run.state().name()).collect()
+    script.cluster.store.job_runs().map(|record| record.run.state().name()).collect()
 }
 
 #[test]
