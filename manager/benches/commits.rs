@@ -40,22 +40,22 @@ async fn main() {
     };
     let raft = start(config, Box::new(drop)).await.unwrap();
     raft.elected().await;
-    let (mut disk, mut one, mut many, mut batches) = (vec![], vec![], vec![], vec![]);
+    let (mut disk, mut single, mut many, mut batches) = (vec![], vec![], vec![], vec![]);
     for _ in 0..ROUNDS {
         disk.push(measure_syncs(&dir));
-        one.push(measure_commits(&raft, 1).await.0);
+        single.push(measure_commits(&raft, 1).await.0);
         let (rate, batch) = measure_commits(&raft, 64).await;
         many.push(rate);
         batches.push(batch);
     }
     Figure::higher("", "Raft log with 1 client", "commits/s")
-        .shoal(&one)
+        .shoal(&single)
         .peer("bare fdatasync", &disk)
         .record();
     Figure::higher("", "Raft log with 64 clients", "commits/s").shoal(&many).record();
-    let (disk, one, many) = (median(disk), median(one), median(many));
+    let (disk, single, many) = (median(disk), median(single), median(many));
     println!("baseline, sequential {RECORD_SIZE}-byte writes with fdatasync: {disk:.0}/s");
-    println!("commits, 1 client: {one:.0}/s, {:.2} x baseline", one / disk);
+    println!("commits, 1 client: {single:.0}/s, {:.2} x baseline", single / disk);
     println!("commits, 64 clients: {many:.0}/s, {:.2} x baseline", many / disk);
     println!("commits per fdatasync, 64 clients: {:.1}", median(batches));
     raft.shutdown().await;

@@ -127,6 +127,7 @@ pub fn check(spec: &PayloadSpec, data: &[u8]) -> Result<(), PayloadError> {
         PayloadKind::Manifest => registry::MAX_MANIFEST_BYTES,
         PayloadKind::RegistryUser | PayloadKind::Tag => registry::MAX_RECORD_BYTES,
     };
+
     let is_valid = match kind {
         PayloadKind::Login => registry_auth::is_valid_for(&name, data),
         PayloadKind::Manifest | PayloadKind::Tag => registry::is_name(kind, &name),
@@ -137,6 +138,7 @@ pub fn check(spec: &PayloadSpec, data: &[u8]) -> Result<(), PayloadError> {
         PayloadKind::Login => return Err(PayloadError::Login { name }),
         _ => return Err(PayloadError::Name { kind, name }),
     }
+
     match data.len() {
         0 => Err(PayloadError::Empty { kind, name }),
         size if size > limit => Err(PayloadError::TooLarge { kind, name, size, limit }),
@@ -225,6 +227,7 @@ pub fn update(
         spec.labels.insert(name.clone(), value.clone());
     }
     update.remove_labels.iter().for_each(|name| drop(spec.labels.remove(name)));
+
     let data = update.data.as_deref().filter(|data| **data != *newest.data);
     let Some(data) = data else {
         if spec != *newest.spec {
@@ -232,27 +235,42 @@ pub fn update(
         }
         return Ok((newest.id, Vec::new()));
     };
+
     check(&spec, data)?;
     let full_name = spec.name.clone();
     let id = payload_version::add(store, spec, data, newest.stack, context, changes);
+    let updated = update_users(store, kind, &full_name, id, context, changes);
+    Ok((id, updated))
+}
+
+/// Gives the services that use the payload `name` its version `id`. Returns their full names.
+fn update_users(
+    store: &Store,
+    kind: PayloadKind,
+    name: &str,
+    id: PayloadId,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) -> Vec<String> {
+    let origin = format!("{kind} {name} updated");
     let mut updated = Vec::new();
-    let origin = format!("{kind} {full_name} updated");
     for service in store.services().filter(|service| !service.removing) {
         let mut spec = (*service.spec).clone();
         let mut is_used = false;
         for used in references_mut(&mut spec) {
-            if used.kind() == kind && used.name == full_name {
+            if used.kind() == kind && used.name == name {
                 used.payload_id = id.to_string();
                 is_used = true;
             }
         }
+
         if is_used {
             updated.push(service.spec.name.clone());
             revision::with_spec(store, service, spec, &origin, context)
                 .put(store, context, changes);
         }
     }
-    Ok((id, updated))
+    updated
 }
 
 /// Records the removal of all versions of a payload and of the old service revisions that reference
@@ -275,6 +293,7 @@ pub fn remove(
     if !services.is_empty() {
         return Err(PayloadError::InUse { kind, name, services });
     }
+
     let versions = store.payload_versions(kind, &name);
     revision::delete_referencing(
         store,

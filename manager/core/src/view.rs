@@ -42,6 +42,7 @@ pub fn node(store: &Store, group: &RaftGroup, node: &Node) -> v1::Node {
     view.set_manager(state);
     view.edge =
         crate::rules::edge::is_limited(store).then(|| crate::rules::edge::includes(store, node));
+
     let capacity = scheduler::node_capacity(store, node);
     view.reserved = Some(capacity.reserved);
     view.free = Some(capacity.free);
@@ -103,9 +104,12 @@ pub fn service_health(store: &Store) -> impl Fn(&Service) -> bool {
 /// Converts a stack, adding its service and task counts and its drift.
 #[must_use]
 pub fn stack_summary(store: &Store, stack: &Stack) -> StackSummary {
-    let (is_healthy, mut unhealthy_services) = (service_health(store), 0);
+    let is_healthy = service_health(store);
     let mut tasks = ServiceCounts::default();
-    let (mut services, mut stopped_services) = (0, 0);
+    let mut services = 0;
+    let mut stopped_services = 0;
+    let mut unhealthy_services = 0;
+
     for service in store.stack_services(stack.id) {
         let counts = counts(store, service);
         unhealthy_services += u64::from(!service.is_stopped() && !is_healthy(service));
@@ -114,6 +118,7 @@ pub fn stack_summary(store: &Store, stack: &Stack) -> StackSummary {
         services += 1;
         stopped_services += u64::from(manual_stop::is_stopped_by_operator(store, service));
     }
+
     StackSummary {
         stack: Some(stack.into()),
         services,
@@ -134,7 +139,9 @@ pub fn volume(store: &Store, volume: &Volume) -> v1::ClusterVolume {
 #[must_use]
 pub fn mirrors(store: &Store) -> BTreeMap<String, v1::MirrorStatus> {
     let volumes = store.mirror_candidates();
-    volumes.filter_map(|one| Some((one.name.clone(), mirror::status(store, one)?))).collect()
+    volumes
+        .filter_map(|volume| Some((volume.name.clone(), mirror::status(store, volume)?)))
+        .collect()
 }
 
 /// Converts the latest version of a payload, adding its users and leaving out its data.
@@ -211,6 +218,7 @@ impl Scope {
             }
             _ => (None, None, None),
         };
+
         (self.stack.is_none() || self.stack == stack)
             && (self.service.is_none() || self.service == service)
             && (self.node.is_none() || self.node == node)

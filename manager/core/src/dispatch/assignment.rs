@@ -52,6 +52,7 @@ impl Assignments {
         let services: BTreeSet<ServiceId> = live.clone().map(|task| task.service).collect();
         let dependencies = services.into_iter().map(|id| (id, dependency_names(store, id)));
         let dependencies = dependencies.filter(|(_, names)| !names.is_empty()).collect();
+
         // Send registry credentials only for tasks that should be running. Otherwise a node could
         // keep receiving rotated credentials by never reporting its task as stopped.
         let wanted = live.clone().filter(|task| task.desired <= TaskState::Running);
@@ -60,15 +61,20 @@ impl Assignments {
         let logins = logins.chain(standby.values().filter_map(|service| service.registry_auth));
         let templates = standby.values().map(|service| standby::template(store, service));
         let standby_tasks = v1::StandbyTasks { tasks: templates.collect() };
-        let used = live.flat_map(|task| &task.spec.container).flat_map(|one| &one.payloads);
+
+        let used =
+            live.flat_map(|task| &task.spec.container).flat_map(|container| &container.payloads);
         let used = used.filter_map(|used| used.payload_id.parse().ok());
         let payloads = used.chain(logins).filter_map(|id| store.payload(id));
         let payloads = payloads.map(|payload| (payload.id, Arc::clone(payload))).collect();
-        let volumes = store.node_volumes(node).map(|one| (one.id, volume_for(one, node))).collect();
+
+        let volumes =
+            store.node_volumes(node).map(|volume| (volume.id, volume_for(volume, node))).collect();
         let mut volume_steps = crate::volume_operation::steps::for_node(store, node);
         limit_loader_images(store, &mut volume_steps);
         let limits = tasks.values().map(|task| (task.id, task_image_limits(store, task)));
         let image_limits = limits.filter(|(_, limits)| !limits.is_empty()).collect();
+
         let local = Arc::new(LocalAssignments {
             tasks,
             dependencies,
@@ -162,6 +168,7 @@ impl Assignments {
         let topics = followed.chain(left);
         // Most topics are unchanged.
         let topics = topics.filter(|(_, before, now)| !before.ptr_eq(now));
+
         let mut changed = Vec::new();
         for (topic, before, now) in topics {
             changed.extend(now.since(before).map(|(key, entry)| (key, topic, entry)));
@@ -169,6 +176,7 @@ impl Assignments {
         // A key has the same entry in all of its topics, so any of its changes can stand for all.
         changed.sort_by_key(|(key, _, _)| *key);
         changed.dedup_by_key(|(key, _, _)| *key);
+
         let published = old.topic_entries(Topic::Published, 0).unwrap_or(&none);
         let mut shared = Vec::new();
         for (key, topic, entry) in changed {
@@ -211,12 +219,14 @@ impl LocalAssignments {
                 changes.push(Change::Payload((&**payload).into()));
             }
         }
+
         if self.volume_steps != old.volume_steps {
             changes.push(Change::VolumeSteps(self.volume_steps.clone()));
         }
         if self.standby_tasks != old.standby_tasks {
             changes.push(Change::StandbyTasks(self.standby_tasks.clone()));
         }
+
         for (id, volume) in &self.volumes {
             if old.volumes.get(id).is_none_or(|old| old.meta.version != volume.meta.version) {
                 changes.push(Change::Volume((&**volume).into()));
@@ -224,6 +234,7 @@ impl LocalAssignments {
         }
         let gone = old.volumes.keys().filter(|id| !self.volumes.contains_key(*id));
         changes.extend(gone.map(|id| Change::RemoveVolume(id.to_string())));
+
         for (id, task) in &self.tasks {
             // Do not echo the node's own status reports back to it.
             let known = old.tasks.get(id).is_some_and(|old| {
@@ -240,6 +251,7 @@ impl LocalAssignments {
                 }));
             }
         }
+
         let gone = old.tasks.keys().filter(|id| !self.tasks.contains_key(*id));
         changes.extend(gone.map(|id| Change::RemoveTask(id.to_string())));
         let gone = old.payloads.keys().filter(|id| !self.payloads.contains_key(*id));

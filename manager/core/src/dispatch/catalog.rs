@@ -135,7 +135,7 @@ impl Catalog {
         let containers = store.containers().map(|container| Key::Container(container.id));
         let payloads = store.payloads().map(|payload| Key::Payload(payload.id));
         let all = nodes.chain(networks).chain(services).chain(tasks).chain(containers);
-        let certificates = store.certificates().map(|one| Key::Certificate(one.id));
+        let certificates = store.certificates().map(|certificate| Key::Certificate(certificate.id));
         let all = all.chain(payloads).chain(certificates).chain([Key::Cluster(SingletonId)]);
         Update::new(&mut catalog, store).run(all.collect());
         catalog
@@ -159,54 +159,8 @@ impl Catalog {
         let mut update = Update::new(self, store);
         for event in events {
             touched.insert(event.key());
-            for object in event.objects() {
-                if let Object::Service(service) = object {
-                    touched.extend(forward_auth::linked_services(store, service).map(Key::Service));
-                }
-                // A promotion withdraws the endpoints on the old primary.
-                if let Object::Volume(volume) = object
-                    && volume.mirror.is_some()
-                {
-                    touched.extend(store.volume_tasks(volume.id).map(|task| Key::Task(task.id)));
-                }
-            }
-            // Task names can contain the name of the service or node.
-            match event {
-                Event::Put { old: Some(Object::Service(old)), new: Object::Service(new) }
-                    if old.spec.name != new.spec.name || old.short_name != new.short_name =>
-                {
-                    touched.extend(store.service_tasks(new.id).map(|task| Key::Task(task.id)));
-                }
-                Event::Put { old: Some(Object::Node(old)), new: Object::Node(new) }
-                    if old.spec.name != new.spec.name =>
-                {
-                    touched.extend(store.node_tasks(new.id).map(|task| Key::Task(task.id)));
-                }
-                Event::Put { old: Some(Object::Stack(old)), new: Object::Stack(new) }
-                    if old.cutover != new.cutover || old.maintenance != new.maintenance =>
-                {
-                    touched.extend(store.stack_services(new.id).map(|one| Key::Service(one.id)));
-                }
-                // Every peer carries the settings for encryption, cloud metadata, isolation, edge
-                // nodes and the dashboard.
-                Event::Put { old: Some(Object::Cluster(old)), new: Object::Cluster(new) }
-                    if old.state.encryption != new.state.encryption
-                        || old.state.spec != new.state.spec
-                        || has_dashboard(&old.state) != has_dashboard(&new.state)
-                        || old.state.edge_constraints != new.state.edge_constraints
-                        || old.state.recovery != new.state.recovery =>
-                {
-                    touched.extend(store.nodes().map(|node| Key::Node(node.id)));
-                }
-                _ => {}
-            }
+            add_dependents(store, event, &mut touched);
             update.observe_local(event);
-            // Tasks on a down node only receive connections if the service has no other endpoints.
-            if let Key::Node(id) = event.key()
-                && liveness_changed(event)
-            {
-                touched.extend(store.node_tasks(id).map(|task| Key::Task(task.id)));
-            }
         }
         update.run(touched)
     }
@@ -234,6 +188,60 @@ impl Catalog {
     }
 }
 
+/// Adds the other objects whose entries `event` may change to `touched`.
+fn add_dependents(store: &Store, event: &Event, touched: &mut BTreeSet<Key>) {
+    for object in event.objects() {
+        if let Object::Service(service) = object {
+            touched.extend(forward_auth::linked_services(store, service).map(Key::Service));
+        }
+        // A promotion withdraws the endpoints on the old primary.
+        if let Object::Volume(volume) = object
+            && volume.mirror.is_some()
+        {
+            touched.extend(store.volume_tasks(volume.id).map(|task| Key::Task(task.id)));
+        }
+    }
+
+    // Tasks on a down node only receive connections if the service has no other endpoints.
+    if let Key::Node(id) = event.key()
+        && liveness_changed(event)
+    {
+        touched.extend(store.node_tasks(id).map(|task| Key::Task(task.id)));
+    }
+
+    let Event::Put { old: Some(old), new } = event else { return };
+    match (old, new) {
+        // Task names can contain the name of the service or node.
+        (Object::Service(old), Object::Service(new))
+            if old.spec.name != new.spec.name || old.short_name != new.short_name =>
+        {
+            touched.extend(store.service_tasks(new.id).map(|task| Key::Task(task.id)));
+        }
+        (Object::Node(old), Object::Node(new)) if old.spec.name != new.spec.name => {
+            touched.extend(store.node_tasks(new.id).map(|task| Key::Task(task.id)));
+        }
+        (Object::Stack(old), Object::Stack(new))
+            if old.cutover != new.cutover || old.maintenance != new.maintenance =>
+        {
+            touched.extend(store.stack_services(new.id).map(|service| Key::Service(service.id)));
+        }
+        (Object::Cluster(old), Object::Cluster(new)) if changes_peers(&old.state, &new.state) => {
+            touched.extend(store.nodes().map(|node| Key::Node(node.id)));
+        }
+        _ => {}
+    }
+}
+
+/// Returns whether the settings that every peer carries have changed: those for encryption, cloud
+/// metadata, isolation, edge nodes and the dashboard.
+fn changes_peers(old: &ClusterState, new: &ClusterState) -> bool {
+    old.encryption != new.encryption
+        || old.spec != new.spec
+        || has_dashboard(old) != has_dashboard(new)
+        || old.edge_constraints != new.edge_constraints
+        || old.recovery != new.recovery
+}
+
 /// Working state for applying one commit to the catalog.
 struct Update<'a> {
     catalog: &'a mut Catalog,
@@ -258,6 +266,7 @@ impl<'a> Update<'a> {
             self.affected.all = true;
             touched.extend(self.store.nodes().map(|node| Key::Node(node.id)));
         }
+
         while let Some(key) = touched.pop_first() {
             match key {
                 Key::Node(id) => self.node(id),
@@ -310,6 +319,7 @@ impl<'a> Update<'a> {
             let tasks = self.store.service_tasks(new.id);
             tasks.filter_map(|task| task.node).for_each(|node| self.mark_node_changed(node));
         }
+
         // Tasks also carry their indirect dependencies.
         if let Event::Put { old: Some(Object::Service(old)), new: Object::Service(new) } = event
             && old.spec.depends_on != new.spec.depends_on
@@ -319,6 +329,7 @@ impl<'a> Update<'a> {
             let tasks = stack.chain([new]).flat_map(|service| store.service_tasks(service.id));
             tasks.filter_map(|task| task.node).for_each(|node| self.mark_node_changed(node));
         }
+
         for object in event.objects() {
             if let Object::Service(service) = object {
                 for node in standby::nodes(self.store, service) {
@@ -329,6 +340,7 @@ impl<'a> Update<'a> {
                 volume.nodes().for_each(|node| self.mark_node_changed(node));
             }
         }
+
         let Some((old, new)) = event.task() else { return };
         let version = |task: Option<&Task>| task.map(|task| task.meta.version);
         if version(old) != version(new)
@@ -361,6 +373,7 @@ impl<'a> Update<'a> {
             let first = Key::Container(ContainerId::from_bits(0));
             touched.extend(on_it.into_iter().flat_map(|entries| entries.keys_from(first)));
         }
+
         // A node knows its local networks even while they have no containers.
         let node = self.store.network(id).and_then(|network| network.node());
         self.set_holder(
@@ -381,6 +394,7 @@ impl<'a> Update<'a> {
             let tasks = self.store.service_tasks(id).filter(|task| is_placed(task));
             attached.extend(tasks.flat_map(|task| task_networks(self.store, task)));
         }
+
         let topics = topics(is_published, attached.iter().copied());
         let before = self.catalog.entry_topics.get(&key).cloned().unwrap_or_default();
         if topics != *before {
@@ -398,6 +412,7 @@ impl<'a> Update<'a> {
                 touched.insert(Key::Network(network));
             }
         }
+
         let change =
             service.map(|service| Change::Frontend(discovery::frontend(self.store, service)));
         self.publish(key, change, topics.into());
@@ -416,27 +431,33 @@ impl<'a> Update<'a> {
             touched.extend(holders.filter_map(|holder| moved_service(self.store, holder)));
             // Tasks in this task's network namespace lose its address with it.
             let neighbors = before.iter().flat_map(|old| self.store.node_tasks(old.node));
-            let joined = neighbors.filter(|one| one.colocated_tasks.iter().any(|to| to.task == id));
-            touched.extend(joined.map(|one| Key::Task(one.id)));
+            let joined =
+                neighbors.filter(|other| other.colocated_tasks.iter().any(|to| to.task == id));
+            touched.extend(joined.map(|other| Key::Task(other.id)));
         }
+
         let service = task.map(|task| task.service).or(before.and_then(|before| before.service));
         let Some(service) = service else { return };
         let is_reachable = task.is_some_and(|task| is_endpoint(task) && !self.store.is_lost(task));
         let is_lost = task.is_some_and(|task| {
             may_be_serving(task) && self.store.is_lost(task) && !self.store.has_failed_over(task)
         });
+
         let serving = self.catalog.serving.entry(service).or_default();
-        let had = !serving.reachable.is_empty();
+        let had_reachable = !serving.reachable.is_empty();
         insert_if(is_reachable, &mut serving.reachable, id);
         insert_if(is_lost, &mut serving.lost, id);
-        let has = !serving.reachable.is_empty();
-        if had != has {
+        let has_reachable = !serving.reachable.is_empty();
+        if had_reachable != has_reachable {
             touched.extend(serving.lost.iter().filter(|lost| **lost != id).copied().map(Key::Task));
         }
         if *serving == ServingTasks::default() {
             self.catalog.serving.remove(&service);
         }
-        let accepts = is_reachable || (is_lost && !has);
+
+        let is_last_resort = is_lost && !has_reachable;
+        let accepts = is_reachable || is_last_resort;
+
         let topics =
             self.catalog.entry_topics.get(&Key::Service(service)).cloned().unwrap_or_default();
         self.publish(
@@ -451,22 +472,27 @@ impl<'a> Update<'a> {
             Some(Object::Container(container)) => Some(container),
             _ => None,
         };
-        let networks: BTreeSet<NetworkId> =
-            container.iter().flat_map(|one| &one.networks).map(|held| held.network).collect();
-        let holder = container.as_ref().map(|one| {
+
+        let networks: BTreeSet<NetworkId> = container
+            .iter()
+            .flat_map(|container| &container.networks)
+            .map(|held| held.network)
+            .collect();
+        let holder = container.as_ref().map(|container| {
             let networks = networks.clone();
-            Holder { node: one.node, networks, service: None }
+            Holder { node: container.node, networks, service: None }
         });
         self.set_holder(key, holder);
+
         let is_published = networks.iter().any(|id| self.catalog.published.contains_key(id));
-        let change = container.map(|one| Change::Container((&*one).into()));
+        let change = container.map(|container| Change::Container((&*container).into()));
         self.publish(key, change, topics(is_published, networks).into());
     }
 
     /// Publishes cluster-wide registry credentials. Other payloads only go to nodes whose tasks use
     /// them.
     fn payload(&mut self, id: PayloadId) {
-        let login = self.store.payload(id).filter(|one| one.kind() == PayloadKind::Login);
+        let login = self.store.payload(id).filter(|payload| payload.kind() == PayloadKind::Login);
         let topics: BTreeSet<Topic> = login.map(|_| Topic::RegistryAuths).into_iter().collect();
         let change = login.map(|login| Change::Payload((&**login).into()));
         self.publish(Key::Payload(id), change, topics.into());
@@ -535,6 +561,7 @@ impl<'a> Update<'a> {
         let change = change.filter(|_| !topics.is_empty());
         let encoded = |change| AssignmentChange { change: Some(change) }.encode_to_vec();
         let entry = change.map(|change| Entry::new(encoded(change).into()));
+
         let version = self.store.version();
         for topic in before.union(&topics) {
             let entries = self.catalog.topics.entry(*topic);
@@ -552,10 +579,10 @@ impl<'a> Update<'a> {
     }
 }
 
-fn insert_if<T: Ord + Clone>(is_in: bool, set: &mut OrdSet<T>, one: T) {
+fn insert_if<T: Ord + Clone>(is_in: bool, set: &mut OrdSet<T>, value: T) {
     match is_in {
-        true => drop(set.insert(one)),
-        false => drop(set.remove(&one)),
+        true => drop(set.insert(value)),
+        false => drop(set.remove(&value)),
     }
 }
 
@@ -610,7 +637,10 @@ fn peer(store: &Store, node: &Node) -> Peer {
     Peer {
         node_id: node.id.to_string(),
         address,
-        overlay_address: node.overlay_address.map(|one| one.to_string()).unwrap_or_default(),
+        overlay_address: node
+            .overlay_address
+            .map(|address| address.to_string())
+            .unwrap_or_default(),
         host_addresses: node.status.host_addresses.clone(),
         heartbeat_expired: is_down(node),
         encryption,

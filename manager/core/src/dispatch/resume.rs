@@ -32,7 +32,7 @@ impl Digest {
     /// Hashes a change. Ignores the status of a live task, which is not echoed back to its node.
     pub(crate) fn of(change: &AssignmentChange) -> Self {
         let is_live =
-            |task: &Task| task.status.as_ref().is_some_and(|one| !one.state().is_terminal());
+            |task: &Task| task.status.as_ref().is_some_and(|status| !status.state().is_terminal());
         Self::of_encoded(&match &change.change {
             Some(Change::Task(task)) if is_live(task) => {
                 let change = Some(Change::Task(Task { status: None, ..task.clone() }));
@@ -99,12 +99,14 @@ impl Received {
         let shared = message.shared.iter().map(|change| Digest::of_encoded(change));
         let digests: Vec<Digest> = message.changes.iter().map(Digest::of).chain(shared).collect();
         let mut message = message.decode_shared()?;
+
         let mut outdated = Vec::new();
         if message.full {
             *self = Self { epoch: message.epoch, ..Self::default() };
         } else if message.sequence == 1 {
             outdated = self.take_outdated(&std::mem::take(&mut message.outdated));
         }
+
         for (change, digest) in message.changes.iter().zip(digests) {
             let Some((kind, id, exists)) = change.change.as_ref().map(subject) else { continue };
             match exists {
@@ -112,6 +114,7 @@ impl Received {
                 false => self.digests.remove(&(kind, id.into())),
             };
         }
+
         let removed = outdated.into_iter().filter(|key| !self.digests.contains_key(key));
         message.changes.extend(removed.map(|key| AssignmentChange { change: Some(removal(key)) }));
         Ok(message)

@@ -108,9 +108,9 @@ impl Session {
         for task in next.newly_stopping(&self.known) {
             let version = store.task(task).map_or(0, |task| task.meta.version);
             let first = DeferredStop { version, until: now + DRAIN_TIMEOUT };
-            let one = self.held.get(&task).copied().unwrap_or(first);
-            if now < one.until && !others_acked(one.version) {
-                held.insert(task, one);
+            let deferred = self.held.get(&task).copied().unwrap_or(first);
+            if now < deferred.until && !others_acked(deferred.version) {
+                held.insert(task, deferred);
             }
         }
         self.held = held;

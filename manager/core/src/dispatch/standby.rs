@@ -24,17 +24,18 @@ pub(super) fn services(store: &Store, node: NodeId) -> BTreeMap<ServiceId, &Serv
 /// Returns the nodes that may have a template of `service`.
 pub(super) fn nodes(store: &Store, service: &Service) -> Vec<NodeId> {
     let volumes =
-        with_sidecars(store, service).flat_map(|one| store.service_volumes(&one.spec.name));
+        with_sidecars(store, service).flat_map(|member| store.service_volumes(&member.spec.name));
     volumes.map(Arc::as_ref).filter_map(Volume::standby).collect()
 }
 
 /// Returns `service` and, if its stack has a mirror, the services that must run on the same node.
 fn with_sidecars<'a>(store: &'a Store, service: &'a Service) -> impl Iterator<Item = &'a Service> {
-    let joins = |one: &Service, other: &Service| {
-        one.spec.task().colocated_services().contains(&other.spec.name.as_str())
+    let joins = |sidecar: &Service, other: &Service| {
+        sidecar.spec.task().colocated_services().contains(&other.spec.name.as_str())
     };
     let stack = service.stack.and_then(|id| store.stack(id));
-    let stack = stack.filter(|stack| stack.spec.volumes.iter().any(|one| one.mirror_bytes > 0));
+    let stack =
+        stack.filter(|stack| stack.spec.volumes.iter().any(|volume| volume.mirror_bytes > 0));
     let others =
         stack.into_iter().flat_map(move |stack| store.stack_services(stack.id)).map(Arc::as_ref);
     others.filter(move |other| joins(service, other) || joins(other, service)).chain([service])
@@ -55,6 +56,7 @@ pub(super) fn template(store: &Store, service: &Service) -> v1::Task {
         mounts: spec.container().mounts.iter().filter(is_needed).cloned().collect(),
         ..ContainerSpec::default()
     };
+
     v1::Task {
         service_id: service.id.to_string(),
         service_name: service.spec.name.clone(),

@@ -24,17 +24,20 @@ pub fn sanitize_status(task: &Task, report: TaskStatus, now: SystemTime) -> Opti
     if state == TaskState::Remove {
         return None;
     }
+
     let since = report.since.map(|since| match system_time(&since) {
         since if since <= now => timestamp(since),
         _ if task.state() == state => task.status.since.unwrap_or_else(|| timestamp(now)),
         _ => timestamp(now),
     });
+
     // Accept only the port numbers, and only for ports that the node was meant to assign.
     let left = task.ports.iter().filter(|port| port.is_node_assigned());
     let picked = left.zip(report.ports.iter().map(|reported| reported.published_port));
     let picked = picked.filter(|(_, number)| (1..=u32::from(u16::MAX)).contains(number));
     let ports =
         picked.map(|(own, published_port)| PortSpec { published_port, ..own.clone() }).collect();
+
     let volumes = report.anonymous_volumes.iter().take(MAX_ANONYMOUS_VOLUMES);
     let routed_ports = report.routed_ports.iter().take(MAX_ROUTED_PORTS).map(|port| RoutedPort {
         other_ports: port.other_ports.iter().take(MAX_ROUTED_PORTS).copied().collect(),
@@ -43,6 +46,7 @@ pub fn sanitize_status(task: &Task, report: TaskStatus, now: SystemTime) -> Opti
             .collect(),
         ..*port
     });
+
     let is_compose = task.spec.semantics() == Semantics::Compose;
     Some(TaskStatus {
         since,

@@ -204,18 +204,21 @@ impl ImageLocations {
             self.cancel(node, query.blob);
         }
         let Some(position) = self.enqueue(node, query.blob) else { return Vec::new() };
+
         let host = self.nodes.get(&node).and_then(|member| member.host);
         let mut found: Vec<_> = self.candidates(query, position, random).into_iter().collect();
         // Prefer an idle distant node to a busy nearby node.
         let weigh = |(node, is_whole): &(NodeId, bool)| {
             let member = self.nodes.get(node).filter(|_| !query.avoid.contains(node))?;
-            let is_far = !member.host.zip(host).is_some_and(|(one, other)| is_near(one, other));
+            let is_far =
+                !member.host.zip(host).is_some_and(|(source, other)| is_near(source, other));
             Some((member.active_uploads / MAX_SOURCES, is_far, !is_whole, member.active_uploads))
         };
         found.retain(|found| found.0 != node && weigh(found).is_some());
         // Break ties randomly.
         found.sort_by_key(|found| (weigh(found), found.0.bits() ^ random));
         found.truncate(MAX_SOURCES);
+
         let from: Vec<NodeId> = found.into_iter().map(|(node, _)| node).collect();
         let mut sources = Vec::new();
         for node in &from {
@@ -242,6 +245,7 @@ impl ImageLocations {
             let some = holders.range(begin..).chain(holders.range(..begin)).take(MAX_CANDIDATES);
             found.extend(some.map(|node| (*node, true)));
         }
+
         let Some(queue) = self.queues.get(&query.blob) else { return found };
         let first = queue.first_key_value().map_or(position, |(first, _)| *first);
         let begin = first + u64::try_from(random % u128::from(position - first + 1)).unwrap_or(0);
@@ -271,6 +275,7 @@ impl ImageLocations {
             let oldest = oldest.map(|(blob, _)| *blob);
             oldest.into_iter().for_each(|blob| self.cancel(node, blob));
         }
+
         self.last += 1;
         let position = QueueEntry { node, complete: false, from: Vec::new() };
         self.queues.entry(blob).or_default().insert(self.last, position);
@@ -391,10 +396,10 @@ impl RequiredImages {
 }
 
 /// Returns whether two addresses are in the same /24 (IPv4) or /64 (IPv6).
-fn is_near(one: IpAddr, other: IpAddr) -> bool {
-    match (one, other) {
-        (IpAddr::V4(one), IpAddr::V4(other)) => one.octets()[..3] == other.octets()[..3],
-        (IpAddr::V6(one), IpAddr::V6(other)) => one.segments()[..4] == other.segments()[..4],
+fn is_near(first: IpAddr, second: IpAddr) -> bool {
+    match (first, second) {
+        (IpAddr::V4(first), IpAddr::V4(second)) => first.octets()[..3] == second.octets()[..3],
+        (IpAddr::V6(first), IpAddr::V6(second)) => first.segments()[..4] == second.segments()[..4],
         _ => false,
     }
 }

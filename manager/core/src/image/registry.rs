@@ -41,12 +41,13 @@ pub(crate) fn is_name(kind: PayloadKind, name: &str) -> bool {
 pub fn prune(store: &Store, changes: &mut Changes) -> Vec<String> {
     let of = |kind| store.payloads().filter(move |payload| payload.kind() == kind);
     let mut left: BTreeMap<&str, &Arc<Payload>> =
-        of(PayloadKind::Manifest).map(|one| (one.spec.name.as_str(), one)).collect();
+        of(PayloadKind::Manifest).map(|manifest| (manifest.spec.name.as_str(), manifest)).collect();
     let tagged: BTreeSet<String> = of(PayloadKind::Tag).filter_map(|tag| tagged(tag)).collect();
     let used = used(store);
     let is_named = |name: &str| {
         tagged.contains(name) || name.split_once('@').is_some_and(|(_, own)| used.contains(own))
     };
+
     let mut named: Vec<String> =
         left.keys().filter(|name| is_named(name)).map(|&name| name.to_owned()).collect();
     while let Some(name) = named.pop() {
@@ -54,13 +55,18 @@ pub fn prune(store: &Store, changes: &mut Changes) -> Vec<String> {
         let Some((repository, digest)) = name.split_once('@') else { continue };
         let inner = stays.spec.labels.get(MANIFESTS).map(String::as_str).unwrap_or_default();
         named.extend(inner.split_whitespace().map(|inner| format!("{repository}@{inner}")));
-        let is_referrer = |one: &Payload| {
-            one.spec.labels.get(SUBJECT).is_some_and(|subject| subject == digest)
-                && one.spec.name.starts_with(&format!("{repository}@"))
+        let is_referrer = |manifest: &Payload| {
+            manifest.spec.labels.get(SUBJECT).is_some_and(|subject| subject == digest)
+                && manifest.spec.name.starts_with(&format!("{repository}@"))
         };
-        named.extend(left.values().filter(|one| is_referrer(one)).map(|one| one.spec.name.clone()));
+        named.extend(
+            left.values()
+                .filter(|manifest| is_referrer(manifest))
+                .map(|manifest| manifest.spec.name.clone()),
+        );
     }
-    left.values().for_each(|one| changes.delete(&Object::Payload(Arc::clone(one))));
+
+    left.values().for_each(|manifest| changes.delete(&Object::Payload(Arc::clone(manifest))));
     left.into_keys().map(str::to_owned).collect()
 }
 

@@ -50,7 +50,7 @@ pub fn create(
 /// Records the removal of a local network and detaches its containers. Does nothing unless `node`
 /// has a local network with this ID.
 pub fn remove(store: &Store, node: NodeId, id: &str, context: &Context<'_>, changes: &mut Changes) {
-    if let Some(network) = store.local_networks(node).find(|one| one.id.to_string() == id) {
+    if let Some(network) = store.local_networks(node).find(|network| network.id.to_string() == id) {
         detach_containers(store, &[network.id].into(), context, changes);
         changes.delete(&Object::Network(Arc::clone(network)));
     }

@@ -67,9 +67,9 @@ fn hosts(store: &Store, service: &str) -> BTreeSet<NodeId> {
         if task.is_live() {
             hosts.insert(node);
         }
-        let this = (task.is_live(), task.order(), node);
-        let known = last.entry(task.slot).or_insert(this);
-        *known = this.max(*known);
+        let candidate = (task.is_live(), task.order(), node);
+        let known = last.entry(task.slot).or_insert(candidate);
+        *known = candidate.max(*known);
     }
     hosts.extend(last.into_values().map(|(_, _, node)| node));
     hosts
@@ -83,14 +83,14 @@ pub(crate) fn of<'a>(store: &'a Store, task: &'a Task) -> Vec<(&'a str, Option<&
 }
 
 /// Ranks a candidate provider task. Higher is better; `None` means unusable.
-fn rank(one: &Task, share: Share) -> Option<u8> {
+fn rank(task: &Task, share: Share) -> Option<u8> {
     use TaskState::{Complete, Failed, Running, Shutdown, Starting};
-    match (share, one.state()) {
+    match (share, task.state()) {
         // Prefer a task that should be running over one that may never start.
-        (Share::Namespaces, _) => one.is_live().then(|| u8::from(one.desired == Running)),
-        (Share::Volumes, _) if !is_in_service(one) => None,
+        (Share::Namespaces, _) => task.is_live().then(|| u8::from(task.desired == Running)),
+        (Share::Volumes, _) if !is_in_service(task) => None,
         (Share::Volumes, Starting | Running) => Some(2),
-        (Share::Volumes, _) if one.is_live() => Some(1),
+        (Share::Volumes, _) if task.is_live() => Some(1),
         // A terminated task's volumes remain until its successor inherits them.
         (Share::Volumes, Complete | Failed | Shutdown) => Some(0),
         (Share::Volumes, _) => None,
@@ -105,21 +105,21 @@ fn by_slot<'a>(
     share: Share,
 ) -> BTreeMap<Slot, &'a Arc<Task>> {
     let mut by_slot = BTreeMap::new();
-    for one in store.service_tasks(service.id) {
-        let is_near = task.pinned_node.is_none() || task.pinned_node == one.node;
-        if one.node.is_some()
+    for provider in store.service_tasks(service.id) {
+        let is_near = task.pinned_node.is_none() || task.pinned_node == provider.node;
+        if provider.node.is_some()
             && is_near
-            && !store.is_lost(one)
-            && let Some(rank) = rank(one, share)
+            && !store.is_lost(provider)
+            && let Some(rank) = rank(provider, share)
         {
-            let rank = (rank, one.order());
-            let best = by_slot.entry(one.slot).or_insert((rank, one));
+            let rank = (rank, provider.order());
+            let best = by_slot.entry(provider.slot).or_insert((rank, provider));
             if rank > best.0 {
-                *best = (rank, one);
+                *best = (rank, provider);
             }
         }
     }
-    by_slot.into_iter().map(|(slot, (_, one))| (slot, one)).collect()
+    by_slot.into_iter().map(|(slot, (_, provider))| (slot, provider)).collect()
 }
 
 /// Selects the provider with the same slot number, or `None` while that slot is pending. If the
@@ -150,9 +150,9 @@ fn successor<'a>(store: &'a Store, task: &Task, of: &ColocatedTask) -> Option<&'
 fn has_slot(store: &Store, service: &Service, slot: Slot) -> bool {
     // A global service's lost task is never replaced, and its node may never return.
     let is_kept =
-        |one: &&Arc<Task>| is_in_service(one) && !(service.is_global() && store.is_lost(one));
+        |task: &&Arc<Task>| is_in_service(task) && !(service.is_global() && store.is_lost(task));
     let kept = store.service_tasks(service.id).filter(is_kept);
-    let slots: BTreeSet<Slot> = kept.map(|one| one.slot).collect();
+    let slots: BTreeSet<Slot> = kept.map(|task| task.slot).collect();
     let is_pending = match service.mode() {
         ServiceMode::Replicated(replicas) => slot.0 <= replicas && (slots.len() as u64) < replicas,
         _ => false,
@@ -164,17 +164,23 @@ fn has_slot(store: &Store, service: &Service, slot: Slot) -> bool {
 /// going away, or it had no task when `task` was scheduled and has one now.
 pub(crate) fn stale_provider<'a>(store: &Store, task: &'a Task) -> Option<&'a str> {
     let namespaces = task.spec.namespace_services();
-    let is_there = |one: &&ColocatedTask| {
-        let is_live = store.task(one.task).is_some_and(|other| other.is_live());
-        let has_volumes =
-            || !namespaces.contains(&one.service.as_str()) && volumes_inherited(store, task, one);
+    let is_there = |colocated: &&ColocatedTask| {
+        let is_live = store.task(colocated.task).is_some_and(|other| other.is_live());
+        let has_volumes = || {
+            !namespaces.contains(&colocated.service.as_str())
+                && volumes_inherited(store, task, colocated)
+        };
         is_live || has_volumes()
     };
-    let gone =
-        task.colocated_tasks.iter().find(|one| !is_there(one)).map(|one| one.service.as_str());
+
+    let gone = task
+        .colocated_tasks
+        .iter()
+        .find(|colocated| !is_there(colocated))
+        .map(|colocated| colocated.service.as_str());
     let has_appeared = |service: &&str| {
         task.node.is_some()
-            && task.colocated_tasks.iter().all(|one| one.service != *service)
+            && task.colocated_tasks.iter().all(|colocated| colocated.service != *service)
             && choose(store, task, service, Share::Volumes).is_some()
     };
     gone.or_else(|| {
@@ -189,11 +195,13 @@ fn volumes_inherited(store: &Store, task: &Task, ended: &ColocatedTask) -> bool 
     let Some(next) = successor(store, task, ended) else { return false };
     let is_of_run = |ended: &Arc<Task>| ended.job_iteration == next.job_iteration;
     let same_run = !service.is_job() || store.task(ended.task).is_some_and(is_of_run);
+
     let since = store.task(ended.task).map_or(task.order(), |ended| ended.order());
-    let mut later =
-        store.service_tasks(service.id).filter(|one| one.slot == ended.slot && one.order() > since);
+    let mut later = store
+        .service_tasks(service.id)
+        .filter(|other| other.slot == ended.slot && other.order() > since);
     // The slot was removed and recreated in the meantime.
-    let slot_recreated = later.any(|one| one.predecessors.is_empty());
+    let slot_recreated = later.any(|other| other.predecessors.is_empty());
     next.id == ended.task || (next.node == task.node && same_run && !slot_recreated)
 }
 
@@ -206,22 +214,25 @@ pub(crate) fn waiting_reason(
 ) -> Option<String> {
     let companion = |service: &str, share: Share| {
         let task = task?;
-        let known = task.colocated_tasks.iter().find(|one| one.service == service);
+        let known = task.colocated_tasks.iter().find(|colocated| colocated.service == service);
         let companion = match (share, known) {
             (Share::Namespaces, known) => store.task(known?.task),
             // The original provider may have been replaced.
             (Share::Volumes, Some(known)) => successor(store, task, known),
             (Share::Volumes, None) => choose(store, task, service, share),
         };
-        companion.filter(|one| one.node == task.node)
+        companion.filter(|provider| provider.node == task.node)
     };
+
     let has_container = |(service, share): &(&str, Share)| {
-        companion(service, *share).is_some_and(|one| match one.state() {
-            TaskState::Running => *share == Share::Volumes || !one.status.is_stopped_manually(),
-            TaskState::Starting => one.status.pid != 0,
+        companion(service, *share).is_some_and(|provider| match provider.state() {
+            TaskState::Running => {
+                *share == Share::Volumes || !provider.status.is_stopped_manually()
+            }
+            TaskState::Starting => provider.status.pid != 0,
             state => *share == Share::Volumes && state.is_terminal(),
         })
     };
-    let missing = shared(store, spec).into_iter().find(|one| !has_container(one));
+    let missing = shared(store, spec).into_iter().find(|provider| !has_container(provider));
     missing.map(|(service, _)| format!("waiting for the container of {service}"))
 }

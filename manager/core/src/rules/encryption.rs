@@ -68,9 +68,11 @@ pub fn new_setting(mode: EncryptionMode, key_generation: u64) -> ClusterEncrypti
 /// Refuses to turn encryption off while a network or a mirrored volume requires it.
 pub fn switch(store: &Store, on: bool) -> Result<ClusterEncryption, EncryptionError> {
     let old = setting(store);
-    if !on && let Some(volume) = store.mirrored_volumes().find(|one| one.standby().is_some()) {
+    if !on && let Some(volume) = store.mirrored_volumes().find(|volume| volume.standby().is_some())
+    {
         return Err(EncryptionError::Mirrored(volume.name.clone()));
     }
+
     match (on, old.mode()) {
         // New keys invalidate the reports from earlier attempts.
         (true, EncryptionMode::Off) => {
@@ -99,10 +101,13 @@ pub fn rotate(store: &Store) -> Result<ClusterEncryption, EncryptionError> {
 pub fn conclude(store: &Store, has_timed_out: bool) -> Option<ClusterEncryption> {
     let old = stored(store).filter(|old| old.mode() == EncryptionMode::Verifying)?;
     let errors = collect(store, |node| {
-        current_report(old, node).map(|one| one.error.clone()).filter(|error| !error.is_empty())
+        current_report(old, node)
+            .map(|report| report.error.clone())
+            .filter(|error| !error.is_empty())
     });
     let is_final = has_timed_out || !errors.is_empty();
     let failures = if errors.is_empty() { blockers(store) } else { errors };
+
     if failures.is_empty() {
         // Without a ready node, nothing has been verified.
         let is_verified = store.nodes().any(|node| node.status.state() == NodeState::Ready);
@@ -138,7 +143,9 @@ fn collect(store: &Store, reason: impl Fn(&Node) -> Option<String>) -> Vec<Encry
 /// Returns the node's report if it refers to `setting`.
 fn current_report<'a>(setting: &ClusterEncryption, node: &'a Node) -> Option<&'a NodeEncryption> {
     let report = node.status.encryption.as_ref();
-    report.filter(|one| (one.mode, one.key_generation) == (setting.mode, setting.key_generation))
+    report.filter(|report| {
+        (report.mode, report.key_generation) == (setting.mode, setting.key_generation)
+    })
 }
 
 /// Validates a node's report and returns the value to store.
@@ -156,6 +163,7 @@ pub(crate) fn sanitize(store: &Store, node: &Node, new: &NodeEncryption) -> Opti
         "" if !is_valid => "invalid or duplicate key; run \"ctl cluster rotate-network-keys\"",
         error => error,
     };
+
     let peers = new.unverified_peers.iter().take(MAX_UNVERIFIED_PEERS);
     Some(NodeEncryption {
         public_key: if is_valid { new.public_key.clone() } else { Vec::new() },
@@ -181,7 +189,8 @@ pub(crate) fn peer(store: &Store, node: &Node) -> Option<PeerEncryption> {
 /// Returns whether tasks with this spec can only run on nodes that can encrypt.
 pub(crate) fn is_needed_by(store: &Store, spec: &TaskSpec) -> bool {
     let attached = spec.networks.iter();
-    let mut networks = attached.filter_map(|one| store.network(one.network_id.parse().ok()?));
+    let mut networks =
+        attached.filter_map(|attachment| store.network(attachment.network_id.parse().ok()?));
     is_on(store) && networks.any(|network| network.spec.lan.is_none())
 }
 

@@ -29,7 +29,7 @@ pub fn all(store: &Store) -> &[FloatingAddress] {
 /// Returns whether `address`, in canonical form, is a floating address.
 #[must_use]
 pub fn contains(store: &Store, address: &str) -> bool {
-    all(store).iter().any(|one| one.address == address)
+    all(store).iter().any(|floating| floating.address == address)
 }
 
 /// Returns the webhook that moves the addresses.
@@ -40,16 +40,16 @@ pub fn webhook(store: &Store) -> Option<&AddressWebhook> {
 
 /// Returns the ingress settings for the nodes, with the assignments.
 pub(crate) fn node_settings(state: &IngressState) -> Option<IngressSettings> {
-    let assignments = state.addresses.iter().map(|one| AddressAssignment {
-        address: one.address.clone(),
-        node_id: one.node_id.clone(),
-        generation: one.generation,
-        key: one.key.clone(),
+    let assignments = state.addresses.iter().map(|floating| AddressAssignment {
+        address: floating.address.clone(),
+        node_id: floating.node_id.clone(),
+        generation: floating.generation,
+        key: floating.key.clone(),
         // Nodes do not probe a routed address. The webhook verifies each move instead, and former
         // holders keep the address until then.
         unverified: match state.address_webhook {
-            Some(_) => one.confirmed_generation != one.generation,
-            None => one.unverified,
+            Some(_) => floating.confirmed_generation != floating.generation,
+            None => floating.unverified,
         },
         routed: state.address_webhook.is_some(),
     });
@@ -63,9 +63,9 @@ pub(crate) fn node_settings(state: &IngressState) -> Option<IngressSettings> {
 /// Keeps a restored cluster from taking the addresses of its original. Without a generation, a
 /// surviving node keeps what it holds.
 pub(crate) fn suspend(state: &mut ClusterState) {
-    for one in state.ingress.iter_mut().flat_map(|ingress| &mut ingress.addresses) {
-        let address = std::mem::take(&mut one.address);
-        *one = FloatingAddress { address, suspended: true, ..FloatingAddress::default() };
+    for floating in state.ingress.iter_mut().flat_map(|ingress| &mut ingress.addresses) {
+        let address = std::mem::take(&mut floating.address);
+        *floating = FloatingAddress { address, suspended: true, ..FloatingAddress::default() };
     }
 }
 
@@ -73,9 +73,12 @@ pub(crate) fn suspend(state: &mut ClusterState) {
 pub(crate) fn sanitize(store: &Store, reports: &[AddressReport]) -> Vec<AddressReport> {
     let known = all(store)
         .iter()
-        .filter_map(|one| reports.iter().find(|report| report.address == one.address));
+        .filter_map(|floating| reports.iter().find(|report| report.address == floating.address));
     known
-        .map(|one| AddressReport { error: truncate(&one.error, MAX_TEXT_LEN), ..one.clone() })
+        .map(|report| AddressReport {
+            error: truncate(&report.error, MAX_TEXT_LEN),
+            ..report.clone()
+        })
         .collect()
 }
 

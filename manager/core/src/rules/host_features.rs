@@ -51,8 +51,11 @@ pub(crate) fn required(
     if spec.container().userns_mode == "remapped" {
         features.insert(HostFeature::UserNamespaces);
     }
+
     let find = |id: NetworkId| new.get(&id).copied().or_else(|| Some(&*store.network(id)?.spec));
-    for network in spec.networks.iter().filter_map(|one| find(one.network_id.parse().ok()?)) {
+    for network in
+        spec.networks.iter().filter_map(|attached| find(attached.network_id.parse().ok()?))
+    {
         features.extend(network.enable_ipv6.then_some(HostFeature::Ipv6));
         features.extend(match &network.lan {
             Some(lan) if lan.driver == "ipvlan" => Some(HostFeature::Ipvlan),
@@ -115,7 +118,8 @@ pub fn status_notes(store: &Store) -> Vec<String> {
     let used = in_use(store);
     let mut groups: BTreeMap<String, Vec<&Node>> = BTreeMap::new();
     for node in store.nodes().filter(|node| node.is_connected()) {
-        let (mut missing, mut texts) = (Vec::new(), BTreeSet::new());
+        let mut missing = Vec::new();
+        let mut texts = BTreeSet::new();
         for note in node.status.findings().iter().filter(|found| is_note(store, node, found)) {
             match note.feature() {
                 HostFeature::Unspecified => texts.extend([note.problem.clone()]),
@@ -128,6 +132,7 @@ pub fn status_notes(store: &Store) -> Vec<String> {
         texts.extend((!missing.is_empty()).then(|| format!("missing {}", missing.join(", "))));
         texts.into_iter().for_each(|text| groups.entry(text).or_default().push(node));
     }
+
     let shown =
         groups.iter().take(MAX_NOTES).map(|(text, nodes)| format!("{}: {text}", name_nodes(nodes)));
     let rest = (groups.len() > MAX_NOTES).then(|| "there are more notes about hosts".to_owned());

@@ -7,7 +7,10 @@ use crate::store::{Node, Store};
 
 fn findings(node: &Node) -> impl Iterator<Item = &Finding> {
     let is_up = node.status.state() != NodeState::Down;
-    node.status.findings().iter().filter(move |one| is_up && one.check() == HostCheck::Firewall)
+    node.status
+        .findings()
+        .iter()
+        .filter(move |finding| is_up && finding.check() == HostCheck::Firewall)
 }
 
 /// Returns the finding that a firewall on the node blocks `port`, such as `443/tcp`.
@@ -27,6 +30,8 @@ pub(crate) fn is_blocked_everywhere(store: &Store, port: &str) -> bool {
 /// show them.
 pub fn container_errors(node: &Node) -> impl Iterator<Item = String> {
     findings(node)
-        .filter(|one| one.severity() == FindingSeverity::Error && one.blocked_ports.is_empty())
-        .map(|one| format!("node {}: {}", node.spec.name, one.summary()))
+        .filter(|finding| {
+            finding.severity() == FindingSeverity::Error && finding.blocked_ports.is_empty()
+        })
+        .map(|finding| format!("node {}: {}", node.spec.name, finding.summary()))
 }

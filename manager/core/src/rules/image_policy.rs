@@ -86,7 +86,8 @@ pub(crate) fn next_window(policy: &ImageUpdatePolicy, now: SystemTime) -> Option
     if policy.schedule.is_empty() {
         return None;
     }
-    let start = schedule(policy).ok().and_then(|one| one.after(now - window_length(policy)));
+    let start =
+        schedule(policy).ok().and_then(|schedule| schedule.after(now - window_length(policy)));
     // The window stays closed on a leader that does not know the time zone.
     Some(start.unwrap_or(now + MAX_PERIOD)).filter(|start| *start > now)
 }
@@ -115,16 +116,18 @@ pub(crate) fn of(service: &Service) -> Option<&ImageUpdatePolicy> {
 pub(crate) fn rejection<'a>(service: &'a Service, digest: &str) -> Option<&'a RejectedImage> {
     let status = &service.image_update;
     let alias = if digest == status.digest { status.same_as.as_str() } else { digest };
-    let mut active = status.rejected.iter().filter(|one| one.reason() != ImageRejection::Expired);
-    active.find(|one| one.digest == digest || one.digest == alias)
+    let mut active =
+        status.rejected.iter().filter(|image| image.reason() != ImageRejection::Expired);
+    active.find(|image| image.digest == digest || image.digest == alias)
 }
 
 /// Returns how the image of a service with a policy relates to its tag.
 pub(crate) fn state(store: &Store, service: &Service) -> ImageUpdateState {
     let status = &service.image_update;
     let rollout = service.stack.and_then(|id| store.stack(id)?.rollout.as_ref());
-    let mut images = rollout.iter().filter(|one| one.is_active()).flat_map(|one| &one.images);
-    if images.any(|one| one.service_id == service.id.to_string()) {
+    let mut images =
+        rollout.iter().filter(|rollout| rollout.is_active()).flat_map(|rollout| &rollout.images);
+    if images.any(|image| image.service_id == service.id.to_string()) {
         ImageUpdateState::Updating
     } else if is_local(&service.spec) || !status.error.is_empty() {
         ImageUpdateState::Error
@@ -151,7 +154,7 @@ pub(crate) fn track(old: &Service, new: &mut Service, context: &Context<'_>) {
         return;
     }
     let mut rejected = std::mem::take(&mut new.image_update.rejected);
-    rejected.retain(|one| one.digest != digest(&new.spec));
+    rejected.retain(|image| image.digest != digest(&new.spec));
     *new.image_update = ImageUpdateStatus { rejected, ..ImageUpdateStatus::default() };
     if leaves_digest(old, new) {
         reject(new, digest(&old.spec), ImageRejection::Replaced, "", context);
@@ -187,16 +190,17 @@ pub(crate) fn reject_latest(service: &mut Service, context: &Context<'_>) {
 pub(crate) fn review_rejections(service: &mut Service, now: SystemTime) {
     // The tag has left these digests too. If it returns to one, that is the publisher's rollback.
     if is_current(service) {
-        service.image_update.rejected.retain(|one| one.reason() != ImageRejection::Replaced);
+        service.image_update.rejected.retain(|image| image.reason() != ImageRejection::Replaced);
     }
+
     let status = &mut *service.image_update;
-    for one in &mut status.rejected {
-        if one.digest == NEXT_DIGEST {
-            one.digest.clone_from(&status.digest);
+    for image in &mut status.rejected {
+        if image.digest == NEXT_DIGEST {
+            image.digest.clone_from(&status.digest);
         }
-        let is_old = one.rejected_at.is_some_and(|at| system_time(&at) + RETRY_DELAY <= now);
-        if is_old && one.reason() == ImageRejection::NotStarted {
-            one.set_reason(ImageRejection::Expired);
+        let is_old = image.rejected_at.is_some_and(|at| system_time(&at) + RETRY_DELAY <= now);
+        if is_old && image.reason() == ImageRejection::NotStarted {
+            image.set_reason(ImageRejection::Expired);
         }
     }
 }
@@ -213,7 +217,7 @@ pub(crate) fn reject(
     if reason != ImageRejection::Replaced && status.digest.is_empty() {
         digest.clone_into(&mut status.digest);
     }
-    status.rejected.retain(|one| one.digest != digest);
+    status.rejected.retain(|image| image.digest != digest);
     status.rejected.push(RejectedImage {
         digest: digest.to_owned(),
         reason: reason.into(),

@@ -37,7 +37,11 @@ pub fn service<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<Service>, Loo
     let by_id = name.parse().ok().and_then(|id| store.service(id));
     match by_id.or_else(|| store.service_by_name(name)) {
         Some(service) => Ok(service),
-        None => by_id_prefix("service", name, store.services().map(|s| (s.id.to_string(), s))),
+        None => by_id_prefix(
+            "service",
+            name,
+            store.services().map(|service| (service.id.to_string(), service)),
+        ),
     }
 }
 
@@ -62,9 +66,11 @@ pub fn network<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<Network>, Loo
     let by_id = by_id.filter(|network| network.node().is_none());
     match by_id.or_else(|| store.network_by_name(name)) {
         Some(network) => Ok(network),
-        None => {
-            by_id_prefix("network", name, store.cluster_networks().map(|n| (n.id.to_string(), n)))
-        }
+        None => by_id_prefix(
+            "network",
+            name,
+            store.cluster_networks().map(|network| (network.id.to_string(), network)),
+        ),
     }
 }
 
@@ -97,7 +103,7 @@ pub fn node<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<Node>, LookupErr
     let by_id = name.parse().ok().and_then(|id| store.node(id));
     match by_id.or_else(|| store.node_by_name(name)) {
         Some(node) => Ok(node),
-        None => by_id_prefix("node", name, store.nodes().map(|n| (n.id.to_string(), n))),
+        None => by_id_prefix("node", name, store.nodes().map(|node| (node.id.to_string(), node))),
     }
 }
 
@@ -139,7 +145,7 @@ pub fn task<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<Task>, LookupErr
         None if is_service_name(store, name) => {
             Err(LookupError::Missing { kind: "task", name: name.to_owned() })
         }
-        None => by_id_prefix("task", name, store.tasks().map(|t| (t.id.to_string(), t))),
+        None => by_id_prefix("task", name, store.tasks().map(|task| (task.id.to_string(), task))),
     }
 }
 

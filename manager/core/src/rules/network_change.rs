@@ -23,18 +23,21 @@ pub(crate) fn needs_recreation(store: &Store, network: &Network, spec: &NetworkS
         !requested.is_empty() && current != requested.parse().ok().map(|net: IpNet| net.trunc())
     };
     let new = Network { spec: Arc::new(spec.clone()), ..network.clone() };
-    let is_held = |one: &IpAddr| store.address_holder(network.id, *one).is_some();
+    let is_held = |address: &IpAddr| store.address_holder(network.id, *address).is_some();
     let gateway6 = network.gateway.and_then(|gateway| network.ipv6_for(gateway));
     let new_gateway6 = dual_stack::gateway(spec);
+    let moves_gateway = !spec.gateway.is_empty() && network.gateway != spec.gateway.parse().ok();
+    let moves_gateway6 = dual_stack::gateway(&network.spec) != new_gateway6
+        && new_gateway6.is_some_and(|new| Some(new) != gateway6);
+
     differs(network.subnet, &spec.subnet)
         || differs(network.subnet6.map(IpNet::V6), &spec.subnet6)
-        || (!spec.gateway.is_empty() && network.gateway != spec.gateway.parse().ok())
+        || moves_gateway
+        || moves_gateway6
         || network.spec.enable_ipv6 != spec.enable_ipv6
         || network.spec.lan != spec.lan
         || network.spec.ip_range6 != spec.ip_range6
         || network.spec.bridge().disable_icc != spec.bridge().disable_icc
-        || (dual_stack::gateway(&network.spec) != new_gateway6
-            && new_gateway6.is_some_and(|new| Some(new) != gateway6))
         || network.remapped_by(&new).iter().any(is_held)
 }
 
@@ -49,7 +52,8 @@ pub(crate) fn pending_spec<'a>(store: &'a Store, network: &Network) -> Option<&'
 /// Returns a network of the service that is about to be recreated, if any.
 pub(crate) fn pending_for<'a>(store: &'a Store, service: &Service) -> Option<&'a Arc<Network>> {
     let attached = service.spec.task.iter().flat_map(|task| &task.networks);
-    let mut networks = attached.filter_map(|one| store.network(one.network_id.parse().ok()?));
+    let mut networks =
+        attached.filter_map(|attachment| store.network(attachment.network_id.parse().ok()?));
     networks.find(|network| pending_spec(store, network).is_some())
 }
 
@@ -80,7 +84,7 @@ pub(crate) fn detach_containers(
     changes: &mut Changes,
 ) {
     let is_gone = |held: &Attachment| gone.contains(&held.network);
-    for container in store.containers().filter(|one| one.networks.iter().any(is_gone)) {
+    for container in store.containers().filter(|container| container.networks.iter().any(is_gone)) {
         let mut left = (**container).clone();
         left.networks.retain(|held| !is_gone(held));
         match left.networks.is_empty() {

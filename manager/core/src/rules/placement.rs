@@ -122,7 +122,9 @@ impl PlacementRules {
         {
             return Some(Violation::Constraint(text.clone()));
         }
-        let runs = |one: &Platform| node.description.platform.iter().any(|own| own.can_run(one));
+
+        let runs =
+            |platform: &Platform| node.description.platform.iter().any(|own| own.can_run(platform));
         let fits = |platforms: &[Platform]| platforms.is_empty() || platforms.iter().any(runs);
         if !fits(&self.platforms) {
             return Some(Violation::Platform);

@@ -71,7 +71,7 @@ fn version_of_web(store: &Store) -> u64 {
 }
 
 fn versions(store: &Store) -> Vec<u64> {
-    store.payload_versions(PayloadKind::Secret, "key").map(|one| one.number).collect()
+    store.payload_versions(PayloadKind::Secret, "key").map(|version| version.number).collect()
 }
 
 #[test]
@@ -193,7 +193,8 @@ fn removal_deletes_referencing_revisions() {
     let done = Service { update, ..web(&cluster.store) };
     cluster.put(done);
     remove(&mut cluster).unwrap();
-    let left: Vec<u64> = cluster.store.revisions(service.id).map(|one| one.id.number).collect();
+    let left: Vec<u64> =
+        cluster.store.revisions(service.id).map(|revision| revision.id.number).collect();
     assert_eq!((left, versions(&cluster.store)), (vec![2], vec![]));
 }
 

@@ -52,13 +52,16 @@ impl Store {
         };
         let prefix = stack.map(|stack| format!("{}_", stack.spec.name)).unwrap_or_default();
         self.service_by_name(&format!("{prefix}{name}")).filter(|found| {
-            !found.removing && found.stack == stack.map(|one| one.id) && &*found.short_name == name
+            !found.removing
+                && found.stack == stack.map(|stack| stack.id)
+                && &*found.short_name == name
         })
     }
 
     /// Returns the services whose routes may name `auth`, which need not exist any more.
     pub(crate) fn possible_auth_users(&self, auth: &Service) -> Vec<ServiceId> {
-        let (index, mut users) = (&self.indexes.auth_users.0, Vec::new());
+        let index = &self.indexes.auth_users.0;
+        let mut users = Vec::new();
         if index.is_empty() {
             return users;
         }
@@ -77,7 +80,8 @@ impl Store {
         for user in self.possible_auth_users(auth).into_iter().filter_map(|id| self.service(id)) {
             for route in user.routes() {
                 if self.auth_service(user, route).is_some_and(|found| found.id == auth.id)
-                    && let Some(target) = route.forward_auth.as_ref().and_then(|one| one.target())
+                    && let Some(target) =
+                        route.forward_auth.as_ref().and_then(|settings| settings.target())
                     && !targets.contains(&target)
                 {
                     targets.push(target);

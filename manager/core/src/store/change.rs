@@ -251,7 +251,8 @@ impl Changes {
 
     /// Withdraws the pending write of a volume record, so that it can be changed and written again.
     pub(crate) fn take_volume(&mut self, id: shoal_proto::VolumeId) -> Option<super::Volume> {
-        let index = self.list.iter().position(|one| one.changed() == Some(Key::Volume(id)))?;
+        let index =
+            self.list.iter().position(|change| change.changed() == Some(Key::Volume(id)))?;
         let Change::Put { object: Object::Volume(volume), .. } = &self.list[index] else {
             return None;
         };
@@ -270,7 +271,8 @@ impl Changes {
 
     /// Withdraws the pending writes of the objects for which `is_withdrawn` returns `true`.
     pub(crate) fn withdraw(&mut self, is_withdrawn: impl Fn(&Object) -> bool) {
-        self.list.retain(|one| !matches!(one, Change::Put { object, .. } if is_withdrawn(object)));
+        self.list
+            .retain(|change| !matches!(change, Change::Put { object, .. } if is_withdrawn(object)));
     }
 
     /// Deletes an object, provided that its version is unchanged.

@@ -89,7 +89,10 @@ impl From<&Node> for v1::Node {
             description: Some(node.description.clone()),
             status: Some(node.status.clone()),
             raft_id: node.raft_id.map_or(0, NonZeroU64::get),
-            overlay_address: node.overlay_address.map(|one| one.to_string()).unwrap_or_default(),
+            overlay_address: node
+                .overlay_address
+                .map(|address| address.to_string())
+                .unwrap_or_default(),
             // The control API fills in the remaining fields.
             ..Self::default()
         }
@@ -301,25 +304,33 @@ impl Task {
 }
 
 impl From<&ColocatedTask> for v1::ColocatedTask {
-    fn from(one: &ColocatedTask) -> Self {
-        Self { service: one.service.clone(), task_id: one.task.to_string(), slot: one.slot.0 }
+    fn from(colocated: &ColocatedTask) -> Self {
+        Self {
+            service: colocated.service.clone(),
+            task_id: colocated.task.to_string(),
+            slot: colocated.slot.0,
+        }
     }
 }
 
 impl TryFrom<v1::ColocatedTask> for ColocatedTask {
     type Error = ConvertError;
 
-    fn try_from(one: v1::ColocatedTask) -> Result<Self, ConvertError> {
-        Ok(Self { service: one.service, task: one.task_id.parse()?, slot: Slot(one.slot) })
+    fn try_from(colocated: v1::ColocatedTask) -> Result<Self, ConvertError> {
+        Ok(Self {
+            service: colocated.service,
+            task: colocated.task_id.parse()?,
+            slot: Slot(colocated.slot),
+        })
     }
 }
 
 impl From<&Predecessor> for v1::Predecessor {
-    fn from(one: &Predecessor) -> Self {
+    fn from(predecessor: &Predecessor) -> Self {
         Self {
-            task_id: one.task.to_string(),
-            same_spec: one.same_spec,
-            start_first: one.start_first,
+            task_id: predecessor.task.to_string(),
+            same_spec: predecessor.same_spec,
+            start_first: predecessor.start_first,
         }
     }
 }
@@ -327,11 +338,11 @@ impl From<&Predecessor> for v1::Predecessor {
 impl TryFrom<v1::Predecessor> for Predecessor {
     type Error = ConvertError;
 
-    fn try_from(one: v1::Predecessor) -> Result<Self, ConvertError> {
+    fn try_from(predecessor: v1::Predecessor) -> Result<Self, ConvertError> {
         Ok(Self {
-            task: one.task_id.parse()?,
-            same_spec: one.same_spec,
-            start_first: one.start_first,
+            task: predecessor.task_id.parse()?,
+            same_spec: predecessor.same_spec,
+            start_first: predecessor.start_first,
         })
     }
 }
@@ -420,7 +431,7 @@ impl TryFrom<v1::Network> for Network {
             leases: network
                 .leases
                 .iter()
-                .map(|one| Ok((address(&one.address)?, address(&one.address6)?)))
+                .map(|lease| Ok((address(&lease.address)?, address(&lease.address6)?)))
                 .collect::<Result<_, ConvertError>>()?,
         })
     }

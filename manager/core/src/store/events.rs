@@ -116,7 +116,8 @@ impl History {
                 });
                 let retention = if queue.len() > min_len { RETENTION } else { max_age };
                 // The newest entry stays, because the numbering continues from it after a restore.
-                if oldest.number == self.last || (queue.len() <= max_len && age <= retention) {
+                let is_retained = queue.len() <= max_len && age <= retention;
+                if oldest.number == self.last || is_retained {
                     break;
                 }
                 queue.pop_front();
@@ -336,6 +337,7 @@ fn task_changed(store: &Store, old: &Task, new: &Task) -> Option<EntryBuilder> {
         };
         return Some(builder.with("exitCode", code).with("error", reason));
     }
+
     if new.status.is_stopped_manually() != old.status.is_stopped_manually() {
         let action = if new.status.is_stopped_manually() { "stop" } else { "start" };
         return Some(task(store, action, new));
@@ -344,6 +346,7 @@ fn task_changed(store: &Store, old: &Task, new: &Task) -> Option<EntryBuilder> {
         let health = if new.is_healthy() { "" } else { "unhealthy" };
         return Some(task(store, "start", new).with("health", health));
     }
+
     let health = new.status.health();
     let is_reported = now == TaskState::Running
         && health != old.status.health()
@@ -358,6 +361,7 @@ fn service(old: Option<&Service>, new: &Service) -> Option<EntryBuilder> {
     if new.removing {
         return (!old.removing).then(|| builder("remove"));
     }
+
     let state = |service: &Service| match service.update.state() {
         UpdateState::None => String::new(),
         state => state.to_string(),
@@ -366,6 +370,7 @@ fn service(old: Option<&Service>, new: &Service) -> Option<EntryBuilder> {
     if is_same && old.is_stopped() != new.is_stopped() {
         return Some(builder(if new.is_stopped() { "stop" } else { "start" }));
     }
+
     let message = if old.update == new.update { "" } else { &new.update.message };
     (!is_same).then(|| {
         builder("update")
@@ -426,9 +431,10 @@ fn cluster(old: &ClusterState, new: &ClusterState) -> Option<EntryBuilder> {
     let dns = |state: &ClusterState| state.ingress.clone().unwrap_or_default().dns_accounts;
     let addresses = |state: &ClusterState| {
         let ingress = state.ingress.clone().unwrap_or_default();
-        let holders = ingress.addresses.into_iter().map(|one| (one.address, one.node_id));
+        let holders = ingress.addresses.into_iter().map(|entry| (entry.address, entry.node_id));
         (Vec::from_iter(holders), ingress.address_webhook)
     };
+
     let parts = [
         ("settings", old.spec != new.spec),
         ("floating addresses", addresses(old) != addresses(new)),
@@ -445,6 +451,7 @@ fn cluster(old: &ClusterState, new: &ClusterState) -> Option<EntryBuilder> {
         ("unlock key", old.unlock_key != new.unlock_key),
         ("root", root(old) != root(new)),
     ];
+
     let changed: Vec<&str> =
         parts.iter().filter(|(_, differs)| *differs).map(|(part, _)| *part).collect();
     EntryBuilder::new("cluster", "update", &new.id, "").with("changed", changed.join(", ")).if_any()

@@ -50,17 +50,22 @@ impl Store {
     ) -> Result<(), Conflict> {
         let changed = events.iter().filter(|event| event.progress().is_none());
         let changed: BTreeSet<Key> = changed.map(Event::key).collect();
-        let (mut claimed, mut referred) = (Vec::new(), Vec::new());
+
+        let mut claimed = Vec::new();
+        let mut referred = Vec::new();
         for key in &changed {
             let (old, new) = (before.object(*key), self.object(*key));
             self.volume_index.update(old.as_ref(), new.as_ref());
+
             let (had, has) = (claims_of(old.as_ref()), claims_of(new.as_ref()));
             difference(&had, &has).for_each(|claim| self.claims.remove(claim, *key));
             claimed.extend(difference(&has, &had).map(|claim| (claim.clone(), *key)));
+
             let (had, has) = (references_of(old.as_ref()), references_of(new.as_ref()));
             difference(&had, &has).for_each(|used| self.used_by.remove(*used, *key));
             referred.extend(difference(&has, &had).map(|used| (*used, *key)));
         }
+
         for (claim, key) in claimed {
             let holder = match &claim {
                 unique_keys::Claim::Route { host, path } => {
@@ -73,12 +78,14 @@ impl Store {
             }
             self.claims.insert(claim, key);
         }
+
         for (key, by) in referred {
             if self.object(key).is_none() {
                 return Err(Conflict::Missing { key, by });
             }
             self.used_by.insert(key, by);
         }
+
         changed.iter().try_for_each(|key| self.check_leases(before, *key))?;
         for key in changed.into_iter().filter(|key| self.object(*key).is_none()) {
             if let Some(by) = self.users(key).next() {
@@ -98,6 +105,7 @@ impl Store {
         if old.leases == new.leases || (old.subnet, old.subnet6) != (new.subnet, new.subnet6) {
             return Ok(());
         }
+
         for address in old.remapped_by(new) {
             if let Some(holder) = before.address_holder(network, address)
                 && self.address_holder(network, address) == Some(holder)

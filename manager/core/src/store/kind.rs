@@ -49,7 +49,7 @@ impl FromStr for SingletonId {
 /// Generates the per-kind code from each kind's ID type, ID expression, table name and display
 /// prefix.
 macro_rules! kinds {
-    ($($(#[$doc:meta])* $kind:ident($one:ident: $id:ty = $found:expr) $table:ident $words:literal;)*) => {
+    ($($(#[$doc:meta])* $kind:ident($binding:ident: $id:ty = $found:expr) $table:ident $words:literal;)*) => {
         /// An object of any kind.
         #[derive(Debug, Clone, PartialEq)]
         pub enum Object {
@@ -78,7 +78,7 @@ macro_rules! kinds {
             #[must_use]
             pub fn key(&self) -> Key {
                 match self {
-                    $(Self::$kind($one) => Key::$kind($found),)*
+                    $(Self::$kind($binding) => Key::$kind($found),)*
                 }
             }
 
@@ -125,7 +125,7 @@ macro_rules! kinds {
             pub(super) fn insert(&mut self, object: Object) {
                 match object {
                     $(Object::$kind(object) => {
-                        let $one = &object;
+                        let $binding = &object;
                         let id = $found;
                         self.$table.insert(id, object);
                     })*
@@ -189,43 +189,43 @@ macro_rules! kinds {
 // Each kind must come after the kinds that it references.
 kinds! {
     /// The cluster.
-    Cluster(_one: SingletonId = SingletonId) cluster "the cluster";
+    Cluster(_record: SingletonId = SingletonId) cluster "the cluster";
     /// An API token.
-    Token(one: TokenId = one.id) tokens "token ";
+    Token(record: TokenId = record.id) tokens "token ";
     /// A node.
-    Node(one: NodeId = one.id) nodes "node ";
+    Node(record: NodeId = record.id) nodes "node ";
     /// A stack.
-    Stack(one: StackId = one.id) stacks "stack ";
+    Stack(record: StackId = record.id) stacks "stack ";
     /// A network.
-    Network(one: NetworkId = one.id) networks "network ";
+    Network(record: NetworkId = record.id) networks "network ";
     /// A version of a secret or config.
-    Payload(one: PayloadId = one.id) payloads "payload ";
+    Payload(record: PayloadId = record.id) payloads "payload ";
     /// A revision of a stack.
-    StackRevision(one: StackRevisionId = one.id) stack_revisions "stack revision ";
+    StackRevision(record: StackRevisionId = record.id) stack_revisions "stack revision ";
     /// A service.
-    Service(one: ServiceId = one.id) services "service ";
+    Service(record: ServiceId = record.id) services "service ";
     /// A revision of a service's spec.
-    Revision(one: RevisionId = one.id) revisions "revision ";
+    Revision(record: RevisionId = record.id) revisions "revision ";
     /// The record of a named volume or a writable host path.
-    Volume(one: VolumeId = one.id) volumes "volume ";
+    Volume(record: VolumeId = record.id) volumes "volume ";
     /// A backup of the cluster or a stack.
-    BackupRun(one: BackupId = one.id) backup_runs "backup run ";
+    BackupRun(record: BackupId = record.id) backup_runs "backup run ";
     /// A restore of a stack.
-    Restore(one: StackId = one.id) restores "restore ";
+    Restore(record: StackId = record.id) restores "restore ";
     /// The Git source of a stack.
-    GitSource(one: GitSourceId = one.id) git_sources "Git source ";
+    GitSource(record: GitSourceId = record.id) git_sources "Git source ";
     /// An active alert.
-    Alert(one: AlertId = one.id) alerts "alert ";
+    Alert(record: AlertId = record.id) alerts "alert ";
     /// A resolved alert.
-    PastAlert(one: AlertId = one.id) past_alerts "past alert ";
+    PastAlert(record: AlertId = record.id) past_alerts "past alert ";
     /// A run of a job.
-    JobRun(one: RevisionId = one.id) job_runs "job run ";
+    JobRun(record: RevisionId = record.id) job_runs "job run ";
     /// A destination for alerts.
-    Notifier(one: NotifierId = one.id) notifiers "notifier ";
+    Notifier(record: NotifierId = record.id) notifiers "notifier ";
     /// The certificate of a routed host.
-    Certificate(one: CertificateId = one.id) certificates "certificate ";
+    Certificate(record: CertificateId = record.id) certificates "certificate ";
     /// A task.
-    Task(one: TaskId = one.id) tasks "task ";
+    Task(record: TaskId = record.id) tasks "task ";
     /// A standalone container.
-    Container(one: ContainerId = one.id) containers "container ";
+    Container(record: ContainerId = record.id) containers "container ";
 }

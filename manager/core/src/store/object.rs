@@ -74,7 +74,9 @@ impl Node {
     #[must_use]
     pub fn shell_safe_name(&self) -> String {
         let name = &self.spec.name;
-        let is_plain = name.chars().all(|one| one.is_ascii_alphanumeric() || "-_.".contains(one));
+        let is_plain = name
+            .chars()
+            .all(|character| character.is_ascii_alphanumeric() || "-_.".contains(character));
         if is_plain && !name.starts_with('-') { name.clone() } else { self.id.to_string() }
     }
 
@@ -674,7 +676,9 @@ impl Network {
         };
         let (old, new) = (self.pairs(), new.pairs());
         let mut all = [old.remapped(subnet, subnet6), new.remapped(subnet, subnet6)].concat();
-        all.retain(|one| old.to_ipv6(subnet, subnet6, *one) != new.to_ipv6(subnet, subnet6, *one));
+        all.retain(|address| {
+            old.to_ipv6(subnet, subnet6, *address) != new.to_ipv6(subnet, subnet6, *address)
+        });
         all.into_iter().map(IpAddr::V4).collect()
     }
 

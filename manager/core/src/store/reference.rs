@@ -60,7 +60,7 @@ fn spec(spec: &ServiceSpec) -> impl Iterator<Item = Key> {
     let secrets = spec.routes.iter().flat_map(|route| route.secrets());
     let secrets = secrets.filter_map(|used| used.payload_id.parse().ok()).map(Key::Payload);
     let of_task = spec.task.iter().flat_map(|task| {
-        let networks = task.networks.iter().filter_map(|one| one.network_id.parse().ok());
+        let networks = task.networks.iter().filter_map(|attached| attached.network_id.parse().ok());
         networks.map(Key::Network).chain(payloads(task))
     });
     of_task.chain(secrets)

@@ -30,8 +30,8 @@ impl Store {
     /// Returns the running or most recent restore of the named stack.
     #[must_use]
     pub fn latest_restore(&self, stack: &str) -> Option<&Arc<Restore>> {
-        let own = self.restores().filter(|one| one.status.stack == stack);
-        own.max_by_key(|one| one.meta.created_version)
+        let own = self.restores().filter(|restore| restore.status.stack == stack);
+        own.max_by_key(|restore| restore.meta.created_version)
     }
 
     /// Returns the plan of the running restore that a batch of volume operations belongs to.

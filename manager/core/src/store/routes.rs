@@ -21,9 +21,11 @@ fn index_key(host: &str, path: &str) -> (String, String, String) {
 }
 
 /// Returns whether a request could match both hosts, each of which may be a wildcard.
-pub(crate) fn hosts_overlap(one: &str, other: &str) -> bool {
-    let [one, other] = [one, other].map(|host| host.split_once('.').unwrap_or((host, "")));
-    one.1 == other.1 && (one.0 == other.0 || one.0 == WILDCARD || other.0 == WILDCARD)
+pub(crate) fn hosts_overlap(host: &str, other: &str) -> bool {
+    let [(label, domain), (other_label, other_domain)] =
+        [host, other].map(|host| host.split_once('.').unwrap_or((host, "")));
+    let labels_match = label == other_label || label == WILDCARD || other_label == WILDCARD;
+    domain == other_domain && labels_match
 }
 
 impl RouteIndex {
@@ -95,8 +97,9 @@ impl Store {
     pub fn host_owners(&self, host: &str) -> BTreeSet<String> {
         let holders = self.claims.routes.overlapping(host).into_iter();
         let services = holders.filter_map(|(_, key)| self.service_by_key(key));
-        let reserves =
-            |stack: &&Arc<Stack>| stack.reserved.hosts.iter().any(|one| hosts_overlap(one, host));
+        let reserves = |stack: &&Arc<Stack>| {
+            stack.reserved.hosts.iter().any(|reserved| hosts_overlap(reserved, host))
+        };
         let idle = self.stacks().filter(reserves).map(|stack| stack.spec.name.clone());
         services.map(|service| self.host_owner(service).to_owned()).chain(idle).collect()
     }

@@ -82,7 +82,12 @@ impl Store {
         let stack = self.stack(service.stack?)?;
         let last = self.stack_revisions(stack.id).next_back();
         let recorded = last.into_iter().flat_map(|last| &last.snapshot.services);
-        stack.spec.services.iter().chain(recorded).find(|one| *one.name == *service.short_name)
+        stack
+            .spec
+            .services
+            .iter()
+            .chain(recorded)
+            .find(|declared| *declared.name == *service.short_name)
     }
 
     /// Returns the service specs that are in use or that a rollback can restore.
@@ -90,7 +95,8 @@ impl Store {
         let services = self.services().filter(|service| !service.removing).flat_map(|service| {
             self.revisions(service.id).map(|revision| &*revision.spec).chain([&*service.spec])
         });
-        let recorded = self.tables.stack_revisions.values().flat_map(|one| &one.snapshot.services);
+        let recorded =
+            self.tables.stack_revisions.values().flat_map(|revision| &revision.snapshot.services);
         services.chain(recorded.filter_map(|service| service.spec.as_ref()))
     }
 }

@@ -138,20 +138,20 @@ fn address_is_exclusive_until_holder_terminates() {
 /// Returns two conflicting objects, and a variant of the first that does not conflict.
 fn conflicting_objects() -> [(Object, Object, Object); 4] {
     let subnet = |number, range: &str| -> Object {
-        let mut one = network(number, &format!("net-{number}"), "");
-        one.subnet = Some(range.parse().unwrap());
-        one.into()
+        let mut net = network(number, &format!("net-{number}"), "");
+        net.subnet = Some(range.parse().unwrap());
+        net.into()
     };
     let published = |number, port: PortSpec| -> Object {
-        let mut one = service(number, &format!("web-{number}"), 1);
-        spec_of(&mut one).ports = vec![port];
-        one.into()
+        let mut web = service(number, &format!("web-{number}"), 1);
+        spec_of(&mut web).ports = vec![port];
+        web.into()
     };
     let given = |number| -> Object {
-        let mut one = service(number, &format!("web-{number}"), 1);
-        spec_of(&mut one).ports = vec![port(0)];
-        one.ports = vec![port(30_000)];
-        one.into()
+        let mut web = service(number, &format!("web-{number}"), 1);
+        spec_of(&mut web).ports = vec![port(0)];
+        web.ports = vec![port(30_000)];
+        web.into()
     };
     let on_one = PortSpec { host_ip: "10.0.0.1".to_owned(), ..port(80) };
     [
@@ -192,7 +192,8 @@ fn host_mode_ports_and_removed_services_do_not_conflict() {
     let mut next = service(4, "web-4", 1);
     spec_of(&mut next).ports = vec![port(81)];
     cluster.put(next);
-    let holders: Vec<_> = cluster.store.port_holders(&port(80)).map(|one| one.id.bits()).collect();
+    let holders: Vec<_> =
+        cluster.store.port_holders(&port(80)).map(|holder| holder.id.bits()).collect();
     assert_eq!(holders, [1, 2]);
 }
 
@@ -201,21 +202,21 @@ fn enforces_referential_integrity() {
     let net = network(1, "net", "");
     let mut web = service(1, "web", 1);
     task_spec_of(&mut web).networks = vec![attached(&net)];
-    let one = placed(task(1, &web, 1), 1, TaskState::Running);
-    let (net, web, one): (Object, Object, Object) = (net.into(), web.into(), one.into());
+    let running = placed(task(1, &web, 1), 1, TaskState::Running);
+    let (net, web, running): (Object, Object, Object) = (net.into(), web.into(), running.into());
     let host: Object = node(1).into();
     let mut cluster = Cluster::default();
     let put = |object: &Object| Change::Put { expected: 0, object: object.clone() };
     let missing = Conflict::Missing { key: net.key(), by: web.key() };
     assert_eq!(refused(&mut cluster, vec![put(&web)]), missing);
     // The order within one change set does not matter.
-    cluster.apply(vec![put(&one), put(&web), put(&net), put(&host)]);
-    for (used, by) in [(&net, &web), (&web, &one), (&host, &one)] {
+    cluster.apply(vec![put(&running), put(&web), put(&net), put(&host)]);
+    for (used, by) in [(&net, &web), (&web, &running), (&host, &running)] {
         let delete = Change::Delete { expected: cluster.version_of(used.key()), key: used.key() };
         let conflict = Conflict::InUse { key: used.key(), by: by.key() };
         assert_eq!(refused(&mut cluster, vec![delete]), conflict);
     }
-    let all = [&net, &web, &host, &one].map(Object::key);
+    let all = [&net, &web, &host, &running].map(Object::key);
     let all = all.map(|key| Change::Delete { expected: cluster.version_of(key), key });
     cluster.apply(all.to_vec());
     assert_eq!(cluster.store.objects().count(), 0);
@@ -373,14 +374,14 @@ fn whole_objects() -> Vec<Object> {
     web.vips = vec![Vip { network: net.id, address: ip("10.9.0.2"), stable: false }];
     web.ports = vec![port(8080)];
     web.removing = true;
-    let mut one = holding(1, "10.9.0.3/24");
-    one.networks[0].aliases = vec!["alias".to_owned()];
-    one.desired = TaskState::Ready;
-    one.ports = vec![port(8080)];
-    one.not_before = Some(shoal_proto::Timestamp { seconds: 7, nanos: 8 });
-    one.failures = 2;
-    one.waiting_for = "waits for db to start".to_owned();
-    one.generic_resources =
+    let mut holder = holding(1, "10.9.0.3/24");
+    holder.networks[0].aliases = vec!["alias".to_owned()];
+    holder.desired = TaskState::Ready;
+    holder.ports = vec![port(8080)];
+    holder.not_before = Some(shoal_proto::Timestamp { seconds: 7, nanos: 8 });
+    holder.failures = 2;
+    holder.waiting_for = "waits for db to start".to_owned();
+    holder.generic_resources =
         vec![GenericResource { kind: "gpu".to_owned(), count: 2, names: vec!["gpu-a".to_owned()] }];
     let mut app = stack(1, "app");
     app.revision = 3;
@@ -394,7 +395,7 @@ fn whole_objects() -> Vec<Object> {
         failed: true,
         has_new_ports: true,
     };
-    vec![host.into(), net.into(), web.into(), earlier.into(), one.into(), app.into()]
+    vec![host.into(), net.into(), web.into(), earlier.into(), holder.into(), app.into()]
 }
 
 #[test]

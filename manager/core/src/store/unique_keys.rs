@@ -78,13 +78,14 @@ impl fmt::Display for Claim {
 pub(super) fn for_object(object: &Object) -> Vec<Claim> {
     let name = |kind, name: &String| Claim::Name { kind, name: name.clone() };
     let address = |network, address| Claim::Address { network, address };
+
     match object {
         Object::Node(node) if node.spec.name.is_empty() => Vec::new(),
         Object::Node(node) => vec![name(ObjectKind::Node, &node.spec.name)],
         Object::Token(token) => vec![name(ObjectKind::Token, &token.name)],
         Object::Stack(stack) => vec![name(ObjectKind::Stack, &stack.spec.name)],
         Object::Notifier(notifier) => vec![name(ObjectKind::Notifier, &notifier.name)],
-        Object::GitSource(one) => vec![name(ObjectKind::GitSource, &one.status.stack)],
+        Object::GitSource(source) => vec![name(ObjectKind::GitSource, &source.status.stack)],
         Object::Restore(_) => Vec::new(),
         Object::Alert(_) | Object::PastAlert(_) | Object::JobRun(_) | Object::BackupRun(_) => {
             Vec::new()
@@ -110,12 +111,14 @@ pub(super) fn for_object(object: &Object) -> Vec<Claim> {
             let container = service.container_name().filter(|_| !service.removing);
             let container = container.map(|own| name(ObjectKind::Container, own));
             let routes = service.routes().iter();
-            let routes =
-                routes.map(|one| Claim::Route { host: one.host.clone(), path: one.path.clone() });
+            let routes = routes
+                .map(|route| Claim::Route { host: route.host.clone(), path: route.path.clone() });
             let own = vips.chain(ports).chain(container).chain(routes);
             own.chain([name(ObjectKind::Service, &service.spec.name)]).collect()
         }
-        Object::Certificate(one) => vec![name(ObjectKind::Certificate, &one.status.host)],
+        Object::Certificate(certificate) => {
+            vec![name(ObjectKind::Certificate, &certificate.status.host)]
+        }
         Object::Task(task) if !task.holds_resources() => Vec::new(),
         Object::Task(task) => task
             .networks
@@ -123,9 +126,11 @@ pub(super) fn for_object(object: &Object) -> Vec<Claim> {
             .filter(|held| !held.stable)
             .map(|held| address(held.network, held.address.addr()))
             .collect(),
-        Object::Container(one) => {
-            one.networks.iter().map(|held| address(held.network, held.address.addr())).collect()
-        }
+        Object::Container(container) => container
+            .networks
+            .iter()
+            .map(|held| address(held.network, held.address.addr()))
+            .collect(),
         Object::Volume(volume) => vec![name(ObjectKind::Volume, &volume.unique_name())],
         Object::Cluster(_) | Object::Revision(_) | Object::StackRevision(_) => Vec::new(),
     }
@@ -224,13 +229,10 @@ impl Claims {
                 let ports = self.ports.entry(port_bucket(&port)).or_default();
                 ports.push((*port, key));
                 // Sort so that the index does not depend on insertion order.
-                ports.sort_by(|(a, of), (b, and)| {
-                    (of, &a.host_ip, a.mode, a.published_port).cmp(&(
-                        and,
-                        &b.host_ip,
-                        b.mode,
-                        b.published_port,
-                    ))
+                ports.sort_by(|(left, left_holder), (right, right_holder)| {
+                    let left = (left_holder, &left.host_ip, left.mode, left.published_port);
+                    let right = (right_holder, &right.host_ip, right.mode, right.published_port);
+                    left.cmp(&right)
                 });
             }
         }

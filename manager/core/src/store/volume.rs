@@ -133,7 +133,8 @@ impl Volume {
     /// Returns the nodes that are sent this record.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
         let stale = self.stale_copies.iter().filter_map(|stale| stale.node_id.parse().ok());
-        let target = self.running_operation().and_then(|one| one.target_node_id.parse().ok());
+        let target =
+            self.running_operation().and_then(|operation| operation.target_node_id.parse().ok());
         self.node.into_iter().chain(self.standby()).chain(stale).chain(target)
     }
 
@@ -185,7 +186,8 @@ impl Volume {
     }
 
     fn retire_copy(&mut self) {
-        (self.backup.history, self.backup.restored) = (String::new(), false);
+        self.backup.history = String::new();
+        self.backup.restored = false;
         let node_name = std::mem::take(&mut self.node_name);
         let has_copy = self.state != VolumeState::Removed && !self.storage.backup_only;
         if let Some(node) = self.node.take().filter(|_| has_copy) {
@@ -239,6 +241,7 @@ impl Volume {
             }
             self.users.push(VolumeUser { service: service.to_owned(), ..VolumeUser::default() });
         }
+
         for user in self.users.iter_mut().filter(|user| user.service == service) {
             user.former = false;
             target.clone_into(&mut user.target);

@@ -41,21 +41,7 @@ impl VolumeIndex {
     /// Adds or removes an object's entries. `other` is its version before or after the change.
     fn set_entries(&mut self, object: &Object, other: Option<&Object>, add: bool) {
         match object {
-            Object::Volume(volume) => {
-                set(&mut self.by_name, &volume.name, volume.id, add);
-                volume.nodes().for_each(|node| set(&mut self.by_node, &node, volume.id, add));
-                match add && volume.running_operation().is_some() {
-                    true => self.busy.insert(volume.id),
-                    false => self.busy.remove(&volume.id),
-                };
-                match add && (volume.mirror.is_some() || volume.mirror_bytes > 0) {
-                    true => self.mirrored.insert(volume.id),
-                    false => self.mirrored.remove(&volume.id),
-                };
-                for user in &volume.users {
-                    set(&mut self.by_service, &user.service, volume.id, add);
-                }
-            }
+            Object::Volume(volume) => self.set_volume_entries(volume, add),
             Object::Stack(stack) => {
                 let volumes = stack.spec.volumes.iter().enumerate();
                 for (at, volume) in volumes.filter(|(_, volume)| volume.backup.is_some()) {
@@ -68,24 +54,45 @@ impl VolumeIndex {
             Object::Task(task) if task.holds_resources() => {
                 task.volumes().for_each(|volume| set(&mut self.tasks, &volume, task.id, add));
             }
-            Object::Node(node) => {
-                let is_in_both = |name: &str| match other {
-                    Some(Object::Node(other)) => other.description.volumes.contains_key(name),
-                    _ => false,
-                };
-                for name in node.description.volumes.keys().filter(|name| !is_in_both(name)) {
-                    set(&mut self.copies, name, node.id, add);
-                }
-                for former in &node.spec.former_ids {
-                    set(&mut self.successors, former, node.id, add);
-                }
-                match add && node.description.volumes_outdated {
-                    true => self.outdated.insert(node.id),
-                    false => self.outdated.remove(&node.id),
-                };
-            }
+            Object::Node(node) => self.set_node_entries(node, other, add),
             _ => {}
         }
+    }
+
+    fn set_volume_entries(&mut self, volume: &Volume, add: bool) {
+        set(&mut self.by_name, &volume.name, volume.id, add);
+        volume.nodes().for_each(|node| set(&mut self.by_node, &node, volume.id, add));
+        for user in &volume.users {
+            set(&mut self.by_service, &user.service, volume.id, add);
+        }
+
+        match add && volume.running_operation().is_some() {
+            true => self.busy.insert(volume.id),
+            false => self.busy.remove(&volume.id),
+        };
+        let is_mirrored = volume.mirror.is_some() || volume.mirror_bytes > 0;
+        match add && is_mirrored {
+            true => self.mirrored.insert(volume.id),
+            false => self.mirrored.remove(&volume.id),
+        };
+    }
+
+    fn set_node_entries(&mut self, node: &Node, other: Option<&Object>, add: bool) {
+        let is_in_both = |name: &str| match other {
+            Some(Object::Node(other)) => other.description.volumes.contains_key(name),
+            _ => false,
+        };
+        for name in node.description.volumes.keys().filter(|name| !is_in_both(name)) {
+            set(&mut self.copies, name, node.id, add);
+        }
+
+        for former in &node.spec.former_ids {
+            set(&mut self.successors, former, node.id, add);
+        }
+        match add && node.description.volumes_outdated {
+            true => self.outdated.insert(node.id),
+            false => self.outdated.remove(&node.id),
+        };
     }
 }
 

@@ -37,13 +37,19 @@ impl Agent {
                     task.dependencies.clear();
                     self.tasks.insert(task.id.clone(), task);
                 }
-                Change::Network(one) => drop(self.networks.insert(one.id.clone(), one)),
-                Change::Frontend(one) => drop(self.services.insert(one.service_id.clone(), one)),
-                Change::Endpoint(one) => drop(self.endpoints.insert(one.task_id.clone(), one)),
-                Change::Payload(one) => drop(self.payloads.insert(one.id.clone(), one)),
-                Change::Peer(one) => drop(self.peers.insert(one.node_id.clone(), one)),
-                Change::Container(one) => drop(self.containers.insert(one.id.clone(), one)),
-                Change::Volume(one) => drop(self.volumes.insert(one.id.clone(), one)),
+                Change::Network(network) => drop(self.networks.insert(network.id.clone(), network)),
+                Change::Frontend(frontend) => {
+                    drop(self.services.insert(frontend.service_id.clone(), frontend))
+                }
+                Change::Endpoint(endpoint) => {
+                    drop(self.endpoints.insert(endpoint.task_id.clone(), endpoint))
+                }
+                Change::Payload(payload) => drop(self.payloads.insert(payload.id.clone(), payload)),
+                Change::Peer(peer) => drop(self.peers.insert(peer.node_id.clone(), peer)),
+                Change::Container(container) => {
+                    drop(self.containers.insert(container.id.clone(), container))
+                }
+                Change::Volume(volume) => drop(self.volumes.insert(volume.id.clone(), volume)),
                 Change::VolumeSteps(_)
                 | Change::StandbyTasks(_)
                 | Change::IngressSettings(_)
@@ -81,15 +87,17 @@ impl Agent {
             .chain(published.flat_map(|service| networks_of(service)))
             .collect();
         let can_reach = |service: &&std::sync::Arc<Service>| {
-            is_published(service) || networks_of(service).iter().any(|one| here.contains(one))
+            is_published(service)
+                || networks_of(service).iter().any(|network| here.contains(network))
         };
         let services: Vec<_> = store.services().filter(can_reach).collect();
-        let used = live().flat_map(|task| &task.spec.container).flat_map(|one| &one.payloads);
+        let used =
+            live().flat_map(|task| &task.spec.container).flat_map(|container| &container.payloads);
         let used = used.filter_map(|used| used.payload_id.parse().ok());
         let wanted = live().filter(|task| task.desired <= v1::TaskState::Running);
         let logins = wanted.filter_map(|task| store.service(task.service)?.registry_auth);
         let payloads = used.chain(logins).filter_map(|id| store.payload(id));
-        let logins = store.payloads().filter(|one| one.kind() == PayloadKind::Login);
+        let logins = store.payloads().filter(|payload| payload.kind() == PayloadKind::Login);
         let payloads = payloads.chain(logins);
         let peers = store.nodes().filter(|other| !other.status.address.is_empty());
         let containers = store.containers().filter(|container| {
@@ -114,7 +122,9 @@ impl Agent {
                 .iter()
                 .map(|service| (service.id.to_string(), frontend(store, service)))
                 .collect(),
-            payloads: payloads.map(|one| (one.id.to_string(), (&**one).into())).collect(),
+            payloads: payloads
+                .map(|payload| (payload.id.to_string(), (&**payload).into()))
+                .collect(),
             peers: peers
                 .map(|node| v1::Peer {
                     node_id: node.id.to_string(),
@@ -133,9 +143,11 @@ impl Agent {
                 .collect(),
             volumes: store
                 .node_volumes(node)
-                .map(|one| (one.id.to_string(), (&**one).into()))
+                .map(|volume| (volume.id.to_string(), (&**volume).into()))
                 .collect(),
-            containers: containers.map(|one| (one.id.to_string(), (&**one).into())).collect(),
+            containers: containers
+                .map(|container| (container.id.to_string(), (&**container).into()))
+                .collect(),
         }
     }
 

@@ -35,7 +35,7 @@ fn includes_standalone_containers_on_node_networks() {
     cluster.put(standalone_container(3, 2, 2));
     let received = |node: u128| {
         let agent = agent(&cluster, node);
-        let names = agent.containers.into_values().map(|one| one.names[0].clone());
+        let names = agent.containers.into_values().map(|container| container.names[0].clone());
         (agent.networks.len(), names.collect::<Vec<_>>())
     };
     assert_eq!(received(1), (1, vec!["c1".to_owned(), "c2".to_owned()]));
@@ -187,7 +187,7 @@ fn private_node_receives_only_the_services_on_its_networks() {
     let known = |cluster: &Cluster| {
         [1, 2, 3]
             .map(|node| agent(cluster, node))
-            .map(|one| (one.services.len(), one.serving_count()))
+            .map(|agent| (agent.services.len(), agent.serving_count()))
     };
     assert_eq!(known(&cluster), [(2, 1), (1, 1), (0, 0)]);
 
@@ -220,5 +220,5 @@ fn only_edge_nodes_hold_certificates_and_challenges() {
     let key = Key::Certificate(id);
     assert!(edge.entry(key).is_some() && private.entry(key).is_none());
     let removal = Some(Change::RemoveCertificate(id.to_string()));
-    assert!(private.since(&edge).changes.iter().any(|one| one.change == removal));
+    assert!(private.since(&edge).changes.iter().any(|assigned| assigned.change == removal));
 }

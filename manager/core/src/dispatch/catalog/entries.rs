@@ -123,12 +123,15 @@ impl Entries {
         if !(self.truncated_at..=self.version).contains(&before.version) {
             return Box::new(before.compare(self));
         }
-        let (mut changed, mut repeated) = (BTreeMap::new(), Vec::new());
-        for ((_, key), one) in self.changes.range((before.version + 1, MIN_KEY)..) {
-            if changed.insert(*key, one.now.as_ref()).is_some() || one.repeated {
+
+        let mut changed = BTreeMap::new();
+        let mut repeated = Vec::new();
+        for ((_, key), change) in self.changes.range((before.version + 1, MIN_KEY)..) {
+            if changed.insert(*key, change.now.as_ref()).is_some() || change.repeated {
                 repeated.push(*key);
             }
         }
+
         // Entries that changed repeatedly may be back to their original value.
         for key in repeated {
             if changed.get(&key) == Some(&before.get(key)) {

@@ -47,10 +47,11 @@ fn new_leader_sends_only_what_changed() {
 
 #[test]
 fn another_history_with_the_same_index_is_detected() {
-    let (mut one, mut other, mut received) = (cluster(), cluster(), Received::default());
-    one.put(with_address(node(3)));
+    let (mut original, mut other) = (cluster(), cluster());
+    let mut received = Received::default();
+    original.put(with_address(node(3)));
     other.put(with_address(node(4)));
-    reconnect(&one.store, &mut received);
+    reconnect(&original.store, &mut received);
     let changes = reconnect(&other.store, &mut received);
     assert!(matches!(changes[..], [Change::Peer(_), Change::RemovePeer(_)]), "{changes:?}");
 }

@@ -137,16 +137,8 @@ impl Failure {
 /// oldest service wins.
 fn sources(store: &Store) -> BTreeMap<&str, Attempt> {
     let directory = acme_settings(store).directory;
-    let mut services: Vec<_> = store.routed_services().collect();
-    services.sort_by_key(|service| service.meta.created_version);
-    let mut routed = BTreeMap::new();
-    for service in services {
-        for route in service.routes() {
-            if let Some(source) = Source::of(route, &directory) {
-                routed.entry(route.host.as_str()).or_insert((source, store.host_owner(service)));
-            }
-        }
-    }
+    let routed = routed_sources(store, &directory);
+
     let mut sources = BTreeMap::new();
     for provider in dns::providers(store) {
         for host in &provider.wildcards {
@@ -155,6 +147,7 @@ fn sources(store: &Store) -> BTreeMap<&str, Attempt> {
             sources.insert(host.as_str(), Attempt::new(host, source, dns_provider));
         }
     }
+
     for (host, (source, owner)) in routed {
         let is_acme = source.tls() == RouteTls::Acme;
         if !is_acme || !dns::wildcard::is_used_by(store, host, owner) {
@@ -163,6 +156,7 @@ fn sources(store: &Store) -> BTreeMap<&str, Attempt> {
             sources.insert(host, Attempt::new(host, source, dns_provider));
         }
     }
+
     // A deploy and a new domain may have passed their checks at the same time.
     sources.retain(|host, _| dashboard::matched_by(store, host).is_none());
     for domain in dashboard::domains(store) {
@@ -177,6 +171,22 @@ fn sources(store: &Store) -> BTreeMap<&str, Attempt> {
         sources.insert(&domain.host, Attempt { is_dashboard: true, ..attempt });
     }
     sources
+}
+
+/// Returns the certificate source and the owner of each routed host. The oldest service wins.
+fn routed_sources<'a>(store: &'a Store, directory: &str) -> BTreeMap<&'a str, (Source, &'a str)> {
+    let mut services: Vec<_> = store.routed_services().collect();
+    services.sort_by_key(|service| service.meta.created_version);
+
+    let mut routed = BTreeMap::new();
+    for service in services {
+        for route in service.routes() {
+            if let Some(source) = Source::of(route, directory) {
+                routed.entry(route.host.as_str()).or_insert((source, store.host_owner(service)));
+            }
+        }
+    }
+    routed
 }
 
 /// Returns whether a record is or was that of the dashboard's domain. Proxies never get its key.
@@ -197,9 +207,13 @@ pub fn serving<'a>(store: &'a Store, host: &str) -> Option<&'a Arc<Certificate>>
 pub fn reconcile(store: &Store, context: &mut Context<'_>, changes: &mut Changes) -> Plan {
     dashboard::activate_next(store, context, changes);
     let sources = sources(store);
-    let (mut due, mut deadlines) = (Vec::new(), Vec::new());
+
+    let mut due = Vec::new();
+    let mut deadlines = Vec::new();
     let has_room = |changes: &Changes| changes.as_slice().len() < MAX_BATCH_SIZE;
-    for old in store.certificates().filter(|one| !sources.contains_key(one.status.host.as_str())) {
+    for old in
+        store.certificates().filter(|record| !sources.contains_key(record.status.host.as_str()))
+    {
         match retained_until(old).filter(|until| *until > context.now) {
             _ if !has_room(changes) => break,
             None if old.dns_challenges.is_empty() => {
@@ -212,6 +226,7 @@ pub fn reconcile(store: &Store, context: &mut Context<'_>, changes: &mut Changes
             _ => changes.update(context, Certificate { unused: true, ..(**old).clone() }),
         }
     }
+
     for attempt in sources.into_values() {
         match attempt.record(store) {
             Some(old) if !old.unused => match old.status.next_attempt.as_ref().map(system_time) {
@@ -226,6 +241,7 @@ pub fn reconcile(store: &Store, context: &mut Context<'_>, changes: &mut Changes
             }
         }
     }
+
     due.sort_by_key(|(at, _)| *at);
     let due = due.into_iter().map(|(_, attempt)| attempt).collect();
     Plan { due, wake_at: deadlines.into_iter().min() }
@@ -286,6 +302,7 @@ impl Attempt {
                 (id, Meta::default(), CertificateStatus::default(), None, Vec::new())
             }
         };
+
         let status = CertificateStatus {
             host: self.host.clone(),
             tls: self.source.tls().into(),
@@ -294,14 +311,13 @@ impl Attempt {
             failures: 0,
             ..status
         };
-        let (source, challenges) = (self.stored_source(), BTreeMap::new());
         Certificate {
             id,
             meta,
             status,
             pem,
-            source,
-            challenges,
+            source: self.stored_source(),
+            challenges: BTreeMap::new(),
             dns_challenges,
             rejections: 0,
             unused: false,
@@ -320,9 +336,10 @@ impl Attempt {
     /// with the first route, so the balancer may still consider them down.
     #[must_use]
     pub fn may_precede_balancer(&self, store: &Store) -> bool {
-        let has_passed_balancer = |one: &Arc<Certificate>| {
-            let is_http = one.status.tls() == RouteTls::Acme && one.status.dns_provider.is_empty();
-            is_http && one.pem.is_some() && !one.unused
+        let has_passed_balancer = |record: &Arc<Certificate>| {
+            let is_http =
+                record.status.tls() == RouteTls::Acme && record.status.dns_provider.is_empty();
+            is_http && record.pem.is_some() && !record.unused
         };
         !super::settings(store).trusted_proxies.is_empty()
             && self.record(store).is_some_and(|record| record.status.failures == 0)

@@ -38,7 +38,8 @@ pub(crate) fn port_sharer<'a>(
     service: &Service,
     route: &HttpRoute,
 ) -> Option<&'a Service> {
-    let (port, stack) = (route.target_port()?, service.stack?);
+    let port = route.target_port()?;
+    let stack = service.stack?;
     let namespace = namespace_spec(store, store.service(service.id)?)?;
     let conflicts = |other: &HttpRoute| {
         other.target_port() == Some(port)
@@ -94,16 +95,16 @@ pub(crate) fn check_rollback<'a>(
 
 /// Returns the routes of all services of a stack.
 pub(crate) fn declared_routes(stack: &StackSpec) -> impl Iterator<Item = &HttpRoute> {
-    stack.services.iter().flat_map(|one| &one.spec).flat_map(|spec| &spec.routes)
+    stack.services.iter().flat_map(|declared| &declared.spec).flat_map(|spec| &spec.routes)
 }
 
 /// Returns a warning if a sign-in page has no open route. It is not an error, because the auth
 /// service may admit that path, or another stack may be about to route it.
 pub(crate) fn sign_in_warning(store: &Store, stack: &StackSpec) -> Option<String> {
-    declared_routes(stack).find(|one| one.forward_auth.is_some())?;
-    let others = store.routed_services().filter(|one| store.host_owner(one) != stack.name);
+    declared_routes(stack).find(|route| route.forward_auth.is_some())?;
+    let others = store.routed_services().filter(|service| store.host_owner(service) != stack.name);
     let all: Vec<&HttpRoute> =
-        declared_routes(stack).chain(others.flat_map(|one| one.routes())).collect();
+        declared_routes(stack).chain(others.flat_map(|service| service.routes())).collect();
     declared_routes(stack).find_map(|route| unrouted_sign_in(route, &all))
 }
 
@@ -111,7 +112,7 @@ pub(crate) fn sign_in_warning(store: &Store, stack: &StackSpec) -> Option<String
 pub(super) fn unrouted_sign_in(route: &HttpRoute, all: &[&HttpRoute]) -> Option<String> {
     let (host, page) = (&route.host, &route.forward_auth.as_ref()?.sign_in);
     if !page.starts_with('/')
-        || serving(all, host, page).is_some_and(|one| one.forward_auth.is_none())
+        || serving(all, host, page).is_some_and(|served| served.forward_auth.is_none())
     {
         return None;
     }
@@ -125,7 +126,7 @@ pub(super) fn unrouted_sign_in(route: &HttpRoute, all: &[&HttpRoute]) -> Option<
 /// Says what to write instead of a URL that names no service.
 pub(crate) fn naming_hint(store: &Store, url: &AuthUrl) -> String {
     let named = store.service_by_name(&url.host);
-    match named.and_then(|one| Some((&one.short_name, store.stack(one.stack?)?))) {
+    match named.and_then(|service| Some((&service.short_name, store.stack(service.stack?)?))) {
         Some((name, stack)) => format!("write {name}.{} (SERVICE.STACK)", stack.spec.name),
         None => "name a SERVICE of this stack, or SERVICE.STACK of a deployed stack".to_owned(),
     }
@@ -138,7 +139,9 @@ pub(super) fn outage(
     service: &Service,
     route: &HttpRoute,
 ) -> Option<Failure> {
-    let (url, target) = (route.auth_url()?, route.forward_auth.as_ref()?.target()?);
+    let url = route.auth_url()?;
+    let target = route.forward_auth.as_ref()?.target()?;
+
     let (reason, next_step) = match store.auth_service(service, route) {
         _ if service.is_stopped() => return None,
         None => (
@@ -162,7 +165,8 @@ pub(super) fn outage(
             )
         }
         Some(auth) => {
-            let (name, failure) = (&auth.spec.name, reports.failure(auth, &target)?);
+            let name = &auth.spec.name;
+            let failure = reports.failure(auth, &target)?;
             (format!("the auth service {name} fails: {}", failure.reason), next_step(name))
         }
     };

@@ -24,12 +24,12 @@ fn assert_kept(store: &Store) {
     );
     assert_eq!(current.spec_version, service.spec_version);
     assert!(revisions.windows(2).all(|pair| pair[0].id.number + 1 == pair[1].id.number));
-    for one in &revisions {
-        assert!(one.spec_version <= service.last_spec_version);
+    for revision in &revisions {
+        assert!(revision.spec_version <= service.last_spec_version);
         for other in &revisions {
-            let are_same = one.spec.task == other.spec.task;
+            let are_same = revision.spec.task == other.spec.task;
             let message = "task specs and spec versions must map one-to-one";
-            assert_eq!(are_same, one.spec_version == other.spec_version, "{message}");
+            assert_eq!(are_same, revision.spec_version == other.spec_version, "{message}");
         }
     }
 }

@@ -14,11 +14,11 @@ type Decide = dyn Fn(&Store, &mut Context<'_>, &mut Changes) -> Result<(), Strin
 /// Races two writers. Returns the second writer's conflict and the result of its retry.
 #[track_caller]
 fn race(cluster: &mut Cluster, first: &Decide, second: &Decide) -> (Conflict, Result<(), String>) {
-    let (decided, one) = cluster.propose(first);
+    let (decided, winning) = cluster.propose(first);
     decided.unwrap();
     let (decided, other) = cluster.propose(second);
     decided.unwrap();
-    cluster.apply(one);
+    cluster.apply(winning);
     let index = cluster.store.version() + 1;
     let conflict = cluster.store.apply(index, other).expect_err("the writers must conflict");
     let (decided, retry) = cluster.propose(second);

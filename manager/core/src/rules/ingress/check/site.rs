@@ -27,59 +27,60 @@ impl Check<'_> {
             report.add(Step::Certificate, outcome, message, next_step);
         };
         let has_tls = self.routes.iter().any(|(route, _)| route.tls() != RouteTls::None);
-        // The wildcard's certificate is served until the host has its own.
-        let all = || self.routes.iter().filter_map(|(_, status)| status.certificate.as_ref());
-        let served = all().find_map(|one| Some((one, system_time(one.not_after.as_ref()?))));
-        let valid = served.and_then(|(one, end)| Some((one, end.duration_since(now).ok()?)));
-        let failing = all().next().filter(|one| !one.error.is_empty());
-        if !self.ends_in_https() || (!has_tls && seen.certificate_faults.is_empty()) {
+        let is_plain_http = !has_tls && seen.certificate_faults.is_empty();
+        if !self.ends_in_https() || is_plain_http {
             add(Outcome::Skipped, "the route has \"tls: none\"", "");
         } else if !has_tls {
             let advice = "Use http://, or remove that option.";
             return add(Outcome::Failed, "the route has \"tls: none\"", advice);
-        } else if let Some((certificate, left)) = valid {
-            let left = match left.as_secs() / SECONDS_PER_DAY {
-                0 | 1 => "less than 2 days".to_owned(),
-                days => format!("{days} more days"),
-            };
-            let message = format!("issued by {}, valid for {left}", certificate.issuer);
-            let is_internal = certificate.tls() == RouteTls::Internal;
-            let advice = "Clients must trust the certificate from `ctl ingress ca`.";
-            add(Outcome::Ok, &message, if is_internal { advice } else { "" });
-            if let Some(failing) = failing {
-                add(Outcome::Warning, &failing.error, &renewal_advice(failing));
-            }
-        } else {
+        } else if !self.judge_issued_certificate(now, report) {
+            return;
+        }
+
+        judge_presented_certificates(seen, report);
+    }
+
+    /// Judges the certificate that the cluster has for the host, and returns whether it is valid.
+    fn judge_issued_certificate(&self, now: SystemTime, report: &mut Report) -> bool {
+        let mut add = |outcome: Outcome, message: &str, next_step: &str| {
+            report.add(Step::Certificate, outcome, message, next_step);
+        };
+        // The wildcard's certificate is served until the host has its own.
+        let all = || self.routes.iter().filter_map(|(_, status)| status.certificate.as_ref());
+        let served =
+            all().find_map(|status| Some((status, system_time(status.not_after.as_ref()?))));
+        let valid = served.and_then(|(status, end)| Some((status, end.duration_since(now).ok()?)));
+        let failing = all().next().filter(|status| !status.error.is_empty());
+
+        let Some((certificate, left)) = valid else {
             let state = if served.is_some() {
                 "the certificate has expired"
             } else {
                 "there is no certificate yet"
             };
-            return match failing {
-                Some(one) => {
-                    add(Outcome::Failed, &format!("{state}: {}", one.error), &renewal_advice(one))
+            match failing {
+                Some(failing) => {
+                    let message = format!("{state}: {}", failing.error);
+                    add(Outcome::Failed, &message, &renewal_advice(failing));
                 }
                 None => add(Outcome::Failed, state, "`ctl ingress ls` shows when it is issued."),
-            };
+            }
+            return false;
+        };
+
+        let left = match left.as_secs() / SECONDS_PER_DAY {
+            0 | 1 => "less than 2 days".to_owned(),
+            days => format!("{days} more days"),
+        };
+        let message = format!("issued by {}, valid for {left}", certificate.issuer);
+        let is_internal = certificate.tls() == RouteTls::Internal;
+        let advice = "Clients must trust the certificate from `ctl ingress ca`.";
+        add(Outcome::Ok, &message, if is_internal { advice } else { "" });
+
+        if let Some(failing) = failing {
+            add(Outcome::Warning, &failing.error, &renewal_advice(failing));
         }
-        for alike in seen.certificate_faults.chunk_by(|one, next| one.1 == next.1) {
-            let fault = &alike[0].1;
-            let places =
-                Vec::from_iter(alike.iter().map(|one| one.0.address.to_string())).join(", ");
-            let replace =
-                "If a load balancer or CDN terminates TLS there, replace its certificate.";
-            let (what, advice) = match fault {
-                CertificateFault::Expired => ("has expired or is not valid yet", replace),
-                CertificateFault::WrongHost => ("is for another host", replace),
-                CertificateFault::Untrusted => (
-                    "the manager does not trust",
-                    "This is normal for a private CA. Otherwise, look for a missing intermediate \
-                     certificate or a staging CA.",
-                ),
-            };
-            let message = format!("found a certificate that {what} at {places}");
-            add(failed_if(*fault != CertificateFault::Untrusted), &message, advice);
-        }
+        true
     }
 
     pub(super) fn judge_route(&self, report: &mut Report) {
@@ -89,18 +90,21 @@ impl Check<'_> {
         let Some((route, status)) = self.matched() else {
             let mut message = format!("no route matches {}{}", self.target.host, self.path);
             if self.is_routed() {
-                let paths = self.routes.iter().take(MAX_OTHER_ROUTES).map(|(one, _)| &*one.path);
+                let paths =
+                    self.routes.iter().take(MAX_OTHER_ROUTES).map(|(route, _)| &*route.path);
                 message += &format!("; the host's routes are {}", Vec::from_iter(paths).join(", "));
             }
             let advice = "Add one with `x-shoal-ingress`. `ctl ingress ls` lists the routes.";
             return add(Outcome::Failed, &message, advice);
         };
+
         let target = match route.target_port() {
             Some(port) => format!("goes to {}:{port}", status.service),
             None if route.redirect.is_empty() => "goes to the managers' dashboard".to_owned(),
             None => format!("redirects to {}", route.redirect),
         };
         add(Outcome::Ok, &format!("{} {target}", status.url), "");
+
         if route.redirect.trim_end_matches('/') == status.url {
             add(Outcome::Failed, "the route redirects to itself", "Correct its `redirect`.");
         }
@@ -111,7 +115,7 @@ impl Check<'_> {
         if status.failure() == RouteFailure::AuthUnavailable {
             add(Outcome::Failed, &status.error, &status.next_step);
         }
-        let all = Vec::from_iter(self.store.routed_services().flat_map(|one| one.routes()));
+        let all = Vec::from_iter(self.store.routed_services().flat_map(|service| service.routes()));
         if let Some(problem) = unrouted_sign_in(route, &all) {
             add(Outcome::Warning, &problem, "");
         }
@@ -166,11 +170,13 @@ impl Check<'_> {
             (outcome, format!("GET {path} at {} {result}", endpoint.address), advice)
         });
         let verdicts = Vec::from_iter(verdicts);
+
         let problem = self.task_problem(route, status);
         if let Some((message, advice)) = &problem {
             // A report covers other requests too, and can be a minute old. Other statuses than
             // 2xx may come from the route's access checks.
-            let works = seen.responses.iter().any(|one| matches!(one.1, Reply::Status(200..300)));
+            let works =
+                seen.responses.iter().any(|response| matches!(response.1, Reply::Status(200..300)));
             report.add(Step::Tasks, failed_if(!works), message, advice);
         } else if route.target_port().is_some() {
             let plural = if status.ready_tasks == 1 { "" } else { "s" };
@@ -181,14 +187,39 @@ impl Check<'_> {
         for (outcome, message, advice) in verdicts {
             report.add(Step::Tasks, outcome, message, if problem.is_some() { "" } else { &advice });
         }
+
         let others = self.routes.iter().filter(|(other, _)| {
             self.target.path.is_none() && other.host == self.target.host && other != route
         });
-        let problems =
-            others.filter_map(|(route, one)| Some((&one.url, self.task_problem(route, one)?)));
+        let problems = others
+            .filter_map(|(route, status)| Some((&status.url, self.task_problem(route, status)?)));
         for (url, (message, advice)) in problems.take(MAX_OTHER_ROUTES) {
             report.add(Step::Tasks, Outcome::Warning, format!("{url}: {message}"), &advice);
         }
+    }
+}
+
+/// Reports the faults of the certificates that the probed endpoints presented.
+fn judge_presented_certificates(seen: &Observations, report: &mut Report) {
+    for alike in seen.certificate_faults.chunk_by(|previous, next| previous.1 == next.1) {
+        let fault = &alike[0].1;
+        let places =
+            Vec::from_iter(alike.iter().map(|found| found.0.address.to_string())).join(", ");
+
+        let replace = "If a load balancer or CDN terminates TLS there, replace its certificate.";
+        let (what, advice) = match fault {
+            CertificateFault::Expired => ("has expired or is not valid yet", replace),
+            CertificateFault::WrongHost => ("is for another host", replace),
+            CertificateFault::Untrusted => (
+                "the manager does not trust",
+                "This is normal for a private CA. Otherwise, look for a missing intermediate \
+                 certificate or a staging CA.",
+            ),
+        };
+
+        let outcome = failed_if(*fault != CertificateFault::Untrusted);
+        let message = format!("found a certificate that {what} at {places}");
+        report.add(Step::Certificate, outcome, message, advice);
     }
 }
 

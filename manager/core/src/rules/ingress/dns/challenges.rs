@@ -37,13 +37,13 @@ fn provider_name(challenge: &DnsChallenge) -> &str {
     challenge.account.as_ref().map_or("", name_of)
 }
 
-fn has_same_server(one: &DnsChallenge, other: &DnsChallenge) -> bool {
-    let both = one.account.as_ref().zip(other.account.as_ref());
-    both.is_some_and(|(one, other)| has_same_endpoint(one, other))
+fn has_same_server(first: &DnsChallenge, second: &DnsChallenge) -> bool {
+    let both = first.account.as_ref().zip(second.account.as_ref());
+    both.is_some_and(|(first, second)| has_same_endpoint(first, second))
 }
 
-fn is_same(one: &DnsChallenge, other: &DnsChallenge) -> bool {
-    one.name == other.name && one.value == other.value && has_same_server(one, other)
+fn is_same(first: &DnsChallenge, second: &DnsChallenge) -> bool {
+    first.name == second.name && first.value == second.value && has_same_server(first, second)
 }
 
 /// Records that a TXT record may exist from now on. Returns `false` if it must not be created,
@@ -77,11 +77,11 @@ pub fn is_unanswered(store: &Store, attempt: &Attempt, challenge: &DnsChallenge)
 /// Returns the tracked records without credentials.
 #[must_use]
 pub fn list(store: &Store) -> Vec<DnsChallengeRecord> {
-    let public = |one: &DnsChallenge| DnsChallengeRecord {
-        name: one.name.clone(),
-        value: one.value.clone(),
-        provider: provider_name(one).to_owned(),
-        error: one.error.clone(),
+    let public = |challenge: &DnsChallenge| DnsChallengeRecord {
+        name: challenge.name.clone(),
+        value: challenge.value.clone(),
+        provider: provider_name(challenge).to_owned(),
+        error: challenge.error.clone(),
     };
     store.certificates().flat_map(|record| &record.dns_challenges).map(public).collect()
 }
@@ -89,12 +89,15 @@ pub fn list(store: &Store) -> Vec<DnsChallengeRecord> {
 /// Returns the pending cleanups. A copy of a cluster leaves the records to the original.
 #[must_use]
 pub fn cleanups(store: &Store, now: SystemTime) -> Vec<Cleanup> {
-    let due_at = |one: &DnsChallenge| one.next_cleanup.as_ref().map_or(now, system_time).max(now);
+    let due_at = |challenge: &DnsChallenge| {
+        challenge.next_cleanup.as_ref().map_or(now, system_time).max(now)
+    };
     let refresh = |old: &DnsChallenge| {
         let new =
             DnsChallenge { account: account(store, provider_name(old)).cloned(), ..old.clone() };
         if has_same_server(old, &new) { new } else { old.clone() }
     };
+
     let cleanups = store.certificates().filter(|_| !store.is_paused()).filter_map(|record| {
         Some(Cleanup {
             due_at: record.dns_challenges.iter().map(due_at).min()?,
@@ -118,8 +121,13 @@ impl Cleanup {
         let Some(old) = store.certificate_by_host(&self.host) else { return };
         let mut record = (**old).clone();
         record.dns_challenges.retain_mut(|stored| {
-            let found = self.challenges.iter().zip(results).find(|(one, _)| is_same(one, stored));
+            let found = self
+                .challenges
+                .iter()
+                .zip(results)
+                .find(|(challenge, _)| is_same(challenge, stored));
             let Some((_, result)) = found else { return true };
+
             let created_at = stored.created_at.as_ref().map_or(self.due_at, system_time);
             let age = self.due_at.duration_since(created_at).unwrap_or_default();
             let delay = (age / 2).clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY);

@@ -21,7 +21,10 @@ fn covers(wildcard: &str, host: &str) -> bool {
 /// Returns the shared wildcard that matches `host`, with its provider.
 pub(crate) fn find<'a>(store: &'a Store, host: &str) -> Option<(&'a DnsProvider, &'a str)> {
     providers(store).find_map(|provider| {
-        Some((provider, provider.wildcards.iter().find(|one| covers(one, host))?.as_str()))
+        Some((
+            provider,
+            provider.wildcards.iter().find(|wildcard| covers(wildcard, host))?.as_str(),
+        ))
     })
 }
 
@@ -29,7 +32,11 @@ pub(crate) fn find<'a>(store: &'a Store, host: &str) -> Option<(&'a DnsProvider,
 pub(crate) fn is_used_by(store: &Store, host: &str, owner: &str) -> bool {
     let Some((provider, wildcard)) = find(store, host) else { return false };
     let has_own = store.certificate_by_host(host).is_some_and(|own| own.pem.is_some());
-    match store.certificate_by_host(wildcard).filter(|one| !one.unused).map(|one| &one.status) {
+    match store
+        .certificate_by_host(wildcard)
+        .filter(|record| !record.unused)
+        .map(|record| &record.status)
+    {
         _ if host == wildcard => true,
         _ if !admits(provider, owner) => false,
         // An older wildcard route has brought its own certificate.
@@ -77,6 +84,7 @@ pub(crate) fn check_route(store: &Store, owner: &str, route: &HttpRoute) -> Resu
         }
         _ => return Ok(()),
     };
+
     let services = store.routed_services().filter(|service| store.host_owner(service) == owner);
     let mut routes = services.flat_map(|service| service.routes());
     let exists = routes.any(|old| old.host == host && (!is_wildcard || old.tls() == tls));
