@@ -43,6 +43,12 @@ fn damage_is_found_and_repaired() {
 
 #[test]
 #[ignore = "make acceptance"]
+fn partly_protected_group_survives_a_failed_disk() {
+    run("groups");
+}
+
+#[test]
+#[ignore = "make acceptance"]
 fn volumes_grow_and_outlive_drbd_and_the_quorum() {
     run("recovery");
 }

@@ -105,6 +105,11 @@ fn stalled_primary_fails_over_within_60_seconds() {
 }
 
 #[test]
+fn group_with_its_newest_writes_on_different_nodes_heals() {
+    run_seeds(disks::failed_disk_of_partly_protected_group, &GROUP_SEED, 0);
+}
+
+#[test]
 fn bad_sector_kills_the_service_only_once() {
     run_seeds(disks::bad_sector, &GROUP_SEED, 0);
 }

@@ -164,7 +164,7 @@ fn planned_exclusion(pair: &Pair<'_>, is_replaced: bool) -> Option<String> {
     } else if pair.differs() && pair.trusts(pair.primary) {
         Some(format!("the copy on {name} differed, and is being repaired"))
     } else if pair.can_check_copies() && !pair.mirror.checks_copies {
-        Some("the copies reconnect after the upgrade".to_owned())
+        Some("the copies reconnect for their verification".to_owned())
     } else {
         None
     }

@@ -4,6 +4,9 @@
 //! DRBD's handshake would prefer the former primary, even if its disk was restored from a snapshot.
 //! The copies therefore stay apart and report their positions. The newer copy runs alone, and the
 //! other is compared in full. If neither is known to be complete, both wait for an operator.
+//!
+//! Volumes that are used together stay on one node. If the standby has the newer copy of only some of
+//! them, those copies send their later writes back to the primary.
 
 use shoal_proto::v1::MirrorState::{Standalone, Syncing};
 use shoal_proto::v1::{MirrorDisk, MirrorPosition, MirrorReport};
@@ -26,6 +29,8 @@ struct Evidence {
     is_primary_complete: bool,
     /// Whether the standby's copy has every acknowledged write, with the same reservation.
     is_standby_complete: bool,
+    /// Whether the standby has only continued the primary's copy, and knows the blocks that it wrote.
+    can_primary_catch_up: bool,
     /// By how many epochs, and then by how many KiB, the standby's position is ahead.
     standby_lead: (i128, i128),
 }
@@ -51,7 +56,23 @@ pub(super) fn advance(group: &Group<'_>, context: &mut Context<'_>) -> Option<Ve
     {
         return Some(group.pairs.iter().map(|pair| promote(pair, standby, context)).collect());
     }
-    is_primary_complete.then(|| group.pairs.iter().map(|pair| restart(pair, context)).collect())
+    group.pairs.iter().map(|pair| keep_primary(pair, context)).collect()
+}
+
+/// Returns the record with which the primary's copy continues, unless it lacks writes for good.
+fn keep_primary(pair: &Pair<'_>, context: &Context<'_>) -> Option<Volume> {
+    if !is_interrupted(pair) {
+        return Some(pair.volume.clone());
+    }
+
+    let evidence = weigh(pair)?;
+    if evidence.is_primary_complete {
+        Some(restart(pair, context))
+    } else if evidence.can_primary_catch_up {
+        Some(catch_up(pair))
+    } else {
+        None
+    }
 }
 
 /// Returns whether the primary's disk was attached again, so that it waits for this decision.
@@ -95,12 +116,19 @@ fn weigh(pair: &Pair<'_>) -> Option<Evidence> {
         && lag_seconds > MAX_POSITION_LAG_SECONDS;
     let is_primary_old = has_standby_continued || has_primary_gone_back;
 
+    let is_standby_complete = is_sound(standby_report)
+        && pair.is_standby_intact()
+        && (has_standby_caught_up || !has_standby_restarted(pair, standby_report))
+        && (is_primary_old || has_standby_kept_up);
+    let can_resync = !pair.differs() && !is_offline(primary_report) && !is_offline(standby_report);
+
     Some(Evidence {
         is_primary_complete: is_sound(primary_report) && !is_primary_old,
-        is_standby_complete: is_sound(standby_report)
-            && pair.is_standby_intact()
-            && (has_standby_caught_up || !has_standby_restarted(pair, standby_report))
-            && (is_primary_old || has_standby_kept_up),
+        is_standby_complete,
+        can_primary_catch_up: has_standby_continued
+            && is_standby_complete
+            && is_sound(primary_report)
+            && can_resync,
         standby_lead,
     })
 }
@@ -156,12 +184,23 @@ fn promote(pair: &Pair<'_>, standby: &Node, context: &mut Context<'_>) -> Volume
     volume
 }
 
-/// Lets the primary's copy run alone, if it was interrupted.
-fn restart(pair: &Pair<'_>, context: &Context<'_>) -> Volume {
-    if !is_interrupted(pair) {
-        return pair.volume.clone();
-    }
+/// Lets DRBD's handshake resync the primary from the standby. That compares no other block, so
+/// neither copy is trusted until a verification has followed.
+fn catch_up(pair: &Pair<'_>) -> Volume {
+    edited(pair, |mirror| {
+        let (primary, standby) = (&pair.volume.node_name, pair.standby_name());
+        enter(mirror, Syncing, format!("{primary} receives the later writes from {standby}"));
 
+        mirror.checks_copies = false;
+        mirror.trusted_node_id.clear();
+        if let Some(verification) = &mut mirror.verification {
+            verification.compared_at = None;
+        }
+    })
+}
+
+/// Lets the primary's copy run alone.
+fn restart(pair: &Pair<'_>, context: &Context<'_>) -> Volume {
     let name = &pair.volume.node_name;
     let was_resyncing = pair.mirror.state() == Syncing;
     let has_disk_failed = pair.primary.confirms(|report| report.disk_failure_epoch == report.epoch);

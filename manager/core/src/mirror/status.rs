@@ -204,7 +204,7 @@ fn unusable_standby(
         let refusal = failover_refusal(store, members, standby).filter(|_| is_chosen);
         (lacking, refusal.unwrap_or_default())
     } else if is_connected && !is_resync_due && pair.is_standby_unproven() {
-        (Protection::Syncing, format!("the standby {name} is being verified after the upgrade"))
+        (Protection::Syncing, format!("the standby {name} is being verified"))
     } else if !is_connected && pair.failures() > 0 {
         let reason = format!(
             "the resync to {name} failed and is retried; check its disk, and the network between \

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use shoal_core::mirror;
-use shoal_proto::v1::{MirrorVerificationResult, VolumeProtection};
+use shoal_proto::v1::{MirrorState, MirrorVerificationResult, VolumeProtection};
 
 use super::Simulation;
 use super::availability::{MAX_FAILOVER, MAX_PAUSE, MAX_STALL};
@@ -20,6 +20,26 @@ pub fn stalled_primary(seed: u64) {
     sim.fail(primary, Fault::Stall);
     sim.keep_writing(MAX_STALL + MAX_PAUSE, MAX_STALL);
     sim.world.require(sim.primary() == standby, "the service stayed on the stalled disk");
+    sim.heal();
+}
+
+/// Fails the primary's disk while only the second volume of a group has its standby, so that neither
+/// node has every write. The group heals by itself, and the copy that has caught up is verified.
+pub fn failed_disk_of_partly_protected_group(seed: u64) {
+    let mut sim = Simulation::protected(seed);
+    let primary = sim.primary();
+    sim.grow();
+    sim.run_until("the exclusion", |sim| sim.mirror().state() == MirrorState::Standalone);
+
+    sim.fail(primary, Fault::DiskFailure);
+    sim.run_for(MAX_PAUSE);
+    sim.heal();
+
+    sim.run_until("the verification", |sim| {
+        let volume = sim.store.volume_by_name(sim.resources[1].name);
+        let verification = volume.and_then(|volume| volume.mirror.as_ref()?.verification.as_ref());
+        verification.is_some_and(|last| last.result() == MirrorVerificationResult::Equal)
+    });
     sim.heal();
 }
 

@@ -10,6 +10,7 @@ import traceback
 import benchmark
 import damage
 import faults
+import groups
 import guarantee
 import operations
 import random_run
@@ -18,7 +19,7 @@ import returns
 from lab import REPOSITORY, Lab, say
 from stack import Stack
 
-GROUPS = guarantee, faults, operations, returns, damage, recovery
+GROUPS = guarantee, faults, operations, returns, damage, groups, recovery
 # The scenarios that each name selects, with their workloads.
 CHOICES = {
     **{group.__name__: [(group.WORKLOAD, scenario) for scenario in group.SCENARIOS] for group in GROUPS},
