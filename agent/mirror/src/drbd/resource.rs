@@ -33,8 +33,9 @@ const RESYNC_OPTIONS: [&str; 5] = [
     "--c-fill-target=0",
     "--c-delay-target=2",
 ];
-/// A verification is not urgent. These limits last until the next `connect`.
-const VERIFICATION_OPTIONS: [&str; 2] = ["--c-min-rate=4M", "--c-max-rate=20M"];
+/// A verification is not urgent. Below the minimum rate it does not yield, and so blocks writes to
+/// each 16 MiB extent until it has passed it. These limits last until the next `connect`.
+const VERIFICATION_OPTIONS: [&str; 2] = ["--c-min-rate=1M", "--c-max-rate=20M"];
 /// DRBD refuses a peer with other algorithms, so nodes of all releases must agree on them.
 const CHECKSUM_OPTIONS: [&str; 2] = ["--csums-alg=sha256", "--verify-alg=sha256"];
 const NET_OPTIONS: [&str; 7] = [
