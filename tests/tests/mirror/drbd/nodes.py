@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import select
 import shlex
 import signal
 import socket
@@ -81,8 +82,10 @@ class Node:
 
     def cut_power(self):
         if pid := self.pid():
-            os.kill(pid, signal.SIGKILL)
-            until(f"{self} is off", lambda: not self.pid(), interval=0.05)
+            # The process loses its command line before its last thread has released the tap devices.
+            with contextlib.suppress(ProcessLookupError), open(os.pidfd_open(pid)) as process:
+                os.kill(pid, signal.SIGKILL)
+                until(f"{self} is off", lambda: select.select([process], [], [], 0)[0], interval=0.05)
 
     def boot(self):
         self.power_on()
