@@ -220,7 +220,7 @@ def page(results, files):
         yield f"These parts failed or were skipped: `{'`, `'.join(results['incomplete'])}`."
     if older := [one for one in figures if one["date"] not in results["environment"]["Date"]]:
         parts, date = dict.fromkeys(one["part"] for one in older), min(one["date"] for one in older)
-        yield f"These parts were measured with an earlier revision, on or after {date}: `{'`, `'.join(parts)}`."
+        yield f"These parts were measured with another revision, on or after {date}: `{'`, `'.join(parts)}`."
     if BEFORE.exists():
         yield "## Targets"
         yield from targets(earlier(), results)
