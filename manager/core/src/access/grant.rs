@@ -48,8 +48,6 @@ pub enum GrantKind {
     QuotaMirror,
 }
 
-impl GrantKind {}
-
 const KINDS: [(GrantKind, &str); 18] = [
     (GrantKind::Host, "host"),
     (GrantKind::Bind, "bind"),

@@ -51,9 +51,12 @@ pub fn status_notes(store: &Store) -> Vec<String> {
     let suspended =
         store.git_sources().filter(|source| source.is_suspended() && !store.is_paused());
     let notes = suspended.map(|source| {
-let stack = &source.status.stack;
-let reason = &source.status.suspension;
-        format!("stack {stack} does not sync from Git ({reason}) until `ctl stack source resume {stack}`")
+        let stack = &source.status.stack;
+        let reason = &source.status.suspension;
+        format!(
+            "stack {stack} does not sync from Git ({reason}) until \
+             `ctl stack source resume {stack}`"
+        )
     });
     notes.collect()
 }

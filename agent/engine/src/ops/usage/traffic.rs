@@ -90,7 +90,7 @@ fn quantile(buckets: &[u64], fraction: f64) -> f64 {
         if rank <= count {
             return lower + (upper - lower) * plausible(rank / count);
         }
-        rank = rank - count;
+        rank -= count;
         lower = upper;
     }
     lower

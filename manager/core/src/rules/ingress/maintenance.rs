@@ -169,10 +169,14 @@ pub fn notes(store: &Store) -> Vec<String> {
     let notes = stacks.filter_map(|stack| {
         let shown =
             routes(store, stack).filter(|route| route.maintenance(&stack.maintenance).is_some());
-let hosts = join(shown.map(|route| &*route.host));
-let name = &stack.spec.name;
+        let hosts = join(shown.map(|route| &*route.host));
+        let name = &stack.spec.name;
+
         (!hosts.is_empty()).then(|| {
-            format!("maintenance is on for {hosts}; end it with \"ctl ingress maintenance off --stack {name}\"")
+            format!(
+                "maintenance is on for {hosts}; end it with \
+                 \"ctl ingress maintenance off --stack {name}\""
+            )
         })
     });
     notes.collect()

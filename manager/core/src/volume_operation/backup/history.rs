@@ -85,7 +85,7 @@ pub(crate) fn record_result(
     status.snapshot_id.clone_from(&result.snapshot_id);
     status.warning = result.warnings.join("; ");
 
-    // There are `jobs` or an inconsistency only if all managers can store the following fields.
+    // An operation that release 0.1 started has no `jobs`.
     let job = operation.jobs.get(&volume.name);
     status.result = Some(result).filter(|result| job.is_some() || !result.inconsistency.is_empty());
     if let Some(own) = job.filter(|job| job.manual).and_then(repository) {
