@@ -5,6 +5,7 @@
 mod alert;
 pub(crate) mod assignments;
 mod backup_run;
+pub mod consequence;
 pub mod descriptor;
 pub mod error_info;
 pub mod finding;

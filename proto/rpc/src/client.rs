@@ -12,6 +12,7 @@ mod tls;
 mod transport;
 
 use shoal_proto::PROTOCOL_VERSION;
+use shoal_proto::api::consequence::{ACCEPT_KEY, Consent};
 use shoal_proto::v1::builds_client::BuildsClient;
 use shoal_proto::v1::configs_client::ConfigsClient;
 use shoal_proto::v1::containers_client::ContainersClient;
@@ -111,15 +112,28 @@ impl Client {
         }
     }
 
-    /// Returns an in-process client with the permissions of the user who sent `request`.
+    /// Returns an in-process client with the permissions and consent of the sender of `request`.
     ///
     /// # Errors
     /// Fails if the request came from another node instead of directly from a user.
     pub fn of_caller<T>(request: &Request<T>) -> Result<Self, Status> {
         let transport = request.extensions().get::<Transport>().cloned();
-        transport.map(Self::new).ok_or_else(|| {
+        let transport = transport.ok_or_else(|| {
             Status::failed_precondition("this call cannot be forwarded between nodes")
-        })
+        })?;
+
+        let accepted = request.metadata().get(ACCEPT_KEY).and_then(|value| value.to_str().ok());
+        Ok(Self::new(match accepted {
+            Some(kinds) => transport.with_metadata(ACCEPT_KEY, kinds),
+            None => transport,
+        }))
+    }
+
+    /// Returns a client whose calls accept the consequences in `consent`, and no others.
+    #[must_use]
+    pub fn accepting(&self, consent: Consent) -> Self {
+        let transport = self.transport.with_metadata(ACCEPT_KEY, &consent.to_string());
+        Self { is_remote: self.is_remote, is_proxied: self.is_proxied, ..Self::new(transport) }
     }
 
     /// Returns an image's configuration as JSON, or `None` if it cannot be inspected.

@@ -18858,6 +18858,9 @@ pub struct RemoveStackResponse {
     /// Whether the stack's Git source was deleted.
     #[prost(bool, tag = "151")]
     pub git_source: bool,
+    /// Side effects that the user may not expect.
+    #[prost(string, repeated, tag = "195")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for RemoveStackResponse {
     const NAME: &'static str = "RemoveStackResponse";
@@ -19386,6 +19389,9 @@ impl ::prost::Name for RemoveServiceRequest {
 pub struct RemoveServiceResponse {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
+    /// Side effects that the user may not expect.
+    #[prost(string, repeated, tag = "195")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for RemoveServiceResponse {
     const NAME: &'static str = "RemoveServiceResponse";
@@ -22994,6 +23000,129 @@ crate::grpc::wire_message!(GetConfigRequest);
 crate::grpc::wire_message!(GetConfigResponse);
 crate::grpc::wire_message!(RemoveConfigRequest);
 crate::grpc::wire_message!(RemoveConfigResponse);
+/// A side effect of a change.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Consequence {
+    /// The kind, to which consent applies.
+    #[prost(enumeration = "ConsequenceKind", tag = "1")]
+    pub kind: i32,
+    /// Full name of the affected service, volume or stack.
+    #[prost(string, tag = "2")]
+    pub object: ::prost::alloc::string::String,
+    /// What the change does, starting with a verb, such as "removes the mirror of volume shop_db".
+    #[prost(string, tag = "3")]
+    pub description: ::prost::alloc::string::String,
+}
+impl ::prost::Name for Consequence {
+    const NAME: &'static str = "Consequence";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.Consequence".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.Consequence".into()
+    }
+}
+/// A kind of side effect that can lose data, expose a site or cause an outage.
+///
+/// A call whose consequences need consent fails with the reason CONSENT_REQUIRED, and changes
+/// nothing. To consent, repeat it with the metadata `shoal-accept`, a comma-separated list of kinds
+/// in the form "auth-outage".
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ConsequenceKind {
+    Unspecified = 0,
+    /// Going back removes an access rule of a route, and the rule cannot be kept.
+    PublicRoute = 1,
+    /// Going back gives a stored variable of a Git source an earlier value.
+    RevertedVariable = 2,
+    /// Data becomes older than the last completed migration, which then runs again.
+    OutdatedData = 3,
+    /// An anonymous volume is deleted or left behind.
+    AnonymousVolume = 4,
+    /// A service starts on empty or other data.
+    OtherData = 5,
+    /// An image cannot be read, so its effect on a service's data is unknown.
+    UnreadableImage = 6,
+    /// A variable that had a value is unset.
+    UnsetVariable = 7,
+    /// The files of another project replace a stack.
+    OtherProject = 8,
+    /// The auth service of another stack's route stops.
+    AuthOutage = 9,
+    /// A rollback returns to a revision that was rolled back.
+    RolledBackRevision = 10,
+    /// A manual change is undone.
+    UndoneChange = 11,
+    /// A published port bypasses the access rules of a route.
+    BypassedRoute = 12,
+    /// An image's VOLUME lies beneath a named mount, which therefore lacks its data.
+    NestedVolume = 13,
+    /// A backup or a restore omits data.
+    OmittedData = 14,
+    /// A volume loses its mirror.
+    MirrorRemoval = 15,
+    /// A volume loses its backup policy.
+    BackupRemoval = 16,
+    /// An image that a deployer chose gets access that the deployer lacks.
+    DeployerImage = 17,
+    /// Compose files or variables are deleted, of which the cluster may have the only copy.
+    LostSource = 18,
+}
+impl ConsequenceKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "CONSEQUENCE_KIND_UNSPECIFIED",
+            Self::PublicRoute => "CONSEQUENCE_KIND_PUBLIC_ROUTE",
+            Self::RevertedVariable => "CONSEQUENCE_KIND_REVERTED_VARIABLE",
+            Self::OutdatedData => "CONSEQUENCE_KIND_OUTDATED_DATA",
+            Self::AnonymousVolume => "CONSEQUENCE_KIND_ANONYMOUS_VOLUME",
+            Self::OtherData => "CONSEQUENCE_KIND_OTHER_DATA",
+            Self::UnreadableImage => "CONSEQUENCE_KIND_UNREADABLE_IMAGE",
+            Self::UnsetVariable => "CONSEQUENCE_KIND_UNSET_VARIABLE",
+            Self::OtherProject => "CONSEQUENCE_KIND_OTHER_PROJECT",
+            Self::AuthOutage => "CONSEQUENCE_KIND_AUTH_OUTAGE",
+            Self::RolledBackRevision => "CONSEQUENCE_KIND_ROLLED_BACK_REVISION",
+            Self::UndoneChange => "CONSEQUENCE_KIND_UNDONE_CHANGE",
+            Self::BypassedRoute => "CONSEQUENCE_KIND_BYPASSED_ROUTE",
+            Self::NestedVolume => "CONSEQUENCE_KIND_NESTED_VOLUME",
+            Self::OmittedData => "CONSEQUENCE_KIND_OMITTED_DATA",
+            Self::MirrorRemoval => "CONSEQUENCE_KIND_MIRROR_REMOVAL",
+            Self::BackupRemoval => "CONSEQUENCE_KIND_BACKUP_REMOVAL",
+            Self::DeployerImage => "CONSEQUENCE_KIND_DEPLOYER_IMAGE",
+            Self::LostSource => "CONSEQUENCE_KIND_LOST_SOURCE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "CONSEQUENCE_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "CONSEQUENCE_KIND_PUBLIC_ROUTE" => Some(Self::PublicRoute),
+            "CONSEQUENCE_KIND_REVERTED_VARIABLE" => Some(Self::RevertedVariable),
+            "CONSEQUENCE_KIND_OUTDATED_DATA" => Some(Self::OutdatedData),
+            "CONSEQUENCE_KIND_ANONYMOUS_VOLUME" => Some(Self::AnonymousVolume),
+            "CONSEQUENCE_KIND_OTHER_DATA" => Some(Self::OtherData),
+            "CONSEQUENCE_KIND_UNREADABLE_IMAGE" => Some(Self::UnreadableImage),
+            "CONSEQUENCE_KIND_UNSET_VARIABLE" => Some(Self::UnsetVariable),
+            "CONSEQUENCE_KIND_OTHER_PROJECT" => Some(Self::OtherProject),
+            "CONSEQUENCE_KIND_AUTH_OUTAGE" => Some(Self::AuthOutage),
+            "CONSEQUENCE_KIND_ROLLED_BACK_REVISION" => Some(Self::RolledBackRevision),
+            "CONSEQUENCE_KIND_UNDONE_CHANGE" => Some(Self::UndoneChange),
+            "CONSEQUENCE_KIND_BYPASSED_ROUTE" => Some(Self::BypassedRoute),
+            "CONSEQUENCE_KIND_NESTED_VOLUME" => Some(Self::NestedVolume),
+            "CONSEQUENCE_KIND_OMITTED_DATA" => Some(Self::OmittedData),
+            "CONSEQUENCE_KIND_MIRROR_REMOVAL" => Some(Self::MirrorRemoval),
+            "CONSEQUENCE_KIND_BACKUP_REMOVAL" => Some(Self::BackupRemoval),
+            "CONSEQUENCE_KIND_DEPLOYER_IMAGE" => Some(Self::DeployerImage),
+            "CONSEQUENCE_KIND_LOST_SOURCE" => Some(Self::LostSource),
+            _ => None,
+        }
+    }
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListVolumeDirectoryRequest {
     /// Volume name.
@@ -28266,6 +28395,10 @@ pub enum ErrorReason {
     /// A new grant of a Git source would apply to what deployers have left in the source or its stack,
     /// and needs `trust_edits`. The error's name lists the deployers.
     UntrustedEdits = 194,
+    /// The change has consequences that the metadata `shoal-accept` does not cover; see
+    /// ConsequenceKind. The error's metadata "consequences" has a line for each: its kind, a space, its
+    /// object, a tab and its description.
+    ConsentRequired = 195,
 }
 impl ErrorReason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -28290,6 +28423,7 @@ impl ErrorReason {
             Self::MirrorRemoval => "ERROR_REASON_MIRROR_REMOVAL",
             Self::GitManaged => "ERROR_REASON_GIT_MANAGED",
             Self::UntrustedEdits => "ERROR_REASON_UNTRUSTED_EDITS",
+            Self::ConsentRequired => "ERROR_REASON_CONSENT_REQUIRED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -28311,6 +28445,7 @@ impl ErrorReason {
             "ERROR_REASON_MIRROR_REMOVAL" => Some(Self::MirrorRemoval),
             "ERROR_REASON_GIT_MANAGED" => Some(Self::GitManaged),
             "ERROR_REASON_UNTRUSTED_EDITS" => Some(Self::UntrustedEdits),
+            "ERROR_REASON_CONSENT_REQUIRED" => Some(Self::ConsentRequired),
             _ => None,
         }
     }
@@ -28333,6 +28468,9 @@ pub struct RestoreStackRequest {
     /// Describe the restore, and change nothing.
     #[prost(bool, tag = "5")]
     pub dry_run: bool,
+    /// Restore only the revision and the Git source, and start them on the present data.
+    #[prost(bool, tag = "6")]
+    pub keep_data: bool,
 }
 impl ::prost::Name for RestoreStackRequest {
     const NAME: &'static str = "RestoreStackRequest";
@@ -28923,6 +29061,10 @@ pub struct StackPlan {
     /// Names of the volumes that would lose their mirrors. If any, the deploy needs `remove_mirrors`.
     #[prost(string, repeated, tag = "147")]
     pub removed_mirrors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The consequences that need consent, and that the call's `shoal-accept` does not cover. The
+    /// other consequences are among the warnings.
+    #[prost(message, repeated, tag = "195")]
+    pub consequences: ::prost::alloc::vec::Vec<Consequence>,
 }
 impl ::prost::Name for StackPlan {
     const NAME: &'static str = "StackPlan";
@@ -29007,6 +29149,46 @@ impl ::prost::Name for PlanStackResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.PlanStackResponse".into()
+    }
+}
+/// Selects the stacks and services that are about to stop.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PlanShutdownRequest {
+    /// Stack names. Those that do not exist are skipped.
+    #[prost(string, repeated, tag = "1")]
+    pub stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Service names or IDs. Those that do not exist are skipped.
+    #[prost(string, repeated, tag = "2")]
+    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether they are removed, rather than stopped or scaled to 0.
+    #[prost(bool, tag = "3")]
+    pub remove: bool,
+}
+impl ::prost::Name for PlanShutdownRequest {
+    const NAME: &'static str = "PlanShutdownRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.PlanShutdownRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.PlanShutdownRequest".into()
+    }
+}
+/// Response of Stacks.PlanShutdown.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PlanShutdownResponse {
+    /// The consequences that need consent, and that the call's `shoal-accept` does not cover.
+    #[prost(message, repeated, tag = "1")]
+    pub consequences: ::prost::alloc::vec::Vec<Consequence>,
+}
+impl ::prost::Name for PlanShutdownResponse {
+    const NAME: &'static str = "PlanShutdownResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.PlanShutdownResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.PlanShutdownResponse".into()
     }
 }
 /// Selects the revision to restore.
@@ -29217,6 +29399,40 @@ impl ::prost::Name for CloneStackResponse {
         "/shoal.v1.CloneStackResponse".into()
     }
 }
+/// Selects the clone to promote.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PromoteStackRequest {
+    /// Stack name.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+}
+impl ::prost::Name for PromoteStackRequest {
+    const NAME: &'static str = "PromoteStackRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.PromoteStackRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.PromoteStackRequest".into()
+    }
+}
+/// Response of Stacks.PromoteStack.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PromoteStackResponse {
+    /// What still differs from the stack's compose files until its next deploy.
+    #[prost(string, repeated, tag = "1")]
+    pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for PromoteStackResponse {
+    const NAME: &'static str = "PromoteStackResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.PromoteStackResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.PromoteStackResponse".into()
+    }
+}
 /// Response of Stacks.ApplyImageUpdate.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ApplyImageUpdateResponse {
@@ -29408,6 +29624,22 @@ pub mod stacks_client {
             );
             crate::grpc::client::Connection(&mut self.inner).message(call)
         }
+        /// Reports the consequences of stopping or removing several stacks and services together, and
+        /// changes nothing.
+        pub fn plan_shutdown(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PlanShutdownRequest>,
+        ) -> crate::grpc::Reply<'_, super::PlanShutdownResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Stacks/PlanShutdown",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
         /// Restores the services, images, networks, secrets and configs of a revision as one change, which
         /// becomes a new revision. Does not wait for the rollout.
         pub fn rollback_stack(
@@ -29496,6 +29728,22 @@ pub mod stacks_client {
         {
             let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Stacks/CloneStack",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Makes a clone an ordinary stack, with backups and alerts. Its next deploy applies the settings
+        /// that a clone does not inherit.
+        pub fn promote_stack(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PromoteStackRequest>,
+        ) -> crate::grpc::Reply<'_, super::PromoteStackResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Stacks/PromoteStack",
                 request.into_request(),
             );
             crate::grpc::client::Connection(&mut self.inner).message(call)
@@ -29609,6 +29857,15 @@ pub mod stacks_server {
             tonic::Response<super::PlanStackResponse>,
             tonic::Status,
         >;
+        /// Reports the consequences of stopping or removing several stacks and services together, and
+        /// changes nothing.
+        async fn plan_shutdown(
+            &self,
+            request: tonic::Request<super::PlanShutdownRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PlanShutdownResponse>,
+            tonic::Status,
+        >;
         /// Restores the services, images, networks, secrets and configs of a revision as one change, which
         /// becomes a new revision. Does not wait for the rollout.
         async fn rollback_stack(
@@ -29657,6 +29914,15 @@ pub mod stacks_server {
             request: tonic::Request<super::CloneStackRequest>,
         ) -> std::result::Result<
             tonic::Response<super::CloneStackResponse>,
+            tonic::Status,
+        >;
+        /// Makes a clone an ordinary stack, with backups and alerts. Its next deploy applies the settings
+        /// that a clone does not inherit.
+        async fn promote_stack(
+            &self,
+            request: tonic::Request<super::PromoteStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PromoteStackResponse>,
             tonic::Status,
         >;
         /// Opens the ports and routes of a stack that was deployed with `cutover`, without restarting a
@@ -29809,6 +30075,13 @@ pub mod stacks_server {
                         Responses::message,
                     )
                 }
+                "/shoal.v1.Stacks/PlanShutdown" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::plan_shutdown(s, r),
+                        Responses::message,
+                    )
+                }
                 "/shoal.v1.Stacks/RollbackStack" => {
                     call.with_message(
                         inner,
@@ -29848,6 +30121,13 @@ pub mod stacks_server {
                     call.with_message(
                         inner,
                         |s, r| T::clone_stack(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Stacks/PromoteStack" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::promote_stack(s, r),
                         Responses::message,
                     )
                 }
@@ -29927,6 +30207,8 @@ crate::grpc::wire_message!(GetStackRevisionRequest);
 crate::grpc::wire_message!(GetStackRevisionResponse);
 crate::grpc::wire_message!(PlanStackRequest);
 crate::grpc::wire_message!(PlanStackResponse);
+crate::grpc::wire_message!(PlanShutdownRequest);
+crate::grpc::wire_message!(PlanShutdownResponse);
 crate::grpc::wire_message!(RollbackStackRequest);
 crate::grpc::wire_message!(RollbackStackResponse);
 crate::grpc::wire_message!(RestoreStackRequest);
@@ -29939,6 +30221,8 @@ crate::grpc::wire_message!(ReleaseReservationsRequest);
 crate::grpc::wire_message!(ReleaseReservationsResponse);
 crate::grpc::wire_message!(CloneStackRequest);
 crate::grpc::wire_message!(CloneStackResponse);
+crate::grpc::wire_message!(PromoteStackRequest);
+crate::grpc::wire_message!(PromoteStackResponse);
 crate::grpc::wire_message!(OpenStackRequest);
 crate::grpc::wire_message!(OpenStackResponse);
 crate::grpc::wire_message!(ListImageUpdatesRequest);

@@ -54,6 +54,7 @@ impl Restore {
             backup: self.backup.unwrap_or_default(),
             node: self.node.unwrap_or_default(),
             dry_run: self.dry_run || !self.force,
+            ..RestoreStackRequest::default()
         };
         let mut restore = request_restore(client, request.clone()).await?;
         print_plan(&restore)?;

@@ -283,6 +283,7 @@ const STACKS: &[Method] = &[
     rpc("ListStackRevisions", Operator, Manager).viewer(),
     rpc("GetStackRevision", Operator, Manager).idempotent().deployer(),
     rpc("PlanStack", Operator, Manager).idempotent().deployer(),
+    rpc("PlanShutdown", Operator, Manager).idempotent().deployer(),
     rpc("RollbackStack", Operator, Leader).deployer(),
     rpc("RestoreStack", Operator, Leader).deployer(),
     rpc("GetStackRestore", Operator, Manager).deployer(),
@@ -293,6 +294,7 @@ const STACKS: &[Method] = &[
     rpc("OpenStack", Operator, Leader),
     rpc("ReleaseReservations", Operator, Leader),
     rpc("CloneStack", Operator, Leader),
+    rpc("PromoteStack", Operator, Leader),
 ];
 
 const RECOVERY: &[Method] = &[rpc("StartRecovery", Operator, Leader)];
