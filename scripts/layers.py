@@ -21,11 +21,11 @@ LAYERS = {
     "manager/core/src": "clock_random store < rules"
     " < volume allocator scheduler orchestrator mirror volume_operation alert control_loops"
     " < image secrets_configs network node standalone_container deploy stack view watch"
-    " < access dispatch < operation",
+    " < access consequence dispatch < operation",
     "manager/core/src/rules": "name lookup settings version cron_schedule encryption host_features raft_membership"
     " node_shutdown < image_policy revision payload_version network_change cutover placement colocation"
     " < edge host_firewall network_path ingress floating_address",
-    "manager/core/src/stack": "history",
+    "manager/core/src/stack": "history < rollout < commit",
     "manager/core/src/operation": "git_source image_update restore_point < stack_rollout"
     " < stack_clone stack_restore recovery",
     "agent/src": "host config < cluster < distribution < session metrics < api < server check git_runner < daemon",

@@ -7,6 +7,7 @@ mod backup_checks;
 mod backup_policy;
 mod backup_runs;
 mod cluster;
+mod consent;
 mod control;
 mod dns_providers;
 mod edge;
@@ -50,6 +51,7 @@ use std::time::Duration;
 
 use shoal_core::access::Policy;
 use shoal_core::clock_random::Context;
+use shoal_core::consequence::ImageVolumes;
 use shoal_core::dispatch::rate_limit::Limiter;
 use shoal_core::store::{Changes, Store};
 use shoal_proto::NodeId;
@@ -63,6 +65,7 @@ use tonic::{Request, Status};
 pub use info::NodeInfo;
 pub(crate) use server::AttributedApi;
 
+use self::consent::Intent;
 use crate::ca::Credentials;
 use crate::dispatcher::Dispatcher;
 use crate::git::GitHandle;
@@ -88,6 +91,7 @@ pub(crate) struct Api {
     shared: OpaqueArc<Shared>,
     /// The requesting user.
     user: Option<User>,
+    intent: Intent,
 }
 
 /// The node on which the API runs.
@@ -143,12 +147,13 @@ impl Api {
                 self_service: (std::time::Instant::now(), parking_lot::Mutex::default()),
             }),
             user: None,
+            intent: Intent::default(),
         }
     }
 
     /// Returns a handle that acts on behalf of `user`.
     pub(crate) fn with_user(&self, user: Option<User>) -> Self {
-        Self { shared: self.shared.clone(), user }
+        Self { shared: self.shared.clone(), user, intent: self.intent }
     }
 
     fn author(&self) -> Option<&Author> {
@@ -222,11 +227,23 @@ impl Api {
         self.change(decide).await
     }
 
-    /// Runs `decide` on the latest state and commits its changes, retrying on conflicts.
+    /// Works like [`Self::change_with_warnings`], for an RPC whose response has no warnings.
     async fn change<T>(
         &self,
         decide: impl Fn(&Store, &mut Context<'_>, &mut Changes) -> Result<T, Status>,
     ) -> Result<(T, Store), Status> {
+        let ((decided, _), store) = self.change_with_warnings(None, decide).await?;
+        Ok((decided, store))
+    }
+
+    /// Runs `decide` on the latest state and commits its changes, retrying on conflicts. Fails if the
+    /// user lacks a permission, or has not accepted a consequence. Also returns the warnings about
+    /// the other consequences.
+    async fn change_with_warnings<T>(
+        &self,
+        images: Option<&ImageVolumes>,
+        decide: impl Fn(&Store, &mut Context<'_>, &mut Changes) -> Result<T, Status>,
+    ) -> Result<((T, Vec<String>), Store), Status> {
         let _permit = match self.user.as_ref().filter(|user| !user.is_admin()) {
             Some(user) => {
                 let hash = shoal_proto::stable_hash(user.access.stacks.join(","));
@@ -238,10 +255,13 @@ impl Api {
         transaction::commit_for(author, raft, self.store().await?, |store, context, changes| {
             let decided = decide(store, context, changes)?;
             self.authorize_changes(store, changes)?;
+            let verdict = self.review(store, changes, images)?;
+            let warnings = verdict.accept().map_err(|required| self.refusal(&required))?;
+
             shoal_core::stack::history::drift::record_edits(store, author, context, changes);
             shoal_core::operation::git_source::suspend_for_revoked_tokens(store, context, changes);
             shoal_core::access::source_access::record_former_deployers(store, context, changes);
-            Ok(decided)
+            Ok((decided, warnings))
         })
         .await
     }

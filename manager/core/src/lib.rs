@@ -11,6 +11,7 @@ pub mod access;
 pub mod alert;
 pub mod allocator;
 pub mod clock_random;
+pub mod consequence;
 pub mod control_loops;
 pub mod deploy;
 pub mod dispatch;

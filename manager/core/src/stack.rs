@@ -1,6 +1,10 @@
-//! The revisions of stacks: their history, plans, drift and rollback.
+//! The revisions of stacks: their commit, history, plans, drift and rollback.
 //!
 //! These modules may depend on [`crate::deploy`] and the layers below it, but not on
 //! [`crate::access`] or [`crate::operation`].
 
+mod commit;
 pub mod history;
+pub mod rollout;
+
+pub use commit::{Action, Commit, commit};

@@ -43,10 +43,12 @@ impl Api {
         let state = state.ok_or_else(|| missing_field("state"))?;
         let state = RunState::try_from(state)
             .map_err(|_| Status::invalid_argument(format!("unknown state {state}")))?;
-        let changed = self.change(|store, context, changes| {
+        let changed = self.change_with_warnings(None, |store, context, changes| {
             deploy::set_run_state(store, selection.resolve(store)?, state, context, changes)
                 .map_err(|error| Status::failed_precondition(error.to_string()))
         });
-        Ok(Response::new(changed.await?.0))
+        let ((mut response, warnings), _) = changed.await?;
+        response.warnings.extend(warnings);
+        Ok(Response::new(response))
     }
 }

@@ -14,6 +14,7 @@ use tonic::body::Body;
 use tower::{Service, ServiceExt};
 
 use super::Api;
+use super::consent::Intent;
 use crate::leader_proxy::MAX_REQUEST;
 use crate::request_stack;
 
@@ -67,7 +68,10 @@ impl Service<Request<Body>> for AttributedApi {
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let user = request.extensions().get::<Principal>().and_then(Principal::user);
-        let api = self.0.with_user(user.cloned());
+        let api = match Intent::of(&request) {
+            Ok(intent) => self.0.with_user(user.cloned()).with_intent(intent),
+            Err(status) => return Box::pin(async move { Ok(status.into_http()) }),
+        };
         if !matches!(request.extensions().get(), Some(Principal::ForwardedUser(_))) {
             return dispatch(api, request);
         }

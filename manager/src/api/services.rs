@@ -43,8 +43,8 @@ impl Api {
         let CreateServiceRequest { spec: requested, registry_auth } = request;
         let spec = spec(requested)?;
         let platforms = self.look_up_platforms(vec![(&spec, registry_auth.clone())]).await;
-        let ((id, mut warnings), store) = self
-            .change(|store, context, changes| {
+        let (((id, mut warnings), reviewed), store) = self
+            .change_with_warnings(None, |store, context, changes| {
                 let created = deploy::create_service(store, spec.clone(), context, changes);
                 let id = created.map_err(deploy_status)?;
                 self.join_labeled_stack(store, context, changes)?;
@@ -63,6 +63,7 @@ impl Api {
             .await?;
         let service = store.service(id).map(|service| (&**service).into());
         warnings.extend(deploy::lan_port_warning(&store, &spec));
+        warnings.extend(reviewed);
         Ok(CreateServiceResponse { service, warnings })
     }
 
@@ -76,8 +77,8 @@ impl Api {
             request.into_inner();
         let requested = spec(requested)?;
         let platforms = self.look_up_platforms(vec![(&requested, registry_auth.clone())]).await;
-        let ((id, mut warnings), store) = self
-            .change(|store, context, changes| {
+        let (((id, mut warnings), reviewed), store) = self
+            .change_with_warnings(None, |store, context, changes| {
                 let service = lookup::service(store, &name).map_err(not_found)?;
                 let mut spec = requested.clone();
                 spec.mode = spec.mode.filter(|mode| mode.mode.is_some()).or(service.spec.mode);
@@ -103,6 +104,7 @@ impl Api {
         let service = store.service(id).map(|service| (&**service).into());
         warnings.extend(deploy::lan_port_warning(&store, &requested));
         warnings.extend(deploy::stopped_warning(&store, id));
+        warnings.extend(reviewed);
         Ok(UpdateServiceResponse { service, warnings })
     }
 
@@ -112,8 +114,8 @@ impl Api {
     ) -> Result<RollbackServiceResponse, Status> {
         let secrets = request.secrets();
         let RollbackServiceRequest { service: name, revision, .. } = request;
-        let ((id, revision, unchanged, warning), store) = self
-            .change(|store, context, changes| {
+        let (((id, revision, unchanged, warning), mut warnings), store) = self
+            .change_with_warnings(None, |store, context, changes| {
                 let service = lookup::service(store, &name).map_err(not_found)?;
                 let revision =
                     deploy::roll_back_service(store, service, revision, secrets, context, changes)
@@ -129,12 +131,8 @@ impl Api {
             })
             .await?;
         let service = store.service(id).map(|service| (&**service).into());
-        Ok(RollbackServiceResponse {
-            service,
-            revision,
-            unchanged,
-            warnings: Vec::from_iter(warning),
-        })
+        warnings.extend(warning);
+        Ok(RollbackServiceResponse { service, revision, unchanged, warnings })
     }
 
     pub(super) async fn scale(
@@ -145,8 +143,8 @@ impl Api {
             WriterOptions { replicas: request.volume_replicas(), ..WriterOptions::default() };
         let ScaleServiceRequest { service: name, replicas, .. } = request;
         let replicas = replicas.ok_or_else(|| missing_field("replicas"))?;
-        let ((id, mut warnings), store) = self
-            .change(|store, context, changes| {
+        let (((id, mut warnings), reviewed), store) = self
+            .change_with_warnings(None, |store, context, changes| {
                 let service = lookup::service(store, &name).map_err(not_found)?;
                 deploy::scale_service(service, replicas, context, changes)
                     .map_err(deploy_status)?;
@@ -156,6 +154,7 @@ impl Api {
             .await?;
         let service = store.service(id).map(|service| (&**service).into());
         warnings.extend(deploy::stopped_warning(&store, id));
+        warnings.extend(reviewed);
         Ok(ScaleServiceResponse { service, warnings })
     }
 
@@ -164,13 +163,13 @@ impl Api {
         request: RemoveServiceRequest,
     ) -> Result<RemoveServiceResponse, Status> {
         let name = request.service;
-        let (id, _) = self
-            .change(|store, context, changes| {
+        let ((id, warnings), _) = self
+            .change_with_warnings(None, |store, context, changes| {
                 let service = lookup::service(store, &name).map_err(not_found)?;
                 deploy::remove_service(service, context, changes);
                 Ok(service.id)
             })
             .await?;
-        Ok(RemoveServiceResponse { id: id.to_string() })
+        Ok(RemoveServiceResponse { id: id.to_string(), warnings })
     }
 }

@@ -6,6 +6,7 @@ use shoal_core::clock_random::Context;
 use shoal_core::operation::restore_point::RestorePoint;
 use shoal_core::operation::stack_restore::{self, Requester, RestoreError};
 use shoal_core::store::{Changes, Store};
+use shoal_proto::api::consequence::Consent;
 use shoal_proto::v1::{RestoreStackRequest, StackRestore, StackRestoreState};
 use tonic::Status;
 
@@ -62,12 +63,17 @@ impl Api {
         changes: &mut Changes,
     ) -> Result<StackRestore, Status> {
         let deployer = self.user.as_ref().filter(|user| !user.is_admin());
-        let requester =
-            Requester { author: self.author(), access: deployer.map(|user| &user.access) };
+        let requester = Requester {
+            author: self.author(),
+            access: deployer.map(|user| &user.access),
+            // A dry run lists all consequences as warnings.
+            consent: if request.dry_run { Consent::all() } else { self.intent.consent },
+        };
         let started =
             stack_restore::start(store, (point, &request.node), requester, context, changes);
         let mut restore = started.map_err(|error| match (error, deployer) {
             (RestoreError::Denied(denied), Some(user)) => denied_status(denied, user),
+            (RestoreError::Consent(required), _) => self.refusal(&required),
             (RestoreError::Lookup(error), _) => not_found(error),
             (RestoreError::Operation(error), _) => operation_status(error),
             (error, _) => Status::failed_precondition(error.to_string()),

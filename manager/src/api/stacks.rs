@@ -4,22 +4,26 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use shoal_core::clock_random::Context;
+use shoal_core::consequence::Origin;
 use shoal_core::deploy;
 use shoal_core::deploy::{DeployError, DeploySummary, WriterOptions};
 use shoal_core::image::registry_auth;
-use shoal_core::operation::{git_source, stack_rollout};
+use shoal_core::operation::git_source;
 use shoal_core::rules::{cutover, lookup};
-use shoal_core::stack::history::{self, Cause, PlanOptions, RollbackOptions, drift};
+use shoal_core::stack::history::{self, PlanOptions, RollbackOptions};
+use shoal_core::stack::{self, Action, Commit};
 use shoal_core::store::{Changes, Conflict, StackRevision, Store};
 use shoal_proto::StatusExt;
+use shoal_proto::api::consequence::Consent;
 use shoal_proto::v1::{
-    AwaitedService, DeployStackRequest, DeployStackResponse, PlanStackResponse, RemoveStackRequest,
-    RemoveStackResponse, RenamedService, RollbackStackRequest, RollbackStackResponse,
-    RolloutOptions, SecretChoice, StackRollout, StackSource, StackSpec,
+    AwaitedService, ConsequenceKind, DeployStackRequest, DeployStackResponse, PlanStackResponse,
+    RemoveStackRequest, RemoveStackResponse, RenamedService, RollbackStackRequest,
+    RollbackStackResponse, RolloutOptions, SecretChoice, StackSource, StackSpec,
 };
 use tokio::sync::Semaphore;
 use tonic::Status;
 
+use super::consent::Intent;
 use super::error::{deploy_status, not_found, with_source_path};
 use super::platforms::RequestedService;
 use super::stack_history::find_revision;
@@ -66,20 +70,32 @@ impl StackChange {
         }
     }
 
-    fn restored(&self) -> Option<&StackRevision> {
+    /// Returns `intent` with the origin and the consent that the request's fields imply.
+    fn intent(&self, mut intent: Intent) -> Intent {
+        let mut accept_if = |is_accepted: bool, kind| {
+            if is_accepted {
+                intent.consent = intent.consent.with(kind);
+            }
+        };
         match self {
-            Self::Deploy(_) => None,
-            Self::Rollback { target, .. } => Some(target),
-        }
-    }
-
-    fn origin(&self) -> String {
-        match self {
-            Self::Deploy(_) => "deployed".to_owned(),
-            Self::Rollback { target, .. } => {
-                format!("rolled back to revision {}", target.id.number)
+            // The source's approval takes the place of consent.
+            Self::Deploy(request) if request.git_sync != 0 => {
+                intent.call.origin = Origin::GitSync;
+                intent.consent = Consent::all();
+            }
+            Self::Deploy(request) => {
+                accept_if(request.remove_mirrors, ConsequenceKind::MirrorRemoval);
+                accept_if(request.relocate_paths, ConsequenceKind::OtherData);
+            }
+            Self::Rollback { request, .. } => {
+                let replaces_secrets = request.secrets() == SecretChoice::Replace;
+                accept_if(replaces_secrets, ConsequenceKind::RevertedVariable);
+                if request.after_failure {
+                    intent.call.origin = Origin::AutomaticRollback;
+                }
             }
         }
+        intent
     }
 
     /// Adds the deploy or rollback to `changes`, and commits nothing.
@@ -97,51 +113,10 @@ impl StackChange {
             }
         }
     }
-
-    /// Refuses to remove mirrors without confirmation. A plan only lists them.
-    fn check_confirmed(&self, summary: &DeploySummary) -> Result<(), Status> {
-        let names = summary.removed_mirrors.clone();
-        let is_confirmed = matches!(self, Self::Deploy(request) if request.remove_mirrors);
-        match names.is_empty() || is_confirmed {
-            true => Ok(()),
-            false => Err(deploy_status(DeployError::MirrorRemoval { names })),
-        }
-    }
-
-    /// Records the new revision in the history, and warns of the manual edits that it undoes.
-    /// Returns the revision that a rollback would restore.
-    fn record_revision(
-        &self,
-        store: &Store,
-        cause: Cause<'_>,
-        summary: &mut DeploySummary,
-        context: &Context<'_>,
-        changes: &mut Changes,
-    ) -> Result<Option<u64>, Conflict> {
-        let undo = history::record(store, self.stack(), cause, context, changes);
-        let undone_edits =
-            drift::record_deploy(store, self.stack(), self.restored(), cause, context, changes)?;
-        summary.warnings.splice(..0, undone_edits);
-        undo
-    }
-
-    /// Returns the parts of the rollout that the request determines.
-    fn rollout(&self) -> StackRollout {
-        match self {
-            Self::Deploy(request) => {
-                StackRollout { options: request.rollout, ..Default::default() }
-            }
-            Self::Rollback { target, request, .. } => StackRollout {
-                options: Some(RolloutOptions { monitor: request.monitor, ..Default::default() }),
-                restored_revision: target.id.number,
-                ..Default::default()
-            },
-        }
-    }
 }
 
 /// Adds everything that `request` deploys to `changes`, or refuses the request.
-pub(super) fn decide_deploy(
+fn decide_deploy(
     store: &Store,
     request: &DeployStackRequest,
     context: &mut Context<'_>,
@@ -271,7 +246,7 @@ pub(super) fn response(
     undo: Option<u64>,
 ) -> Result<DeployStackResponse, Status> {
     let stack = lookup::stack(store, name).map_err(not_found)?;
-    let active = stack_rollout::awaited_services(store, stack, &summary).into_iter();
+    let active = stack::rollout::awaited_services(store, stack, &summary).into_iter();
     let awaited = active.map(|service| AwaitedService {
         id: service.id,
         name: service.name,
@@ -350,44 +325,51 @@ impl Api {
     /// Commits `change` in one transaction, with the stack's history and the start of its rollout.
     async fn commit_stack(&self, change: StackChange) -> Result<DeployStackResponse, Status> {
         let platforms = self.look_up_platforms(change.services()).await;
-        let origin = change.origin();
-        let after_failure =
-            matches!(&change, StackChange::Rollback { request, .. } if request.after_failure);
-        let cause = Cause {
-            origin: &origin,
-            author: self.author(),
-            source: change.source(),
-            after_failure,
-        };
+        let api = self.with_intent(change.intent(self.intent));
 
-        let committed = self.change(|store, context, changes| {
-            let mut summary = change.decide(store, context, changes)?;
-            change.check_confirmed(&summary)?;
+        let committed = api.change_with_warnings(None, |store, context, changes| {
+            let (mut summary, undo) = self.decide_stack(store, &change, context, changes)?;
             summary.warnings.extend(platforms.record(store, changes));
-
-            let undo = change
-                .record_revision(store, cause, &mut summary, context, changes)
-                .map_err(conflict_status)?;
-            let rollout = self.rollout_of(&change, undo);
-            stack_rollout::begin(store, &summary, rollout, context, changes)
-                .map_err(conflict_status)?;
             self.update_git_source(store, &change, &mut summary, context, changes)?;
             Ok((summary, undo))
         });
 
-        let ((summary, undo), store) = committed.await?;
+        let (((mut summary, undo), warnings), store) = committed.await?;
+        summary.warnings.splice(..0, warnings);
         response(&store, change.stack(), summary, undo)
     }
 
-    /// Returns the rollout of `change` for the caller. `undo` is the revision to roll back to.
-    fn rollout_of(&self, change: &StackChange, undo: Option<u64>) -> StackRollout {
+    /// Adds `change` to `changes` as a new revision. Also returns the revision that undoes it.
+    pub(super) fn decide_stack(
+        &self,
+        store: &Store,
+        change: &StackChange,
+        context: &mut Context<'_>,
+        changes: &mut Changes,
+    ) -> Result<(DeploySummary, Option<u64>), Status> {
+        let summary = change.decide(store, context, changes)?;
+
         let deployer = self.user.as_ref().filter(|user| !user.is_admin());
-        StackRollout {
-            previous_revision: undo.unwrap_or(0),
-            author: self.author().cloned(),
-            access: deployer.map(|user| user.access.clone()),
-            ..change.rollout()
-        }
+        let action = match change {
+            StackChange::Deploy(request) => Action::Deploy {
+                options: request.rollout,
+                access: deployer.map(|user| &user.access),
+            },
+            StackChange::Rollback { target, request, .. } => Action::Rollback {
+                target,
+                options: RolloutOptions { monitor: request.monitor, ..Default::default() },
+                after_failure: request.after_failure,
+            },
+        };
+        let commit = Commit {
+            stack: change.stack(),
+            action,
+            source: change.source(),
+            author: self.author(),
+        };
+        let undo =
+            stack::commit(store, commit, &summary, context, changes).map_err(conflict_status)?;
+        Ok((summary, undo))
     }
 
     /// Records a deploy with the stack's Git source, if it has one. A rollback suspends the source.
@@ -418,7 +400,7 @@ impl Api {
     ) -> Result<PlanStackResponse, Status> {
         let platforms = self.look_up_platforms(change.services()).await;
         let permit = PLANS.acquire().await;
-        let api = self.clone();
+        let api = self.with_intent(change.intent(self.intent));
         let store = self.store().await?;
 
         let planned = shoal_spawn::blocking(move || {
@@ -426,14 +408,18 @@ impl Api {
             let mut random = random::bits;
             let mut changes = Changes::default();
             let context = &mut Context { now: SystemTime::now(), random: &mut random };
-            let mut summary = change.decide(&store, context, &mut changes)?;
+            let (mut summary, _) = api.decide_stack(&store, &change, context, &mut changes)?;
             summary.warnings.extend(platforms.record(&store, &mut changes));
             api.authorize_changes(&store, &mut changes)?;
+            let verdict = api.review(&store, &changes, None)?;
+            summary.warnings.splice(..0, verdict.warnings);
 
-            let is_rollback = change.restored().is_some();
-            let options = PlanOptions { source: change.source(), is_rollback, reveal };
-            history::plan(&store, change.stack(), options, summary, context, &changes)
-                .map_err(conflict_status)
+            let options = PlanOptions { source: change.source(), reveal };
+            let mut planned =
+                history::plan(&store, change.stack(), options, summary, context, &changes)
+                    .map_err(conflict_status)?;
+            planned.plan.get_or_insert_default().consequences = verdict.unaccepted;
+            Ok::<_, Status>(planned)
         });
         planned.await.map_err(|_| Status::unavailable("the manager is shutting down"))?
     }
@@ -443,7 +429,7 @@ impl Api {
         request: RemoveStackRequest,
     ) -> Result<RemoveStackResponse, Status> {
         let name = request.stack;
-        let removed = self.change(|store, context, changes| {
+        let removed = self.change_with_warnings(None, |store, context, changes| {
             let git_source = git_source::remove(store, &name, changes);
             if git_source && store.stack_by_name(&name).is_none() {
                 return Ok(RemoveStackResponse { git_source, ..RemoveStackResponse::default() });
@@ -461,8 +447,10 @@ impl Api {
                 configs,
                 services: services.map(|service| service.spec.name.clone()).collect(),
                 networks: networks.map(|network| network.spec.name.clone()).collect(),
+                warnings: Vec::new(),
             })
         });
-        Ok(removed.await?.0)
+        let ((response, warnings), _) = removed.await?;
+        Ok(RemoveStackResponse { warnings, ..response })
     }
 }

@@ -3,7 +3,6 @@
 //! Each pair of a commit and a generation of the source gets one sync. The deploy moves that sync
 //! from `Building` to `Deploying` in its own change set, so no leader can deploy it again.
 
-mod consequences;
 mod edit;
 mod error;
 pub mod machine;
@@ -18,7 +17,6 @@ use std::sync::Arc;
 
 use shoal_proto::v1::{Access, GitSourceState, GitSync};
 
-pub use consequences::{ImageVolumes, images_to_inspect};
 pub use edit::{DeployKey, needs_deploy_key, set};
 pub use error::SourceError;
 pub use requests::{
@@ -26,7 +24,7 @@ pub use requests::{
 };
 
 use crate::clock_random::Context;
-use crate::store::{GitSource, Store, Token};
+use crate::store::{GitSource, Store};
 
 /// The user who makes a request.
 #[derive(Debug, Clone, Copy)]
@@ -59,11 +57,6 @@ pub fn status_notes(store: &Store) -> Vec<String> {
         )
     });
     notes.collect()
-}
-
-/// Returns the token or the account of the named user.
-fn token_of<'a>(store: &'a Store, user: &str) -> Option<&'a Arc<Token>> {
-    store.tokens().find(|token| token.author_name() == user)
 }
 
 /// Moves the latest sync to `state`, and returns it for further changes.

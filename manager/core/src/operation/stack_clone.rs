@@ -22,7 +22,7 @@ use crate::orchestrator::finished_work;
 use crate::orchestrator::run_state::with_state;
 use crate::rules::lookup::{self, LookupError};
 use crate::rules::name::{NAME_RULE, is_name};
-use crate::stack::history::{self, Cause};
+use crate::stack::{self, Action, Commit, history};
 use crate::store::{Changes, Conflict, Service, StackRevision, Store};
 use crate::volume_operation::OperationError;
 
@@ -140,10 +140,11 @@ pub fn create(
     let stack = lookup::stack(&next, names.clone)?;
     let operations = data::fill(&next, &original, names, &mut deployed.warnings, context, changes)?;
 
-    let origin = format!("cloned from {}", names.original);
     let source = spec::source(&original, names);
-    let cause = Cause { origin: &origin, author, source: source.as_ref(), after_failure: false };
-    history::record(store, names.clone, cause, context, changes)?;
+    let action = Action::Clone { original: names.original };
+    let commit = Commit { stack: names.clone, action, source: source.as_ref(), author };
+    stack::commit(store, commit, &deployed, context, changes)?;
+
     let shared_secrets = shared_secrets(&original.revision.snapshot, &stack.spec);
     Ok(CloneSummary { deployed, shared_secrets, operations })
 }

@@ -19,6 +19,7 @@ pub use start::{Requester, start};
 
 use crate::access::Denied;
 use crate::clock_random::Context;
+use crate::consequence::ConsentRequired;
 use crate::deploy::DeployError;
 use crate::orchestrator::run_state::{remaining, with_state};
 use crate::rules::lookup::LookupError;
@@ -58,6 +59,8 @@ pub enum RestoreError {
     Deploy(#[from] DeployError),
     #[error(transparent)]
     Denied(#[from] Denied),
+    #[error(transparent)]
+    Consent(#[from] ConsentRequired),
     #[error(transparent)]
     Conflict(#[from] Conflict),
 }

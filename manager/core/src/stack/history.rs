@@ -43,15 +43,15 @@ const EDITED_INCOMPLETE_ORIGIN: &str = "changed while incomplete";
 
 /// The circumstances of a change to a stack.
 #[derive(Debug, Clone, Copy)]
-pub struct Cause<'a> {
+pub(crate) struct Cause<'a> {
     /// The operation, such as "deployed".
-    pub origin: &'a str,
+    pub(crate) origin: &'a str,
     /// The requesting user.
-    pub author: Option<&'a Author>,
+    pub(crate) author: Option<&'a Author>,
     /// The compose source.
-    pub source: Option<&'a StackSource>,
+    pub(crate) source: Option<&'a StackSource>,
     /// Whether the change undoes a failed deploy.
-    pub after_failure: bool,
+    pub(crate) after_failure: bool,
 }
 
 /// Adds a revision for the deploy in `changes`, unless it alters neither the stack nor its source.
@@ -59,7 +59,7 @@ pub struct Cause<'a> {
 ///
 /// # Errors
 /// Fails if `changes` cannot be applied to `store`.
-pub fn record(
+pub(crate) fn record(
     store: &Store,
     name: &str,
     cause: Cause<'_>,

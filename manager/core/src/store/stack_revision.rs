@@ -67,6 +67,11 @@ impl StackRevision {
 }
 
 impl Store {
+    /// Returns the latest revision of the stack `name`.
+    pub(crate) fn latest_revision(&self, name: &str) -> Option<&Arc<StackRevision>> {
+        self.stack_revisions(self.stack_by_name(name)?.id).next_back()
+    }
+
     /// Returns a stack's retained revisions, oldest first.
     pub fn stack_revisions(
         &self,

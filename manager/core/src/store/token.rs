@@ -71,6 +71,11 @@ impl Store {
         self.tables.tokens.get(&id)
     }
 
+    /// Returns the token or the account of the user whom an author's name identifies.
+    pub(crate) fn token_of(&self, user: &str) -> Option<&Arc<Token>> {
+        self.tokens().find(|token| token.author_name() == user)
+    }
+
     /// Returns the token with the given name.
     #[must_use]
     pub fn token_by_name(&self, name: &str) -> Option<&Arc<Token>> {

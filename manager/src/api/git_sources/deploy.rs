@@ -1,13 +1,14 @@
 //! Connects deploys, plans and rollbacks to the stack's Git source.
 
 use shoal_core::clock_random::Context;
-use shoal_core::operation::git_source::{self, ImageVolumes, submit};
+use shoal_core::consequence::{ImageVolumes, images_to_inspect};
+use shoal_core::operation::git_source::{self, submit};
 use shoal_core::store::{Changes, Store};
 use shoal_proto::v1::DeployStackRequest;
 use tonic::Status;
 
 use crate::api::Api;
-use crate::api::stacks::decide_deploy;
+use crate::api::stacks::StackChange;
 use crate::platform_lookup;
 
 impl Api {
@@ -27,9 +28,10 @@ impl Api {
             .map_err(|error| self.source_status(error))?;
         let request = &*request;
         let images = self.look_up_volumes(&store, request).await;
+        let change = StackChange::Deploy(Box::new(request.clone()));
         let reviewed = self.change(|store, context, changes| {
             let mut deploy = Changes::default();
-            let summary = decide_deploy(store, request, context, &mut deploy)?;
+            let (summary, _) = self.decide_stack(store, &change, context, &mut deploy)?;
             self.authorize_changes(store, &mut deploy)?;
             let waiting =
                 submit::await_approval(store, request, &summary, Some(&images), context, &deploy)
@@ -47,7 +49,7 @@ impl Api {
     /// Reads the volumes of the images on which the review of a sync depends.
     async fn look_up_volumes(&self, store: &Store, request: &DeployStackRequest) -> ImageVolumes {
         let mut lookups = Vec::new();
-        for (service, task) in git_source::images_to_inspect(store, request) {
+        for (service, task) in images_to_inspect(store, request) {
             let mut lookup =
                 platform_lookup::request(task, platform_lookup::stored_login(store, service));
             lookup.with_volumes = true;

@@ -155,7 +155,7 @@ fn unchanged_file_converts_the_volume_once_its_node_is_capable() {
     let (planned, _) = cluster.propose(|store, context, changes| {
         let mut summary = deploy_stack(store, app(1), true, context, changes).unwrap();
         apply_mirrors(store, &mut summary, context, changes).unwrap();
-        let options = PlanOptions { source: None, is_rollback: false, reveal: false };
+        let options = PlanOptions { source: None, reveal: false };
         history::plan(store, "app", options, summary, context, changes).unwrap()
     });
     assert_eq!(planned.plan.unwrap().changes[0].fields[0].after(), "mirror");

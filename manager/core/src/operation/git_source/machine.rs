@@ -13,7 +13,7 @@ use shoal_proto::v1::{
 };
 
 use super::obstacle::{Obstacle, is_starting, obstacle};
-use super::{enter, queue, token_of};
+use super::{enter, queue};
 use crate::clock_random::Context;
 use crate::store::text::{MAX_NAME_LEN, MAX_TEXT_LEN, truncate};
 use crate::store::{Changes, GitSource, Service, Stack, Store};
@@ -194,7 +194,7 @@ fn start_pending(
 
 /// Returns whether the deployer who controls the repository may no longer deploy.
 fn has_expired_owner(store: &Store, source: &GitSource, now: SystemTime) -> bool {
-    let token = source.owner.as_ref().and_then(|_| token_of(store, &source.status.configured_by));
+    let token = source.owner.as_ref().and_then(|_| store.token_of(&source.status.configured_by));
     let expiry = token
         .filter(|token| token.access.role() != UserRole::Admin)
         .and_then(|token| token.expires_at);

@@ -7,14 +7,16 @@ use prost::Message;
 use shoal_proto::api::time::proto_duration;
 use shoal_proto::stable_hash;
 use shoal_proto::v1::{
-    DeployStackRequest, GitSourceState, RolloutOptions, SecretChoice, StackPlan, StackSpec,
+    ConsequenceKind, DeployStackRequest, GitSourceState, RolloutOptions, SecretChoice, StackPlan,
+    StackSpec,
 };
 
 use super::machine::describe_commit;
 use super::obstacle::obstacle;
-use super::{ImageVolumes, SourceError, consequences, enter};
+use super::{SourceError, enter};
 use crate::clock_random::Context;
-use crate::deploy::{DeploySummary, keep_rotated_secrets};
+use crate::consequence::{self, ImageVolumes, Origin, Request};
+use crate::deploy::{DeployError, DeploySummary, keep_rotated_secrets};
 use crate::stack::history::{self, PlanOptions};
 use crate::store::{Changes, GitSource, Store};
 
@@ -80,7 +82,7 @@ pub fn prepare(
 
 /// Makes `spec` replace a secret that was rotated by hand only if the project has changed it too.
 fn replace_only_conflicts(store: &Store, spec: &mut StackSpec) -> SecretChoice {
-    let conflicts = consequences::secret_conflicts(store, spec);
+    let conflicts = secret_conflicts(store, spec);
     if conflicts.is_empty() || keep_rotated_secrets(store, spec, SecretChoice::Keep).is_err() {
         return SecretChoice::Unspecified;
     }
@@ -92,8 +94,8 @@ fn replace_only_conflicts(store: &Store, spec: &mut StackSpec) -> SecretChoice {
     SecretChoice::Replace
 }
 
-/// Reviews the changes in `deploy`, which a sync has requested. If they need approval, returns the
-/// waiting source to commit in their place. Without `images`, their volumes are not reviewed.
+/// Reviews the changes in `deploy`, which commit a sync's revision. If they need approval, returns
+/// the waiting source to commit in their place. Without `images`, their volumes are not reviewed.
 ///
 /// # Errors
 /// Fails if the sync may no longer deploy, or `deploy` cannot be applied to `store`.
@@ -106,8 +108,7 @@ pub fn await_approval(
     deploy: &Changes,
 ) -> Result<Option<GitSource>, SourceError> {
     let mut source = syncing(store, request)?;
-    let after = history::applied(store, deploy)?;
-    let found = consequences::of_deploy([store, &after], &source, request, summary, images);
+    let (found, warnings) = find_consequences(store, &source, request, images, deploy)?;
     let sync = source.status.sync.clone().unwrap_or_default();
     let is_accepted = match sync.reviewed_by.is_empty() {
         true => found.is_empty() && !source.spec.require_approval,
@@ -117,11 +118,11 @@ pub fn await_approval(
         return Ok(None);
     }
 
-    let options =
-        PlanOptions { source: request.source.as_ref(), is_rollback: false, reveal: false };
+    let options = PlanOptions { source: request.source.as_ref(), reveal: false };
     let name = stack_name(request);
     let planned = history::plan(store, name, options, summary.clone(), context, deploy)?;
-    let plan = planned.plan.unwrap_or_default();
+    let mut plan = planned.plan.unwrap_or_default();
+    plan.warnings.extend(warnings);
     if found.is_empty() && plan.changes.is_empty() && summary.updated.is_empty() {
         return Ok(None);
     }
@@ -131,6 +132,41 @@ pub fn await_approval(
     sync.reviewed_by.clear();
     source.plan = Some(bounded(plan));
     Ok(Some(source))
+}
+
+/// Describes the consequences of a sync that need approval, and those that are only warnings.
+fn find_consequences(
+    store: &Store,
+    source: &GitSource,
+    request: &DeployStackRequest,
+    images: Option<&ImageVolumes>,
+    deploy: &Changes,
+) -> Result<(Vec<String>, Vec<String>), SourceError> {
+    // An explicit `prune` setting decides about the services of other files.
+    let consent = source.spec.prune.map(|_| ConsequenceKind::OtherProject).into_iter().collect();
+    let verdict =
+        consequence::review(store, deploy, Request { origin: Origin::GitSync, consent, images })?;
+    let mut found: Vec<String> =
+        verdict.unaccepted.into_iter().map(|consequence| consequence.description).collect();
+
+    if source.choices.secrets() == SecretChoice::Unspecified {
+        let name = stack_name(request);
+        for secret in request.spec.iter().flat_map(|spec| secret_conflicts(store, spec)) {
+            found.push(format!(
+                "replaces secret {secret}, which was rotated by hand; to keep it, run \"ctl stack \
+                 sync {name} --keep-secrets\""
+            ));
+        }
+    }
+    Ok((found, verdict.warnings))
+}
+
+/// Returns the secrets that have changed both in the project and in the cluster.
+fn secret_conflicts(store: &Store, spec: &StackSpec) -> Vec<String> {
+    match keep_rotated_secrets(store, &mut spec.clone(), SecretChoice::Unspecified) {
+        Err(DeployError::RotatedSecrets { names }) => names,
+        _ => Vec::new(),
+    }
 }
 
 fn bounded(mut plan: StackPlan) -> StackPlan {

@@ -14,17 +14,18 @@ use shoal_proto::v1::GitSourceState::{
 };
 use shoal_proto::v1::{
     self, Author, ClusterState, ContainerSpec, DeployStackRequest, GitCommit, GitSourceSpec,
-    SetGitSourceRequest, StackRollout, StackSource, StackSpec, TaskState,
+    SetGitSourceRequest, StackSource, StackSpec, TaskState,
 };
 
 use super::machine::{GitError, Job, JobResult};
 use super::*;
 use crate::access::Policy;
 use crate::alert::Evaluator;
+use crate::consequence::{ImageVolumes, images_to_inspect};
 use crate::control_loops::Control;
 use crate::deploy;
-use crate::operation::stack_rollout::{self, Supervisor};
-use crate::stack::history::{self, Cause};
+use crate::operation::stack_rollout::Supervisor;
+use crate::stack::{self, Action, Commit};
 use crate::store::{self, Change, Changes, Meta, Task};
 use crate::testing::{Cluster, declared, node, stack_spec};
 
@@ -158,6 +159,14 @@ impl Site {
             let mut summary =
                 deploy::deploy_stack(store, spec, request.prune, context, changes).unwrap();
             deploy::keep_stopped(store, &mut summary, changes);
+            let author = Author { user: "git:app".to_owned(), ..Author::default() };
+            let commit = Commit {
+                stack: "app",
+                action: Action::Deploy { options: request.rollout, access: None },
+                source: request.source.as_ref(),
+                author: Some(&author),
+            };
+            stack::commit(store, commit, &summary, context, changes)?;
             if let Some(source) =
                 submit::await_approval(store, &request, &summary, Some(&images), context, changes)?
             {
@@ -165,16 +174,6 @@ impl Site {
                 changes.update(context, source);
                 return Ok(());
             }
-            let source = request.source.as_ref();
-            let cause = Cause { origin: "deployed", author: None, source, after_failure: false };
-            let undo = history::record(store, "app", cause, context, changes)?;
-            let rollout = StackRollout {
-                previous_revision: undo.unwrap_or(0),
-                options: request.rollout,
-                author: Some(Author { user: "git:app".to_owned(), ..Author::default() }),
-                ..StackRollout::default()
-            };
-            stack_rollout::begin(store, &summary, rollout, context, changes)?;
             submit::record(store, &request, &summary, context, changes)?;
 
             let source = store.git_source("app").unwrap();

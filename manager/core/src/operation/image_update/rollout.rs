@@ -8,7 +8,7 @@ use std::time::Duration;
 use shoal_proto::api::time::{proto_duration, std_duration};
 use shoal_proto::v1::{
     ApplyImageUpdateRequest, Author, ImageChange, ImageLimit, ImageOrigin, ImageRejection,
-    ImageUpdateState, RolloutOptions, RolloutService, StackRollout, StackRolloutState, UpdateState,
+    ImageUpdateState, RolloutOptions, StackRollout, StackSource, UpdateState,
 };
 
 use super::{Hold, group, hold};
@@ -16,12 +16,12 @@ use crate::clock_random::Context;
 use crate::deploy::{DeploySummary, restart_in_stack, set_image};
 use crate::orchestrator::{counts, finished_work, one_shots};
 use crate::rules::image_policy::{self, tag};
-use crate::rules::revision::{self, ROLLBACK_ORIGIN};
-use crate::stack::history::{self, Cause, drift};
+use crate::rules::revision;
+use crate::stack::{self, Action, Commit};
 use crate::store::text::truncate;
 use crate::store::{Changes, Conflict, Service, Stack, Store};
 
-/// The origin of the revisions that an update creates.
+/// The origin of the service revisions that an update creates.
 const ORIGIN: &str = "image update";
 /// How long the new tasks must stay healthy, unless `update_config.monitor` is set.
 const DEFAULT_MONITOR: Duration = Duration::from_secs(10);
@@ -102,26 +102,17 @@ pub(super) fn start(
     });
     let updated = replace_images(store, stack, &wanted.collect(), ORIGIN, context, changes);
 
-    let cause = Cause { origin: ORIGIN, author, source: None, after_failure: false };
-    let previous = record(store, stack, cause, context, changes)?;
+    let action = Action::ImageUpdate { images: &images, options: options(store, &updated) };
+    let commit =
+        Commit { stack: &stack.spec.name, action, source: current_source(store, stack), author };
+    let summary = DeploySummary { stack: Some(stack.id), updated, ..DeploySummary::default() };
+    stack::commit(store, commit, &summary, context, changes)?;
+    Ok(summary)
+}
 
-    let services = awaited(&updated, changes);
-    if let Some(stack) = changes.stack_mut() {
-        stack.rollout = Some(StackRollout {
-            number: stack.rollout.as_ref().map_or(0, |last| last.number) + 1,
-            state: StackRolloutState::InProgress.into(),
-            revision: stack.revision,
-            previous_revision: previous.unwrap_or(0),
-            changed: true,
-            author: author.cloned(),
-            options: Some(options(store, &updated)),
-            services,
-            started_at: Some(context.stamp()),
-            images,
-            ..StackRollout::default()
-        });
-    }
-    Ok(DeploySummary { stack: Some(stack.id), updated, ..DeploySummary::default() })
+/// Returns the source of the stack's latest revision, which an update and its rollback keep.
+fn current_source<'a>(store: &'a Store, stack: &Stack) -> Option<&'a StackSource> {
+    store.latest_revision(&stack.spec.name)?.source.as_ref()
 }
 
 fn image_change(service: &Service) -> ImageChange {
@@ -181,17 +172,14 @@ pub(crate) fn undo(
         }
     }
 
-    let origin = format!("{ROLLBACK_ORIGIN} {}", rollout.previous_revision);
-    let author = rollout.author.as_ref();
-    let cause = Cause { origin: &origin, author, source: None, after_failure: true };
-    record(store, stack, cause, context, &mut changes)?;
-
-    let services = awaited(&updated, &mut changes);
-    if let Some(stack) = changes.stack_mut() {
-        let state = StackRolloutState::RollingBack.into();
-        let started_at = Some(context.stamp());
-        stack.rollout = Some(StackRollout { state, services, started_at, ..rollout.clone() });
-    }
+    let commit = Commit {
+        stack: &stack.spec.name,
+        action: Action::ImageRollback { failed: rollout },
+        source: current_source(store, stack),
+        author: rollout.author.as_ref(),
+    };
+    let summary = DeploySummary { updated, ..DeploySummary::default() };
+    stack::commit(store, commit, &summary, context, &mut changes)?;
     Ok(changes)
 }
 
@@ -294,35 +282,6 @@ fn inherit_limit(store: &Store, old: &Service, new: &mut Service) {
     new.image_limits.retain(|limit| used.contains(&limit.image));
     let image = new.image().to_owned();
     new.image_limits.push(ImageLimit { image, ..inherited.clone() });
-}
-
-/// Adds a stack revision with the source and the edits of its predecessor. Returns the revision that
-/// undoes it.
-fn record(
-    store: &Store,
-    stack: &Stack,
-    cause: Cause<'_>,
-    context: &Context<'_>,
-    changes: &mut Changes,
-) -> Result<Option<u64>, Conflict> {
-    let last = store.stack_revisions(stack.id).next_back();
-    let cause = Cause { source: last.and_then(|last| last.source.as_ref()), ..cause };
-    let previous = history::record(store, &stack.spec.name, cause, context, changes)?;
-    drift::keep_edits(store, stack, changes);
-    Ok(previous)
-}
-
-fn awaited(names: &[String], changes: &mut Changes) -> Vec<RolloutService> {
-    let services = names.iter().filter_map(|name| {
-        let service = changes.service_mut(name).filter(|service| !service.is_stopped())?;
-        Some(RolloutService {
-            id: service.id.to_string(),
-            name: name.clone(),
-            spec_version: service.spec_version,
-            job_iteration: service.job.iteration,
-        })
-    });
-    services.collect()
 }
 
 fn options(store: &Store, names: &[String]) -> RolloutOptions {

@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use prost::Message;
 use shoal_proto::v1::{
-    RegistryAuth, RunState, StackRestore, StackRestorePlan, StackRestoreState, StackRollout,
-    StackRolloutState, StackSpec,
+    RegistryAuth, RunState, StackRestore, StackRestorePlan, StackRestoreState, StackSpec,
 };
 
 use super::{RestoreError, services};
@@ -13,11 +12,10 @@ use crate::access::Policy;
 use crate::clock_random::Context;
 use crate::deploy::{DeploySummary, deploy_stack};
 use crate::image::registry_auth;
-use crate::operation::stack_rollout;
 use crate::orchestrator::finished_work;
 use crate::orchestrator::run_state::with_state;
 use crate::rules::lookup;
-use crate::stack::history::{self, Cause};
+use crate::stack::{self, Action, Commit, rollout};
 use crate::store::{Changes, Restore, Stack, Store};
 use crate::volume_operation::Batch;
 
@@ -53,26 +51,20 @@ pub(super) fn deploy(
     context: &mut Context<'_>,
 ) -> Result<Changes, RestoreError> {
     let mut changes = Changes::default();
-    let summary = match &plan.spec {
-        Some(spec) => {
-            let origin = format!("restored from backup {:.12}", status.backup);
-            deploy_revision(store, (spec, &origin), plan, context, &mut changes)?
+    let author = plan.author.as_ref();
+    if let Some(spec) = &plan.spec {
+        let summary = deploy_revision(store, spec, plan, context, &mut changes)?;
+        let action = Action::Restore { backup: &status.backup };
+        let commit = Commit { stack: &spec.name, action, source: plan.source.as_ref(), author };
+        stack::commit(store, commit, &summary, context, &mut changes)?;
+    } else {
+        changes.update(context, Stack::clone(lookup::stack(store, &status.stack)?));
+        for service in services(store, &status.stack) {
+            changes.update(context, with_state(store, service, RunState::Started, context));
         }
-        None => {
-            changes.update(context, Stack::clone(lookup::stack(store, &status.stack)?));
-            for service in services(store, &status.stack) {
-                changes.update(context, with_state(store, service, RunState::Started, context));
-            }
-            DeploySummary::default()
-        }
-    };
-
-    // Do not join an earlier deploy, whose automatic rollback would not match the restored data.
-    if let Some(last) = changes.stack_mut().and_then(|stack| stack.rollout.as_mut()) {
-        last.set_state(StackRolloutState::Failed);
+        let summary = DeploySummary::default();
+        rollout::begin_after_restore(store, &summary, author, context, &mut changes)?;
     }
-    let rollout = StackRollout { author: plan.author.clone(), ..StackRollout::default() };
-    stack_rollout::begin(store, &summary, rollout, context, &mut changes)?;
 
     if let Some(access) = &plan.access {
         let user = plan.author.as_ref().map_or("", |author| &author.user);
@@ -83,7 +75,7 @@ pub(super) fn deploy(
 
 fn deploy_revision(
     store: &Store,
-    (spec, origin): (&StackSpec, &str),
+    spec: &StackSpec,
     plan: &StackRestorePlan,
     context: &mut Context<'_>,
     changes: &mut Changes,
@@ -119,11 +111,5 @@ fn deploy_revision(
         let login = plan.logins.get(name).and_then(|data| RegistryAuth::decode(&data[..]).ok());
         registry_auth::set_for_service(store, name, login.as_ref(), context, changes);
     }
-
-    let author = plan.author.as_ref();
-    let source = plan.source.as_ref();
-    let cause = Cause { origin, author, source, after_failure: false };
-    history::record(store, &spec.name, cause, context, changes)?;
-    history::drift::record_deploy(store, &spec.name, None, cause, context, changes)?;
     Ok(summary)
 }

@@ -1,5 +1,6 @@
 //! Validates a stack's restore, and starts the downloads of its volumes.
 
+use shoal_proto::api::consequence::Consent;
 use shoal_proto::v1::{
     Access, Author, DumpLoader, NodeAvailability, RestoredVolume, StackRestore, StackRestorePlan,
     StackRestoreState, StackSpec,
@@ -9,6 +10,7 @@ use shoal_proto::{NodeId, StackId};
 use super::{RestoreError, commit, constraints, services, version};
 use crate::access::Policy;
 use crate::clock_random::Context;
+use crate::consequence::{self, Origin, Request};
 use crate::deploy::DeployError;
 use crate::operation::restore_point::{RestorePoint, VolumePoint};
 use crate::orchestrator::finished_work;
@@ -27,13 +29,15 @@ pub struct Requester<'a> {
     pub author: Option<&'a Author>,
     /// The user's permissions, or `None` for an admin.
     pub access: Option<&'a Access>,
+    /// The consequences that the user accepts.
+    pub consent: Consent,
 }
 
 /// Starts returning a stack to `point`. Volumes whose node is gone go to `node`, unless it is empty.
 ///
 /// # Errors
 ///
-/// Fails if the revision cannot be deployed, or a volume is busy or cannot be restored.
+/// Fails if the revision cannot be deployed or lacks consent, or a volume is busy or cannot be restored.
 pub fn start(
     store: &Store,
     (point, node): (&RestorePoint, &str),
@@ -59,6 +63,10 @@ pub fn start(
     image_platforms::record(store, &point.image_platforms, &mut deploy);
     let next = applied(store, &deploy)?;
     status.changes = history::describe_changes(store, &next, name);
+
+    // The leader commits the revision later, when it can no longer ask.
+    let request = Request { consent: requester.consent, ..Request::new(Origin::Restore) };
+    status.warnings.extend(consequence::review(store, &deploy, request)?.accept()?);
 
     let mut fills = Vec::new();
     for saved in &point.volumes {

@@ -298,7 +298,7 @@ fn refuses_other_users_unloadable_dumps_and_the_data_of_other_stacks() {
         stacks: vec!["blog".into()],
         ..Access::default()
     };
-    let requester = Requester { author: None, access: Some(&access) };
+    let requester = Requester { access: Some(&access), ..Requester::default() };
     let denied = site
         .0
         .commit(|store, context, changes| start(store, (&point, ""), requester, context, changes));
@@ -417,7 +417,7 @@ fn deployer_loads_no_dump_in_a_privileged_service() {
             start(
                 store,
                 (&point, ""),
-                Requester { author: None, access: Some(&access) },
+                Requester { access: Some(&access), ..Requester::default() },
                 context,
                 changes,
             )?;

@@ -7,13 +7,15 @@ use shoal_proto::StackId;
 use shoal_proto::api::time::std_duration;
 use shoal_proto::v1::{RolloutState, RolloutStatus, RunState, StackRollout, StackRolloutState};
 
-use super::{awaited_services, finish, targets, tracker};
+use super::{finish, targets, tracker};
 use crate::access::{Denied, Policy};
 use crate::clock_random::Context;
+use crate::consequence::{self, ConsentRequired, Origin, Request};
 use crate::deploy::{DeployError, DeploySummary};
 use crate::orchestrator::rollout::{self, RolloutOutcome, Tracker};
 use crate::orchestrator::{one_shots, run_state};
-use crate::stack::history::{self, Cause, RollbackOptions};
+use crate::stack::history::{self, RollbackOptions};
+use crate::stack::{self, Action, Commit};
 use crate::store::text::{MAX_TEXT_LEN, truncate};
 use crate::store::{Changes, Conflict, Object, Stack, StackRevision, Store};
 
@@ -45,6 +47,8 @@ enum UndoError {
     Deploy(#[from] DeployError),
     #[error(transparent)]
     Denied(#[from] Denied),
+    #[error("{0}; to roll back anyway, run \"ctl stack rollback\" with --accept {kinds}", kinds = .0.kinds())]
+    Consent(#[from] ConsentRequired),
     #[error(transparent)]
     Conflict(#[from] Conflict),
 }
@@ -257,26 +261,13 @@ fn undo(
 
     let mut changes = Changes::default();
     let summary = restore_services(store, stack, target, context, &mut changes)?;
-    record_rollback(store, stack, rollout, target, context, &mut changes)?;
+    commit_rollback(store, rollout, target, &summary, context, &mut changes)?;
 
     if let Some(access) = &rollout.access {
         let user = rollout.author.as_ref().map_or("", |author| &author.user);
         Policy::new(store, access).for_user(user).authorize_changes(&mut changes)?;
     }
-
-    let next = history::applied(store, &changes)?;
-    let unrestored = history::unrestored_paths(store, target);
-    let unrestored = unrestored.iter().take(MAX_REASONS).map(|text| truncate(text, MAX_TEXT_LEN));
-    if let Some(stack) = changes.stack_mut() {
-        stack.rollout = Some(StackRollout {
-            state: StackRolloutState::RollingBack.into(),
-            reasons: rollout.reasons.iter().cloned().chain(unrestored).collect(),
-            services: awaited_services(&next, stack, &summary),
-            converted_volumes: Vec::new(),
-            started_at: Some(context.stamp()),
-            ..rollout.clone()
-        });
-    }
+    consequence::review(store, &changes, Request::new(Origin::AutomaticRollback))?.accept()?;
     Ok(changes)
 }
 
@@ -305,26 +296,28 @@ fn restore_services(
     Ok(summary)
 }
 
-/// Adds the rollback of `rollout` to the stack's history.
-fn record_rollback(
+/// Commits the return to `target` as a new revision, which continues the failed `rollout`.
+fn commit_rollback(
     store: &Store,
-    stack: &Stack,
     rollout: &StackRollout,
     target: &StackRevision,
-    context: &mut Context<'_>,
+    summary: &DeploySummary,
+    context: &Context<'_>,
     changes: &mut Changes,
-) -> Result<(), UndoError> {
-    let source = history::restored_source(store, target);
-    let cause = Cause {
-        origin: &format!("{} {}", crate::rules::revision::ROLLBACK_ORIGIN, target.id.number),
-        author: rollout.author.as_ref(),
-        source: source.as_ref(),
-        after_failure: true,
-    };
+) -> Result<(), Conflict> {
+    let unrestored = history::unrestored_paths(store, target);
+    let unrestored = unrestored.iter().take(MAX_REASONS).map(|text| truncate(text, MAX_TEXT_LEN));
+    let mut failed = rollout.clone();
+    failed.reasons.extend(unrestored);
 
-    history::record(store, &stack.spec.name, cause, context, changes)?;
-    history::drift::record_deploy(store, &stack.spec.name, Some(target), cause, context, changes)?;
-    Ok(())
+    let source = history::restored_source(store, target);
+    let commit = Commit {
+        stack: &target.snapshot.name,
+        action: Action::AutomaticRollback { target, failed: &failed },
+        source: source.as_ref(),
+        author: rollout.author.as_ref(),
+    };
+    stack::commit(store, commit, summary, context, changes).map(drop)
 }
 
 /// Names the next step after a deploy or a requested rollback in which a job has failed.

@@ -20,9 +20,10 @@ use shoal_proto::v1::{
 
 use super::*;
 use crate::control_loops::Control;
-use crate::deploy::{self, DeployError};
+use crate::deploy::{self, DeployError, DeploySummary};
 use crate::rules::revision::set_replicas;
 use crate::stack::history::{self, Cause, RollbackOptions};
+use crate::stack::rollout::begin;
 use crate::store::{self, Change, Meta, Service, Task};
 use crate::testing::{Cluster, declared, node, stack_spec};
 

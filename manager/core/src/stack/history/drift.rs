@@ -90,20 +90,20 @@ pub fn record_edits(
 }
 
 /// Passes on the edits that outlast the deploy in `changes`, after [`super::record`] has added its
-/// revision. `restored` is the target of a rollback. Returns warnings about the undone edits.
+/// revision. `restored` is the target of a rollback.
 ///
 /// # Errors
 /// Fails if `changes` cannot be applied to `store`.
-pub fn record_deploy(
+pub(crate) fn record_deploy(
     store: &Store,
     name: &str,
     restored: Option<&StackRevision>,
     cause: Cause<'_>,
     context: &Context<'_>,
     changes: &mut Changes,
-) -> Result<Vec<String>, Conflict> {
+) -> Result<(), Conflict> {
     let next = applied(store, changes)?;
-    let Some(stack) = next.stack_by_name(name) else { return Ok(Vec::new()) };
+    let Some(stack) = next.stack_by_name(name) else { return Ok(()) };
     let last = store.stack_revisions(stack.id).next_back();
     let [before, after] = [store, &next].map(|state| snapshot::take(state, name));
 
@@ -142,13 +142,13 @@ pub fn record_deploy(
     if let Some(last) = last.filter(|_| !is_written) {
         set_edits(last, edits, context, changes);
     }
-    Ok(warnings(&old, &before, &after, restored.is_some(), is_upload))
+    Ok(())
 }
 
 /// Passes the stack's edits on to the revisions in `changes`, which neither add nor undo any.
-pub(crate) fn keep_edits(store: &Store, stack: &Stack, changes: &mut Changes) {
-    let Some(last) = store.stack_revisions(stack.id).next_back() else { return };
-    let entries = in_effect(last.edits.entries.clone(), &snapshot::take(store, &stack.spec.name));
+pub(crate) fn keep_edits(store: &Store, name: &str, changes: &mut Changes) {
+    let Some(last) = store.latest_revision(name) else { return };
+    let entries = in_effect(last.edits.entries.clone(), &snapshot::take(store, name));
     for object in changes.objects_mut() {
         if let Object::StackRevision(revision) = object {
             Arc::make_mut(revision).edits = StackEdits { entries: entries.clone(), ..last.edits };
@@ -156,24 +156,28 @@ pub(crate) fn keep_edits(store: &Store, stack: &Stack, changes: &mut Changes) {
     }
 }
 
-/// Returns a warning for the `edits` of each user that a change from `before` to `after` undoes.
-pub(super) fn warnings(
-    edits: &StackEdits,
-    before: &StackSpec,
-    after: &StackSpec,
+/// Returns the edits of the stack `name` that the deploy or rollback from `before` to `after` undoes.
+pub(crate) fn undone(
+    [before, after]: [&Store; 2],
+    name: &str,
     is_rollback: bool,
-    is_upload: bool,
-) -> Vec<String> {
+) -> Vec<StackDrift> {
+    let Some(last) = before.latest_revision(name) else { return Vec::new() };
+    let source = after.latest_revision(name).and_then(|new| new.source.as_ref());
+    let is_upload = source.is_some_and(|source| source.uploaded);
+
     // An upload is an edited copy of the previous upload.
-    let knows_uploads = if is_rollback { edits.upload_only } else { is_upload };
-    let foreign = edits.entries.iter().filter(|edit| !(edit.uploaded && knows_uploads));
-    let foreign = in_effect(foreign.cloned().collect(), before);
+    let knows_uploads = if is_rollback { last.edits.upload_only } else { is_upload };
+    let foreign = last.edits.entries.iter().filter(|edit| !(edit.uploaded && knows_uploads));
+    let foreign: Vec<StackEdit> = foreign.cloned().collect();
     if foreign.is_empty() {
         return Vec::new();
     }
 
+    let [before, after] = [before, after].map(|state| snapshot::take(state, name));
+    let foreign = in_effect(foreign, &before);
     let mut undone = Vec::new();
-    for change in edits_between(before, after, None, false) {
+    for change in edits_between(&before, &after, None, false) {
         let own =
             foreign.iter().filter(|edit| edit.name == change.name && edit.kind == change.kind);
         let known = undone.len();
@@ -188,10 +192,7 @@ pub(super) fn warnings(
         }
     }
 
-    let action = if is_rollback { "rollback" } else { "deploy" };
-    let describe =
-        |drift: StackDrift| format!("this {action} undoes a change: {}", drift.description);
-    report::group(&undone).into_iter().map(describe).collect()
+    report::group(&undone)
 }
 
 fn set_edits(old: &StackRevision, edits: StackEdits, context: &Context<'_>, changes: &mut Changes) {

@@ -12,7 +12,7 @@ use shoal_proto::v1::{
     TaskPlan, TaskState,
 };
 
-use super::{applied, diff, drift, snapshot};
+use super::{applied, diff, snapshot};
 use crate::allocator::Allocator;
 use crate::clock_random::Context;
 use crate::deploy::DeploySummary;
@@ -33,8 +33,6 @@ const MAX_ROUNDS: usize = 8;
 pub struct PlanOptions<'a> {
     /// The compose source.
     pub source: Option<&'a StackSource>,
-    /// Whether the change restores an earlier revision.
-    pub is_rollback: bool,
     /// Whether to include environment values.
     pub reveal: bool,
 }
@@ -46,7 +44,7 @@ pub struct PlanOptions<'a> {
 pub fn plan(
     store: &Store,
     name: &str,
-    PlanOptions { source, is_rollback, reveal }: PlanOptions<'_>,
+    PlanOptions { source, reveal }: PlanOptions<'_>,
     summary: DeploySummary,
     context: &mut Context<'_>,
     changes: &Changes,
@@ -56,19 +54,17 @@ pub fn plan(
     let last = old.and_then(|old| store.stack_revisions(old.id).next_back());
     let sources = [last.and_then(|last| last.source.as_ref()), source];
     let [before, after] = [store, &next].map(|state| snapshot::take(state, name));
-    let is_upload = source.is_some_and(|source| source.uploaded);
-    let undone =
-        last.map(|last| drift::warnings(&last.edits, &before, &after, is_rollback, is_upload));
 
     let mut plan = StackPlan {
         stack: name.to_owned(),
         revision: old.map_or(0, |old| old.revision),
         changes: diff::between(&before, &after, sources, reveal),
         tasks: Vec::new(),
-        warnings: [undone.unwrap_or_default(), summary.warnings].concat(),
+        warnings: summary.warnings,
         notes: summary.notes,
         orphaned_services: summary.orphaned,
         removed_mirrors: summary.removed_mirrors,
+        consequences: Vec::new(),
     };
 
     let mut services: Vec<Arc<Service>> =

@@ -3,6 +3,7 @@
 use shoal_proto::v1::{ClusterState, ServiceSpec, StackSource};
 
 use super::*;
+use crate::consequence::{self, Origin, Request};
 use crate::deploy::{deploy_stack, remove_service, update_service};
 use crate::rules::revision::set_replicas;
 use crate::stack::history::record;
@@ -45,9 +46,12 @@ impl Scene {
         let (lines, changes) = self.0.propose(|store, context, changes| {
             let summary = deploy_stack(store, spec.clone(), true, context, changes).unwrap();
             record(store, "app", cause, context, changes).unwrap();
-            let warnings = record_deploy(store, "app", to, cause, context, changes).unwrap();
+            record_deploy(store, "app", to, cause, context, changes).unwrap();
             record_edits(store, cause.author, context, changes);
-            [warnings, summary.notes].concat()
+
+            let origin = if to.is_some() { Origin::Rollback } else { Origin::Deploy };
+            let verdict = consequence::review(store, changes, Request::new(origin)).unwrap();
+            [verdict.warnings, summary.notes].concat()
         });
         self.0.apply(changes);
         lines.join("\n")

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use shoal_proto::v1::{Access, DeployStackRequest, MountType, TaskSpec};
 
-use super::{Review, is_anonymous, mount_at};
+use super::data::{is_anonymous, mount_at};
+use super::{Kind, Review};
 use crate::access::Policy;
-use crate::operation::git_source::token_of;
 use crate::store::{Service, Store};
 use crate::volume::mounts;
 
@@ -52,6 +52,18 @@ pub fn images_to_inspect<'a>(
     found
 }
 
+pub(super) fn detect(review: &mut Review<'_>) {
+    for (old, new) in review.services() {
+        let Some(new) = new else { continue };
+        if review.wants(Kind::DeployerImage) {
+            review.image_of_deployer(old, new);
+        }
+        if let Some(images) = review.request.images {
+            review.image_volumes(old, new, images);
+        }
+    }
+}
+
 fn has_data(store: &Store, service: &Service) -> bool {
     store.service_tasks(service.id).any(|task| task.has_anonymous_volumes())
         || mounts::of_service(service).any(|mount| {
@@ -60,7 +72,7 @@ fn has_data(store: &Store, service: &Service) -> bool {
 }
 
 impl Review<'_> {
-    pub(super) fn image_volumes(&mut self, old: &Service, new: &Service, images: &ImageVolumes) {
+    fn image_volumes(&mut self, old: &Service, new: &Service, images: &ImageVolumes) {
         if !has_data(self.before, old) {
             return;
         }
@@ -78,10 +90,11 @@ impl Review<'_> {
                 mounts::of_service(new).any(|mount| mount_at(old, &mount.target).is_none());
             let has_changed = old.image() != new.image() || has_new_mount;
             if has_volumes && has_changed {
-                self.add(format!(
+                let description = format!(
                     "may delete an anonymous volume of service {name} or start it on empty data, \
                      because its old or new image cannot be read"
-                ));
+                );
+                self.add(Kind::UnreadableImage, name, &description);
             }
             return;
         };
@@ -90,19 +103,22 @@ impl Review<'_> {
         for path in was {
             let is_kept = mount_at(new, path).map_or(now.contains(path), is_anonymous);
             if mount_at(old, path).is_none() && !is_kept {
-                self.add(format!("deletes the anonymous volume at {path} of service {name}"));
+                let description =
+                    format!("deletes the anonymous volume at {path} of service {name}");
+                self.add(Kind::AnonymousVolume, name, &description);
             } else if let Some(added) = added.filter(|_| !now.contains(path)) {
-                self.add(format!(
+                let description = format!(
                     "starts service {name} on empty data, because its new image has a volume at \
                      {added} instead of {path}"
-                ));
+                );
+                self.add(Kind::OtherData, name, &description);
             }
         }
     }
 
     /// Checks that the sync does not give more access to a digest that a deployer may have chosen. A
     /// sync keeps the digest of an unchanged name.
-    pub(super) fn image_of_deployer(&mut self, old: &Service, new: &Service) {
+    fn image_of_deployer(&mut self, old: &Service, new: &Service) {
         let limit = old.image_limits.iter().find(|limit| limit.image == new.image());
         let Some(reader) = limit.and_then(|limit| limit.reader.as_ref()) else { return };
         let name = &old.spec.name;
@@ -113,16 +129,17 @@ impl Review<'_> {
             return;
         }
 
-        let grants = token_of(self.before, user).map(|token| token.access.grants.clone());
+        let grants = self.before.token_of(user).map(|token| token.access.grants.clone());
         let access = Access {
             role: shoal_proto::v1::UserRole::Deployer.into(),
             stacks: reader.stacks.clone(),
             grants: grants.unwrap_or_default(),
         };
         if Policy::new(self.after, &access).check_task(new, new.spec.task()).is_err() {
-            self.add(format!(
+            let description = format!(
                 "keeps the image that {user} deployed for service {name}, with access that {user} lacks"
-            ));
+            );
+            self.add(Kind::DeployerImage, name, &description);
         }
     }
 }

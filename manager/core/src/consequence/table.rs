@@ -1,0 +1,112 @@
+//! The table that decides each kind of consequence for each origin.
+
+use shoal_proto::v1::ConsequenceKind as Kind;
+
+/// How a change came about. The order is that of the table's columns.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Origin {
+    /// A user deploys compose files.
+    Deploy,
+    /// A Git source deploys a commit. Without consent, the commit waits for approval.
+    GitSync,
+    /// A user changes, stops or removes objects directly. This is the origin of any other request.
+    Edit,
+    /// A user rolls back a stack or a service.
+    Rollback,
+    /// A failed deploy is undone. Nobody can consent, so the rollback stops and raises an alert.
+    AutomaticRollback,
+    /// A user replaces data, as from a backup, an archive or a stale copy.
+    Restore,
+    /// A user clones a stack.
+    Clone,
+    /// A service gets the new image of its tag.
+    ImageUpdate,
+}
+
+impl Origin {
+    /// Every origin, in the order of the table's columns.
+    pub const ALL: [Self; 8] = [
+        Self::Deploy,
+        Self::GitSync,
+        Self::Edit,
+        Self::Rollback,
+        Self::AutomaticRollback,
+        Self::Restore,
+        Self::Clone,
+        Self::ImageUpdate,
+    ];
+
+    /// Returns the subject of a warning, as in "this deploy undoes a change".
+    pub(super) fn noun(self) -> &'static str {
+        match self {
+            Self::Deploy | Self::GitSync => "deploy",
+            Self::Edit => "command",
+            Self::Rollback | Self::AutomaticRollback => "rollback",
+            Self::Restore => "restore",
+            Self::Clone => "clone",
+            Self::ImageUpdate => "update",
+        }
+    }
+}
+
+/// What follows from a consequence.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Decision {
+    /// Nothing. The consequence is what the user asked for, or cannot occur.
+    Ignore,
+    /// The change is made, and its response has a warning.
+    Warn,
+    /// The change is made only with consent. See [`Origin`] for changes that no user attends.
+    Ask,
+}
+
+/// Returns what follows if a change of `origin` has a consequence of `kind`.
+#[must_use]
+pub fn decision(kind: Kind, origin: Origin) -> Decision {
+    use Decision::{Ask, Ignore as No, Warn};
+
+    #[rustfmt::skip]
+    let [deploy, git_sync, edit, rollback, automatic, restore, clone, image_update] = match kind {
+        //                           deploy git   edit  back  auto  restore clone image
+        // Removing a rule from the files or by a flag is deliberate.
+        Kind::PublicRoute =>        [No,    No,   No,   Ask,  Ask,  Ask,    No,   No],
+        // As for secrets: a restore returns to the values that match its data, and an automatic
+        // rollback reverts only what the failed deploy changed.
+        Kind::RevertedVariable =>   [No,    No,   No,   Ask,  No,   Warn,   No,   No],
+        Kind::OutdatedData =>       [No,    No,   Ask,  No,   No,   Ask,    No,   No],
+        // The check of a tag has already rejected an image whose volumes differ.
+        Kind::AnonymousVolume =>    [Ask,   Ask,  Ask,  Ask,  Ask,  Ask,    No,   No],
+        // Other data is the purpose of a restore.
+        Kind::OtherData =>          [Ask,   Ask,  Ask,  Ask,  Ask,  Warn,   No,   No],
+        // Users deploy images that only their nodes have, which must not cause a question.
+        Kind::UnreadableImage =>    [No,    Ask,  No,   No,   No,   No,     No,   No],
+        // Going back brings the files and the variables of one revision.
+        Kind::UnsetVariable =>      [Ask,   Ask,  No,   No,   No,   No,     No,   No],
+        Kind::OtherProject =>       [Ask,   Ask,  No,   No,   No,   No,     No,   No],
+        Kind::AuthOutage =>         [Ask,   Ask,  Ask,  Ask,  Ask,  Ask,    No,   No],
+        Kind::RolledBackRevision => [No,    No,   No,   Ask,  No,   No,     No,   No],
+        // An automatic rollback and an image update keep manual changes.
+        Kind::UndoneChange =>       [Warn,  Ask,  No,   Warn, No,   Warn,   No,   No],
+        Kind::BypassedRoute =>      [Warn,  Warn, Warn, Warn, No,   Warn,   No,   No],
+        Kind::NestedVolume =>       [Warn,  Warn, Warn, No,   No,   No,     No,   No],
+        Kind::OmittedData =>        [No,    No,   Warn, No,   No,   Warn,   No,   No],
+        // Going back keeps the current mirrors and backup policies.
+        Kind::MirrorRemoval =>      [Ask,   Ask,  No,   No,   No,   No,     No,   No],
+        Kind::BackupRemoval =>      [Warn,  Ask,  No,   No,   No,   No,     No,   No],
+        // Only a sync keeps the digest of an unchanged name while it has more access.
+        Kind::DeployerImage =>      [No,    Ask,  No,   No,   No,   No,     No,   No],
+        Kind::LostSource =>         [No,    No,   Ask,  No,   No,   No,     No,   No],
+        Kind::Unspecified =>        [No; Origin::ALL.len()],
+    };
+
+    match origin {
+        Origin::Deploy => deploy,
+        Origin::GitSync => git_sync,
+        Origin::Edit => edit,
+        Origin::Rollback => rollback,
+        Origin::AutomaticRollback => automatic,
+        Origin::Restore => restore,
+        Origin::Clone => clone,
+        Origin::ImageUpdate => image_update,
+    }
+}

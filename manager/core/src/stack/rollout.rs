@@ -1,0 +1,169 @@
+//! Records the start of a stack's rollout. [`crate::operation::stack_rollout`] follows it.
+
+use shoal_proto::v1::{Author, RolloutService, StackRollout, StackRolloutState};
+
+use super::history::applied;
+use crate::clock_random::Context;
+use crate::deploy::DeploySummary;
+use crate::store::{Changes, Conflict, Stack, Store};
+
+/// Records the start of the rollout of the deploy or rollback in `changes`. `requested` has the
+/// user, the options, and the previous and restored revisions.
+///
+/// # Errors
+/// Fails if `changes` cannot be applied to `store`.
+pub(crate) fn begin(
+    store: &Store,
+    summary: &DeploySummary,
+    requested: StackRollout,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) -> Result<(), Conflict> {
+    let next = applied(store, changes)?;
+    let Some(stack) = changes.stack_mut() else { return Ok(()) };
+
+    let mut rollout = StackRollout {
+        number: stack.rollout.as_ref().map_or(0, |last| last.number) + 1,
+        state: StackRolloutState::InProgress.into(),
+        revision: stack.revision,
+        changed: requested.previous_revision != 0
+            || !summary.created.is_empty()
+            || !summary.converted_volumes.is_empty()
+            || !summary.updated.is_empty(),
+        services: awaited_services(&next, stack, summary),
+        started_at: Some(context.stamp()),
+        ..requested
+    };
+
+    // The image of an interrupted update is untested, so a rollback must not return to it.
+    if let Some(update) = stack.rollout.as_ref().filter(|last| !last.images.is_empty())
+        && update.state() == StackRolloutState::InProgress
+        && rollout.previous_revision == update.revision
+    {
+        rollout.previous_revision = update.previous_revision;
+    }
+
+    // A repeated request, as after a failover, joins the rollout and does not cancel its rollback.
+    if let Some(last) = stack.rollout.take()
+        && last.state() == StackRolloutState::InProgress
+        && (!rollout.changed || rollout.revision == last.revision)
+    {
+        rollout = joined(last, rollout);
+    }
+
+    rollout.converted_volumes.clone_from(&summary.converted_volumes);
+    stack.rollout = Some(rollout);
+    Ok(())
+}
+
+/// Returns the rollout in which `repeated` continues `last`.
+fn joined(last: StackRollout, repeated: StackRollout) -> StackRollout {
+    if last.options.is_some_and(|options| options.rollback_on_failure) {
+        return StackRollout { revision: repeated.revision, services: repeated.services, ..last };
+    }
+
+    StackRollout {
+        number: last.number,
+        previous_revision: last.previous_revision,
+        changed: repeated.changed || last.changed,
+        ..repeated
+    }
+}
+
+/// Returns the services that must converge after the deploy of `summary`, which `store` includes.
+#[must_use]
+pub fn awaited_services(
+    store: &Store,
+    stack: &Stack,
+    summary: &DeploySummary,
+) -> Vec<RolloutService> {
+    let active = store.stack_services(stack.id).filter(|service| {
+        let name = &service.spec.name;
+        let is_inactive = stack.spec.inactive.contains(name) && !summary.updated.contains(name);
+        !service.removing
+            && !service.is_stopped()
+            && !summary.orphaned.contains(name)
+            && !is_inactive
+    });
+    let services = active.map(|service| RolloutService {
+        id: service.id.to_string(),
+        name: service.spec.name.clone(),
+        spec_version: service.spec_version,
+        job_iteration: service.job.iteration,
+    });
+    services.collect()
+}
+
+/// Records the start of the rollout that follows a restore. It does not join an earlier deploy,
+/// whose automatic rollback would not match the restored data.
+pub(crate) fn begin_after_restore(
+    store: &Store,
+    summary: &DeploySummary,
+    author: Option<&Author>,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) -> Result<(), Conflict> {
+    if let Some(last) = changes.stack_mut().and_then(|stack| stack.rollout.as_mut()) {
+        last.set_state(StackRolloutState::Failed);
+    }
+    let requested = StackRollout { author: author.cloned(), ..StackRollout::default() };
+    begin(store, summary, requested, context, changes)
+}
+
+/// Records the start of an image update, which awaits only the services that it changes.
+pub(super) fn begin_image_update(
+    summary: &DeploySummary,
+    requested: StackRollout,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
+    let services = updated_services(summary, changes);
+    let Some(stack) = changes.stack_mut() else { return };
+    stack.rollout = Some(StackRollout {
+        number: stack.rollout.as_ref().map_or(0, |last| last.number) + 1,
+        state: StackRolloutState::InProgress.into(),
+        revision: stack.revision,
+        changed: true,
+        services,
+        started_at: Some(context.stamp()),
+        ..requested
+    });
+}
+
+/// Turns the `failed` rollout into that of its automatic rollback.
+pub(super) fn begin_undo(
+    store: &Store,
+    summary: &DeploySummary,
+    failed: &StackRollout,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) -> Result<(), Conflict> {
+    let next = applied(store, changes)?;
+    let updated = updated_services(summary, changes);
+    let Some(stack) = changes.stack_mut() else { return Ok(()) };
+
+    let is_image_update = !failed.images.is_empty();
+    let services = if is_image_update { updated } else { awaited_services(&next, stack, summary) };
+    stack.rollout = Some(StackRollout {
+        state: StackRolloutState::RollingBack.into(),
+        services,
+        converted_volumes: Vec::new(),
+        started_at: Some(context.stamp()),
+        ..failed.clone()
+    });
+    Ok(())
+}
+
+/// Returns the updated services that are not stopped, as `changes` writes them.
+fn updated_services(summary: &DeploySummary, changes: &mut Changes) -> Vec<RolloutService> {
+    let services = summary.updated.iter().filter_map(|name| {
+        let service = changes.service_mut(name).filter(|service| !service.is_stopped())?;
+        Some(RolloutService {
+            id: service.id.to_string(),
+            name: name.clone(),
+            spec_version: service.spec_version,
+            job_iteration: service.job.iteration,
+        })
+    });
+    services.collect()
+}

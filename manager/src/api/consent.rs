@@ -1,0 +1,78 @@
+//! Applies the review of consequences to requests, and reports a refusal to the client.
+
+use http::Request;
+use shoal_core::consequence::{self, Call, ConsentRequired, ImageVolumes, Verdict};
+use shoal_core::deploy::DeployError;
+use shoal_core::store::{Changes, Store};
+use shoal_proto::StatusExt as _;
+use shoal_proto::api::consequence::{ACCEPT_KEY, Consent, UnknownKind, attach};
+use shoal_proto::v1::{ConsequenceKind, ErrorReason};
+use tonic::Status;
+
+use super::Api;
+use super::error::deploy_status;
+use crate::raft::ProposeError;
+
+/// Maximum number of consequences in the details of a refusal, which are sent in headers.
+const MAX_DETAILS: usize = 200;
+
+/// The RPC that a user has called, and the consequences that the user accepts.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Intent {
+    pub(super) call: Call,
+    pub(super) consent: Consent,
+}
+
+impl Intent {
+    /// Reads the intent from a request's path and metadata. Fails for an unknown kind.
+    pub(super) fn of<T>(request: &Request<T>) -> Result<Self, Status> {
+        let method = request.uri().path().rsplit('/').next().unwrap_or_default();
+        let values = request.headers().get_all(ACCEPT_KEY).iter();
+        let lists: Vec<_> = values.map(|value| String::from_utf8_lossy(value.as_bytes())).collect();
+        let consent = lists.join(",").parse().map_err(|error: UnknownKind| {
+            Status::invalid_argument(format!("invalid {ACCEPT_KEY}: {error}"))
+        })?;
+        Ok(Self { call: Call::of(method), consent })
+    }
+}
+
+impl Api {
+    /// Returns a handle whose changes are reviewed with `intent`.
+    pub(super) fn with_intent(&self, intent: Intent) -> Self {
+        Self { intent, ..self.clone() }
+    }
+
+    /// Finds and judges the consequences of `changes`, which the user is permitted to make.
+    pub(super) fn review(
+        &self,
+        store: &Store,
+        changes: &Changes,
+        images: Option<&ImageVolumes>,
+    ) -> Result<Verdict, Status> {
+        let Intent { call, consent } = self.intent;
+        let request = consequence::Request { origin: call.origin, consent, images };
+        consequence::review(store, changes, request)
+            .map_err(|conflict| ProposeError::Conflict(conflict).into())
+    }
+
+    /// Converts missing consent to a status. Its message names the command that can consent, because
+    /// older clients and Docker's clients cannot.
+    pub(super) fn refusal(&self, required: &ConsentRequired) -> Status {
+        let kinds = required.kinds();
+        let status = if kinds == Consent::default().with(ConsequenceKind::MirrorRemoval) {
+            // Release 0.2 has a reason and a flag for this case, on which its clients depend.
+            let names = required.0.iter().map(|found| found.object.clone()).collect();
+            deploy_status(DeployError::MirrorRemoval { names })
+        } else {
+            let command = match self.intent.call.command {
+                Some(command) => format!("\"ctl {command}\""),
+                None => "the ctl command".to_owned(),
+            };
+            let message = format!(
+                "{required}; to continue, run {command} with --accept {kinds} (ctl 0.3 or later)"
+            );
+            Status::failed_precondition(message).with_reason(ErrorReason::ConsentRequired)
+        };
+        attach(status, &required.0[..required.0.len().min(MAX_DETAILS)])
+    }
+}
