@@ -172,7 +172,8 @@ def killed_in_transitions(lab, stack):
         for volume in stack.volumes:
             # A switch may be abandoned when a node goes down.
             until("the volume moves", lambda: lab.ctl(f"volume move {volume} --to {standby}", check=False)
-                  and any(one["name"] == volume and one["nodeName"] == standby.name for one in stack.records()))
+                  and any(record["name"] == volume and record["nodeName"] == standby.name
+                          for record in stack.records()))
 
     install = "cd /usr/bin; cp drbdsetup /usr/lib/drbd/; cat >new; chmod +x new; mv new drbdsetup"
     each(lab.guests, lambda guest: guest.sh(install, input=KILLING_DRBDSETUP.encode()))

@@ -54,7 +54,7 @@ def pause_during_start(lab, stack):
     """The standby leaves while a task without restarts is starting, as it can in a reboot."""
     primary, standby = stack.roles()
     name, absent = f"{stack.name}_sqlite", [*lab.hosts[1:], standby]
-    (record,) = [one for one in stack.records() if one["name"] == name]
+    (record,) = [volume for volume in stack.records() if volume["name"] == name]
     labels = f"{VOLUMES}/.mirrors/{record['mirror']['id']}/mnt/labels.json"
     log = primary.dir / "agent.log"
     offset = log.stat().st_size
