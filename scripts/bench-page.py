@@ -111,20 +111,21 @@ def collect(directory):
             figure["peers"] |= {name: summary(samples) for name, samples in line["peers"].items() if samples}
     if not figures:
         sys.exit(f"{directory} has no results; run make bench")
-    setup = {key: "; ".join(sorted({one[key] for one in setups} - {""})) for key in setups[0]}
+    setup = {key: "; ".join(sorted({part_setup[key] for part_setup in setups} - {""})) for key in setups[0]}
     return {"environment": setup, "incomplete": incomplete, "figures": list(figures.values())}
 
 
 def updated(published, results):
     """Adds the published figures of the parts that `results` lacks, if they are from the same kind of machine."""
-    measured = {one["part"] for one in results["figures"]} | set(results["incomplete"])
-    kept = [one for one in published["figures"] if one["part"] in set(listed_parts()) - measured]
+    measured = {figure["part"] for figure in results["figures"]} | set(results["incomplete"])
+    kept = [figure for figure in published["figures"] if figure["part"] in set(listed_parts()) - measured]
     if kept and published["environment"]["Machine"] != results["environment"]["Machine"]:
         sys.exit("the published results are from another machine; run make bench without ONLY")
-    figures = sorted(kept + results["figures"], key=lambda one: listed_parts().index(one["part"]))
+    figures = sorted(kept + results["figures"], key=lambda figure: listed_parts().index(figure["part"]))
     sources = [published, results] if kept else [results]
-    peers = ", ".join(dict.fromkeys(peer for one in sources for peer in re.split("[,;] ", one["environment"]["Peers"])))
-    complete = {one["part"] for one in figures} - set(results["incomplete"])
+    peer_lists = (re.split("[,;] ", source["environment"]["Peers"]) for source in sources)
+    peers = ", ".join(dict.fromkeys(peer for peer_list in peer_lists for peer in peer_list))
+    complete = {figure["part"] for figure in figures} - set(results["incomplete"])
     incomplete = [part for part in listed_parts() if part not in complete]
     return {"environment": results["environment"] | {"Peers": peers}, "incomplete": incomplete, "figures": figures}
 
@@ -181,7 +182,7 @@ def comparison(figure, name, show):
 
 def bars(figure):
     series = {"Shoal": figure["shoal"]} | figure["peers"]
-    rows = [(name, one["median"], amount(figure, one)) for name, one in series.items()]
+    rows = [(name, result["median"], amount(figure, result)) for name, result in series.items()]
     return title(figure), f"{figure['better']} is better", rows
 
 
@@ -195,8 +196,10 @@ def targets(before, after):
             continue
         figure, against = new[0], target.base[1] if target.base else target.peer
         values = [
-            amount(one[0], one[0]["shoal"]) + (f" ({number(one[1])})" if against else "") if one else "no result"
-            for one in (old, new)
+            amount(measured[0], measured[0]["shoal"]) + (f" ({number(measured[1])})" if against else "")
+            if measured
+            else "no result"
+            for measured in (old, new)
         ]
         sign = "≤" if figure["better"] == "lower" else "≥"
         unit = "" if against else " of before" if target.is_relative else f" {figure['unit']}"
@@ -218,29 +221,31 @@ def page(results, files):
     yield "\n".join(f"- **{key}:** {value}" for key, value in results["environment"].items() if value)
     if results["incomplete"]:
         yield f"These parts failed or were skipped: `{'`, `'.join(results['incomplete'])}`."
-    if older := [one for one in figures if one["date"] not in results["environment"]["Date"]]:
-        parts, date = dict.fromkeys(one["part"] for one in older), min(one["date"] for one in older)
+    if older := [figure for figure in figures if figure["date"] not in results["environment"]["Date"]]:
+        parts = dict.fromkeys(figure["part"] for figure in older)
+        date = min(figure["date"] for figure in older)
         yield f"These parts were measured with another revision, on or after {date}: `{'`, `'.join(parts)}`."
     if BEFORE.exists():
         yield "## Targets"
         yield from targets(earlier(), results)
     yield "## Where Shoal is not ahead"
-    rows = [[one["section"], *comparison(one, name, amount)] for one in figures for name in one["peers"]]
+    rows = [[figure["section"], *comparison(figure, name, amount)] for figure in figures for name in figure["peers"]]
     behind = [row for row in rows if not row[-1].endswith("better")]
     yield f"Shoal is level or worse in {len(behind)} of {len(rows)} comparisons."
     if behind:
         yield table(["Section", *header], sorted(behind, key=lambda row: row[-1] == "level"))
-    for section in dict.fromkeys(one["section"] for one in figures):
-        own = [one for one in figures if one["section"] == section]
+    for section in dict.fromkeys(figure["section"] for figure in figures):
+        own = [figure for figure in figures if figure["section"] == section]
         yield f"## {section}"
-        yield from dict.fromkeys(one["note"] for one in own if "note" in one)
-        if compared := [one for one in own if one["peers"]]:
+        yield from dict.fromkeys(figure["note"] for figure in own if "note" in figure)
+        if compared := [figure for figure in own if figure["peers"]]:
             file = re.sub(r"\W+", "-", section.lower()) + ".svg"
             files[CHARTS / file] = chart(map(bars, compared))
             yield f"![Bar chart of the following table]({CHARTS.name}/{file})"
-            yield table(header, [comparison(one, name, with_range) for one in compared for name in one["peers"]])
-        if alone := [one for one in own if not one["peers"]]:
-            yield table(header[:2], [[cell(one), with_range(one, one["shoal"])] for one in alone])
+            rows = [comparison(figure, name, with_range) for figure in compared for name in figure["peers"]]
+            yield table(header, rows)
+        if alone := [figure for figure in own if not figure["peers"]]:
+            yield table(header[:2], [[cell(figure), with_range(figure, figure["shoal"])] for figure in alone])
 
 
 def headlines(results):

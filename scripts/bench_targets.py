@@ -66,9 +66,9 @@ def measure(target, results):
     """Returns the target's figure and the value that its limit applies to, or `None` if either is missing."""
 
     def find(name):
-        figures = [one for one in results["figures"] if one.get("part") == target.part]
-        figures = [one for one in figures if not target.peer or target.peer in one["peers"]]
-        return next((one for one in figures if one["name"].startswith(name)), None)
+        figures = [figure for figure in results["figures"] if figure.get("part") == target.part]
+        figures = [figure for figure in figures if not target.peer or target.peer in figure["peers"]]
+        return next((figure for figure in figures if figure["name"].startswith(name)), None)
 
     figure, divisor = find(target.name), 1
     if figure and target.peer:

@@ -155,7 +155,7 @@ def crate_violations():
         # A shared crate must not bring in the rest of the agent.
         if crate.parts[0] not in INDEPENDENT_OF_AGENT and str(crate) not in shared:
             continue
-        for path in filter(None, (one.get("path") for one in package["dependencies"])):
+        for path in filter(None, (dependency.get("path") for dependency in package["dependencies"])):
             used = Path(path).relative_to(REPOSITORY)
             if used.parts[0] == "agent" and str(used) not in shared:
                 yield f"{crate}: depends on {used}, which {CODE_MAP} does not mark as shared"

@@ -44,7 +44,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
                     return 403, {"success": False, "errors": [{"code": 0, "message": "denied"}]}
                 result = [{"id": "z", "name": name, "status": "active"}]
             case ["GET", "zones", "z", "dns_records"]:
-                result = [{"id": id, **one} for id, one in RECORDS.items() if one["name"] == name]
+                result = [{"id": id, **record} for id, record in RECORDS.items() if record["name"] == name]
             case ["POST", "zones", "z", "dns_records"]:
                 result = RECORDS[uuid.uuid4().hex] = body
                 update("add", body["name"] + ".", body["content"])

@@ -26,7 +26,7 @@ PATTERNS = [
 def glob(patterns):
     """Compiles patterns for paths. `*` matches any text, and `{a,b}` one of the alternatives."""
     syntax = {"*": ".*", "{": "(?:", ",": "|", "}": ")"}
-    expressions = ("".join(syntax.get(c, re.escape(c)) for c in one) for one in patterns.split())
+    expressions = ("".join(syntax.get(c, re.escape(c)) for c in pattern) for pattern in patterns.split())
     return re.compile("|".join(expressions)).fullmatch
 
 
