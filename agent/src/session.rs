@@ -30,7 +30,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Interval, MissedTickBehavior};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Status, Streaming};
+use tonic::{Code, Status, Streaming};
 
 use self::assignment_queue::{AppliedSequence, AssignmentQueue};
 use self::connection::Connection;
@@ -211,18 +211,19 @@ async fn run_session(
 
     // The list of known assignments can be large, so only a leader that can use it receives it.
     let known = match connection.find_leader(None).await {
-        Ok(Some(leader)) if leader.is_leader => {
+        Ok(leader) if leader.is_leader => {
             contact.set_term(&leader);
             inbox.received.known()
         }
-        Ok(Some(leader)) if leader.address.is_empty() => {
+        Ok(leader) if leader.address.is_empty() => {
             bail!("the manager at {} is not the leader, and no leader is known", contact.address)
         }
-        Ok(Some(leader)) => {
+        Ok(leader) => {
             managers.redirect(Some(leader.address));
             return Ok(SessionEnd::Redirected);
         }
-        Ok(None) => None,
+        // A manager of release 0.1 lacks the call. Its response to `Hello` names the versions.
+        Err(status) if status.code() == Code::Unimplemented => None,
         Err(status) => return Err(rejected(&status, inbox, managers)),
     };
 

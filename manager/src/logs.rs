@@ -108,8 +108,6 @@ impl LogSink {
         node: NodeId,
         part: PublishLogsRequest,
     ) -> Option<()> {
-        // Agents of Shoal 0.1 end a request that does not follow with an empty message.
-        let is_caught_up = part.caught_up || part.entries.is_empty();
         let services =
             self.services.get_or_init(|| services_of(store, node).map(String::from).collect());
         for entry in part.entries {
@@ -120,7 +118,7 @@ impl LogSink {
                 self.send(part.subscription_id.clone(), entry).await?;
             }
         }
-        if is_caught_up {
+        if part.caught_up {
             self.lines.send((part.subscription_id, None)).await.ok()?;
         }
         Some(())

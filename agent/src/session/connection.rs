@@ -13,8 +13,8 @@ use shoal_manager::ca::Credentials;
 use shoal_proto::v1::dispatcher_client::DispatcherClient;
 use shoal_proto::v1::{FindLeaderRequest, FindLeaderResponse};
 use shoal_rpc::dial::{Channel, Dialer, Endpoint};
+use tonic::Status;
 use tonic::transport::Uri;
-use tonic::{Code, Status};
 use tower::ServiceExt as _;
 
 /// Time in which the manager's kernel must respond. Short enough to find the next leader well
@@ -58,17 +58,13 @@ impl Connection {
         Ok(Self { channel, endpoint, socket })
     }
 
-    /// Returns the leader that the manager knows, or `None` if its version lacks the call.
+    /// Returns the leader that the manager knows.
     pub(super) async fn find_leader(
         &self,
         previous: Option<FindLeaderResponse>,
-    ) -> Result<Option<FindLeaderResponse>, Status> {
+    ) -> Result<FindLeaderResponse, Status> {
         let mut client = DispatcherClient::new(self.channel.clone());
-        match client.find_leader(FindLeaderRequest { previous }).await {
-            Ok(response) => Ok(Some(response.into_inner())),
-            Err(status) if status.code() == Code::Unimplemented => Ok(None),
-            Err(status) => Err(status),
-        }
+        Ok(client.find_leader(FindLeaderRequest { previous }).await?.into_inner())
     }
 }
 

@@ -19,8 +19,6 @@ use crate::cluster::managers::Managers;
 const SILENCE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Silence after which the node reconnects even without a successor.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
-/// Delay before the node reconnects if another manager is too old to report a successor.
-const OLD_MANAGER_TIMEOUT: Duration = Duration::from_millis(500);
 const QUERY_INTERVAL: Duration = Duration::from_millis(50);
 const RETRY_INTERVAL: Duration = Duration::from_millis(700);
 
@@ -61,13 +59,13 @@ impl Contact {
                 biased;
                 _ = responses.changed() => {}
                 found = timeout(SEARCH_TIMEOUT, self.search(managers, credentials)) => {
-                    return found.ok().flatten();
+                    return found.ok();
                 }
             }
         }
     }
 
-    async fn search(&self, managers: &Managers, credentials: &Credentials) -> Option<String> {
+    async fn search(&self, managers: &Managers, credentials: &Credentials) -> String {
         sleep(SILENCE_TIMEOUT).await;
         let mut queries = FuturesUnordered::new();
         for other in managers.addresses() {
@@ -81,18 +79,14 @@ impl Contact {
         }
     }
 
-    /// Waits until the manager at `other` knows a successor. Returns `None` if it cannot tell.
-    async fn query(&self, other: String, credentials: &Credentials) -> Option<String> {
+    /// Waits until the manager at `other` knows a successor, and returns its address.
+    async fn query(&self, other: String, credentials: &Credentials) -> String {
         loop {
             if let Ok(connection) = Connection::open(&other, credentials).await {
                 let mut previous = None;
-                while let Ok(response) = connection.find_leader(previous.take()).await {
-                    let Some(leader) = response else {
-                        sleep(OLD_MANAGER_TIMEOUT).await;
-                        return None;
-                    };
+                while let Ok(leader) = connection.find_leader(previous.take()).await {
                     if let Some(address) = self.successor(&other, &leader) {
-                        return Some(address);
+                        return address;
                     }
                     previous = Some(leader);
                     sleep(QUERY_INTERVAL).await;

@@ -58,7 +58,7 @@ struct State {
     avoid: BTreeSet<NodeId>,
     contributors: BTreeSet<NodeId>,
     /// The owners that came with the last complete document. See [`BlobPart::owners`].
-    owners: Option<Vec<ImageOwner>>,
+    owners: Vec<ImageOwner>,
     searches: usize,
     /// Whether peers are the last resort. See [`BlobRequest`].
     is_last_resort: bool,
@@ -173,7 +173,7 @@ impl PeerFetch {
     }
 
     /// Returns the owners that the peer sent with the result of [`Self::document`].
-    pub(crate) async fn owners(&self) -> Option<Vec<ImageOwner>> {
+    pub(crate) async fn owners(&self) -> Vec<ImageOwner> {
         self.state.lock().await.owners.clone()
     }
 

@@ -107,7 +107,7 @@ impl ImageStore {
             .await
             .map_err(|error| ImageError::io("read", &content.layout().blob(blob), error))?;
         let data = if let [whole] = &chunks[..] { whole.clone() } else { chunks.concat().into() };
-        let owners = Some(self.inner.owners(blob).to_proto());
+        let owners = self.inner.owners(blob).to_proto();
         Ok(Some(ServedPart { part: BlobPart { data, size, owners }, permit: turn }))
     }
 }

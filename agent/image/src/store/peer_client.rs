@@ -40,9 +40,8 @@ pub struct BlobPart {
     pub data: Bytes,
     /// The total blob size in bytes, if the peer has the complete blob.
     pub size: Option<u64>,
-    /// The image's owners if the blob is an image config, or `None` if the peer is too old to
-    /// record them.
-    pub owners: Option<Vec<ImageOwner>>,
+    /// The image's owners if the blob is an image config.
+    pub owners: Vec<ImageOwner>,
 }
 
 /// The digests and tags that identify an image across the cluster.

@@ -173,7 +173,7 @@ impl OwnerSearch<'_> {
                 reads.push(timeout(REQUEST_TIMEOUT, peers.read(peer, &request, 0, 1)));
             }
             for part in join_all(reads).await.into_iter().flatten().flatten() {
-                owners.add(Owners::from_proto(&part.owners.unwrap_or_default()));
+                owners.add(Owners::from_proto(&part.owners));
             }
             if found.is_empty() || is_enough(owners) {
                 break;

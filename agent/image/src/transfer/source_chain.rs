@@ -178,13 +178,13 @@ impl SourceChain {
         };
 
         let (fetched, owners) = match search.document(max_len, PEER_TIMEOUT).await {
-            Some(bytes) => (to_fetched(bytes), self.owners_from(&search).await),
+            Some(bytes) => (to_fetched(bytes), Owners::from_proto(&search.owners().await)),
             None => match self.fall_back(at_registry).await {
                 Ok(fetched) => (fetched, pulled),
                 Err(error) => {
                     search.restart().await;
                     let bytes = search.document(max_len, LAST_RESORT_TIMEOUT).await;
-                    (to_fetched(bytes.ok_or(error)?), self.owners_from(&search).await)
+                    (to_fetched(bytes.ok_or(error)?), Owners::from_proto(&search.owners().await))
                 }
             },
         };
@@ -192,14 +192,6 @@ impl SourceChain {
         found(owners);
         self.share(search, digest, &fetched.bytes).await;
         Ok(fetched)
-    }
-
-    /// Returns the owners that a peer sent. A peer of release 0.1 knows none, so the name counts.
-    async fn owners_from(&self, search: &PeerFetch) -> Owners {
-        match search.owners().await {
-            Some(owners) => Owners::from_proto(&owners),
-            None => Owners::shared(std::slice::from_ref(&self.reference)),
-        }
     }
 
     /// Reads a document from the local store, if it is present and intact.

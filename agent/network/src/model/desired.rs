@@ -52,8 +52,8 @@ pub struct Overlay {
     pub peers: BTreeMap<Ipv4Addr, Peer>,
     /// Node address for each remote container address that local containers may reach.
     pub routes: OrdMap<Ipv4Addr, Ipv4Addr>,
-    /// Overlay addresses of this node and its peers, by node address. A peer without an overlay
-    /// address may be too old to accept traffic from such addresses.
+    /// Overlay addresses of this node and its peers, by node address. A node that has just joined
+    /// may not have an overlay address yet.
     pub addresses: BTreeMap<Ipv4Addr, Ipv4Addr>,
     /// The ports on which this node replicates volumes.
     pub mirrors: MirrorPorts,

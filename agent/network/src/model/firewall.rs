@@ -179,8 +179,6 @@ pub(crate) struct OverlayPeers {
     pub(crate) overlay_address: Option<Ipv4Addr>,
     /// The ports of mirrored volumes. Always empty for IPv6.
     pub(crate) mirrors: MirrorPorts,
-    /// Peers without an overlay address. Host processes reach their containers from `local_addr`.
-    pub(crate) old_peers: BTreeSet<Ipv4Addr>,
     /// Address and conntrack mark of each peer.
     pub(crate) marks: Vec<(Ipv4Addr, u32)>,
     /// Node address for each remote container address.

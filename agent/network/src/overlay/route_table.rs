@@ -20,8 +20,6 @@ pub(super) struct RouteTable {
 /// The inputs that can affect every route.
 #[derive(Default, PartialEq)]
 struct Nodes {
-    /// Overlay addresses by node address.
-    addresses: BTreeMap<Ipv4Addr, Ipv4Addr>,
     own_address: Option<Ipv4Addr>,
     /// Peers by overlay address.
     peers: BTreeMap<IpAddr, Ipv4Addr>,
@@ -30,8 +28,7 @@ struct Nodes {
 
 impl Nodes {
     fn next_hop(&self, node: Ipv4Addr) -> NextHop {
-        let source = self.own_address.filter(|_| self.addresses.contains_key(&node));
-        NextHop { node, mtu: self.path_mtus.get(&node).copied(), source }
+        NextHop { node, mtu: self.path_mtus.get(&node).copied(), source: self.own_address }
     }
 }
 
@@ -45,7 +42,6 @@ impl RouteTable {
     ) -> OrdMap<IpAddr, NextHop> {
         let peers = overlay.addresses.iter().filter(|(node, _)| overlay.peers.contains_key(*node));
         let nodes = Nodes {
-            addresses: overlay.addresses.clone(),
             own_address: overlay.own_address(),
             peers: peers.map(|(node, address)| (IpAddr::V4(*address), *node)).collect(),
             path_mtus: path_mtus.clone(),

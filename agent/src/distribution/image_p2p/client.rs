@@ -109,8 +109,7 @@ impl PeerClient {
         match node.read_blob(request).await {
             Ok(read) => {
                 let read = read.into_inner();
-                let owners = read.knows_owners.then_some(read.owners);
-                Ok(BlobPart { data: read.data, size: read.size, owners })
+                Ok(BlobPart { data: read.data, size: read.size, owners: read.owners })
             }
             Err(status) if status.code() == Code::NotFound => Err(PeerError::Missing),
             Err(status) => {

@@ -83,7 +83,8 @@ impl Blobs for BlobServer {
         let mut response = tonic::Response::new(ReadBlobResponse {
             data: part.data,
             size: part.size,
-            owners: part.owners.unwrap_or_default(),
+            owners: part.owners,
+            // Release 0.2 otherwise derives the owners from the name that it has requested.
             knows_owners: true,
         });
         if let Some(turn) = turn {

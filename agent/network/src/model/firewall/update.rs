@@ -178,12 +178,10 @@ impl FamilyState {
             }
         }
 
-        let is_old = |peer: &Ipv4Addr| !overlay.addresses.contains_key(peer);
         let stale = host.stale_endpoints.iter().filter(|(_, address)| family.has(*address));
         OverlayPeers {
             overlay_address: overlay.own_address().filter(|_| family == Family::V4),
             mirrors: if family == Family::V4 { overlay.mirrors.clone() } else { BTreeMap::new() },
-            old_peers: overlay.peers.keys().copied().filter(is_old).collect(),
             local_addr: overlay.local_addr,
             private_addr: host.private_addr,
             marks: marks.iter().collect(),

@@ -302,7 +302,7 @@ impl RuleBuilder<'_> {
     /// Rewrites the source of overlay traffic to this node's advertised address when replies would
     /// not return otherwise. This covers peers that are forwarded back to their own containers,
     /// host processes, and containers on the node-local network, whose subnet exists on every node.
-    /// Host processes get the overlay address instead wherever the peer accepts it.
+    /// Host processes get the overlay address instead toward cluster networks and nodes.
     fn overlay_snat(&mut self, others: &OverlayPeers) {
         let mut nodes = BTreeMap::new();
         for (address, node) in &others.container_nodes {
@@ -320,8 +320,6 @@ impl RuleBuilder<'_> {
         };
         let mut rules = Vec::new();
         if let Some(own) = others.overlay_address {
-            let old = others.container_nodes.iter().filter(|(_, at)| others.old_peers.contains(at));
-            rules.extend(old.map(|(to, _)| from_host(format!("-d {to} "), others.local_addr)));
             let shared = self.view.networks.iter().filter(|network| network.is_shared);
             let subnets = shared.map(|network| network.subnet).chain([NODE_SUBNET.into()]);
             rules.extend(subnets.map(|to| from_host(format!("-d {to} "), own)));

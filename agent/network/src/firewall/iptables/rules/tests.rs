@@ -165,7 +165,6 @@ fn others(home: IpAddr) -> OverlayPeers {
     OverlayPeers {
         mirrors: Default::default(),
         overlay_address: home.is_ipv4().then_some(Ipv4Addr::new(169, 254, 192, 1)),
-        old_peers: [node(12)].into(),
         private_addr: None,
         stale_endpoints: Default::default(),
         accept_vxlan: true,

@@ -243,9 +243,9 @@ pub(super) const FROM_LOCAL_PROCESS: &str = "meta skuid != 4294967295";
 ///
 /// Traffic is source-translated to this node's advertised address in three cases: a peer is
 /// forwarded back to its own container and would receive the reply directly; a host process
-/// cannot use the overlay address, as in probes and toward old peers; or a container is on the
-/// node-local network. That subnet exists on every node, so ICMP errors and fragments would be
-/// mixed up with another container's. Replies to reachability probes return through the overlay.
+/// cannot use the overlay address, as in probes; or a container is on the node-local network. That
+/// subnet exists on every node, so ICMP errors and fragments would be mixed up with another
+/// container's. Replies to reachability probes return through the overlay.
 ///
 /// ICMP errors also return through the overlay, because they quote user data.
 pub(super) const OVERLAY_V4: &str = r#"  chain overlay_snat {
@@ -357,7 +357,7 @@ pub(super) const CHECK_NODE_SOURCE: &str =
     "    ip saddr NODE_SUBNET iifname != \"OVERLAY_DEVICE\" goto rpf_check\n";
 /// Gives host processes the overlay address even if they chose another source, as for a VIP.
 pub(super) const SNAT_HOST_PROCESSES: &str = r#"    oifname "OVERLAY_DEVICE" ip daddr NODE_SUBNET fib saddr type local snat ip to NODE_IP
-    oifname "OVERLAY_DEVICE" ip daddr @overlay_subnets rt ip nexthop != @old_peers fib saddr type local snat ip to NODE_IP
+    oifname "OVERLAY_DEVICE" ip daddr @overlay_subnets fib saddr type local snat ip to NODE_IP
 "#;
 
 /// Allows neighbor discovery, which uses multicast (RFC 4861). Drops other link-local traffic from

@@ -30,7 +30,6 @@ const SETS: &[(&str, &str)] = &[
     ("bridges", "type ifname . ifname;"),
     ("cloud_metadata", "type ADDRESS;"),
     ("peers", "type ipv4_addr;"),
-    ("old_peers", "type ipv4_addr;"),
     ("peer_marks", "type ether_addr : mark;"),
     // The zone type has no name in nft.
     ("peer_zones", "typeof ether saddr : ct zone"),
@@ -124,9 +123,6 @@ pub(super) fn topology(view: &FirewallModel) -> BTreeSet<Element> {
                 Element::new("peer_marks", [Node(peer)]).with([Mark(mark)]),
                 Element::new("peer_zones", [Node(peer)]).with([Zone(conntrack_marks::zone(mark))]),
             ]);
-        }
-        for &peer in &peers.old_peers {
-            all.insert(Element::new("old_peers", [Address(peer.into())]));
         }
     }
     all
