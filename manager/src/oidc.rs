@@ -5,10 +5,11 @@
 
 mod flow;
 mod id_token;
+mod ring_provider;
 
 use std::error::Error;
 use std::net::IpAddr;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::header::ACCEPT;
@@ -261,8 +262,7 @@ impl<'a> Provider<'a> {
         let url = self.endpoint("jwks_uri")?;
         let keys = fetch(&url, self.client.get(url.clone())).await?;
         let token = tokens["id_token"].as_str().unwrap_or_default();
-        let claims =
-            id_token::verify(token, &keys, self.settings, &flow.nonce(), SystemTime::now())?;
+        let claims = id_token::verify(token, &keys, self.settings, &flow.nonce())?;
 
         let access_token = tokens["access_token"].as_str().unwrap_or_default();
         let Some(info) = self.user_info(access_token, &keys).await? else {

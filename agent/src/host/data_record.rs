@@ -248,9 +248,8 @@ fn remove(file: &Path) -> anyhow::Result<()> {
 
 /// Returns the shell command that deletes the record of `data_dir`.
 fn forget_command(data_dir: &Path) -> String {
-    let mut path = data_dir.display().to_string();
-    if !path.chars().all(|character| character.is_alphanumeric() || "/._-".contains(character)) {
-        path = format!("'{}'", path.replace('\'', r"'\''"));
-    }
-    format!("agent --forget-data-dir --data-dir {path}")
+    let path = data_dir.to_string_lossy();
+    // Quoting fails only for a NUL byte, which no directory's path contains.
+    let word = shlex::try_quote(&path).unwrap_or_default();
+    format!("agent --forget-data-dir --data-dir {word}")
 }

@@ -1,6 +1,8 @@
 //! Logs in at stand-ins that behave as the providers' documentation and other clients' bug reports
 //! describe. Sources of the form `OWNER/REPOSITORY#NUMBER` are GitHub issues.
 
+use std::time::SystemTime;
+
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine as _};
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde_json::json;
@@ -183,7 +185,7 @@ fn google_may_omit_the_scheme_of_its_issuer() {
     let google = settings("https://accounts.google.com".to_owned());
     let is_accepted = |issuer| {
         let token = id_token(issuer, &Value::Null);
-        id_token::verify(&token, &keys(), &google, &FLOW.nonce(), SystemTime::now()).is_ok()
+        id_token::verify(&token, &keys(), &google, &FLOW.nonce()).is_ok()
     };
     let issuers = ["https://accounts.google.com", "accounts.google.com", "google.com"];
     assert_eq!(issuers.map(is_accepted), [true, true, false]);

@@ -46,7 +46,11 @@ impl SshTarget {
         if let Some(port) = self.port {
             ssh.arg("-p").arg(port.to_string());
         }
-        ssh.arg("--").arg(self.host()).args(words.iter().copied().map(quote));
+        ssh.arg("--").arg(self.host());
+        for word in words {
+            // Quoting fails only for a NUL byte, and a command that contains one cannot be spawned.
+            ssh.arg(&*shlex::try_quote(word).unwrap_or((*word).into()));
+        }
         ssh
     }
 }
@@ -54,10 +58,6 @@ impl SshTarget {
 /// Returns whether neither a shell nor `ssh` gives any character of `text` a special meaning.
 fn is_plain(text: &str) -> bool {
     !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:/@".contains(c))
-}
-
-fn quote(word: &str) -> String {
-    if is_plain(word) { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
 impl FromStr for SshTarget {
@@ -102,7 +102,7 @@ mod tests {
         assert_eq!(target.to_string(), url);
         let command = target.command(&[], &["echo", "it's"]);
         let words: Vec<_> = command.get_args().map(|word| word.to_str().unwrap()).collect();
-        assert!(words.join(" ").ends_with(r"-l ann -p 2222 -- 2001:db8::1 echo 'it'\''s'"));
+        assert!(words.join(" ").ends_with(r#"-l ann -p 2222 -- 2001:db8::1 echo "it's""#));
     }
 
     #[test]
