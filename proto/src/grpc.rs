@@ -4,6 +4,9 @@
 //! method, in each crate that calls or serves it (docs/internals/decisions/0016). The generated
 //! methods call this module instead, which passes boxed messages to tonic and takes bytes from it.
 //! Only incoming streams keep their type, because callers receive a [`tonic::Streaming`].
+//!
+//! Unlike with tonic's own methods, a panic in a client fails only that call, and a method that
+//! takes one message never decodes a second, which would bypass the limits on lists.
 
 pub(crate) mod client;
 pub(crate) mod server;

@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
-use tonic::codegen::tokio_stream;
+use tonic::codegen::{Service as _, http, tokio_stream};
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use crate::v1::blobs_client::BlobsClient;
@@ -79,6 +79,20 @@ fn size_limits_apply_on_both_sides() {
         let error = finish(client.read_blob(blob("a longer digest"))).unwrap_err();
         assert_eq!(error.code(), Code::OutOfRange);
     }
+}
+
+/// The limits on lists cover only the first message of a request.
+#[test]
+fn surplus_request_messages_are_not_decoded() {
+    let (valid, malformed) = ("\0\0\0\0\x03\x0a\x01a", "\0\0\0\0\x01\x0a");
+    let error_code = |messages: &[&str]| {
+        let request = http::Request::post("/shoal.v1.Blobs/ReadBlob").body(messages.concat());
+        let response = finish(BlobsServer::new(Echo).call(request.unwrap())).unwrap();
+        Status::from_header_map(response.headers()).map(|status| status.code())
+    };
+
+    assert_eq!(error_code(&[malformed]), Some(Code::Internal));
+    assert_eq!(error_code(&[valid, malformed]), None);
 }
 
 #[test]
