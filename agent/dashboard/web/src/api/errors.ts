@@ -24,7 +24,7 @@ function fieldValues(message: Uint8Array, field: number): Uint8Array[] {
 /** Returns the reason and the object name from the google.rpc.ErrorInfo of a failed unary call. */
 export function errorInfo(error: unknown): { reason?: ErrorReason; name?: string } {
   const info = ConnectError.from(error).details.find(
-    (one) => "type" in one && one.type === "google.rpc.ErrorInfo",
+    (detail) => "type" in detail && detail.type === "google.rpc.ErrorInfo",
   );
   if (!(info?.value instanceof Uint8Array)) return {};
   const text = (message: Uint8Array, field: number) =>

@@ -8,6 +8,7 @@ import { readBackup, setBackup } from "./backup";
 import { suggest } from "./completion";
 import { changedFiles, fileText, withFile } from "./files";
 import { gitChange } from "./git";
+import { formatPatch } from "./patch";
 import { addRoutes, copyRoutes, removeRoute } from "./routes";
 import { removeEnvironment, setEnvironment, setImage } from "./service";
 import { rewriteTemplate, solveTemplate } from "./template";
@@ -133,6 +134,15 @@ test("a patch has repository paths, and no stored secrets", () => {
     `${header}@@ -2,5 +2,5 @@\n 2\n 3\n 4\n-5\n+x\n 6\n\\ No newline at end of file\n`,
   );
   assert.deepEqual(storedNames, ["B", ".env"]);
+});
+
+test("a patch replaces the whole file if thousands of lines differ", () => {
+  const lines = (line: string) => line.repeat(3000);
+  const from = projectOf({ main: `same\n${lines("a\n")}end` });
+  const to = projectOf({ main: `same\n${lines("b\n")}` });
+  const header = "diff --git a/main b/main\n--- a/main\n+++ b/main\n@@ -1,3002 +1,3001 @@\n";
+  const removed = `-same\n${lines("-a\n")}-end\n\\ No newline at end of file\n`;
+  assert.equal(formatPatch(from, to), `${header}${removed}+same\n${lines("+b\n")}`);
 });
 
 test("an upload supplies the compose files of an empty project", async () => {

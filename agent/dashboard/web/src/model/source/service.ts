@@ -42,7 +42,12 @@ function inVariables(
   const names = assignments.map(([name]) => name).join(", ");
   const changed = assignments.reduce(
     (result, [name, value]) =>
-      setVariable(result, name, value, references?.find((one) => one.name === name)?.expansion),
+      setVariable(
+        result,
+        name,
+        value,
+        references?.find((reference) => reference.name === name)?.expansion,
+      ),
     project,
   );
   return [{ label: `The variable ${names}, wherever it is used`, project: changed }];

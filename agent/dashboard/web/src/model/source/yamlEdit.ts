@@ -166,7 +166,7 @@ class Pass {
   remove(collection: Collection, index: number): string {
     const [previous, item, next] = [-1, 0, 1].map((offset) => collection.items[index + offset]);
     if (!item) return this.text;
-    const startOf = (one: Entry | ParsedNode) => (isPair(one) ? one.key : one).range[0];
+    const startOf = (node: Entry | ParsedNode) => (isPair(node) ? node.key : node).range[0];
     const [start, end] = [startOf(item), this.endOf(item)];
     if (collection.flow) {
       const comma = this.text.slice(end).match(/^\s*, */)?.[0].length ?? 0;

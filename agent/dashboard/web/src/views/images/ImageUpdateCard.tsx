@@ -83,10 +83,10 @@ export function ImageUpdateCard(props: { stack: string; service: string; version
       <Loaded query={query}>
         {({ updates }) => (
           <Table
-            rows={updates.filter((one) => !service || one.service === service)}
+            rows={updates.filter((update) => !service || update.service === service)}
             columns={columns(updates)}
-            rowKey={(one) => one.service}
-            searchText={(one) => `${one.service} ${one.tag}`}
+            rowKey={(update) => update.service}
+            searchText={(update) => `${update.service} ${update.tag}`}
           />
         )}
       </Loaded>
@@ -98,9 +98,12 @@ function ApplyDialog({ update, all }: { update: ImageUpdate; all: ImageUpdate[] 
   const { service, stack, tag, newDigest: digest } = update;
   const retry = isRejected(update);
   const names = all
-    .filter((one) => one.stack === stack && one.tag === tag && one.newDigest === digest)
-    .filter((one) => retry || !isRejected(one))
-    .map((one) => one.service)
+    .filter(
+      (candidate) =>
+        candidate.stack === stack && candidate.tag === tag && candidate.newDigest === digest,
+    )
+    .filter((candidate) => retry || !isRejected(candidate))
+    .map((candidate) => candidate.service)
     .join(", ");
   const apply = async () => {
     const { deployed } = await api.stacks.applyImageUpdate({ service, digest, retry });

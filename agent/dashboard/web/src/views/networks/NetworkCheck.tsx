@@ -66,7 +66,7 @@ export function NetworkCheck() {
         }
       >
         <Table
-          rows={[...(result?.paths ?? [])].sort((one, other) => other.state - one.state)}
+          rows={[...(result?.paths ?? [])].sort((left, right) => right.state - left.state)}
           columns={COLUMNS}
           rowKey={({ sourceId, targetId }) => `${sourceId} ${targetId}`}
           searchText={({ sourceName, targetName }) => `${sourceName} ${targetName}`}

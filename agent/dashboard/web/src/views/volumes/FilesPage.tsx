@@ -85,7 +85,9 @@ function columnsOf(directory: string, download: (path: string) => void): Column<
 export function FilesPage({ name, node }: { name: string; node: string }) {
   const [path] = useUrlState("path");
   const [after] = useUrlState("after");
-  const record = cluster.volumes.list.find((one) => one.name === name && one.nodeId === node);
+  const record = cluster.volumes.list.find(
+    (volume) => volume.name === name && volume.nodeId === node,
+  );
   const copyId = record?.copyId ?? "";
   const request = { name, copyId, path: decodePath(path), after: decodePath(after) };
   const query = useQuery(
@@ -130,7 +132,7 @@ export function FilesPage({ name, node }: { name: string; node: string }) {
           {({ entries, next }) => (
             <>
               <Table
-                rows={entries.toSorted((one, other) => +isDirectory(other) - +isDirectory(one))}
+                rows={entries.toSorted((left, right) => +isDirectory(right) - +isDirectory(left))}
                 columns={columnsOf(path, download)}
                 rowKey={(entry) => encodeName(entry.name)}
                 searchText={(entry) => displayName(entry.name)}

@@ -87,8 +87,10 @@ function VolumeDetails({ volume }: { volume: ClusterVolume }) {
   const coverage = useBackupCoverage();
   const nodes = new Set([volume, ...volume.staleCopies].map(({ nodeId }) => nodeId));
   const { copies, sizeOf } = useCopies([...nodes].filter((id) => cluster.nodes.get(id)));
-  const copy = copies.find((one) => !one.stale && keyOf(one) === keyOf(volume));
-  const stale = copies.filter((one) => one.stale && recordOf(one)?.id === volume.id);
+  const copy = copies.find((candidate) => !candidate.stale && keyOf(candidate) === keyOf(volume));
+  const stale = copies.filter(
+    (candidate) => candidate.stale && recordOf(candidate)?.id === volume.id,
+  );
   const isLost =
     volume.state === VolumeState.REMOVED ||
     (volume.nodeId !== "" && !cluster.nodes.get(volume.nodeId));
