@@ -179,12 +179,14 @@ struct Scan<'a> {
 }
 
 impl Scan<'_> {
+    /// Returns the problems that were found, without those that some manager could not store.
     fn finish(mut self) -> BTreeMap<ProblemKey, Problem> {
         let mut problems = std::mem::take(&mut self.problems);
         problems.retain(|(condition, _), _| self.supports(*condition));
         problems
     }
 
+    /// Records a problem, replacing any earlier problem with the same condition and subject.
     fn add(&mut self, alert: Alert) -> &mut Problem {
         let key = key(&alert);
         let grace_period = grace_period(self.store, alert.condition);
@@ -207,8 +209,46 @@ impl Scan<'_> {
     fn supports(&self, condition: AlertCondition) -> bool {
         let protocol = cluster_protocol(self.store);
         match condition {
-            MirrorDifferent | MirrorFilesystem => Feature::MirrorChecks.is_in(protocol),
-            _ => true,
+            AlertCondition::MirrorDifferent | AlertCondition::MirrorFilesystem => {
+                Feature::MirrorChecks.is_in(protocol)
+            }
+            // No wildcard: a new condition must state which protocol version it needs.
+            AlertCondition::Unspecified
+            | AlertCondition::QuorumLost
+            | AlertCondition::NodeDown
+            | AlertCondition::ManagerUnreachable
+            | AlertCondition::DiskNearlyFull
+            | AlertCondition::CrashLoop
+            | AlertCondition::OomKill
+            | AlertCondition::ServiceUnhealthy
+            | AlertCondition::ServiceUnschedulable
+            | AlertCondition::DeployFailed
+            | AlertCondition::JobFailed
+            | AlertCondition::BackupFailed
+            | AlertCondition::CertificateFailed
+            | AlertCondition::LogShippingFailed
+            | AlertCondition::IngressFailed
+            | AlertCondition::NetworkPathBroken
+            | AlertCondition::RouteFailing
+            | AlertCondition::ServiceDown
+            | AlertCondition::DiskFull
+            | AlertCondition::BackupOverdue
+            | AlertCondition::VolumeOperationSlow
+            | AlertCondition::BackupInconsistent
+            | AlertCondition::BackupDamaged
+            | AlertCondition::BackupCheckFailed
+            | AlertCondition::EdgeDown
+            | AlertCondition::HostWarning
+            | AlertCondition::HostError
+            | AlertCondition::AddressDown
+            | AlertCondition::MirrorDegraded
+            | AlertCondition::MirrorWaiting
+            | AlertCondition::SyncFailed
+            | AlertCondition::SourceUnreachable
+            | AlertCondition::ApprovalRequired
+            | AlertCondition::SyncHeld
+            | AlertCondition::ImageUpdateFailed
+            | AlertCondition::ImageCheckFailed => true,
         }
     }
 
@@ -277,7 +317,8 @@ impl Scan<'_> {
             return;
         }
 
-        let unknown = [
+        // The node sends no reports, so it is unknown whether these problems have ended.
+        let unverifiable = [
             NodeDown,
             ManagerUnreachable,
             DiskFull,
@@ -287,7 +328,7 @@ impl Scan<'_> {
             HostError,
             HostWarning,
         ];
-        unknown.into_iter().for_each(|condition| self.keep(condition, node.id));
+        unverifiable.into_iter().for_each(|condition| self.keep(condition, node.id));
 
         let subject = || subject("node", node.id, &node.spec.name);
         if node.is_shutting_down() {
@@ -335,7 +376,7 @@ impl Scan<'_> {
                 "cannot store the cluster state",
                 "Free space on that node. If it has space, look for disk errors with `dmesg`.",
             ),
-            // The announcement hides the state of the disk.
+            // A node has only one condition, so an announced stop hides the state of its disk.
             NodeCondition::Restarting | NodeCondition::HostShutdown => {
                 self.keep(DiskFull, node.id);
                 return self.keep(DiskNearlyFull, node.id);
@@ -349,7 +390,7 @@ impl Scan<'_> {
             }
         };
 
-        // Resolving the warning would announce a recovery.
+        // Keep the "nearly full" alert: resolving it would tell operators that the disk recovered.
         self.keep(DiskNearlyFull, node.id);
         self.report(DiskFull, subject(), &format!("{text}: {}", reason.message), step);
     }
