@@ -133,6 +133,7 @@ impl Evaluator {
             let since = self.first_seen.get(&key).map_or(now, |since| now.min(*since + excused));
 
             match active.remove(&key) {
+                // The batch is full; a later pass handles this problem.
                 _ if changes.as_slice().len() >= MAX_CHANGES => {}
                 Some(old) => {
                     notifications.extend(refresh(store, old, alert, has_news, context, changes))
@@ -140,11 +141,13 @@ impl Evaluator {
                 None if !is_expected && abs_diff(now, since) >= grace_period => {
                     notifications.extend(raise(store, alert, context, changes));
                 }
+                // The problem is expected, or still within its grace period.
                 None => {}
             }
             next.first_seen.insert(key, since);
         }
 
+        // The alerts that are left in `active` have no problem anymore, and are resolved.
         for (key, alert) in active.into_iter().take(MAX_CHANGES) {
             changes.delete(&Object::Alert(Arc::clone(alert)));
             archive::add(alert, context, changes);
@@ -164,7 +167,7 @@ impl Evaluator {
 
     /// Counts the end of a problem. Returns when to announce it, or `None` for immediately.
     fn record_recovery(&mut self, key: ProblemKey, now: SystemTime) -> Option<SystemTime> {
-        // Holding it back would hide the next version's alert.
+        // Delaying this recovery message would hide the alert about the next commit or image.
         if is_per_version(key.0) {
             return None;
         }

@@ -52,7 +52,7 @@ pub struct Allocator {
     /// Static addresses requested as of this run. They are excluded from dynamic allocation.
     static_addresses: BTreeSet<(NetworkId, IpAddr)>,
     /// Subnets found to be exhausted in this run, to avoid rescanning them for each waiting task.
-    full: BTreeMap<NetworkId, IpNet>,
+    exhausted: BTreeMap<NetworkId, IpNet>,
 }
 
 /// The addresses that one run has allocated.
@@ -96,29 +96,36 @@ impl Allocator {
     /// Performs all pending allocations. Failures are recorded in the affected task's status.
     pub fn run(&mut self, store: &Store, context: &mut Context<'_>, changes: &mut Changes) {
         let mut view = store.clone();
-        self.full.clear();
+        self.exhausted.clear();
         let mut networks = allocate_networks(&mut view, context);
         let static_services = self.static_services.iter().filter_map(|id| view.service(*id));
         self.static_addresses = collect_static_addresses(static_services);
 
         let mut allocated =
             Allocated { before: store, ipv4: BTreeSet::new(), ipv6: BTreeMap::new() };
-        let mut holders = Changes::default();
+        let mut holder_changes = Changes::default();
         for id in std::mem::take(&mut self.pending) {
             let Some(service) = store.service(id).filter(|service| !service.removing) else {
                 continue;
             };
-            if !self.allocate_service(&mut view, service, &mut allocated, context, &mut holders) {
+            let was_complete = self.allocate_service(
+                &mut view,
+                service,
+                &mut allocated,
+                context,
+                &mut holder_changes,
+            );
+            if !was_complete {
                 self.pending.insert(id);
             }
             for task in port::corrected_tasks(store, service) {
-                holders.update(context, task);
+                holder_changes.update(context, task);
                 self.pending.insert(id);
             }
         }
 
         for task in store.new_tasks() {
-            self.allocate_task(&view, task, &mut allocated, context, &mut holders);
+            self.allocate_task(&view, task, &mut allocated, context, &mut holder_changes);
         }
 
         // Leases precede their holders, which may be deferred to a later commit.
@@ -127,7 +134,7 @@ impl Allocator {
         {
             write_network(old, new, allocated.ipv6.get(&old.id), context, changes);
         }
-        changes.append(holders);
+        changes.append(holder_changes);
     }
 
     /// Allocates a service's VIPs and ports. Returns `true` if it was already fully allocated.
@@ -165,9 +172,9 @@ impl Allocator {
             if vips.iter().any(|vip| (vip.network, vip.stable) == (network, stable)) {
                 continue;
             }
-            let any =
+            let any_address =
                 NetworkAttachmentSpec { network_id: network.to_string(), ..Default::default() };
-            match self.attach(view, &any, allocated) {
+            match self.attach(view, &any_address, allocated) {
                 Ok(held) => vips.push(Vip { network, address: held.address.addr(), stable }),
                 Err(_) => is_settled = false,
             }
@@ -182,6 +189,8 @@ impl Allocator {
         has_all && unchanged
     }
 
+    /// Allocates the task's addresses and ports, and marks it as pending. If a network has no
+    /// address for it, records the error instead.
     fn allocate_task(
         &mut self,
         view: &Store,
@@ -197,10 +206,11 @@ impl Allocator {
             match stable.map_or_else(|| self.attach(view, requested, allocated), Ok) {
                 Ok(attachment) => networks.push(attachment),
                 Err(error) => {
+                    // Release the addresses that the task has got on its other networks.
                     allocated.ipv6 = ipv6_before;
                     for held in networks.iter().filter(|held| !held.stable) {
                         allocated.ipv4.remove(&(held.network, held.address.addr()));
-                        self.full.remove(&held.network);
+                        self.exhausted.remove(&held.network);
                     }
                     report_failure(task, error.to_string(), context, changes);
                     return;
@@ -221,6 +231,7 @@ impl Allocator {
         changes.update(context, task);
     }
 
+    /// Allocates one address on the requested network.
     fn attach(
         &mut self,
         view: &Store,
@@ -241,7 +252,7 @@ impl Allocator {
 
         let id = network.id;
         let is_dynamic = requested.address.is_empty() && requested.address6.is_empty();
-        if let Some(subnet) = self.full.get(&id).filter(|_| is_dynamic) {
+        if let Some(subnet) = self.exhausted.get(&id).filter(|_| is_dynamic) {
             return Err(address::exhausted(network, *subnet));
         }
         let usage = Usage {
@@ -257,7 +268,7 @@ impl Allocator {
             AllocationError::Full { subnet, .. } | AllocationError::RangeFull { subnet, .. },
         ) = &chosen
         {
-            self.full.insert(id, *subnet);
+            self.exhausted.insert(id, *subnet);
         }
 
         let address = chosen?;
@@ -385,10 +396,15 @@ fn container_cursor(store: &Store, network: &Network) -> Option<u32> {
     let held = held.filter(|held| held.network == network.id);
     let ends: BTreeSet<u32> =
         held.filter_map(|attachment| pool.offset_after(attachment.address.addr())).collect();
-    Some(
-        ends.into_iter()
-            .fold(0, |cursor, end| if end - 1 - cursor <= MAX_GAP { end } else { cursor }),
-    )
+
+    let mut cursor = 0;
+    for end in ends {
+        let gap = end - 1 - cursor;
+        if gap <= MAX_GAP {
+            cursor = end;
+        }
+    }
+    Some(cursor)
 }
 
 /// Chooses the subnets and gateway for a new network.

@@ -123,7 +123,7 @@ impl Control {
         changes: Vec<Change>,
         conflict: &Conflict,
     ) -> Option<Vec<Change>> {
-        let (services, left) = conflict::split(store, changes, conflict)?;
+        let (services, to_retry) = conflict::split(store, changes, conflict)?;
         for id in services {
             self.settled.remove(&id);
             self.services.insert(id);
@@ -131,7 +131,7 @@ impl Control {
             self.volumes.extend(store.service_tasks(id).flat_map(|task| task.volumes()));
         }
         self.has_old_payloads = true;
-        Some(left)
+        Some(to_retry)
     }
 
     /// Queues every object for reconciliation. Used after missing commits.
@@ -154,6 +154,7 @@ impl Control {
         self.scheduler.observe(store.version(), events);
         for event in events {
             self.has_storage_changes |= volume::storage::is_affected_by(event);
+            // Normal task progress in a settled service concerns only its dependents.
             if let Some(task) = event.progress()
                 && self.settled.contains(&task.service)
             {
@@ -192,14 +193,16 @@ impl Control {
         match object {
             Object::Service(service) => {
                 self.has_old_payloads = true;
-                self.touch(service.id, &service.spec.name, service.stack);
+                self.enqueue_with_dependents(service.id, &service.spec.name, service.stack);
             }
             Object::Task(task) => {
                 self.has_old_payloads |= task.state().is_terminal();
                 let stack = store.service(task.service).and_then(|service| service.stack);
-                self.touch(task.service, &task.service_name, stack);
+                self.enqueue_with_dependents(task.service, &task.service_name, stack);
             }
-            Object::Stack(stack) => drop(self.stacks.insert(stack.id)),
+            Object::Stack(stack) => {
+                self.stacks.insert(stack.id);
+            }
             Object::Network(network) => self.stacks.extend(network.stack),
             Object::Node(node) => self.enqueue_for_node(store, event, node),
             Object::Payload(_) | Object::Revision(_) | Object::StackRevision(_) => {
@@ -220,24 +223,26 @@ impl Control {
         }
 
         // Tasks on a down or drained node must be rescheduled.
-        let there = store.node_tasks(node.id).map(|task| task.service);
+        let on_node = store.node_tasks(node.id).map(|task| task.service);
         // A port conflict that begins or ends decides the outcome of an update.
         let conflicts = old.into_iter().chain([node]).flat_map(|node| &node.status.port_conflicts);
-        let refused =
+        let with_conflicts =
             conflicts.filter_map(|conflict| conflict.service_id.parse::<ServiceId>().ok());
-        for service in there.chain(refused).chain(self.dependents.global()) {
+        for service in on_node.chain(with_conflicts).chain(self.dependents.global()) {
             self.services.insert(service);
             self.settled.remove(&service);
         }
     }
 
-    fn touch(&mut self, id: ServiceId, name: &str, stack: Option<StackId>) {
+    /// Queues a service, its stack and the services that depend on it.
+    fn enqueue_with_dependents(&mut self, id: ServiceId, name: &str, stack: Option<StackId>) {
         self.services.insert(id);
         self.settled.remove(&id);
         self.stacks.extend(stack);
         self.services.extend(self.dependents.dependents(name));
     }
 
+    /// Advances volume operations, then reconciles queued records until the batch is full.
     fn reconcile_volumes(&mut self, view: &mut View, context: &mut Context<'_>) {
         view.run(|store, changes| volume_operation::reconcile(store, context, changes));
 
@@ -263,7 +268,7 @@ impl Control {
             let mut changes = Changes::default();
             let is_covered = |record: &Volume| policy::effective(store, record, None).is_ok();
             volume::storage::reconcile(store, is_covered, context, &mut changes);
-            // The changes may fail to commit.
+            // The changes may fail to commit, so check again until a run finds nothing to change.
             self.has_storage_changes = !changes.is_empty();
             view.stage(changes);
         }
@@ -278,7 +283,9 @@ impl Control {
         self.leader_state.observe(store, uptime);
         let boot_delay = self.boot_delay(store, uptime);
         let is_held = store.holds_tasks();
-        if std::mem::replace(&mut self.was_held, is_held) && !is_held {
+        let was_held = std::mem::replace(&mut self.was_held, is_held);
+        if was_held && !is_held {
+            // The services that were skipped during the hold are no longer queued.
             self.resync(store);
         }
         self.enqueue_due_services(context.now);
@@ -387,10 +394,14 @@ impl Control {
         context: &mut Context<'_>,
     ) -> Option<SystemTime> {
         let first_placed = view.decided.len();
-        let retry_at = view.run(|store, changes| match boot_delay {
-            _ if is_held => None,
-            Some(delay) => Some(context.now + delay),
-            None => self.scheduler.run(store, context, changes),
+        let retry_at = view.run(|store, changes| {
+            if is_held {
+                return None;
+            }
+            match boot_delay {
+                Some(delay) => Some(context.now + delay),
+                None => self.scheduler.run(store, context, changes),
+            }
         });
 
         let mut changes = Changes::default();
@@ -400,6 +411,7 @@ impl Control {
             context,
             &mut changes,
         );
+        // None of these changes is deferred, even if the batch is full.
         view.stage_partial(changes, |_| false);
         retry_at
     }
@@ -417,6 +429,7 @@ impl Control {
 /// The store with the current pass's uncommitted changes applied.
 struct View {
     store: Store,
+    /// The changes applied so far, in order.
     decided: Vec<Change>,
     /// Keys of the objects changed so far.
     changed: BTreeSet<Key>,
@@ -462,25 +475,26 @@ impl View {
             return true;
         }
 
-        // A revision and its service must be applied atomically.
+        // The changes conflict. A revision and its service must be applied atomically, so drop them
+        // all instead of applying some.
         if fits && changes.iter().any(|change| matches!(change.changed(), Some(Key::Revision(_)))) {
             return true;
         }
 
         // Apply the changes individually. A change that conflicts with an earlier change in this
         // pass is dropped; the commit requeues its objects.
-        let mut has_all = true;
+        let mut none_deferred = true;
         for change in changes {
             let key = change.changed();
             let is_new = key.is_some_and(|key| !self.changed.contains(&key));
             if is_new && self.is_full() && key.is_some_and(&may_wait) {
-                has_all = false;
+                none_deferred = false;
             } else if self.store.apply(version, vec![change.clone()]).is_ok() {
                 self.changed.extend(key);
                 self.decided.push(change);
             }
         }
-        has_all
+        none_deferred
     }
 }
 

@@ -107,8 +107,8 @@ impl Scheduler {
             loads: &mut self.loads,
             colocations: Colocations::default(),
             preemption: Preemption::default(),
-            added: Vec::new(),
-            used: BTreeSet::new(),
+            provisional: Vec::new(),
+            used_nodes: BTreeSet::new(),
         };
 
         let mut group: Option<TaskGroup> = None;
@@ -155,12 +155,13 @@ struct Pass<'a> {
     colocations: Colocations,
     preemption: Preemption,
     /// Uncommitted tasks that were temporarily added to the loads.
-    added: Vec<Task>,
+    provisional: Vec<Task>,
     /// Nodes that were assigned a task.
-    used: BTreeSet<NodeId>,
+    used_nodes: BTreeSet<NodeId>,
 }
 
 impl Pass<'_> {
+    /// Assigns the task to a node. If none is suitable, tries preemption and records why it waits.
     fn place(
         &mut self,
         group: &mut TaskGroup,
@@ -178,14 +179,14 @@ impl Pass<'_> {
             Err(reason) => return Self::hold(task, reason.to_string(), context, changes),
         };
 
-        let mut reason = match group.find((self.store, &self.added), task, self.loads, context.now)
-        {
-            Ok(index) => return self.assign(group, index, task, context, changes),
-            Err(reason) => reason.to_string(),
-        };
+        let mut reason =
+            match group.find((self.store, &self.provisional), task, self.loads, context.now) {
+                Ok(index) => return self.assign(group, index, task, context, changes),
+                Err(reason) => reason.to_string(),
+            };
 
-        let evicted = self.preemption.plan(self.store, group, task, self.loads);
-        if let Some(plan) = evicted {
+        let preemption = self.preemption.plan(self.store, group, task, self.loads);
+        if let Some(plan) = preemption {
             for victim in plan.victims {
                 let mut victim = (*victim).clone();
                 victim.desired = TaskState::Shutdown;
@@ -197,12 +198,13 @@ impl Pass<'_> {
             }
             // Reserve the capacity so that lower-priority tasks cannot take it.
             self.loads.add(&plan.promised);
-            self.added.push(plan.promised);
+            self.provisional.push(plan.promised);
             reason = plan.message;
         }
         Self::hold(task, reason, context, changes);
     }
 
+    /// Records why the task stays pending.
     fn hold(task: &Task, reason: String, context: &Context<'_>, changes: &mut Changes) {
         if reason != task.status.error {
             let mut held = task.clone();
@@ -212,6 +214,7 @@ impl Pass<'_> {
         }
     }
 
+    /// Assigns the task to the node at `index`, with its volume claims and generic resources.
     fn assign(
         &mut self,
         group: &mut TaskGroup,
@@ -232,12 +235,12 @@ impl Pass<'_> {
         placed.generic_resources =
             reserved.filter_map(|wanted| load.pick_generic(wanted, older)).collect();
 
-        let companions = group.providers.iter();
-        let companions = companions.filter_map(|(service, other)| {
+        let providers = group.providers.iter();
+        let providers = providers.filter_map(|(service, other)| {
             let other = other.as_ref()?;
             Some(ColocatedTask { service: service.clone(), task: other.id, slot: other.slot })
         });
-        placed.colocated_tasks = companions.collect();
+        placed.colocated_tasks = providers.collect();
 
         placed.status.set_state(TaskState::Assigned);
         placed.status.since = Some(context.stamp());
@@ -246,10 +249,10 @@ impl Pass<'_> {
         placed.volume_warning =
             volume_warning::for_placement(self.store, task, &node).unwrap_or_default();
 
-        self.used.insert(load.node.id);
+        self.used_nodes.insert(load.node.id);
         group.placed(load);
         self.loads.add(&placed);
-        self.added.push(placed.clone());
+        self.provisional.push(placed.clone());
 
         let has_claims = !placed.volume_claims.is_empty();
         let recorded = changes.as_slice().len();
@@ -286,12 +289,12 @@ impl Pass<'_> {
     /// Adds version preconditions for the nodes used and reverts the temporary loads. They are
     /// counted again once committed.
     fn finish(self, changes: &mut Changes) {
-        for node in &self.used {
+        for node in &self.used_nodes {
             if let Some(node) = self.store.node(*node) {
                 changes.expect(&Object::Node(Arc::clone(node)));
             }
         }
-        for task in &self.added {
+        for task in &self.provisional {
             self.loads.remove(task);
         }
     }

@@ -348,8 +348,8 @@ impl Store {
         with_newest: fn(PayloadKind) -> bool,
     ) -> impl Iterator<Item = &Arc<Payload>> {
         let keys = self.claims.all_versions().flat_map(move |(kind, versions)| {
-            let newest = usize::from(!with_newest(kind));
-            versions.values().take(versions.len().saturating_sub(newest))
+            let skipped = if with_newest(kind) { 0 } else { 1 };
+            versions.values().take(versions.len().saturating_sub(skipped))
         });
         keys.filter_map(|key| match key {
             Key::Payload(id) => self.tables.payloads.get(id),
@@ -431,6 +431,7 @@ impl Store {
                     return Err(Conflict::Stale { key, expected, found: 0 });
                 };
                 check_version(&old, expected)?;
+                // Revisions are deleted together with their service or stack.
                 let owned: Vec<_> = match key {
                     Key::Service(id) => self.revisions(id).cloned().map(Object::Revision).collect(),
                     Key::Stack(id) => {
@@ -449,8 +450,8 @@ impl Store {
                     return Err(Conflict::Stale { key, expected: version, found });
                 }
             }
-            Change::Report { task, status } => events.extend(self.report(task, status)),
-            Change::Observe { node, seen } => events.extend(self.observe(node, seen)),
+            Change::Report { task, status } => events.extend(self.apply_report(task, status)),
+            Change::Observe { node, seen } => events.extend(self.apply_observation(node, seen)),
             Change::RecordEvent(entry) => self.history.add(*entry),
         }
         Ok(())
@@ -464,7 +465,7 @@ impl Store {
             None if expected != 0 => return Err(Conflict::Stale { key, expected, found: 0 }),
             None => {}
         }
-        let new = Self::seal(index, old.as_ref(), object);
+        let new = Self::set_managed_fields(index, old.as_ref(), object);
         if let Some(old) = &old {
             self.indexes.remove(old);
         }
@@ -474,7 +475,7 @@ impl Store {
 
     /// Sets the fields that writers do not control: versions, the creation time, a node's observed
     /// state, and any task status that the agent has reported since the writer's read.
-    fn seal(index: u64, old: Option<&Object>, mut object: Object) -> Object {
+    fn set_managed_fields(index: u64, old: Option<&Object>, mut object: Object) -> Object {
         let meta = object.meta_mut();
         meta.version = index;
         meta.created_version = index;
@@ -482,24 +483,30 @@ impl Store {
             meta.created_version = old.meta().created_version;
             meta.created_at = old.meta().created_at;
         }
+
+        // An update keeps the index of the entry that started it. Its start time identifies it.
         if let Object::Service(new) = &mut object {
             let old = match old {
                 Some(Object::Service(old)) => Some(&old.update),
                 _ => None,
             };
             let same_update = old.filter(|old| old.started_at == new.update.started_at);
-            let begins = if new.update.started_at.is_some() { index } else { 0 };
-            let started_version = same_update.map_or(begins, |old| old.started_version);
+            let if_new_update = if new.update.started_at.is_some() { index } else { 0 };
+            let started_version = same_update.map_or(if_new_update, |old| old.started_version);
             if new.update.started_version != started_version {
                 Arc::make_mut(new).update.started_version = started_version;
             }
         }
+
+        // Once a task is scheduled, a writer can only advance its state.
         if let (Some(Object::Task(old)), Object::Task(new)) = (old, &mut object)
             && old.node.is_some()
             && old.state() >= new.state()
         {
             Arc::make_mut(new).status = old.status.clone();
         }
+
+        // Only `Change::Observe` changes the observed state of an existing node.
         if let (Some(Object::Node(old)), Object::Node(new)) = (old, &mut object) {
             let new = Arc::make_mut(new);
             (new.description, new.status) = (old.description.clone(), old.status.clone());
@@ -507,7 +514,8 @@ impl Store {
         object
     }
 
-    fn observe(&mut self, id: NodeId, seen: Observation) -> Option<Event> {
+    /// Updates a node's observed state. Returns `None` if the node is gone or nothing changes.
+    fn apply_observation(&mut self, id: NodeId, seen: Observation) -> Option<Event> {
         let old = self.tables.nodes.get(&id)?.clone();
         let mut new = (*old).clone();
         match seen {
@@ -524,15 +532,18 @@ impl Store {
         Some(Event::Put { old: Some(old), new })
     }
 
-    fn report(&mut self, id: TaskId, status: TaskStatus) -> Option<Event> {
+    /// Updates a task's status. Returns `None` if the task is gone or the report is outdated.
+    fn apply_report(&mut self, id: TaskId, status: TaskStatus) -> Option<Event> {
         let old = self.tables.tasks.get(&id)?.clone();
         if !is_update(&old.status, &status) {
             return None;
         }
         let new = Arc::new(Task { status, ..(*old).clone() });
         // Fast path: most reports change no indexed field.
-        if old.node.is_some() && !new.state().is_terminal() && old.status.ports == new.status.ports
-        {
+        let keeps_indexes = old.node.is_some()
+            && !new.state().is_terminal()
+            && old.status.ports == new.status.ports;
+        if keeps_indexes {
             self.tables.tasks.insert(id, new.clone());
         } else {
             self.indexes.remove(&Object::Task(old.clone()));
@@ -543,7 +554,7 @@ impl Store {
 
     /// Shares the spec and service name between tasks of a service. Copies would dominate the
     /// memory of a large store.
-    fn share(&self, task: &mut Arc<Task>) {
+    fn share_allocations(&self, task: &mut Arc<Task>) {
         let others = self.indexes.tasks_by_service.get(&task.service);
         let other = others.and_then(|ids| ids.get_max()).and_then(|id| self.tables.tasks.get(id));
         let Some(other) = other else { return };
@@ -559,7 +570,7 @@ impl Store {
 
     fn insert(&mut self, mut object: Object) {
         if let Object::Task(task) = &mut object {
-            self.share(task);
+            self.share_allocations(task);
         }
         self.indexes.insert(&object);
         self.tables.insert(object);

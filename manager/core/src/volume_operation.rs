@@ -88,8 +88,8 @@ fn start_group(
 ) -> Result<(), OperationError> {
     for volume in volumes {
         let name = volume.name.clone();
-        volume.idle(store)?;
-        // The committed copy is still staged, so there is nothing to read.
+        volume.check_idle(store)?;
+        // An operation that still runs is stuck. Its copy is only staged, and cannot be read.
         if volume.running_operation().is_some() && machine::reads_volume(operation.kind()) {
             return Err(OperationError::NoData(name));
         }

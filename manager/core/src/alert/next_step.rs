@@ -23,13 +23,15 @@ pub(super) fn exited(task: &Task) -> String {
     let has_limit =
         task.spec.container().limits.as_ref().is_some_and(|limits| limits.memory_bytes > 0);
 
+    if status.oom_killed && has_limit {
+        return format!("Raise the limit: `ctl service update --limit-memory SIZE {name}`.");
+    }
+    if status.oom_killed {
+        return "The service has no memory limit. Find what fills its node with `ctl stats`."
+            .to_owned();
+    }
+
     match (task.state(), status.health(), status.exit_code) {
-        _ if status.oom_killed && has_limit => {
-            format!("Raise the limit: `ctl service update --limit-memory SIZE {name}`.")
-        }
-        _ if status.oom_killed => {
-            "The service has no memory limit. Find what fills its node with `ctl stats`.".to_owned()
-        }
         (TaskState::Rejected, ..) => format!(
             "No container was started. Fix the image, mount or setting that `ctl service ps \
              --no-trunc {name}` names."
@@ -163,13 +165,17 @@ fn with_data_advice(
     data: &[placement::Requirement],
     nodes: &[&Arc<Node>],
 ) -> String {
+    // Prefer a named volume, because a host path cannot be moved.
     let pinned = data.iter().filter(|requirement| requirement.only.is_some());
     let volume = pinned
         .filter_map(|requirement| store.volume(requirement.record?))
         .min_by_key(|volume| volume.is_path());
 
+    // A host that was shut down returns with its data.
+    if nodes.iter().any(|node| node.is_shutting_down()) {
+        return step;
+    }
     match volume {
-        _ if nodes.iter().any(|node| node.is_shutting_down()) => step,
         Some(volume) if nodes.iter().any(|node| node.status.state() == NodeState::Down) => {
             format!("{step} {}", lost_data(store, volume))
         }
@@ -194,8 +200,8 @@ pub(super) fn without_advice<'a>(store: &Store, task: &'a Task) -> &'a str {
     cause.map_or(error, |(cause, _)| cause)
 }
 
-/// Returns the next step for a task that does not fit on its nodes, if only one of its settings can
-/// be the reason.
+/// Returns the next step for a task that does not fit on its nodes, or `None` if none of its
+/// settings can be the reason. The step is specific if only one setting can be.
 fn capacity(task: &Task) -> Option<&'static str> {
     let spec = &task.spec;
     let placement = spec.placement();
@@ -215,7 +221,10 @@ fn capacity(task: &Task) -> Option<&'static str> {
 
     let mut steps = limits.into_iter().filter(|(applies, _)| *applies).map(|(_, step)| step);
     let first = steps.next()?;
-    Some(steps.next().map_or(first, |_| "Relax the limit that the error names, or add a node."))
+    if steps.next().is_some() {
+        return Some("Relax the limit that the error names, or add a node.");
+    }
+    Some(first)
 }
 
 fn unavailable_data(store: &Store, error: &Unavailable) -> Option<String> {

@@ -35,6 +35,7 @@ pub(super) enum Interruption {
 pub(super) struct Interruptions(BTreeMap<String, BTreeMap<ServiceId, SystemTime>>);
 
 impl Interruptions {
+    /// Returns a copy with the current interruptions added and the expired ones removed.
     pub(super) fn updated(&self, store: &Store, now: SystemTime) -> Self {
         let mut all = self.0.clone();
         all.retain(|_, services| {
@@ -67,6 +68,7 @@ impl Interruptions {
     }
 }
 
+/// Returns the IDs of the service's networks and of its stack.
 fn scopes(service: &Service) -> impl Iterator<Item = String> {
     let networks = service.spec.task.iter().flat_map(|task| &task.networks);
     networks.map(|network| network.network_id.clone()).chain(service.stack.map(|id| id.to_string()))

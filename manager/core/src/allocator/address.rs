@@ -131,10 +131,10 @@ impl Usage<'_> {
 
     /// Describes the use of an address that [`Self::is_held`].
     pub(super) fn conflict(&self, address: Ipv4Addr) -> Option<AddressConflict> {
+        if self.network.gateway == Some(IpAddr::V4(address)) {
+            return Some(AddressConflict::Gateway);
+        }
         match self.store.address_holder(self.network.id, address.into()) {
-            _ if self.network.gateway == Some(IpAddr::V4(address)) => {
-                Some(AddressConflict::Gateway)
-            }
             Some(key) => Some(AddressConflict::Held { holder: describe_holder(self.store, key) }),
             None => self.is_held(address).then_some(AddressConflict::Allocated),
         }

@@ -140,6 +140,7 @@ pub(crate) fn find_agent_port<'a>(
     });
     match port.mode() {
         PublishMode::Ingress => found.flatten().next(),
+        // The port is ruled out only if every node has a conflict.
         PublishMode::Host => found.next()?.filter(|_| found.all(|conflict| conflict.is_some())),
     }
 }

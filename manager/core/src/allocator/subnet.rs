@@ -64,9 +64,10 @@ pub(super) fn choose(store: &Store, spec: &NetworkSpec) -> Result<SubnetAllocati
         SubnetCandidates::new(store, spec).local().ok_or(SubnetError::Exhausted { pools: POOLS })?
     } else if spec.subnet.is_empty() {
         let ranges = SubnetCandidates::new(store, spec);
-        let shared =
-            (spec.name == DEFAULT_NETWORK).then(|| ranges.free(SHARED_PREFIX_LENGTH)).flatten();
-        let found = shared.or_else(|| ranges.free(PREFIX_LENGTH));
+        let shared = (spec.name == DEFAULT_NETWORK)
+            .then(|| ranges.find_unrouted(SHARED_PREFIX_LENGTH))
+            .flatten();
+        let found = shared.or_else(|| ranges.find_unrouted(PREFIX_LENGTH));
         found.or_else(|| ranges.least_routed()).ok_or(SubnetError::Exhausted { pools: POOLS })?
     } else {
         let Ok(subnet) = spec.subnet.parse::<Ipv4Net>() else {
@@ -133,19 +134,21 @@ impl<'a> SubnetCandidates<'a> {
     }
 
     /// Returns the unused subnets of `pool` that overlap no manager's routes.
-    fn open(&self, pool: Ipv4Net, length: u8) -> impl Iterator<Item = Ipv4Net> {
+    fn unrouted_by_managers(&self, pool: Ipv4Net, length: u8) -> impl Iterator<Item = Ipv4Net> {
         self.unused(pool, length).filter(|range| !self.manager_routes.overlaps(*range))
     }
 
     /// Finds a subnet that overlaps no node's routes. If workers' routes cover a whole pool, only
     /// the first subnet of the next pool is tried.
-    fn free(&self, length: u8) -> Option<Ipv4Net> {
-        let pools = POOLS.into_iter().map(|pool| self.open(pool, length).peekable());
+    fn find_unrouted(&self, length: u8) -> Option<Ipv4Net> {
+        let pools =
+            POOLS.into_iter().map(|pool| self.unrouted_by_managers(pool, length).peekable());
         let mut pools = pools.filter_map(|mut ranges| ranges.peek().is_some().then_some(ranges));
         let routed = RouteSet::from_nodes(self.store.nodes());
-        pools
-            .next()?
-            .chain(pools.flatten().take(1))
+        let first_pool = pools.next()?;
+        let first_of_next_pool = pools.flatten().take(1);
+        first_pool
+            .chain(first_of_next_pool)
             .find(|range| !routed.overlaps(*range) && !self.local_subnets.overlaps(*range))
     }
 
@@ -172,7 +175,9 @@ impl<'a> SubnetCandidates<'a> {
     /// VPN routes from blocking the whole cluster. Affected nodes reject the network's tasks if the
     /// overlap is harmful.
     fn least_routed(&self) -> Option<Ipv4Net> {
-        let open = |pool| self.open(pool, PREFIX_LENGTH).take(MAX_CANDIDATES).collect::<Vec<_>>();
+        let open = |pool| {
+            self.unrouted_by_managers(pool, PREFIX_LENGTH).take(MAX_CANDIDATES).collect::<Vec<_>>()
+        };
         let unused = |pool| self.unused(pool, PREFIX_LENGTH).take(MAX_CANDIDATES);
         let ranges = POOLS.into_iter().map(open).find(|ranges| !ranges.is_empty());
         let ranges = ranges.unwrap_or_else(|| POOLS.into_iter().flat_map(unused).collect());

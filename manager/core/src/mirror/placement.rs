@@ -36,7 +36,7 @@ const ZONE_LABELS: [&str; 2] = ["zone", "topology.kubernetes.io/zone"];
 #[must_use]
 pub fn obstacle(store: &Store) -> Option<String> {
     let managers = store.nodes().filter(|node| node.raft_id.is_some()).take(MIN_MANAGERS).count();
-    let mut capable = store.nodes().filter(|node| incapability(node).is_none());
+    let capable = store.nodes().filter(|node| incapability(node).is_none());
     Some(if managers < MIN_MANAGERS {
         format!(
             "a failover needs {MIN_MANAGERS} managers, and the cluster has {managers}; add nodes \
@@ -45,7 +45,7 @@ pub fn obstacle(store: &Store) -> Option<String> {
     } else if !encryption::is_on(store) {
         "replication needs network encryption; run \"ctl cluster update --encryption on\""
             .to_owned()
-    } else if capable.nth(1).is_none() {
+    } else if capable.take(2).count() < 2 {
         "fewer than 2 nodes have DRBD; run \"ctl node check\" to see what a node lacks".to_owned()
     } else {
         return None;
@@ -105,7 +105,9 @@ pub(crate) fn failover_refusal(
 
     let mut assumed = node.clone();
     assumed.spec.set_availability(NodeAvailability::Active);
-    assumed.status.unschedulable_reason.take_if(|_| node.is_restarting());
+    if node.is_restarting() {
+        assumed.status.unschedulable_reason = None;
+    }
 
     let users: Vec<_> =
         group::services(store, volumes).filter(|service| !service.is_global()).collect();
@@ -151,27 +153,28 @@ pub(super) fn choose<'a>(
     // If groups have merged, keep the standby that saves the longest resync.
     let paired = group.pairs.iter().filter(|pair| pair.standby.node.is_some());
     let leading = paired.max_by_key(|pair| (pair.is_protected(), pair.mirror.size_bytes));
-    let present = leading.and_then(|pair| pair.standby.node);
+    let current = leading.and_then(|pair| pair.standby.node);
     let is_overdue = group.any(|pair| {
-        pair.volume.standby() == present.map(|node| node.id)
+        pair.volume.standby() == current.map(|node| node.id)
             && is_standby_overdue(pair, timers, now)
     });
 
-    // A constraint that also rules out the primary is probably mistyped.
-    if present.is_some_and(|node| is_forbidden(group, node))
+    // Give up a standby that a constraint forbids, even without a replacement. If the constraint
+    // also rules out the primary, it is probably mistyped, and the standby stays.
+    if current.is_some_and(|node| is_forbidden(group, node))
         && group.all(|pair| {
             has_sound_primary(pair)
                 && pair.primary.node.is_some_and(|node| !is_forbidden(group, node))
         })
     {
-        return best_candidate(group, present);
+        return best_candidate(group, current);
     }
 
-    let is_acceptable = present.is_some() && !is_overdue;
+    let is_acceptable = current.is_some() && !is_overdue;
     if is_acceptable || !group.all(has_sound_primary) {
-        return present;
+        return current;
     }
-    best_candidate(group, present).or(present)
+    best_candidate(group, current).or(current)
 }
 
 /// Returns whether the standby has been unusable for long enough to be replaced.
@@ -199,15 +202,17 @@ fn has_sound_primary(pair: &Pair<'_>) -> bool {
     pair.primary.seems(|report| report.mounted && report.is_up_to_date())
 }
 
-fn best_candidate<'a>(group: &Group<'a>, present: Option<&Node>) -> Option<&'a Node> {
+/// Returns the best new standby other than `current`, if any node is suitable.
+fn best_candidate<'a>(group: &Group<'a>, current: Option<&Node>) -> Option<&'a Node> {
     let Group { store, volumes, .. } = *group;
     let primary = group.pairs.first()?.primary.node.filter(|_| obstacle(store).is_none())?;
-    let others = store.nodes().filter(|node| present.is_none_or(|present| present.id != node.id));
+    let others = store.nodes().filter(|node| current.is_none_or(|current| current.id != node.id));
     let suitable = others.filter(|node| standby_refusal(store, volumes, node).is_none());
     let mut candidates: Vec<&Node> = suitable.map(|node| &**node).collect();
 
     // Nodes do not report their free space, so each gets its turn until the copy fits.
-    if let Some(full) = present.filter(|_| group.any(|pair| pair.standby.error().is_some())) {
+    if let Some(full) = current.filter(|_| group.any(|pair| pair.standby.error().is_some())) {
+        // This is the node with the next higher ID, wrapping around to the lowest.
         return candidates.into_iter().min_by_key(|node| (node.id < full.id, node.id));
     }
 
@@ -226,7 +231,7 @@ fn best_candidate<'a>(group: &Group<'a>, present: Option<&Node>) -> Option<&'a N
 }
 
 fn zone(node: &Node) -> Option<&String> {
-    // With a label of its own, a node could attract every standby.
+    // Use only the operator's labels: by reporting its own zone, a node could attract all standbys.
     ZONE_LABELS.iter().find_map(|name| node.spec.labels.get(*name))
 }
 
@@ -256,7 +261,7 @@ pub(super) fn apply(
         let since = standby.away_since.unwrap_or_else(|| context.stamp());
         standby.away_since = (!is_usable && has_sound_primary(pair)).then_some(since);
 
-        // A process on one of the hosts may have the port.
+        // After a new failure, try another port: a process on one of the hosts may have bound it.
         if standby.failures > pair.failures() {
             standby.port =
                 ports.allocate(store, pair.volume, node, context).unwrap_or(standby.port);

@@ -31,19 +31,20 @@ pub(super) fn advance(
     context: &Context<'_>,
 ) -> Volume {
     let is_replaced = wanted.map(|node| node.id) != pair.volume.standby();
-    let plan = planned_exclusion(pair, is_replaced);
+    let planned_reason = planned_exclusion(pair, is_replaced);
     edited(pair, |mirror| match pair.mirror.state() {
         Standalone => advance_standalone(pair, is_replaced, mirror, timers, context),
         _ if pair.primary.confirms(|report| report.requests_exclusion) => {
-            exclude(pair, plan, mirror, context);
+            exclude(pair, planned_reason, mirror, context);
         }
         Syncing | Protected => {
-            advance_paired(pair, is_replaced || plan.is_some(), mirror, timers, context);
+            advance_paired(pair, is_replaced || planned_reason.is_some(), mirror, timers, context);
         }
         _ => {}
     })
 }
 
+/// Grows a mirror that runs without its standby, or begins a resync when both copies are prepared.
 fn advance_standalone(
     pair: &Pair<'_>,
     is_replaced: bool,
@@ -51,7 +52,9 @@ fn advance_standalone(
     timers: &mut Timers,
     context: &Context<'_>,
 ) {
-    mirror.forced &= !pair.primary.confirms(|report| report.mounted);
+    if pair.primary.confirms(|report| report.mounted) {
+        mirror.forced = false;
+    }
     mirror.planned = mirror.planned && is_on_schedule(pair, timers, context);
     // An operator chose the standby's copy while it was current, which it no longer is.
     if pair.trusts(pair.standby) {
@@ -61,7 +64,8 @@ fn advance_standalone(
     if pair.can_grow() {
         mirror.size_bytes = pair.volume.mirror_bytes;
     } else if is_standby_unreadable(pair) {
-        // The blocks of a new file are not read from the disk before they are written.
+        // A new count makes the standby recreate its copy. That avoids the bad sectors, because the
+        // blocks of a new file are not read from the disk before they are written.
         mirror.standby_count = mirror.standby_count.wrapping_add(1);
         enter(mirror, Standalone, format!("the disk of {} has failed", pair.standby_name()));
     } else if !is_replaced && let Some(report) = syncable_standby(pair, timers) {
@@ -73,6 +77,8 @@ fn advance_standalone(
     }
 }
 
+/// Advances a syncing or protected mirror: restarts its resync, admits the standby, or prepares the
+/// standby's exclusion.
 fn advance_paired(
     pair: &Pair<'_>,
     is_exclusion_planned: bool,
@@ -244,6 +250,7 @@ fn is_refused(pair: &Pair<'_>) -> bool {
     [pair.primary, pair.standby].iter().any(|side| side.confirms(|report| report.refused))
 }
 
+/// Returns whether the primary is disconnected and there is no point in waiting for the standby.
 fn is_stuck(pair: &Pair<'_>, timers: &mut Timers) -> bool {
     let has_restarted =
         pair.mirror.checks_copies && pair.standby.confirms(|report| !pair.is_recorded(report));
@@ -254,6 +261,7 @@ fn is_stuck(pair: &Pair<'_>, timers: &mut Timers) -> bool {
             || timers.exceeds(pair.mirror, Timer::Connecting, CONNECT_TIMEOUT))
 }
 
+/// Marks the mirror as protected, after the standby has caught up.
 fn admit(pair: &Pair<'_>, mirror: &mut VolumeMirror) {
     if pair.mirror.standby.as_ref().is_some_and(|standby| standby.comparing) {
         verification::note_repair(mirror);
@@ -263,17 +271,18 @@ fn admit(pair: &Pair<'_>, mirror: &mut VolumeMirror) {
     mirror.standby.iter_mut().for_each(|standby| standby.failures = 0);
 }
 
+/// Lets the primary continue without its standby. `planned_reason` is `None` after a failure.
 fn exclude(
     pair: &Pair<'_>,
-    plan: Option<String>,
+    planned_reason: Option<String>,
     mirror: &mut VolumeMirror,
     context: &Context<'_>,
 ) {
     let name = pair.standby_name();
-    mirror.planned = plan.is_some() && (mirror.planned || mirror.degraded_at.is_none());
+    mirror.planned = planned_reason.is_some() && (mirror.planned || mirror.degraded_at.is_none());
 
     let failure = if mirror.state() == Syncing {
-        if let Some(standby) = mirror.standby.as_mut().filter(|_| plan.is_none()) {
+        if let Some(standby) = mirror.standby.as_mut().filter(|_| planned_reason.is_none()) {
             standby.failures = standby.failures.saturating_add(1);
         }
         // DRBD never reconciles diverged copies, so the standby starts again from nothing.
@@ -285,7 +294,7 @@ fn exclude(
         mirror.degraded_at = Some(context.stamp());
         format!("the standby {name} lost its connection or its disk")
     };
-    enter(mirror, Standalone, plan.unwrap_or(failure));
+    enter(mirror, Standalone, planned_reason.unwrap_or(failure));
 
     // Only this transition keeps the offer of a seal.
     if let Some((standby, offered)) = mirror.standby.as_mut().zip(pair.mirror.standby.as_ref()) {

@@ -46,7 +46,7 @@ pub fn repair_filesystem(
     let mut volume = (**lookup::volume(store, text)?).clone();
     check_repair(store, &volume, context.now)
         .map_err(|reason| VolumeError::Unrepairable { name: volume.name.clone(), reason })?;
-    volume.idle(store)?;
+    volume.check_idle(store)?;
 
     mirror::request_filesystem_repair(&mut volume, context.now);
     if mirror::is_protected(store, &volume) && check_verification(store, &volume).is_ok() {

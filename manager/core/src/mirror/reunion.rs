@@ -38,7 +38,7 @@ struct Evidence {
 /// Returns the group's new records if its primary was interrupted, and a copy can be chosen.
 pub(super) fn advance(group: &Group<'_>, context: &mut Context<'_>) -> Option<Vec<Volume>> {
     let interrupted = group.pairs.iter().filter(|pair| is_interrupted(pair));
-    let evidence: Vec<Evidence> = interrupted.map(weigh).collect::<Option<_>>()?;
+    let evidence: Vec<Evidence> = interrupted.map(gather_evidence).collect::<Option<_>>()?;
     if evidence.is_empty() {
         return None;
     }
@@ -65,7 +65,7 @@ fn keep_primary(pair: &Pair<'_>, context: &Context<'_>) -> Option<Volume> {
         return Some(pair.volume.clone());
     }
 
-    let evidence = weigh(pair)?;
+    let evidence = gather_evidence(pair)?;
     if evidence.is_primary_complete {
         Some(restart(pair, context))
     } else if evidence.can_primary_catch_up {
@@ -92,7 +92,7 @@ fn is_interrupted(pair: &Pair<'_>) -> bool {
 }
 
 /// Compares the reports of an interrupted mirror. Returns `None` until both have a position.
-fn weigh(pair: &Pair<'_>) -> Option<Evidence> {
+fn gather_evidence(pair: &Pair<'_>) -> Option<Evidence> {
     let (primary_report, standby_report) = pair.primary.current.zip(pair.standby.current)?;
     let (primary, standby) = primary_report.position.zip(standby_report.position)?;
 
@@ -145,6 +145,7 @@ pub(super) fn transfer_lead(own_kib: u64, other_kib: u64) -> i128 {
     /// DRBD counts sectors in 32 bits.
     const WRAP_KIB: i128 = 1 << 31;
     let difference = i128::from(own_kib) - i128::from(other_kib);
+    // Either count may have wrapped, so choose the equivalent difference that is closest to 0.
     (difference + WRAP_KIB / 2).rem_euclid(WRAP_KIB) - WRAP_KIB / 2
 }
 

@@ -66,6 +66,7 @@ fn growth(pair: &Pair<'_>) -> Option<String> {
     is_old.then(|| format!("growing to {size} waits for {name} to confirm that it has the space"))
 }
 
+/// Explains why a volume that asks for a mirror has no working device.
 fn without_device(store: &Store, volume: &Volume) -> String {
     let name = &volume.node_name;
     if let Some(error) = Pair::new(store, volume).and_then(|pair| pair.primary.error()) {
@@ -123,6 +124,7 @@ fn in_service(store: &Store, pair: &Pair<'_>) -> (Protection, String) {
     (protection, join([Some(message), integrity::difference(store, pair), repair]))
 }
 
+/// Describes whether the standby could take over if the primary failed now.
 fn protection(store: &Store, pair: &Pair<'_>) -> (Protection, String) {
     let members = Group::members(store, &Arc::new(pair.volume.clone()));
     if let Some(reason) = super::image_volumes::refusal(store, &members) {
@@ -250,28 +252,35 @@ fn unprotected_member(
 
 /// Describes the failed managers, if the quorum would be lost with the primary or the standby.
 fn quorum_risk(store: &Store, pair: &Pair<'_>) -> Option<String> {
-    [pair.primary, pair.standby]
+    let has_ready_manager = [pair.primary, pair.standby]
         .iter()
-        .find_map(|side| side.node?.raft_id.filter(|_| side.is_ready()))?;
+        .any(|side| side.node.is_some_and(|node| node.raft_id.is_some()) && side.is_ready());
+    if !has_ready_manager {
+        return None;
+    }
+
     let managers = store.nodes().filter(|node| node.raft_id.is_some());
     let (failed, others): (Vec<_>, Vec<_>) = managers
         .partition(|node| node.status.state() == NodeState::Down && !node.is_shutting_down());
-    (others.len() <= failed.len() + 2).then(|| {
+    // After one more failure, `others - 1` managers must still outnumber `failed + 1`.
+    let is_at_risk = others.len() <= failed.len() + 2;
+    is_at_risk.then(|| {
         let names = node_names(store, failed.iter().map(|node| node.id));
         format!("without {names}, the managers cannot lose another node and keep their quorum")
     })
 }
 
+/// Explains why the mirror has no standby.
 fn without_standby(store: &Store, pair: &Pair<'_>, members: &[Arc<Volume>]) -> String {
     let mut refusals = Vec::new();
     let others = store.nodes().filter(|node| Some(node.id) != pair.volume.node);
     let (capable, incapable): (Vec<_>, Vec<_>) =
         others.partition(|node| incapability(node).is_none());
     for node in capable {
-        let has_port = || free_ports(store, [pair.volume.node?, node.id]).next();
+        let free_port = || free_ports(store, [pair.volume.node?, node.id]).next();
         let refusal = match standby_refusal(store, members, node) {
             Some(refusal) => refusal,
-            None if has_port().is_none() => "has no free replication port".to_owned(),
+            None if free_port().is_none() => "has no free replication port".to_owned(),
             None => return "a standby is being chosen".to_owned(),
         };
         if refusals.len() < MAX_REFUSALS {

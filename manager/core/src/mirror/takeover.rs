@@ -46,7 +46,7 @@ pub(super) fn advance(
     let needs_failover = is_primary_unfit || group.any(has_primary_restarted);
     let must_fail_over = standby.is_some() && needs_failover;
     if requests_exclusion && !must_fail_over {
-        // Every volume is asked, so that their timers run at the same time.
+        // `count` rather than `any`, so that the timers of all volumes start at the same time.
         let waiting = group.pairs.iter().filter(|pair| awaits_standby_report(pair, timers)).count();
         let must_wait = standby.is_some() && waiting > 0;
         return must_wait.then(|| unchanged(group));
@@ -152,7 +152,8 @@ fn has_lost_primary(group: &Group<'_>, pair: &Pair<'_>, timers: &mut Timers) -> 
             || timers.exceeds(pair.mirror, Timer::Disconnected, EXCLUSION_TIMEOUT);
     }
 
-    // Only the agent is gone. That stops no user, but no user can start either.
+    // The primary's agent may be gone while its device still works. Running tasks are unaffected,
+    // but no task can start there.
     let is_serving = pair.mirror.state() == Protected
         && pair.primary.node.is_some()
         && pair.primary.last.is_some_and(|report| report.mounted);
@@ -167,6 +168,7 @@ fn awaits_first_user(group: &Group<'_>) -> bool {
     group::users(store, volumes).is_empty() && tasks.any(|task| task.is_live())
 }
 
+/// Makes the standby the primary, once all its copies have been isolated for [`FAILOVER_DELAY`].
 fn promote(
     group: &Group<'_>,
     standby: &Node,
@@ -205,6 +207,7 @@ fn switch_reason(group: &Group<'_>, standby: &Node, timers: &mut Timers) -> Opti
     } else if group.any(|pair| pair.differs() && pair.trusts(pair.standby)) {
         format!("an operator chose the copy on {}", standby.spec.name)
     } else if group.any(|pair| !pair.mirror.next_standby_id.is_empty()) {
+        // The standby is about to be replaced.
         return None;
     } else if primary.is_shutting_down() && !node_shutdown::suspends_quorum(group.store) {
         format!("{name} shuts down")
@@ -256,6 +259,8 @@ fn demote(group: &Group<'_>) -> Option<Vec<Volume>> {
     demoting.collect()
 }
 
+/// Exchanges the roles once the primary has released all volumes, or abandons the switch if that
+/// takes too long.
 fn finish_switch(
     group: &Group<'_>,
     standby: &Node,
@@ -269,7 +274,10 @@ fn finish_switch(
     if !group.all(is_demoted) {
         let is_late =
             timers.exceeds(group.pairs.first()?.mirror, Timer::Demoting, DEMOTION_TIMEOUT);
-        return abandon(group, "the primary did not release the volume").filter(|_| is_late);
+        if !is_late {
+            return None;
+        }
+        return abandon(group, "the primary did not release the volume");
     }
 
     let switched = group.pairs.iter().map(|pair| {

@@ -69,7 +69,7 @@ pub(super) fn reconcile(
         tasks_of(slot).iter().any(|task| occupies_slot(store, service, leader_state, task, now))
     });
     for (slot, node) in occupied.into_iter().chain(vacant) {
-        run.slot(*slot, *node, tasks_of(slot), context, changes);
+        run.reconcile_slot(*slot, *node, tasks_of(slot), context, changes);
     }
 
     run.end(wanted.slots.len(), context, changes);
@@ -97,13 +97,13 @@ fn retire_tasks(
     let mut fence_expiry = None;
     for (slot, tasks) in slots {
         // Keep completed slots, so that the task is not rerun when its node becomes eligible again.
-        let is_done_there = has_completed(service, tasks)
+        let is_completed_on_node = has_completed(service, tasks)
             && tasks
                 .iter()
                 .filter_map(|task| task.pinned_node)
                 .any(|node| store.node(node).is_some());
         let is_wanted =
-            wanted.slots.contains_key(slot) || wanted.frozen.contains(slot) || is_done_there;
+            wanted.slots.contains_key(slot) || wanted.frozen.contains(slot) || is_completed_on_node;
 
         for task in tasks.iter() {
             let is_older = task.job_iteration != service.job.iteration;
@@ -181,8 +181,8 @@ pub(super) fn completions(store: &Store, service: &Service) -> (u64, u64) {
 pub(super) fn has_succeeded(store: &Store, service: &Service) -> bool {
     let (completed, wanted) = completions(store, service);
     // A run without eligible nodes has not succeeded: a node may become eligible later.
-    let is_run = wanted > 0 || service.job.ended_at.is_some();
-    service.job.iteration > 0 && is_run && completed >= wanted
+    let could_run = wanted > 0 || service.job.ended_at.is_some();
+    service.job.iteration > 0 && could_run && completed >= wanted
 }
 
 fn has_completed(service: &Service, tasks: &[&Arc<Task>]) -> bool {
@@ -190,15 +190,19 @@ fn has_completed(service: &Service, tasks: &[&Arc<Task>]) -> bool {
     of_run.any(|task| task.state() == TaskState::Complete)
 }
 
+/// The latest run of a job during one pass.
 struct Run<'a> {
     store: &'a Store,
     service: &'a Service,
     leader_state: &'a LeaderState,
     spec: Arc<TaskSpec>,
+    /// The waiting message for an unmet dependency, if any.
     unmet: Option<&'a str>,
     /// Whether a slot must wait until the previous run's task has certainly stopped.
     is_exclusive: bool,
+    /// Maximum number of occupied slots.
     concurrent: u64,
+    /// Number of occupied slots seen so far.
     live: u64,
     completed: usize,
     /// Last errors of the slots that will not be retried.
@@ -207,7 +211,8 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    fn slot(
+    /// Advances the slot's tasks, and creates a task if the slot is vacant and has not completed.
+    fn reconcile_slot(
         &mut self,
         slot: Slot,
         node: Option<shoal_proto::NodeId>,
@@ -255,7 +260,7 @@ impl Run<'_> {
         }
 
         if let Some(done) = tasks.iter().rfind(|task| task.state() == TaskState::Complete) {
-            supersede_storage(&slot_storage::superseded_by(done, tasks, true), context, changes);
+            supersede_other_storage(done, tasks, context, changes);
         }
     }
 
@@ -299,11 +304,12 @@ impl Run<'_> {
             stop(task, TaskState::Shutdown, reason, context, changes);
         } else {
             self.release(task, slot, context, changes);
-            supersede_storage(&slot_storage::superseded_by(task, slot, true), context, changes);
+            supersede_other_storage(task, slot, context, changes);
         }
         true
     }
 
+    /// Describes what prevents `task`, or else a new task, from starting.
     fn waits_for(
         &self,
         task: Option<&Task>,
@@ -320,6 +326,7 @@ impl Run<'_> {
         unmet.or_else(|| colocation::waiting_reason(self.store, &self.spec, task))
     }
 
+    /// Starts a held task if it is unblocked, or records what blocks it.
     fn release(
         &self,
         task: &Task,
@@ -337,6 +344,7 @@ impl Run<'_> {
         }
     }
 
+    /// Creates a task for the slot, subject to the restart policy and the concurrency limit.
     fn fill(
         &mut self,
         slot: Slot,
@@ -362,7 +370,10 @@ impl Run<'_> {
                     ));
                     return;
                 }
-                Decision::Restart { failures: more, at } => (failures, not_before) = (more, at),
+                Decision::Restart { failures: count, at } => {
+                    failures = count;
+                    not_before = at;
+                }
             }
         }
 
@@ -402,9 +413,11 @@ impl Run<'_> {
     fn end(&self, slots: usize, context: &Context<'_>, changes: &mut Changes) {
         let is_replicated = matches!(self.service.mode(), ServiceMode::ReplicatedJob { .. });
         // A global run without any slots stays open, because nodes may become eligible later.
-        let has_none = slots == 0 && !is_replicated && self.service.job.ended_at.is_none();
-        let is_over = !has_none && self.completed + self.errors.len() == slots;
-        if is_over == self.service.job.ended_at.is_some() {
+        let lacks_eligible_nodes =
+            slots == 0 && !is_replicated && self.service.job.ended_at.is_none();
+        let is_over = !lacks_eligible_nodes && self.completed + self.errors.len() == slots;
+        let was_over = self.service.job.ended_at.is_some();
+        if is_over == was_over {
             return;
         }
 
@@ -418,6 +431,18 @@ impl Run<'_> {
         };
         changes.update(context, service);
     }
+}
+
+/// Releases the storage in the slot that `current` supersedes.
+fn supersede_other_storage(
+    current: &Task,
+    tasks: &[&Arc<Task>],
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
+    // A job has no rolling updates, so no storage is kept for a rollback.
+    let is_updated = true;
+    supersede_storage(&slot_storage::superseded_by(current, tasks, is_updated), context, changes);
 }
 
 /// Returns the job's restart policy, adjusted so that successful tasks are never restarted.

@@ -5,7 +5,6 @@
 //! task starts; with start-first, the order is reversed. A task that cannot become ready therefore
 //! never takes down a running task.
 
-use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -49,9 +48,11 @@ pub(super) fn reconcile(
     let Plan { mut budget, is_proven, is_updated, mut wake_at } = plan?;
     wake_at = earliest(wake_at, fence_expiry);
 
-    for tasks in resting.iter().filter_map(|slot| slots.get(slot)).filter(|_| is_updated) {
-        let superseded = slot_storage::superseded_by_last(tasks, service.spec_version);
-        supersede_storage(&superseded, context, changes);
+    if is_updated {
+        for tasks in resting.iter().filter_map(|slot| slots.get(slot)) {
+            let superseded = slot_storage::superseded_by_last(tasks, service.spec_version);
+            supersede_storage(&superseded, context, changes);
+        }
     }
 
     let unmet = dependency::unmet(store, service);
@@ -66,7 +67,7 @@ pub(super) fn reconcile(
         spec: &spec,
         unmet: unmet.as_deref(),
         outage: outage.as_deref(),
-        fit: &EvictionRules::from_slots(&slots),
+        eviction_rules: &EvictionRules::from_slots(&slots),
         leader_state,
         start_first: updater::may_overlap(service),
         is_proven,
@@ -102,11 +103,13 @@ fn retire_slots(
         let is_wanted = wanted.slots.contains_key(slot)
             || wanted.frozen.contains(slot)
             || is_completed_on_node(store, service, tasks);
-        let is_dormant = !is_wanted
-            && match service.is_global() {
-                true => global::make_dormant(store, service, &eligible, tasks, context, changes),
-                false => replicated::make_dormant(tasks, context, changes),
-            };
+        let is_dormant = if is_wanted {
+            false
+        } else if service.is_global() {
+            global::make_dormant(store, service, &eligible, tasks, context, changes)
+        } else {
+            replicated::make_dormant(tasks, context, changes)
+        };
         if is_dormant && tasks.iter().all(|task| task.dormant) {
             resting.insert(*slot);
         }
@@ -144,10 +147,11 @@ struct Pass<'a> {
     store: &'a Store,
     service: &'a Service,
     spec: &'a Arc<TaskSpec>,
+    /// The waiting message for an unmet dependency, if any.
     unmet: Option<&'a str>,
     /// The waiting message for a dependency whose mirror fails over. It also holds restarts.
     outage: Option<&'a str>,
-    fit: &'a EvictionRules,
+    eviction_rules: &'a EvictionRules,
     leader_state: &'a LeaderState,
     start_first: bool,
     /// Whether a task of the current spec is running successfully.
@@ -170,10 +174,10 @@ impl Pass<'_> {
         let tasks_of = |slot: Slot| slots.get(&slot).map(Vec::as_slice).unwrap_or_default();
 
         // Update slots without a healthy task first, since that causes no downtime.
-        let runs =
+        let has_healthy_task =
             |slot: Slot| tasks_of(slot).iter().any(|task| task.is_live() && task.is_healthy());
         let mut order: Vec<_> = wanted.slots.into_iter().collect();
-        order.sort_by_key(|(slot, _)| (Reverse(!runs(*slot)), *slot));
+        order.sort_by_key(|(slot, _)| (has_healthy_task(*slot), *slot));
 
         let mut wake_at = None;
         for (slot, node) in order {
@@ -188,14 +192,17 @@ impl Pass<'_> {
     }
 }
 
+/// One slot during one pass.
 struct SlotPass<'a> {
     pass: &'a Pass<'a>,
     slot: Slot,
+    /// The node to which the slot's tasks are pinned, for a global service.
     node: Option<shoal_proto::NodeId>,
     tasks: &'a [&'a Arc<Task>],
 }
 
 impl SlotPass<'_> {
+    /// Takes the slot's next step. Returns when to check again.
     fn run(
         &self,
         budget: &mut Budget,
@@ -212,15 +219,15 @@ impl SlotPass<'_> {
 
         let current = self.staying().find(|task| self.is_current(task));
         if let Some(failed) = self.failed_old_task(current) {
-            return self.fill((&failed.spec, failed.spec_version), context, changes);
+            return self.create_task((&failed.spec, failed.spec_version), context, changes);
         }
 
-        let newest = (self.pass.spec, self.pass.service.spec_version);
+        let newest_spec = (self.pass.spec, self.pass.service.spec_version);
         if let Some(current) = current {
             if self.has_stale_storage(current) {
                 let reason = || "a newer task has taken over the slot's storage".to_owned();
                 stop(current, TaskState::Shutdown, reason, context, changes);
-                return self.fill(newest, context, changes);
+                return self.create_task(newest_spec, context, changes);
             }
             if let Some(predecessors) = self.newer_predecessors(current) {
                 changes.update(context, Task { predecessors, ..(**current).clone() });
@@ -230,19 +237,20 @@ impl SlotPass<'_> {
         }
 
         let last = slots::last(self.pass.service, self.tasks);
-        let has_begun = |last: &Task| self.is_current(last) || self.is_stand_in(last);
-        let Some(last) = last.filter(|last| !has_begun(last)) else {
-            return self.fill(newest, context, changes);
+        let update_has_begun = |last: &Task| self.is_current(last) || self.is_stand_in(last);
+        let Some(last) = last.filter(|last| !update_has_begun(last)) else {
+            // The slot is empty or already updating, so its new task needs no budget.
+            return self.create_task(newest_spec, context, changes);
         };
 
-        // A start has no running task to protect, so it need not bring back the old spec first.
+        // A stopped service that starts has no running task to protect, so it needs no budget.
         let service = self.pass.service;
         let is_paused =
             matches!(service.update.state(), UpdateState::Paused | UpdateState::RollbackPaused);
         let is_starting = service.has_retired(last) && self.live().next().is_none();
         let may_begin_at_once = is_starting && !is_paused;
         if may_begin_at_once || budget.try_begin() {
-            return self.fill(newest, context, changes);
+            return self.create_task(newest_spec, context, changes);
         }
 
         // Until the slot may be updated, prefer its running task to any intended replacement.
@@ -252,7 +260,7 @@ impl SlotPass<'_> {
             return self.hand_over(older, budget, context, changes);
         }
         // The slot may not be updated yet, so replace its task using the old spec.
-        self.fill((&last.spec, last.spec_version), context, changes)
+        self.create_task((&last.spec, last.spec_version), context, changes)
     }
 
     fn is_current(&self, task: &Task) -> bool {
@@ -269,7 +277,7 @@ impl SlotPass<'_> {
     fn is_held(&self, task: &Task) -> bool {
         task.desired == TaskState::Ready
             && (task.state() < TaskState::Ready
-                || self.unmet(Some(task), task.spec_version).is_some())
+                || self.unmet_dependency(Some(task), task.spec_version).is_some())
     }
 
     /// Returns whether this is a start-first task that is not healthy yet.
@@ -287,11 +295,11 @@ impl SlotPass<'_> {
             self.tasks.iter().copied().filter(|task| task.desired <= TaskState::Running);
         let last = wanted.rfind(is_older)?;
 
-        let has_begun = match current {
+        let update_has_begun = match current {
             Some(current) => self.is_held(current) || self.is_starting_first(current),
             None => self.tasks.iter().any(|task| self.is_from_update(task)),
         };
-        let is_lost = match last.state().is_terminal() {
+        let needs_replacement = match last.state().is_terminal() {
             true => {
                 let policy = last.spec.restart.unwrap_or_default();
                 decide(&policy, last, self.pass.now) != Decision::NoRestart
@@ -300,31 +308,33 @@ impl SlotPass<'_> {
         };
 
         let has_old_task = self.live().any(|task| is_older(&task) && !self.is_drained(task));
-        (has_begun && is_lost && !has_old_task && !self.pass.is_proven).then_some(last)
+        (update_has_begun && needs_replacement && !has_old_task && !self.pass.is_proven)
+            .then_some(last)
     }
 
     /// Returns whether the task is an old-spec replacement created during the update.
     fn is_stand_in(&self, task: &Task) -> bool {
         let mut earlier = self.tasks.iter().take_while(|other| other.id != task.id);
-        let has_begun = earlier.any(|other| self.is_from_update(other));
-        has_begun && !self.is_current(task) && !self.pass.is_proven
+        let update_has_begun = earlier.any(|other| self.is_from_update(other));
+        update_has_begun && !self.is_current(task) && !self.pass.is_proven
     }
 
     /// Returns whether `current` is about to start but a newer task holds the storage that it
     /// should inherit, so that it must be recreated. Checking earlier would restart its preparation
     /// for every stand-in.
     fn has_stale_storage(&self, current: &Task) -> bool {
-        let is_next = match current.state() {
+        let is_about_to_start = match current.state() {
             TaskState::Ready => true,
             state => state < TaskState::Ready && !self.live().any(|task| task.id != current.id),
         };
-        let wanted = || slot_storage::preferred_holders(self.tasks, current.spec_version);
+        let holders = || slot_storage::preferred_holders(self.tasks, current.spec_version);
         // A start-first task that is already released gets the volumes from its node.
-        let is_lacking = |holder: &&Arc<Task>| {
-            let has_them = current.desired == TaskState::Running && holder.node == current.node;
-            holder.order() > current.order() && !(self.pass.start_first && has_them)
+        let has_missing_storage = |holder: &&Arc<Task>| {
+            let is_released_on_same_node =
+                current.desired == TaskState::Running && holder.node == current.node;
+            holder.order() > current.order() && !(self.pass.start_first && is_released_on_same_node)
         };
-        is_next && wanted().first().is_some_and(is_lacking)
+        is_about_to_start && holders().first().is_some_and(has_missing_storage)
     }
 
     /// Returns updated predecessors for an unscheduled task if the slot's storage has changed
@@ -333,10 +343,12 @@ impl SlotPass<'_> {
         if current.node.is_some() || self.tasks.last().is_some_and(|last| last.id == current.id) {
             return None;
         }
-        let now = self.predecessors(current.spec_version);
-        (now.first()?.task != current.predecessors.first()?.task).then_some(now)
+        let latest = self.predecessors(current.spec_version);
+        (latest.first()?.task != current.predecessors.first()?.task).then_some(latest)
     }
 
+    /// Returns the predecessors for a task of `spec_version`, and marks those that it starts
+    /// beside.
     fn predecessors(&self, spec_version: u64) -> Vec<Predecessor> {
         let mut all = slot_storage::predecessors(self.tasks, spec_version);
         for older in all.iter_mut().filter(|older| !older.same_spec) {
@@ -348,9 +360,10 @@ impl SlotPass<'_> {
     }
 
     fn eviction(&self, task: &Task) -> Option<Eviction> {
-        self.pass.fit.eviction(self.pass.store, task)
+        self.pass.eviction_rules.eviction(self.pass.store, task)
     }
 
+    /// Returns whether the task must leave because its node is drained or its host shuts down.
     fn is_drained(&self, task: &Task) -> bool {
         matches!(self.eviction(task), Some(Eviction::Drained | Eviction::HostShutdown))
     }
@@ -368,6 +381,7 @@ impl SlotPass<'_> {
         self.pass.leader_state.lost(self.pass.store, task, self.pass.now)
     }
 
+    /// Returns the slot's live tasks, except those on a down node.
     fn live(&self) -> impl Iterator<Item = &Arc<Task>> {
         let store = self.pass.store;
         self.tasks.iter().copied().filter(|task| task.is_live() && !store.is_lost(task))
@@ -385,12 +399,12 @@ impl SlotPass<'_> {
             || self.pass.store.has_failed_over(task)
     }
 
-    /// Returns whether `own`, or else a new task, may run at the same time as `other`.
-    fn may_overlap(&self, own: Option<&Task>, other: &Task) -> bool {
+    /// Returns whether `candidate`, or else a new task, may run at the same time as `other`.
+    fn may_overlap(&self, candidate: Option<&Task>, other: &Task) -> bool {
         self.pass.start_first
             && other.is_live()
             && !self.pass.store.is_lost(other)
-            && !own.is_some_and(|own| slots::obstructs(other, own))
+            && !candidate.is_some_and(|candidate| slots::obstructs(other, candidate))
     }
 
     /// Hands the slot over to `current`: stops the other tasks once it is ready, and starts it once
@@ -417,9 +431,12 @@ impl SlotPass<'_> {
         }
 
         // A task that is waiting for a dependency must not displace a running task.
-        let waits = self.unmet(Some(current), current.spec_version).or(self.pass.outage).is_some();
+        let awaits_dependency = self
+            .unmet_dependency(Some(current), current.spec_version)
+            .or(self.pass.outage)
+            .is_some();
         let takes_over = is_ready
-            && !waits
+            && !awaits_dependency
             && (!self.stops_old_task(current) || budget.try_take_over(self.slot));
         let stand_in = self.stand_in(current);
 
@@ -429,7 +446,7 @@ impl SlotPass<'_> {
             }
 
             // Urgent evictions, such as drains, proceed even without a ready replacement.
-            let is_urgent = (is_unschedulable || waits)
+            let is_urgent = (is_unschedulable || awaits_dependency)
                 && self.eviction(other).as_ref().is_some_and(Eviction::is_urgent);
             let yields_to_stand_in = stand_in.is_some() && self.is_drained(other);
             let is_stand_in = stand_in.is_some_and(|kept| kept.id == other.id);
@@ -526,9 +543,9 @@ impl SlotPass<'_> {
         let is_requested = |held: &Attachment| self.requests_address(current, held);
         let lost = self.tasks.iter().filter(|task| self.lost(task) == Lost::Gone);
         for lost in lost.filter(|task| task.networks.iter().any(is_requested)) {
-            let mut left = (***lost).clone();
-            left.networks.retain(|held| !is_requested(held));
-            changes.update(context, left);
+            let mut released = (***lost).clone();
+            released.networks.retain(|held| !is_requested(held));
+            changes.update(context, released);
         }
     }
 
@@ -549,13 +566,17 @@ impl SlotPass<'_> {
 
     /// Returns the unmet dependency for a task of `spec_version`. As in Compose, restarts do not wait
     /// for dependencies. The return to a spec after another spec has run is not a restart.
-    fn unmet(&self, own: Option<&Task>, spec_version: u64) -> Option<&str> {
+    fn unmet_dependency(&self, candidate: Option<&Task>, spec_version: u64) -> Option<&str> {
         let reason = self.pass.unmet?;
-        let others = self.tasks.iter().filter(|other| own.is_none_or(|own| own.id != other.id));
+        let others = self
+            .tasks
+            .iter()
+            .filter(|other| candidate.is_none_or(|candidate| candidate.id != other.id));
         let service = self.pass.service;
         let mut ran = others.filter(|other| other.had_container() && !service.has_retired(other));
 
-        let is_restart = match spec_version == service.spec_version && !service.is_updated() {
+        let is_update_target = spec_version == service.spec_version && !service.is_updated();
+        let is_restart = match is_update_target {
             // The task must still have been in use when the update began.
             true => ran.next_back().is_some_and(|last| {
                 last.spec_version == spec_version
@@ -572,12 +593,12 @@ impl SlotPass<'_> {
     }
 
     /// Describes what prevents a task of `spec_version` from starting, if anything.
-    fn blocked(&self, own: Option<&Task>, spec_version: u64) -> Option<String> {
-        if let Some(reason) = self.unmet(own, spec_version).or(self.pass.outage) {
+    fn waiting_reason_for(&self, candidate: Option<&Task>, spec_version: u64) -> Option<String> {
+        if let Some(reason) = self.unmet_dependency(candidate, spec_version).or(self.pass.outage) {
             return Some(reason.to_owned());
         }
         if self.manual_stop(spec_version) == ManualStop::Inherited
-            && let Some(reason) = manual_stop::waiting_reason(own)
+            && let Some(reason) = manual_stop::waiting_reason(candidate)
         {
             return Some(reason);
         }
@@ -586,25 +607,29 @@ impl SlotPass<'_> {
             && let Some(reason) = host_shutdown::waiting_reason(
                 self.pass.store,
                 self.pass.service,
-                own,
+                candidate,
                 self.pass.now,
             )
         {
             return Some(reason);
         }
-        if let Some(reason) =
-            own.and_then(|own| colocation::waiting_reason(self.pass.store, &own.spec, Some(own)))
-        {
+        if let Some(reason) = candidate.and_then(|candidate| {
+            colocation::waiting_reason(self.pass.store, &candidate.spec, Some(candidate))
+        }) {
             return Some(reason);
         }
 
-        let others = self.tasks.iter().filter(|other| own.is_none_or(|own| own.id != other.id));
+        let others = self
+            .tasks
+            .iter()
+            .filter(|other| candidate.is_none_or(|candidate| candidate.id != other.id));
         // New-spec tasks wait for old-spec tasks, never the reverse.
         let is_older = spec_version != self.pass.service.spec_version;
-        let waits = |other: &Task| is_older && self.is_current(other) && self.is_held(other);
-        let blocker = others
-            .into_iter()
-            .find(|other| !self.is_over(other) && !self.may_overlap(own, other) && !waits(other));
+        let is_queued_behind =
+            |other: &Task| is_older && self.is_current(other) && self.is_held(other);
+        let blocker = others.into_iter().find(|other| {
+            !self.is_over(other) && !self.may_overlap(candidate, other) && !is_queued_behind(other)
+        });
         blocker.map(|other| match self.lost(other) {
             Lost::Until(_) => fencing::waiting_reason(self.pass.store, other),
             Lost::No | Lost::Gone => slots::waiting_reason(other),
@@ -618,7 +643,8 @@ impl SlotPass<'_> {
         if is_released || task.desired > TaskState::Running {
             return;
         }
-        let waiting_for = self.blocked(Some(task), task.spec_version).unwrap_or_default();
+        let waiting_for =
+            self.waiting_reason_for(Some(task), task.spec_version).unwrap_or_default();
         let desired = if waiting_for.is_empty() { TaskState::Running } else { TaskState::Ready };
         let manual_stop = self.manual_stop(task.spec_version);
         if desired != task.desired
@@ -630,7 +656,7 @@ impl SlotPass<'_> {
     }
 
     /// Creates a task for the slot, subject to the restart policy.
-    fn fill(
+    fn create_task(
         &self,
         (spec, spec_version): (&Arc<TaskSpec>, u64),
         context: &mut Context<'_>,
@@ -666,7 +692,7 @@ impl SlotPass<'_> {
             delay_start(&mut task, self.tasks.last().map(|last| &***last), until);
         }
 
-        let reason = self.blocked(None, spec_version);
+        let reason = self.waiting_reason_for(None, spec_version);
         if let Some(reason) =
             reason.or_else(|| colocation::waiting_reason(self.pass.store, spec, None))
         {

@@ -28,15 +28,16 @@ pub fn rebalance(
         return None;
     }
     let passed = leader_state.moved_at.map(|at| leader_state.uptime().saturating_sub(at));
-    if let Some(left) = passed.and_then(|passed| settings.rebalance_interval.checked_sub(passed))
-        && !left.is_zero()
+    if let Some(remaining) =
+        passed.and_then(|passed| settings.rebalance_interval.checked_sub(passed))
+        && !remaining.is_zero()
     {
-        return Some(context.now + left);
+        return Some(context.now + remaining);
     }
     for service in store.services().filter(|service| can_rebalance(store, service)) {
         let distribution = Distribution::for_service(store, service, context.now);
         let Some(node) =
-            distribution.fullest(0, &distribution.nodes.keys().copied().collect::<Vec<_>>())
+            distribution.find_imbalance(0, &distribution.nodes.keys().copied().collect::<Vec<_>>())
         else {
             leader_state.mark_balanced(service.id);
             continue;
@@ -93,6 +94,7 @@ pub fn single_node_notes(store: &Store) -> Vec<String> {
             return None;
         }
         let others = || store.nodes().filter(is_available).filter(|other| other.id != node.id);
+        // Without another available node, there is nothing to report.
         others().next()?;
         let (name, rules) = (&service.spec.name, PlacementRules::for_service(service));
         let can_spread =
@@ -176,28 +178,28 @@ impl<'a> Distribution<'a> {
 
     /// Returns the node to move a task from, at the first level where one group has at least two
     /// more tasks than another.
-    fn fullest(&self, level: usize, nodes: &[NodeId]) -> Option<NodeId> {
+    fn find_imbalance(&self, level: usize, nodes: &[NodeId]) -> Option<NodeId> {
         let groups = self.groups(level, nodes);
         let sums = || groups.iter().map(|nodes| (self.sum(nodes), nodes));
         let (max, fullest) = sums().max_by_key(|(sum, _)| *sum)?;
         let (min, _) = sums().min_by_key(|(sum, _)| *sum)?;
         if max >= min + 2 {
-            return self.fullest_of(level + 1, fullest);
+            return self.fullest_node(level + 1, fullest);
         }
         if level >= self.levels.len() {
             return None;
         }
-        groups.iter().find_map(|nodes| self.fullest(level + 1, nodes))
+        groups.iter().find_map(|nodes| self.find_imbalance(level + 1, nodes))
     }
 
     /// Descends through the fullest group of each remaining level and returns the fullest node.
-    fn fullest_of(&self, level: usize, nodes: &[NodeId]) -> Option<NodeId> {
+    fn fullest_node(&self, level: usize, nodes: &[NodeId]) -> Option<NodeId> {
         if level > self.levels.len() {
             return nodes.first().copied();
         }
         let groups = self.groups(level, nodes);
         let fullest = groups.into_iter().max_by_key(|nodes| self.sum(nodes))?;
-        self.fullest_of(level + 1, &fullest)
+        self.fullest_node(level + 1, &fullest)
     }
 
     fn newest(&self, store: &Store, node: NodeId) -> Option<Arc<Task>> {

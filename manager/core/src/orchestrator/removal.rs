@@ -34,7 +34,7 @@ pub(super) fn reconcile_service(
         return Some(context.now + NEEDED_CHECK_INTERVAL);
     }
 
-    let mut left = false;
+    let mut awaits_agents = false;
     let mut wake_at = None;
     for task in store.service_tasks(service.id) {
         let lost = leader_state.lost(store, task, context.now);
@@ -47,13 +47,13 @@ pub(super) fn reconcile_service(
         if task.state().is_terminal() || lost == Lost::Gone {
             changes.delete(&Object::Task(Arc::clone(task)));
         } else {
-            left |= task.node.is_some();
+            awaits_agents |= task.node.is_some();
             let reason = || "service is being removed".to_owned();
             stop(task, TaskState::Remove, reason, context, changes);
         }
     }
 
-    if !left {
+    if !awaits_agents {
         changes.delete(&Object::from(service.clone()));
     }
     wake_at
@@ -118,8 +118,8 @@ fn obstructs(store: &Store, removed: &Service, other: &Service) -> bool {
 }
 
 /// Tears down a stack marked for removal: its services, then its networks, then the stack itself.
-/// Deletes an empty implicit stack. For other stacks,
-/// deletes unused networks that are no longer declared.
+/// Deletes an empty implicit stack. For other stacks, deletes unused networks that are no longer
+/// declared.
 pub(super) fn reconcile_stack(
     store: &Store,
     stack: &Stack,
@@ -143,14 +143,14 @@ pub(super) fn reconcile_stack(
     let (unused_networks, used_networks): (Vec<_>, Vec<_>) =
         store.stack_networks(stack.id).partition(|network| is_unused(store, stack, network));
     // Payloads are removed after all services.
-    let is_over = stack.removing && services.is_empty();
-    let payloads = is_over.then(|| store.payloads()).into_iter().flatten();
+    let are_services_gone = stack.removing && services.is_empty();
+    let payloads = are_services_gone.then(|| store.payloads()).into_iter().flatten();
     let (unused_payloads, used_payloads): (Vec<_>, Vec<_>) = payloads
         .filter(|payload| payload.stack == Some(stack.id))
         .partition(|payload| revision::needed_by(store, Key::Payload(payload.id)).is_empty());
 
     delete_unused(store, &unused_networks, &unused_payloads, context, changes);
-    if is_over {
+    if are_services_gone {
         delete_stack(stack, &used_networks, &used_payloads, context, changes);
     }
 }

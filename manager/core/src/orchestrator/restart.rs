@@ -66,10 +66,10 @@ pub(crate) fn retry_now(
         changes.update(context, Task { desired: TaskState::Shutdown, ..(**task).clone() });
     }
 
-    let pauses = |task: &&Arc<Task>| {
+    let is_in_backoff = |task: &&Arc<Task>| {
         task.is_live() && !task.is_suspended() && task.held_until(context.now).is_some()
     };
-    for task in store.service_tasks(service.id).filter(pauses) {
+    for task in store.service_tasks(service.id).filter(is_in_backoff) {
         super::stop(
             task,
             TaskState::Remove,
@@ -136,8 +136,9 @@ fn delay(policy: &RestartPolicy, failures: u32) -> Duration {
     }
 }
 
+/// Doubles `first` the given number of times, up to [`MAX_DELAY`] or `first`, whichever is longer.
 fn doubled(first: Duration, times: u32) -> Duration {
-    let factor = 1u32.checked_shl(times).unwrap_or(u32::MAX);
+    let factor = 2_u32.saturating_pow(times);
     first.saturating_mul(factor).min(first.max(MAX_DELAY))
 }
 
@@ -148,8 +149,9 @@ pub(super) fn preemption_backoff(tasks: &[&Arc<Task>], now: SystemTime) -> Optio
         task.preempted && abs_diff(now, system_time(&task.meta.created_at)) < PREEMPTION_WINDOW
     };
     let times = tasks.iter().rev().take_while(is_of_series).count();
-    let again = u32::try_from(times).unwrap_or(u32::MAX).checked_sub(2)?;
-    Some(now + doubled(INITIAL_DELAY, again))
+    // The first preemption causes no delay, and the second causes the initial delay.
+    let doublings = u32::try_from(times).unwrap_or(u32::MAX).checked_sub(2)?;
+    Some(now + doubled(INITIAL_DELAY, doublings))
 }
 
 /// Number of consecutive exits in a slot after which the service counts as failing to start.

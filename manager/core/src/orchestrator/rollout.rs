@@ -100,8 +100,8 @@ pub fn evaluate(
         true if service.job.iteration > awaited.job_iteration => {
             failure(format!("job {name} was restarted by another request"))
         }
-        true => view.job(),
-        false => view.service(),
+        true => view.evaluate_job(),
+        false => view.evaluate_service(),
     }
 }
 
@@ -134,6 +134,7 @@ pub fn up_since(store: &Store, awaited: &RolloutTarget) -> Option<SystemTime> {
     up.filter_map(since).max()
 }
 
+/// A service and its slots, compared with the state that a command waits for.
 struct View<'a> {
     store: &'a Store,
     service: &'a Service,
@@ -176,13 +177,14 @@ impl<'a> View<'a> {
         &self.service.spec.name
     }
 
-    /// Returns whether the task belongs to the current spec version or job run.
+    /// Returns whether the task belongs to the current spec version or job run. While the update
+    /// remains paused, every task does.
     fn is_newest(&self, task: &Task) -> bool {
         self.service.is_current(task) || self.is_left_paused
     }
 
     /// Returns whether the stack's rollout is an unattended one, which is undone if it fails.
-    fn is_undone(&self) -> bool {
+    fn is_rolled_back_on_failure(&self) -> bool {
         let rollout = self.service.stack.and_then(|id| self.store.stack(id)?.rollout.as_ref());
         rollout.is_some_and(|rollout| {
             rollout.is_guarded() && (rollout.is_git_sync() || !rollout.images.is_empty())
@@ -216,7 +218,7 @@ impl<'a> View<'a> {
     }
 
     /// Returns whether every slot has completed and will not be restarted.
-    fn is_done(&self) -> bool {
+    fn are_all_slots_done(&self) -> bool {
         let mut wanted = self.wanted.slots.keys();
         let done = |slot: &Slot| {
             self.in_slot(*slot).rfind(|task| self.is_newest(task)).is_some_and(|last| is_done(last))
@@ -228,19 +230,19 @@ impl<'a> View<'a> {
     fn has_leftovers(&self) -> bool {
         self.slots.iter().any(|(slot, tasks)| {
             let is_wanted = self.wanted.slots.contains_key(slot);
-            let mut there = tasks.iter().filter(|task| self.is_active(task));
+            let mut active = tasks.iter().filter(|task| self.is_active(task));
             !self.wanted.frozen.contains(slot)
-                && there.any(|task| !is_wanted || !task.is_live() || !self.is_newest(task))
+                && active.any(|task| !is_wanted || !task.is_live() || !self.is_newest(task))
         })
     }
 
-    fn service(&self) -> (RolloutOutcome, Option<Progress>) {
+    fn evaluate_service(&self) -> (RolloutOutcome, Option<Progress>) {
         let desired = self.wanted.slots.len();
         let up = self.wanted.slots.keys().filter(|slot| self.is_filled(**slot)).count();
         let progress = (desired > 0 || !self.service.is_global()).then(|| Progress {
             up,
             desired,
-            state: if self.must_complete || self.is_done() {
+            state: if self.must_complete || self.are_all_slots_done() {
                 TaskState::Complete
             } else {
                 TaskState::Running
@@ -265,10 +267,10 @@ impl<'a> View<'a> {
 
         // A new global service without eligible nodes has not converged; nodes may become eligible
         // later.
-        let has_none = self.wanted.slots.is_empty()
+        let lacks_eligible_nodes = self.wanted.slots.is_empty()
             && self.service.is_global()
             && self.service.update.state() == UpdateState::None;
-        if has_none {
+        if lacks_eligible_nodes {
             let reason = global::no_node_reason(self.store, self.service);
             return RolloutOutcome::InProgress(vec![format!("{name}: {reason}")]);
         }
@@ -276,9 +278,16 @@ impl<'a> View<'a> {
         if all_filled && !self.has_leftovers() {
             return RolloutOutcome::Converged;
         }
-        match self.failures() {
-            broken if broken.is_empty() => RolloutOutcome::InProgress(self.reasons()),
-            broken => RolloutOutcome::Failed(broken),
+        self.unconverged_outcome()
+    }
+
+    /// Returns a failure if a slot is not expected to recover, and otherwise the known blockers.
+    fn unconverged_outcome(&self) -> RolloutOutcome {
+        let failures = self.failures();
+        if failures.is_empty() {
+            RolloutOutcome::InProgress(self.reasons())
+        } else {
+            RolloutOutcome::Failed(failures)
         }
     }
 
@@ -291,7 +300,7 @@ impl<'a> View<'a> {
             "" => format!("service {name} {what}"),
             message => format!("service {name} {what}: {message}"),
         };
-        let is_own_pause = !is_superseded && !self.is_left_paused;
+        let is_paused_by_this_change = !is_superseded && !self.is_left_paused;
 
         let failures = match update.state() {
             UpdateState::Updating | UpdateState::RollingBack if !is_superseded => {
@@ -308,16 +317,20 @@ impl<'a> View<'a> {
                 vec![describe("was rolled back")]
             }
             // The leader rolls the stack back, so the user has nothing to decide.
-            UpdateState::Paused if is_own_pause && !self.must_complete && self.is_undone() => {
+            UpdateState::Paused
+                if is_paused_by_this_change
+                    && !self.must_complete
+                    && self.is_rolled_back_on_failure() =>
+            {
                 vec![describe("failed to update")]
             }
             // Resuming or rolling back only a migration does not help its dependents.
             UpdateState::Paused | UpdateState::RollbackPaused
-                if is_own_pause && self.must_complete =>
+                if is_paused_by_this_change && self.must_complete =>
             {
                 vec![describe("failed")]
             }
-            UpdateState::Paused if is_own_pause => vec![
+            UpdateState::Paused if is_paused_by_this_change => vec![
                 describe("update is paused"),
                 format!(
                     "run \"ctl service update {name}\" to resume or \"ctl service rollback \
@@ -336,7 +349,7 @@ impl<'a> View<'a> {
         Some(RolloutOutcome::Failed(failures))
     }
 
-    fn job(&self) -> (RolloutOutcome, Option<Progress>) {
+    fn evaluate_job(&self) -> (RolloutOutcome, Option<Progress>) {
         let job = &self.service.job;
         let (completed, wanted) = job::completions(self.store, self.service);
         let count = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
@@ -365,9 +378,10 @@ impl<'a> View<'a> {
             let policy = self.service.task_spec().restart.unwrap_or_default();
             let is_bounded =
                 policy.condition() == RestartCondition::None || policy.max_attempts > 0;
-            match if is_bounded { Vec::new() } else { self.failures() } {
-                broken if broken.is_empty() => RolloutOutcome::InProgress(self.reasons()),
-                broken => RolloutOutcome::Failed(broken),
+            if is_bounded {
+                RolloutOutcome::InProgress(self.reasons())
+            } else {
+                self.unconverged_outcome()
             }
         };
         (outcome, progress)
@@ -379,6 +393,7 @@ impl<'a> View<'a> {
         self.group_messages(empty.filter_map(|slot| Some((*slot, self.slot_failure(*slot)?))))
     }
 
+    /// Returns the slot's error if it is not expected to recover soon.
     fn slot_failure(&self, slot: Slot) -> Option<String> {
         let newest = || self.in_slot(slot).filter(|task| self.is_newest(task));
         if newest().any(|task| task.state() == TaskState::Running && self.is_active(task)) {
@@ -394,9 +409,9 @@ impl<'a> View<'a> {
         };
 
         match decide(&policy, last, self.now) {
-            // A slot that will not restart has failed, however long ago, unless a retry was just
-            // requested.
+            // A retry was just requested.
             Decision::NoRestart if last.desired >= TaskState::Shutdown => None,
+            // A slot that will not restart has failed, however long ago.
             Decision::NoRestart if !newest().any(|task| self.is_active(task)) => {
                 Some(text("exited and will not be restarted"))
             }
@@ -446,6 +461,7 @@ impl<'a> View<'a> {
         lines.collect()
     }
 
+    /// Describes what the least advanced task is doing, or else the state of an unfinished update.
     fn activity(&self) -> String {
         let tasks = self.slots.values().flatten();
         let busy = tasks

@@ -22,6 +22,7 @@ pub(super) fn holders<'a>(tasks: &[&'a Arc<Task>]) -> Vec<&'a Arc<Task>> {
     let mut holders: Vec<_> =
         all.iter().copied().filter(|head| !is_abandoned(head, &all)).collect();
     if holders.len() > MAX_LINEAGES {
+        // Keep the established lineage, which is first, and the latest ones.
         holders.drain(1..=holders.len() - MAX_LINEAGES);
     }
     holders
@@ -34,13 +35,13 @@ pub(super) fn preferred_holders<'a>(
     tasks: &[&'a Arc<Task>],
     spec_version: u64,
 ) -> Vec<&'a Arc<Task>> {
-    let has_had = |holder: &Task| {
-        let mut own = tasks.iter().filter(|task| task.spec_version == spec_version);
-        own.any(|task| task.had_container() && task.status.lineage == holder.status.lineage)
+    let was_used_by_spec = |holder: &Task| {
+        let mut of_spec = tasks.iter().filter(|task| task.spec_version == spec_version);
+        of_spec.any(|task| task.had_container() && task.status.lineage == holder.status.lineage)
     };
     let serves = |holder: &Task| holder.is_live() && holder.state() == TaskState::Running;
     let mut holders = holders(tasks);
-    holders.sort_by_key(|holder| (!has_had(holder), !serves(holder)));
+    holders.sort_by_key(|holder| (!was_used_by_spec(holder), !serves(holder)));
     if holders.first().is_some_and(|first| serves(first)) {
         holders.truncate(1);
     }
@@ -102,12 +103,13 @@ pub(super) fn superseded_by<'a>(
         return others;
     }
     let has_run = current.state() >= TaskState::Running && current.had_container();
-    let mut stay = holders(tasks);
-    stay.retain(|holder| {
+    let mut retained = holders(tasks);
+    retained.retain(|holder| {
         let is_rollback_target = holder.spec_version != current.spec_version && !is_updated;
         !has_run || is_rollback_target
     });
-    others.retain(|task| stay.iter().all(|holder| holder.status.lineage != task.status.lineage));
+    others
+        .retain(|task| retained.iter().all(|holder| holder.status.lineage != task.status.lineage));
     others
 }
 
@@ -122,8 +124,9 @@ pub(super) fn superseded_by_last<'a>(
             && task.status.health() != Health::Starting
     };
     let last = tasks.iter().rfind(|task| task.had_container() && task.spec_version == spec_version);
+    let is_updated = true;
     last.filter(|last| has_come_up(last))
-        .map(|last| superseded_by(last, tasks, true))
+        .map(|last| superseded_by(last, tasks, is_updated))
         .unwrap_or_default()
 }
 

@@ -76,19 +76,19 @@ struct UpdateRules {
 impl UpdateRules {
     fn from_config(config: Option<UpdateConfig>) -> Self {
         let config = config.unwrap_or_default();
-        let or = |set: &Option<shoal_proto::ProtoDuration>, default| {
+        let duration_or = |set: &Option<shoal_proto::ProtoDuration>, default| {
             set.as_ref().map_or(default, std_duration)
         };
-        let monitor = or(&config.monitor, DEFAULT_MONITOR);
+        let monitor = duration_or(&config.monitor, DEFAULT_MONITOR);
         Self {
             parallelism: match config.parallelism {
                 None => 1,
                 Some(0) => usize::MAX,
                 Some(bound) => usize::try_from(bound).unwrap_or(usize::MAX),
             },
-            pace: monitor.max(or(&config.delay, Duration::ZERO)),
+            pace: monitor.max(duration_or(&config.delay, Duration::ZERO)),
             monitor,
-            deadline: or(&config.progress_deadline, PROGRESS_DEADLINE),
+            deadline: duration_or(&config.progress_deadline, PROGRESS_DEADLINE),
             max_failure_ratio: config.max_failure_ratio,
             action: config.failure_action(),
         }
@@ -117,7 +117,9 @@ enum Stage {
 #[derive(Debug, Default)]
 struct SlotSummary {
     slots: usize,
+    /// Slots in [`Stage::Old`].
     old: usize,
+    /// Slots in [`Stage::Busy`].
     busy: usize,
     /// Slots without a running old task whose new task has not succeeded yet.
     down: usize,
@@ -125,21 +127,28 @@ struct SlotSummary {
     preparing: usize,
     /// Slots whose new task failed and whose old task is still running.
     retrying: BTreeSet<Slot>,
+    /// Slots in [`Stage::Empty`].
     empty: usize,
+    /// Slots in [`Stage::Good`].
     good: usize,
     /// Slots that have passed the monitor period but not the update delay.
     pacing: usize,
+    /// The errors of the slots in [`Stage::Failed`].
     failed: Vec<String>,
+    /// The errors of the slots in [`Stage::Overdue`].
     overdue: Vec<String>,
     wake_at: Option<SystemTime>,
 }
 
+/// Plans one step of a service's update.
 struct Updater<'a> {
     store: &'a Store,
     service: &'a Service,
     rules: UpdateRules,
+    /// When the latest update or rollback started.
     began: Option<SystemTime>,
     now: SystemTime,
+    /// Whether an update or rollback is running, and not paused.
     in_progress: bool,
 }
 
@@ -232,7 +241,7 @@ impl SlotSummary {
         self.failed.len() + self.overdue.len()
     }
 
-    fn exceeds(&self, ratio: f64) -> bool {
+    fn exceeds_failure_ratio(&self, ratio: f64) -> bool {
         let failed = self.failures();
         failed > 0 && failed as f64 > ratio * self.slots as f64
     }
@@ -247,6 +256,7 @@ impl SlotSummary {
 }
 
 impl Updater<'_> {
+    /// Determines the stage of each wanted slot and adds up the results.
     fn summarize(
         &self,
         slots: &Slots<'_>,
@@ -258,13 +268,13 @@ impl Updater<'_> {
 
         for slot in wanted.slots.keys() {
             let tasks = slots.get(slot).map(Vec::as_slice).unwrap_or_default();
-            let older_runs = tasks.iter().any(|task| self.is_older_and_runs(task));
+            let has_running_old_task = tasks.iter().any(|task| self.is_running_old_task(task));
             match self.stage(tasks, leader_state) {
                 Stage::Empty => summary.empty += 1,
                 Stage::Old => summary.old += 1,
                 Stage::Busy(until) => {
                     summary.busy += 1;
-                    match older_runs {
+                    match has_running_old_task {
                         true => summary.preparing += 1,
                         false => summary.down += 1,
                     }
@@ -272,7 +282,7 @@ impl Updater<'_> {
                 }
                 Stage::Good => {
                     summary.good += 1;
-                    if let Some(until) = self.pacing(tasks, leader_state) {
+                    if let Some(until) = self.paced_until(tasks, leader_state) {
                         summary.pacing += 1;
                         summary.wake_at = earliest(summary.wake_at, Some(until));
                     }
@@ -280,7 +290,7 @@ impl Updater<'_> {
                 Stage::Failed(text, until) => {
                     summary.failed.push(text);
                     summary.wake_at = earliest(summary.wake_at, until);
-                    if older_runs {
+                    if has_running_old_task {
                         summary.retrying.insert(*slot);
                     } else if !self.is_exhausted(tasks) {
                         failing.insert(*slot);
@@ -288,24 +298,25 @@ impl Updater<'_> {
                 }
                 Stage::Overdue(text) => {
                     summary.overdue.push(text);
-                    if older_runs {
+                    if has_running_old_task {
                         summary.retrying.insert(*slot);
                     }
                 }
             }
         }
 
+        // A slot that keeps failing counts against the parallelism until the deadline passes.
         for elapsed in leader_state.failing_for(self.service.id, &failing) {
-            let left = self.rules.deadline.saturating_sub(elapsed);
-            if !left.is_zero() {
+            let remaining = self.rules.deadline.saturating_sub(elapsed);
+            if !remaining.is_zero() {
                 summary.down += 1;
-                summary.wake_at = earliest(summary.wake_at, Some(self.now + left));
+                summary.wake_at = earliest(summary.wake_at, Some(self.now + remaining));
             }
         }
         summary
     }
 
-    fn is_older_and_runs(&self, task: &Task) -> bool {
+    fn is_running_old_task(&self, task: &Task) -> bool {
         !self.is_current(task)
             && task.is_live()
             && task.state() == TaskState::Running
@@ -321,7 +332,8 @@ impl Updater<'_> {
         task.meta.created_version >= self.service.update.started_version
     }
 
-    fn current<'t>(&self, tasks: &[&'t Arc<Task>]) -> Option<&'t Arc<Task>> {
+    /// Returns the slot's newest live task of the current spec, unless its node is down.
+    fn live_current_task<'t>(&self, tasks: &[&'t Arc<Task>]) -> Option<&'t Arc<Task>> {
         let live = |task: &&&Arc<Task>| {
             self.is_current(task) && task.is_live() && !self.store.is_lost(task)
         };
@@ -329,7 +341,7 @@ impl Updater<'_> {
     }
 
     /// Returns the slot's tasks that this update has created and not removed, oldest first.
-    fn of_update<'t>(
+    fn tasks_of_update<'t>(
         &self,
         tasks: &[&'t Arc<Task>],
     ) -> impl DoubleEndedIterator<Item = &'t Arc<Task>> {
@@ -338,14 +350,15 @@ impl Updater<'_> {
         })
     }
 
+    /// Returns the stage of the slot that has `tasks`, and updates the timers of its current task.
     fn stage(&self, tasks: &[&Arc<Task>], leader_state: &mut LeaderState) -> Stage {
         let failure = self
-            .of_update(tasks)
+            .tasks_of_update(tasks)
             .filter(|task| !task.status.lost_in_host_failure)
             .rfind(|task| matches!(task.state(), TaskState::Failed | TaskState::Rejected))
-            .map(|task| explain(task));
+            .map(|task| describe_failure(task));
 
-        let Some(current) = self.current(tasks) else {
+        let Some(current) = self.live_current_task(tasks) else {
             return match failure {
                 Some(text) => Stage::Failed(text, None),
                 None => self.stage_without_task(tasks),
@@ -372,7 +385,7 @@ impl Updater<'_> {
             // The task completed as intended.
             Some(last) if self.service.is_current(last) && is_done(last) => Stage::Good,
             Some(last) if self.is_current(last) && self.is_given_up(last) => {
-                Stage::Failed(explain(last), None)
+                Stage::Failed(describe_failure(last), None)
             }
             // The task exited or its node was lost, and it will be replaced.
             Some(last) if self.is_current(last) => Stage::Busy(self.now + self.rules.deadline),
@@ -389,6 +402,7 @@ impl Updater<'_> {
         failure: Option<String>,
         leader_state: &mut LeaderState,
     ) -> Stage {
+        // Only the tasks of a running update are monitored; others count as having passed.
         let ran = match self.in_progress && self.is_from_update(current) {
             true => leader_state.running_for(current),
             false => self.rules.monitor,
@@ -398,10 +412,10 @@ impl Updater<'_> {
             return failure.map_or(Stage::Busy(until), |text| Stage::Failed(text, Some(until)));
         }
 
-        let has_older = tasks.iter().any(|task| {
+        let other_task_remains = tasks.iter().any(|task| {
             task.id != current.id && !task.state().is_terminal() && !self.store.is_lost(task)
         });
-        match has_older {
+        match other_task_remains {
             true => Stage::Busy(self.now + self.rules.deadline),
             false => Stage::Good,
         }
@@ -423,9 +437,9 @@ impl Updater<'_> {
         }
         let returned = host.and_then(|host| host.status.changed_at.as_ref()).map(system_time);
 
-        // Consecutive short-lived tasks share one deadline.
+        // Consecutive short-lived tasks share one deadline, so go back to the first of them.
         let mut first = current;
-        for task in self.of_update(tasks).rev().skip_while(|task| task.id != current.id) {
+        for task in self.tasks_of_update(tasks).rev().skip_while(|task| task.id != current.id) {
             first = task.as_ref();
             if task.failures <= 1 {
                 break;
@@ -435,13 +449,13 @@ impl Updater<'_> {
         let created = system_time(&first.meta.created_at);
         let since = self.began.max(returned).map_or(created, |began| began.max(created));
         let elapsed = leader_state.elapsed_since(first.id, since, self.now);
-        let left = self.rules.deadline.saturating_sub(elapsed);
-        if !left.is_zero() {
-            return Stage::Busy(self.now + left);
+        let remaining = self.rules.deadline.saturating_sub(elapsed);
+        if !remaining.is_zero() {
+            return Stage::Busy(self.now + remaining);
         }
 
         let deadline = self.rules.deadline.as_secs_f64();
-        Stage::Overdue(format!("{} within {deadline} s", stuck(current)))
+        Stage::Overdue(format!("{} within {deadline} s", describe_stuck(current)))
     }
 
     /// Returns whether an update must wait for this unhealthy task to recover. A rollback does not
@@ -458,7 +472,7 @@ impl Updater<'_> {
     /// Returns whether the slot has no current task and will not be restarted.
     fn is_exhausted(&self, tasks: &[&Arc<Task>]) -> bool {
         let last = slots::last(self.service, tasks);
-        self.current(tasks).is_none() && last.is_some_and(|last| self.is_given_up(last))
+        self.live_current_task(tasks).is_none() && last.is_some_and(|last| self.is_given_up(last))
     }
 
     /// Returns whether the task has terminated and its policy forbids a restart.
@@ -470,13 +484,18 @@ impl Updater<'_> {
     }
 
     /// Returns the time until which an updated slot still counts against the parallelism.
-    fn pacing(&self, tasks: &[&Arc<Task>], leader_state: &mut LeaderState) -> Option<SystemTime> {
-        let current = self.current(tasks).filter(|current| self.is_from_update(current))?;
+    fn paced_until(
+        &self,
+        tasks: &[&Arc<Task>],
+        leader_state: &mut LeaderState,
+    ) -> Option<SystemTime> {
+        let current =
+            self.live_current_task(tasks).filter(|current| self.is_from_update(current))?;
         if !self.in_progress {
             return None;
         }
-        let left = self.rules.pace.checked_sub(leader_state.running_for(current))?;
-        (!left.is_zero()).then(|| self.now + left)
+        let remaining = self.rules.pace.checked_sub(leader_state.running_for(current))?;
+        (!remaining.is_zero()).then(|| self.now + remaining)
     }
 
     /// Returns the plan for an update in progress.
@@ -496,7 +515,7 @@ impl Updater<'_> {
         plan
     }
 
-    fn put(&self, update: UpdateStatus, context: &Context<'_>, changes: &mut Changes) {
+    fn record_status(&self, update: UpdateStatus, context: &Context<'_>, changes: &mut Changes) {
         if update != self.service.update {
             changes.update(context, Service { update, ..self.service.clone() });
         }
@@ -513,7 +532,7 @@ impl Updater<'_> {
         if summary.old > 0 {
             let state = UpdateState::Updating.into();
             let started_at = Some(context.stamp());
-            self.put(
+            self.record_status(
                 UpdateStatus { state, started_at, ..UpdateStatus::default() },
                 context,
                 changes,
@@ -528,17 +547,19 @@ impl Updater<'_> {
                 message: text.clone(),
                 ..UpdateStatus::default()
             };
-            self.put(update, context, changes);
+            self.record_status(update, context, changes);
         }
 
         let mut plan = Plan { is_updated: true, ..self.active_plan(summary) };
         plan.budget.begin = usize::MAX;
-        // No timer is needed in other cases.
+        // Outside an update, only a new service or a slot with a running old task needs a timer.
         let has_older = summary.preparing > 0 || !summary.retrying.is_empty();
         plan.wake_at = plan.wake_at.filter(|_| is_new || has_older);
         plan
     }
 
+    /// Continues, completes, pauses or rolls back the update in progress. Returns `None` if it
+    /// starts a rollback.
     fn advance(
         &self,
         is_rollback: bool,
@@ -546,30 +567,21 @@ impl Updater<'_> {
         context: &mut Context<'_>,
         changes: &mut Changes,
     ) -> Option<Plan> {
-        if summary.exceeds(self.rules.max_failure_ratio) {
+        if summary.exceeds_failure_ratio(self.rules.max_failure_ratio) {
             match self.rules.action {
                 UpdateFailureAction::Continue => {}
-                UpdateFailureAction::Rollback if !is_rollback => match self.rollback_target() {
-                    Ok(earlier) => {
-                        let text = summary.failure_message();
-                        let mut back = revision::roll_back_to(
-                            self.store,
-                            self.service,
-                            earlier,
-                            &text,
-                            context,
-                        );
-                        back.service.update.after_failure = true;
-                        back.put(self.store, context, changes);
+                UpdateFailureAction::Rollback if !is_rollback => {
+                    let Err(reason) = self.start_rollback(summary, context, changes) else {
                         return None;
-                    }
-                    Err(reason) => {
-                        let reason = format!("; cannot roll back: {reason}");
-                        return Some(self.pause(is_rollback, summary, &reason, context, changes));
-                    }
-                },
+                    };
+                    let message =
+                        format!("{}; cannot roll back: {reason}", summary.failure_message());
+                    return Some(self.pause(is_rollback, summary, message, context, changes));
+                }
+                // A rollback that fails is paused rather than rolled back again.
                 UpdateFailureAction::Pause | UpdateFailureAction::Rollback => {
-                    return Some(self.pause(is_rollback, summary, "", context, changes));
+                    let message = summary.failure_message();
+                    return Some(self.pause(is_rollback, summary, message, context, changes));
                 }
             }
         }
@@ -579,6 +591,21 @@ impl Updater<'_> {
             self.finish(is_rollback, summary, context, changes);
         }
         Some(Plan { is_updated, ..self.active_plan(summary) })
+    }
+
+    /// Records the automatic rollback of a failed update, or returns why it is impossible.
+    fn start_rollback(
+        &self,
+        summary: &SlotSummary,
+        context: &Context<'_>,
+        changes: &mut Changes,
+    ) -> Result<(), RollbackBlocked> {
+        let earlier = self.rollback_target()?;
+        let text = summary.failure_message();
+        let mut revised = revision::roll_back_to(self.store, self.service, earlier, &text, context);
+        revised.service.update.after_failure = true;
+        revised.put(self.store, context, changes);
+        Ok(())
     }
 
     /// Returns the revision to roll back to, or the reason why a rollback is impossible.
@@ -593,11 +620,12 @@ impl Updater<'_> {
         Ok(earlier)
     }
 
+    /// Records that the update or rollback is paused, with `message` as the reason.
     fn pause(
         &self,
         is_rollback: bool,
         summary: &SlotSummary,
-        more: &str,
+        message: String,
         context: &Context<'_>,
         changes: &mut Changes,
     ) -> Plan {
@@ -607,11 +635,12 @@ impl Updater<'_> {
             false => UpdateState::Paused,
         });
         update.ended_at = Some(context.stamp());
-        update.message = summary.failure_message() + more;
-        self.put(update, context, changes);
+        update.message = message;
+        self.record_status(update, context, changes);
         self.paused_plan(summary)
     }
 
+    /// Records that the update or rollback has completed.
     fn finish(
         &self,
         is_rollback: bool,
@@ -629,7 +658,7 @@ impl Updater<'_> {
                 update.message = summary.failure_message();
             }
         }
-        self.put(update, context, changes);
+        self.record_status(update, context, changes);
     }
 }
 
@@ -675,7 +704,7 @@ pub(super) fn check_rollback(
     Ok(())
 }
 
-fn explain(task: &Task) -> String {
+fn describe_failure(task: &Task) -> String {
     let text = match task.status.error.as_str() {
         "" => "exited and will not be restarted",
         error => error,
@@ -684,7 +713,7 @@ fn explain(task: &Task) -> String {
 }
 
 /// Describes a task that is not running or not healthy.
-fn stuck(task: &Task) -> String {
+fn describe_stuck(task: &Task) -> String {
     let text = task.status_text();
     let goal = match task.state() {
         TaskState::Running => "become healthy",

@@ -12,6 +12,7 @@ use shoal_proto::v1::{TaskSpec, TaskState};
 
 use crate::store::{ColocatedTask, Service, ServiceMode, Slot, Store, Task};
 
+/// What a task shares with its provider.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Share {
     Namespaces,
@@ -67,6 +68,7 @@ fn hosts(store: &Store, service: &str) -> BTreeSet<NodeId> {
         if task.is_live() {
             hosts.insert(node);
         }
+        // In each slot, a live task takes precedence, and then the newest task.
         let candidate = (task.is_live(), task.order(), node);
         let known = last.entry(task.slot).or_insert(candidate);
         *known = candidate.max(*known);
@@ -106,9 +108,9 @@ fn by_slot<'a>(
 ) -> BTreeMap<Slot, &'a Arc<Task>> {
     let mut by_slot = BTreeMap::new();
     for provider in store.service_tasks(service.id) {
-        let is_near = task.pinned_node.is_none() || task.pinned_node == provider.node;
+        let is_on_allowed_node = task.pinned_node.is_none() || task.pinned_node == provider.node;
         if provider.node.is_some()
-            && is_near
+            && is_on_allowed_node
             && !store.is_lost(provider)
             && let Some(rank) = rank(provider, share)
         {
@@ -127,8 +129,8 @@ fn by_slot<'a>(
 fn choose<'a>(store: &'a Store, task: &Task, service: &str, share: Share) -> Option<&'a Arc<Task>> {
     let service = store.service_by_name(service)?;
     let by_slot = by_slot(store, task, service, share);
-    if let Some(&own) = by_slot.get(&task.slot) {
-        return Some(own);
+    if let Some(&same_slot) = by_slot.get(&task.slot) {
+        return Some(same_slot);
     }
     // A task pinned to a node uses any provider on that node.
     if task.pinned_node.is_none() && has_slot(store, service, task.slot) {
@@ -164,7 +166,7 @@ fn has_slot(store: &Store, service: &Service, slot: Slot) -> bool {
 /// going away, or it had no task when `task` was scheduled and has one now.
 pub(crate) fn stale_provider<'a>(store: &Store, task: &'a Task) -> Option<&'a str> {
     let namespaces = task.spec.namespace_services();
-    let is_there = |colocated: &&ColocatedTask| {
+    let is_still_provided = |colocated: &&ColocatedTask| {
         let is_live = store.task(colocated.task).is_some_and(|other| other.is_live());
         let has_volumes = || {
             !namespaces.contains(&colocated.service.as_str())
@@ -176,7 +178,7 @@ pub(crate) fn stale_provider<'a>(store: &Store, task: &'a Task) -> Option<&'a st
     let gone = task
         .colocated_tasks
         .iter()
-        .find(|colocated| !is_there(colocated))
+        .find(|colocated| !is_still_provided(colocated))
         .map(|colocated| colocated.service.as_str());
     let has_appeared = |service: &&str| {
         task.node.is_some()
@@ -212,20 +214,20 @@ pub(crate) fn waiting_reason(
     spec: &TaskSpec,
     task: Option<&Task>,
 ) -> Option<String> {
-    let companion = |service: &str, share: Share| {
+    let provider_of = |service: &str, share: Share| {
         let task = task?;
         let known = task.colocated_tasks.iter().find(|colocated| colocated.service == service);
-        let companion = match (share, known) {
+        let provider = match (share, known) {
             (Share::Namespaces, known) => store.task(known?.task),
             // The original provider may have been replaced.
             (Share::Volumes, Some(known)) => successor(store, task, known),
             (Share::Volumes, None) => choose(store, task, service, share),
         };
-        companion.filter(|provider| provider.node == task.node)
+        provider.filter(|provider| provider.node == task.node)
     };
 
     let has_container = |(service, share): &(&str, Share)| {
-        companion(service, *share).is_some_and(|provider| match provider.state() {
+        provider_of(service, *share).is_some_and(|provider| match provider.state() {
             TaskState::Running => {
                 *share == Share::Volumes || !provider.status.is_stopped_manually()
             }

@@ -124,8 +124,12 @@ pub fn port_warnings<'a>(
     store: &Store,
     services: impl Iterator<Item = &'a Arc<Service>>,
 ) -> Vec<String> {
+    if !is_limited(store) {
+        return Vec::new();
+    }
+
     let mut warnings = Vec::new();
-    for service in services.take_while(|_| is_limited(store)) {
+    for service in services {
         for port in service.spec.ports.iter().filter(|port| port.mode() == PublishMode::Ingress) {
             let Ok(address) = port.host_ip.parse::<IpAddr>() else { continue };
             let address = address.to_string();
@@ -208,6 +212,7 @@ pub(crate) fn check_change(
         return Ok(());
     }
     let others = || nodes(store).filter(|other| other.id != old.id);
+    // Only a ready node needs a ready replacement.
     let other = others().find(|other| is_ready(other) || !is_ready(old));
     let other = other.ok_or_else(|| EdgeError::LastNode {
         name: old.spec.name.clone(),

@@ -144,7 +144,7 @@ pub(crate) fn state(store: &Store, service: &Service) -> ImageUpdateState {
 pub(crate) fn is_current(service: &Service) -> bool {
     let status = &service.image_update;
     status.digest.is_empty()
-        || !status.same_as.is_empty() && status.same_as == digest(&service.spec)
+        || (!status.same_as.is_empty() && status.same_as == digest(&service.spec))
 }
 
 /// Adjusts the status of `new` to its spec. The digest that it leaves is rejected provisionally,
@@ -161,11 +161,13 @@ pub(crate) fn track(old: &Service, new: &mut Service, context: &Context<'_>) {
     }
 }
 
+/// Returns whether a service with a policy moves away from a pinned digest, but keeps its tag.
 fn leaves_digest(old: &Service, new: &Service) -> bool {
     (old.spec.image_update.is_some() || new.spec.image_update.is_some())
         && !is_local(&old.spec)
         && tag(&old.spec) == tag(&new.spec)
-        && !["", digest(&new.spec)].contains(&digest(&old.spec))
+        && !digest(&old.spec).is_empty()
+        && digest(&old.spec) != digest(&new.spec)
 }
 
 /// Rejects the digests that the services in `changes` leave, because a user has rolled them back.

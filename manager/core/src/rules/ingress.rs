@@ -224,9 +224,12 @@ pub(crate) fn port_taken_by(store: &Store, service: &Service, spec: &ServiceSpec
     let has_routes = !spec.routes.is_empty()
         || store.dashboard_domain().is_some()
         || store.routed_services().any(|other| other.id != service.id);
-    settings(store).ports().into_iter().filter(|_| has_routes).find(|port| {
-        let own = PortSpec { published_port: (*port).into(), ..PortSpec::default() };
-        spec.ports.iter().any(|port| port.overlaps(&own))
+    if !has_routes {
+        return None;
+    }
+    settings(store).ports().into_iter().find(|number| {
+        let ingress_port = PortSpec { published_port: (*number).into(), ..PortSpec::default() };
+        spec.ports.iter().any(|port| port.overlaps(&ingress_port))
     })
 }
 
@@ -235,7 +238,7 @@ pub(crate) fn port_taken_by(store: &Store, service: &Service, spec: &ServiceSpec
 pub fn list_routes(store: &Store, stack: Option<StackId>) -> Vec<RouteStatus> {
     let settings = settings(store);
     let reports = health::Reports::new(store);
-    let [http, https] = settings.ports().map(|port| health::blocked(store, port));
+    let [http_blocked, https_blocked] = settings.ports().map(|port| health::blocked(store, port));
     let alerts = store.alerts().filter(|alert| alert.condition == AlertCondition::RouteFailing);
     let alerted: BTreeSet<&str> = alerts.map(|alert| alert.subject.name.as_str()).collect();
 
@@ -251,9 +254,13 @@ pub fn list_routes(store: &Store, stack: Option<StackId>) -> Vec<RouteStatus> {
             let failure = reports.failure(service, route);
             let failure = failure
                 .filter(|failure| failure.is_recent || alerted.contains(service.spec.name.as_str()))
-                .or_else(
-                    || if route.tls() == RouteTls::None { http.clone() } else { https.clone() },
-                )
+                .or_else(|| {
+                    if route.tls() == RouteTls::None {
+                        http_blocked.clone()
+                    } else {
+                        https_blocked.clone()
+                    }
+                })
                 .unwrap_or_default();
 
             let status = RouteStatus {

@@ -40,7 +40,7 @@ impl RevisedService {
     /// Records the service and its new revision, and prunes the oldest revisions.
     pub fn put(self, store: &Store, context: &Context<'_>, changes: &mut Changes) {
         let Self { service, revision } = self;
-        let kept: Vec<_> = store.revisions(service.id).collect();
+        let history: Vec<_> = store.revisions(service.id).collect();
         let tracks_ports = !service.is_job();
         match store.service(service.id) {
             None => changes.create(context, service),
@@ -49,7 +49,7 @@ impl RevisedService {
         }
 
         if let Some(mut revision) = revision {
-            let last = kept.last().filter(|last| last.spec_version != revision.spec_version);
+            let last = history.last().filter(|last| last.spec_version != revision.spec_version);
             let failed = last.filter(|last| has_failed(store, last, context.now));
             if let Some(last) = failed {
                 changes.update(context, Revision { failed: true, ..(***last).clone() });
@@ -58,7 +58,10 @@ impl RevisedService {
             let known = known_ports(store, revision.id.service, failed.map(|last| last.id));
             revision.has_new_ports =
                 tracks_ports && revision.spec.ports.iter().any(|port| is_new(port, &known));
-            for old in &kept[..kept.len().saturating_sub(MAX_REVISIONS - 1)] {
+
+            // Leave room for the new revision.
+            let excess = history.len().saturating_sub(MAX_REVISIONS - 1);
+            for old in &history[..excess] {
                 changes.delete(&Object::Revision(Arc::clone(old)));
             }
             changes.create(context, revision);
@@ -185,13 +188,13 @@ fn has_failed(store: &Store, revision: &Revision, now: SystemTime) -> bool {
     };
 
     let tasks = store.service_tasks(revision.id.service);
-    let own: Vec<_> = tasks.filter(|task| task.spec_version == revision.spec_version).collect();
+    let tasks: Vec<_> = tasks.filter(|task| task.spec_version == revision.spec_version).collect();
     let failed = |task: &Task| {
         let has_exited = matches!(task.state(), TaskState::Failed | TaskState::Rejected)
             && !task.status.lost_in_host_failure;
         has_exited || task.status.health() == Health::Unhealthy
     };
-    own.iter().any(|task| failed(task)) && !own.iter().any(|task| works(task))
+    tasks.iter().any(|task| failed(task)) && !tasks.iter().any(|task| works(task))
 }
 
 /// Starts a new run of a job.
@@ -226,7 +229,9 @@ pub fn with_spec(
     new.last_spec_version = old.last_spec_version.max(new.spec_version);
     new.spec = Arc::new(spec);
     crate::rules::image_policy::track(old, &mut new, context);
-    new.job.skipped &= new.spec_version == old.spec_version && new.spec.schedule.is_none();
+    if new.spec_version != old.spec_version || new.spec.schedule.is_some() {
+        new.job.skipped = false;
+    }
 
     if new.spec_version != old.spec_version {
         if !new.is_job() {
@@ -265,6 +270,8 @@ pub fn resumed(old: &Service, context: &Context<'_>) -> Service {
     new
 }
 
+/// Returns the spec version for `spec`: an existing version with identical tasks, or else a new
+/// one.
 fn version_of(store: &Store, old: &Service, spec: &ServiceSpec) -> u64 {
     if has_same_tasks(spec, &old.spec) {
         return old.spec_version;
@@ -340,14 +347,14 @@ pub fn rollback_target<'a>(store: &'a Store, service: &Service) -> Option<&'a Ar
         revisions.filter(move |revision| revision.spec_version != current)
     };
     let mut failed = BTreeSet::new();
-    let sound = others().find(|revision| {
+    let not_failed = others().find(|revision| {
         // Among revisions with the same spec version, the latest records whether it failed.
         if revision.failed {
             failed.insert(revision.spec_version);
         }
         !failed.contains(&revision.spec_version)
     });
-    sound.or_else(|| others().next())
+    not_failed.or_else(|| others().next())
 }
 
 /// Rolls a service back to `revision`, keeping its current replica count. `reason` becomes the
@@ -381,11 +388,12 @@ pub fn roll_back_to(
 
 /// Applies the service's current name to an old spec, including its network aliases.
 fn rename(spec: &mut ServiceSpec, service: &Service) {
-    let before = std::mem::replace(&mut spec.name, service.spec.name.clone());
-    let stack = spec.name.strip_suffix(&*service.short_name).unwrap_or_default();
-    let short = before.strip_prefix(stack).unwrap_or(&before);
+    let old_name = std::mem::replace(&mut spec.name, service.spec.name.clone());
+    let stack_prefix = spec.name.strip_suffix(&*service.short_name).unwrap_or_default();
+    let old_short_name = old_name.strip_prefix(stack_prefix).unwrap_or(&old_name);
     let attached = spec.task.iter_mut().flat_map(|task| &mut task.networks);
-    for alias in attached.flat_map(|attached| &mut attached.aliases).filter(|alias| *alias == short)
+    for alias in
+        attached.flat_map(|attached| &mut attached.aliases).filter(|alias| *alias == old_short_name)
     {
         *alias = service.short_name.to_string();
     }

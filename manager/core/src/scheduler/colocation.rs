@@ -50,13 +50,15 @@ impl ColocatedService {
         self.node = index.and_then(|index| {
             let known = store.service_tasks(self.service).map(|task| &**task);
             let placed = placed.iter().filter(|task| task.service == self.service);
-            let is_it = |task: &&Task| {
+            let is_paired = |task: &&Task| {
                 task.slot == Slot(index + 1) && task.node.is_some() && task.is_live()
             };
-            placed.chain(known).find(is_it)?.node
+            placed.chain(known).find(is_paired)?.node
         });
     }
 
+    /// Returns whether the paired task is already on the node, or the service has no tasks to
+    /// place.
     fn is_on(&self, load: &NodeLoad) -> bool {
         match self.slots {
             Some(0) => true,
@@ -100,9 +102,9 @@ pub(super) fn have_capacity(
     task: &TaskSpec,
     load: &NodeLoad,
 ) -> bool {
-    let to_come = sharers.iter().filter(|sharer| !sharer.is_on(load));
+    let not_yet_on_node = sharers.iter().filter(|sharer| !sharer.is_on(load));
     let own = Amounts::reserved(task);
-    let wanted = to_come.fold(own, |wanted, sharer| wanted.plus(sharer.reserved));
+    let wanted = not_yet_on_node.fold(own, |wanted, sharer| wanted.plus(sharer.reserved));
     filter::lacking(wanted, load.available()).is_none()
 }
 

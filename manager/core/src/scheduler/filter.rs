@@ -122,51 +122,51 @@ impl Rejection {
 /// Returns the first filter that the node fails, or `None` if it can run the task. Resources of the
 /// tasks that it will replace count as free.
 pub(super) fn rejection(
-    kind: &TaskGroup,
+    group: &TaskGroup,
     task: &Task,
     load: &NodeLoad,
     handed_over: Option<&HandedOver>,
 ) -> Option<Rejection> {
-    eligibility(kind, task, load, handed_over).or_else(|| capacity(task, load, handed_over))
+    eligibility(group, task, load, handed_over).or_else(|| capacity(task, load, handed_over))
 }
 
 /// Applies the filters that do not concern capacity and are not resolved by preemption.
 pub(super) fn eligibility(
-    kind: &TaskGroup,
+    group: &TaskGroup,
     task: &Task,
     load: &NodeLoad,
     handed_over: Option<&HandedOver>,
 ) -> Option<Rejection> {
-    node(kind, load)
-        .or_else(|| colocation(kind, load))
-        .or_else(|| volume(kind, load))
-        .or_else(|| neighbors(kind, task, load, handed_over))
+    node(group, load)
+        .or_else(|| colocation(group, load))
+        .or_else(|| volume(group, load))
+        .or_else(|| neighbors(group, task, load, handed_over))
 }
 
 /// Applies the filters as if the task's volumes and providers were on the node.
-pub(super) fn ignoring_data(kind: &TaskGroup, task: &Task, load: &NodeLoad) -> Option<Rejection> {
-    node(kind, load)
-        .or_else(|| neighbors(kind, task, load, None))
+pub(super) fn ignoring_data(group: &TaskGroup, task: &Task, load: &NodeLoad) -> Option<Rejection> {
+    node(group, load)
+        .or_else(|| neighbors(group, task, load, None))
         .or_else(|| capacity(task, load, None))
 }
 
 /// Applies the filters that depend only on the node.
-fn node(kind: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
-    schedulable(&load.node, kind.last_resorts.contains(&load.node.id))
-        .or_else(|| rules(kind, load))
-        .or_else(|| encryption(kind, load))
-        .or_else(|| host_features(kind, load))
+fn node(group: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
+    schedulable(&load.node, group.last_resorts.contains(&load.node.id))
+        .or_else(|| rules(group, load))
+        .or_else(|| encryption(group, load))
+        .or_else(|| host_features(group, load))
 }
 
 /// Applies the filters that depend on the node's other tasks.
 fn neighbors(
-    kind: &TaskGroup,
+    group: &TaskGroup,
     task: &Task,
     load: &NodeLoad,
     handed_over: Option<&HandedOver>,
 ) -> Option<Rejection> {
-    full(kind, load, handed_over)
-        .or_else(|| kind.affinity_refusal(load, handed_over))
+    max_replicas(group, load, handed_over)
+        .or_else(|| group.affinity_refusal(load, handed_over))
         .or_else(|| load.used_host_port(task, older(handed_over)).map(Rejection::HostPort))
 }
 
@@ -177,52 +177,58 @@ pub(super) fn older(handed_over: Option<&HandedOver>) -> &[Arc<Task>] {
 
 /// Rejects a node that accepts no new tasks. A last resort may be drained or paused.
 pub(super) fn schedulable(node: &Node, is_last_resort: bool) -> Option<Rejection> {
+    if node.status.state() != NodeState::Ready {
+        return Some(Rejection::Down);
+    }
     match node.spec.availability() {
-        _ if node.status.state() != NodeState::Ready => Some(Rejection::Down),
         NodeAvailability::Pause if !is_last_resort => Some(Rejection::NotActive("paused")),
         NodeAvailability::Drain if !is_last_resort => Some(Rejection::NotActive("drained")),
         _ => node.condition().map(Rejection::Unschedulable),
     }
 }
 
-fn host_features(kind: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
-    let mut required = kind.host_features.iter().copied();
+fn host_features(group: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
+    let mut required = group.host_features.iter().copied();
     required
         .find(|feature| crate::rules::host_features::lacks(&load.node, *feature))
         .map(Rejection::HostFeature)
 }
 
-fn encryption(kind: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
+fn encryption(group: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
     let is_missing =
-        kind.needs_encryption && !crate::rules::encryption::is_available_on(&load.node);
+        group.needs_encryption && !crate::rules::encryption::is_available_on(&load.node);
     is_missing.then_some(Rejection::Encryption)
 }
 
-fn rules(kind: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
-    kind.rules.violation(&load.node).map(Rejection::from)
+fn rules(group: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
+    group.rules.violation(&load.node).map(Rejection::from)
 }
 
 /// Requires the node to host the tasks whose namespaces or volumes are shared.
-fn colocation(kind: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
+fn colocation(group: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
     let is_here = |other: &Arc<Task>| other.node == Some(load.node.id);
-    let mut companions = kind.providers.iter();
+    let mut companions = group.providers.iter();
     let (service, _) = companions.find(|(_, other)| !other.as_ref().is_some_and(is_here))?;
     Some(Rejection::Colocation(service.clone()))
 }
 
 /// Requires a node that has the task's data.
-fn volume(kind: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
-    let unmet = kind.volumes.iter().find(|volume| !volume.allows(load.node.id))?;
+fn volume(group: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
+    let unmet = group.volumes.iter().find(|volume| !volume.allows(load.node.id))?;
     Some(match unmet.only.as_ref().is_some_and(|only| !only.contains(&load.node.id)) {
         true => Rejection::Volume(unmet.name.clone()),
         false => Rejection::OtherData(unmet.name.clone()),
     })
 }
 
-fn full(kind: &TaskGroup, load: &NodeLoad, handed_over: Option<&HandedOver>) -> Option<Rejection> {
-    let bound = kind.max_per_node?;
-    let own = older(handed_over).len();
-    let others = load.service_task_count(kind.service).saturating_sub(own) as u64;
+fn max_replicas(
+    group: &TaskGroup,
+    load: &NodeLoad,
+    handed_over: Option<&HandedOver>,
+) -> Option<Rejection> {
+    let bound = group.max_per_node?;
+    let replaced = older(handed_over).len();
+    let others = load.service_task_count(group.service).saturating_sub(replaced) as u64;
     (others >= bound).then_some(Rejection::MaxReplicas(bound))
 }
 

@@ -47,13 +47,13 @@ impl Preemption {
     pub(super) fn plan(
         &mut self,
         store: &Store,
-        kind: &mut TaskGroup,
+        group: &mut TaskGroup,
         task: &Task,
         loads: &Loads,
     ) -> Option<PreemptionPlan> {
         let ((_, _, node), victims, older) = loads
             .iter()
-            .filter_map(|load| self.candidate(store, kind, task, load))
+            .filter_map(|load| self.candidate(store, group, task, load))
             .min_by_key(|(cost, ..)| *cost)?;
 
         self.preempted.extend(victims.iter().map(|victim| victim.id));
@@ -73,17 +73,17 @@ impl Preemption {
     fn candidate(
         &self,
         store: &Store,
-        kind: &mut TaskGroup,
+        group: &mut TaskGroup,
         task: &Task,
         load: &NodeLoad,
     ) -> Option<Candidate> {
         if task.pinned_node.is_some_and(|node| node != load.node.id) {
             return None;
         }
-        let handed_over = kind.handed_over(store, task, load.node.id);
+        let handed_over = group.handed_over(store, task, load.node.id);
         let shortage = filter::capacity(task, load, handed_over.as_ref());
         if !shortage.is_some_and(|refusal| refusal.is_capacity())
-            || filter::eligibility(kind, task, load, handed_over.as_ref()).is_some()
+            || filter::eligibility(group, task, load, handed_over.as_ref()).is_some()
         {
             return None;
         }
@@ -131,7 +131,7 @@ impl Preemption {
         load: &NodeLoad,
         older: &[Arc<Task>],
     ) -> Option<Vec<Arc<Task>>> {
-        let lower = |other: &&Arc<Task>| {
+        let has_lower_priority = |other: &&Arc<Task>| {
             other.spec.priority < task.spec.priority && !other.state().is_terminal()
         };
         let (mut ending, mut running): (Vec<&Arc<Task>>, Vec<&Arc<Task>>) = store
@@ -141,7 +141,8 @@ impl Preemption {
             .partition(|other| {
                 other.desired > TaskState::Running || self.preempted.contains(&other.id)
             });
-        running.retain(lower);
+        running.retain(has_lower_priority);
+        // Stop the lowest priority first, and among equals the newest task.
         running.sort_by_key(|other| {
             (other.spec.priority, std::cmp::Reverse(other.meta.created_version), other.id)
         });

@@ -58,7 +58,9 @@ pub(super) struct TaskGroup {
     /// Services that must be co-located with this group.
     colocated: Vec<ColocatedService>,
     affinities: Vec<AffinityRule>,
+    /// Whether the strategy is to fill nodes, rather than to spread the tasks.
     packs: bool,
+    /// The service's task counts for each spread preference.
     groups: Groups,
     /// Number of the service's tasks on each node that are stopping or being replaced.
     departing: BTreeMap<NodeId, usize>,
@@ -75,7 +77,8 @@ struct AffinityRule {
     service: String,
     /// Topology key, or `None` for the node itself.
     topology: Option<Subject>,
-    text: String,
+    /// The topology key as written in the spec, for messages.
+    topology_text: String,
     anti: bool,
     preferred: bool,
     /// Whether the rule targets the group's own service.
@@ -108,10 +111,10 @@ impl TaskGroup {
             .map(|affinity| AffinityRule::new(store, affinity, own_name, loads));
 
         let departing = departing_counts(store, task.service);
-        let stranded = store
+        let on_last_resort = store
             .mirrored_volumes()
-            .filter(|volume| volume.mirror.iter().any(|own| own.last_resort));
-        let last_resorts = stranded
+            .filter(|volume| volume.mirror.iter().any(|mirror| mirror.last_resort));
+        let last_resorts = on_last_resort
             .filter_map(|volume| volume.node)
             .filter(|node| store.is_last_resort(*node, &task.service_name));
 
@@ -134,7 +137,7 @@ impl TaskGroup {
                 bound => Some(bound),
             },
             volumes: Vec::new(),
-            providers: companions(store, task),
+            providers: select_providers(store, task),
             colocated: colocations.for_service(store, task.service),
             affinities: affinities.collect(),
             packs: placement.strategy() == PlacementStrategy::Pack,
@@ -162,9 +165,9 @@ impl TaskGroup {
         loads: &Loads,
         now: SystemTime,
     ) -> Result<usize, Unschedulable> {
-        let has_companions = !self.providers.is_empty();
-        if has_companions {
-            self.providers = companions(store, task);
+        let has_providers = !self.providers.is_empty();
+        if has_providers {
+            self.providers = select_providers(store, task);
         }
         self.colocated.iter_mut().for_each(|service| service.locate_task(store, placed, task.slot));
 
@@ -180,19 +183,19 @@ impl TaskGroup {
         }
 
         // A held task may inherit resources from its slot, so it cannot use the shared ranking.
-        let is_like_others = self.volumes.iter().all(Requirement::allows_any_node)
+        let can_share_ranking = self.volumes.iter().all(Requirement::allows_any_node)
             && !self.wants_mirror()
-            && !has_companions
+            && !has_providers
             && self.colocated.is_empty();
-        if task.desired < TaskState::Running || !is_like_others {
+        if task.desired < TaskState::Running || !can_share_ranking {
             return self.scan(store, task, loads, now);
         }
 
-        self.best_ranked(store, task, loads, now)
+        self.best_from_shared_ranking(store, task, loads, now)
     }
 
     /// Finds the best node in the ranking that the group's tasks share.
-    fn best_ranked(
+    fn best_from_shared_ranking(
         &mut self,
         store: &Store,
         task: &Task,
@@ -206,7 +209,8 @@ impl TaskGroup {
         let mut tree = match self.tree.take() {
             Some(tree) => tree,
             None => {
-                let ranked = loads.iter().map(|load| self.best_rank(load, now)).zip(0..).collect();
+                let ranked =
+                    loads.iter().map(|load| self.rank_lower_bound(load, now)).zip(0..).collect();
                 Tree::new(&self.groups, ranked, loads)
             }
         };
@@ -214,6 +218,7 @@ impl TaskGroup {
         let found = tree.take(&refused, &|index| self.rank(loads.at(index), now));
         self.tree = Some(tree);
 
+        // If the ranking has no node left, a full scan collects the reasons for the error.
         match found {
             Some(index) => Ok(index),
             None => {
@@ -235,26 +240,27 @@ impl TaskGroup {
     ) -> Option<usize> {
         let earlier =
             || task.predecessors.iter().filter_map(|predecessor| store.task(predecessor.task));
-        let was_refused = earlier().max_by_key(|old| old.order())?.state() == TaskState::Rejected;
-        let has_files = earlier().any(|old| old.had_container());
+        let was_last_rejected =
+            earlier().max_by_key(|old| old.order())?.state() == TaskState::Rejected;
+        let any_had_container = earlier().any(|old| old.had_container());
 
-        earlier().filter(|last| last.had_container() || !has_files).find_map(|last| {
+        earlier().filter(|old| old.had_container() || !any_had_container).find_map(|old| {
             // Never abandon anonymous volumes because of changed preferences or a rejection: any
             // local user can cause a rejection by binding a port.
-            let may_leave = !last.has_anonymous_volumes();
-            let placement_changed = may_leave && last.spec.placement != task.spec.placement;
-            if last.moving || last.preempted || placement_changed {
+            let may_leave = !old.has_anonymous_volumes();
+            let placement_changed = may_leave && old.spec.placement != task.spec.placement;
+            if old.moving || old.preempted || placement_changed {
                 return None;
             }
 
-            let index = loads.index_of(last.node?)?;
+            let index = loads.index_of(old.node?)?;
             let load = loads.at(index);
-            let refuses = may_leave
-                && was_refused
+            let keeps_rejecting = may_leave
+                && was_last_rejected
                 && load.keeps_failing((self.service, self.spec_version), now);
             let handed_over = self.handed_over(store, task, load.node.id);
             let fits = filter::rejection(self, task, load, handed_over.as_ref()).is_none();
-            (fits && !refuses).then_some(index)
+            (fits && !keeps_rejecting).then_some(index)
         })
     }
 
@@ -306,7 +312,8 @@ impl TaskGroup {
             return None;
         }
 
-        // A start is not a failover: the user expects the data from before the stop.
+        // When a stopped service starts, the user expects its data. It therefore waits even for a
+        // down or paused node, which a failover would leave.
         let is_start = last.state().is_terminal() && store.service(task.service)?.has_retired(last);
         let remedy = "drain the node to start without them";
         let state = match (node.status.state(), node.spec.availability()) {
@@ -323,6 +330,7 @@ impl TaskGroup {
         Some(format!("its volumes are on {}, which is {state}", node.spec.name))
     }
 
+    /// Checks the only node that the task may use. `index` is `None` if that node was removed.
     fn check_pinned_node(
         &mut self,
         store: &Store,
@@ -383,7 +391,7 @@ impl TaskGroup {
 
     /// Returns a lower bound of the node's rank that is cheap to compute. The tree filters and ranks
     /// only the nodes that reach its top.
-    fn best_rank(&self, load: &NodeLoad, now: SystemTime) -> Rank {
+    fn rank_lower_bound(&self, load: &NodeLoad, now: SystemTime) -> Rank {
         if self.packs || !self.affinities.is_empty() || self.departing.contains_key(&load.node.id) {
             return self.rank(load, now);
         }
@@ -393,18 +401,16 @@ impl TaskGroup {
     fn rank(&self, load: &NodeLoad, now: SystemTime) -> Rank {
         let is_flapping = flapping_until(&load.node, now).is_some();
         let fails = load.keeps_failing((self.service, self.spec_version), now);
-        let unmet = self
-            .affinities
-            .iter()
-            .filter(|affinities| affinities.preferred && !affinities.is_met(load, 0));
-        let is_tight = !self.colocated.is_empty()
+        let unmet = self.affinities.iter().filter(|rule| rule.preferred && !rule.is_met(load, 0));
+        let lacks_capacity_for_colocated = !self.colocated.is_empty()
             && !colocation::have_capacity(&self.colocated, &self.spec, load);
         let unmet = unmet.count()
             + self.colocated.iter().filter(|service| !service.fits(load)).count()
-            + usize::from(is_tight);
+            + usize::from(lacks_capacity_for_colocated);
 
         let departing = self.departing.get(&load.node.id).copied().unwrap_or(0);
         let staying = staying(load, self.service, &self.departing);
+        // A lower rank is better, so packing inverts its measures to prefer fuller nodes.
         let (first, second) = match self.packs {
             false => (staying as u64, load.tasks.saturating_sub(departing) as u64),
             true => (u64::MAX - load.fullness(), u64::MAX - load.tasks as u64),
@@ -412,19 +418,19 @@ impl TaskGroup {
         (is_flapping, fails, unmet, first, second, load.node.id)
     }
 
+    /// Returns the first required affinity or anti-affinity rule that the node violates.
     pub(super) fn affinity_refusal(
         &self,
         load: &NodeLoad,
         handed_over: Option<&HandedOver>,
     ) -> Option<Rejection> {
-        let own =
+        let replaced =
             |position: usize| handed_over.map_or(0, |handed_over| handed_over.affinities[position]);
-        let mut required =
-            self.affinities.iter().enumerate().filter(|(_, affinities)| !affinities.preferred);
-        let (_, affinities) =
-            required.find(|(position, affinities)| !affinities.is_met(load, own(*position)))?;
-        let (service, topology) = (affinities.service.clone(), affinities.text.clone());
-        Some(match affinities.anti {
+        let mut required = self.affinities.iter().enumerate().filter(|(_, rule)| !rule.preferred);
+        let (_, rule) =
+            required.find(|(position, rule)| !rule.is_met(load, replaced(*position)))?;
+        let (service, topology) = (rule.service.clone(), rule.topology_text.clone());
+        Some(match rule.anti {
             true => Rejection::AntiAffinity { service, topology },
             false => Rejection::Affinity { service, topology },
         })
@@ -457,16 +463,15 @@ impl TaskGroup {
             return None;
         }
 
-        let value = |affinities: &AffinityRule, node| affinities.value(store.node(node)?);
-        let affinities = self.affinities.iter().map(|affinities| {
-            match (affinities.is_own, value(affinities, node)) {
+        let value = |rule: &AffinityRule, node| rule.value(store.node(node)?);
+        let affinities =
+            self.affinities.iter().map(|rule| match (rule.is_own, value(rule, node)) {
                 (true, Some(here)) => {
                     let nodes = of_slot.iter().filter_map(|older| older.node);
-                    nodes.filter(|node| value(affinities, *node).as_ref() == Some(&here)).count()
+                    nodes.filter(|node| value(rule, *node).as_ref() == Some(&here)).count()
                 }
                 _ => 0,
-            }
-        });
+            });
         let affinities = affinities.collect();
 
         let here = of_slot.into_iter().filter(|older| older.node == Some(node));
@@ -480,9 +485,9 @@ impl TaskGroup {
     /// Records that a task of this group was assigned to the node.
     pub(super) fn placed(&mut self, load: &NodeLoad) {
         self.groups.add(load, 1);
-        for affinities in self.affinities.iter_mut().filter(|affinities| affinities.is_own) {
-            if let Some(value) = affinities.value(&load.node) {
-                *affinities.counts.entry(value).or_default() += 1;
+        for rule in self.affinities.iter_mut().filter(|rule| rule.is_own) {
+            if let Some(value) = rule.value(&load.node) {
+                *rule.counts.entry(value).or_default() += 1;
             }
         }
     }
@@ -526,7 +531,7 @@ fn staying(load: &NodeLoad, service: ServiceId, departing: &BTreeMap<NodeId, usi
 }
 
 /// Selects the tasks whose namespaces or volumes `task` will share.
-fn companions(store: &Store, task: &Task) -> Vec<(String, Option<Arc<Task>>)> {
+fn select_providers(store: &Store, task: &Task) -> Vec<(String, Option<Arc<Task>>)> {
     let of = crate::rules::colocation::of(store, task).into_iter();
     of.map(|(service, other)| (service.to_owned(), other.cloned())).collect()
 }
@@ -537,7 +542,7 @@ impl AffinityRule {
         let mut rule = Self {
             service: affinity.service.clone(),
             topology: affinity.topology.parse::<Subject>().ok(),
-            text: affinity.topology.clone(),
+            topology_text: affinity.topology.clone(),
             anti: affinity.anti,
             preferred: affinity.preferred,
             is_own: own_name == Some(affinity.service.as_str()),
@@ -554,6 +559,7 @@ impl AffinityRule {
         rule
     }
 
+    /// Returns the node's value for the rule's topology key, such as its zone.
     fn value(&self, node: &Node) -> Option<String> {
         match &self.topology {
             None => Some(node.id.to_string()),
@@ -561,15 +567,15 @@ impl AffinityRule {
         }
     }
 
-    /// Returns whether the node satisfies the rule. `own` is the number of counted tasks that the
-    /// new task will replace.
-    fn is_met(&self, load: &NodeLoad, own: usize) -> bool {
+    /// Returns whether the node satisfies the rule. `replaced` is the number of counted tasks that
+    /// the new task will replace.
+    fn is_met(&self, load: &NodeLoad, replaced: usize) -> bool {
         let here = self.value(&load.node).and_then(|value| self.counts.get(&value)).copied();
         let here = here.unwrap_or(0);
         // The first task of a service with self-affinity may go anywhere.
         let is_first = self.is_own && self.counts.is_empty();
         match self.anti {
-            true => here <= own,
+            true => here <= replaced,
             false => here > 0 || is_first,
         }
     }

@@ -73,6 +73,7 @@ pub(super) struct History {
     /// Audit events. Stored separately so that a flood of calls or denials evicts no other events.
     calls: Vector<Arc<HistoryEntry>>,
     denials: Vector<Arc<HistoryEntry>>,
+    /// Number of the newest entry.
     last: u64,
 }
 
@@ -81,16 +82,26 @@ impl History {
     /// in order.
     pub(super) fn push(&mut self, entry: HistoryEntry) {
         self.last = entry.number;
-        let queue = match &entry.author {
-            _ if entry.kind == API && entry.action == DENIED_ACTION => &mut self.denials,
-            _ if entry.kind == API => &mut self.calls,
-            Some(_) => &mut self.user,
-            None if entry.kind == IMAGE => &mut self.images,
-            None if is_task_failure(&entry) => &mut self.task_failures,
-            None if is_incident(&entry) => &mut self.incidents,
-            None => &mut self.others,
-        };
-        queue.push_back(Arc::new(entry));
+        self.queue_for(&entry).push_back(Arc::new(entry));
+    }
+
+    /// Returns the queue of the first category that applies to `entry`.
+    fn queue_for(&mut self, entry: &HistoryEntry) -> &mut Vector<Arc<HistoryEntry>> {
+        if entry.kind == API && entry.action == DENIED_ACTION {
+            &mut self.denials
+        } else if entry.kind == API {
+            &mut self.calls
+        } else if entry.author.is_some() {
+            &mut self.user
+        } else if entry.kind == IMAGE {
+            &mut self.images
+        } else if is_task_failure(entry) {
+            &mut self.task_failures
+        } else if is_incident(entry) {
+            &mut self.incidents
+        } else {
+            &mut self.others
+        }
     }
 
     /// Numbers an entry and appends it.
@@ -134,6 +145,7 @@ impl History {
                 true => Ordering::Greater,
                 false => Ordering::Less,
             };
+            // Nothing compares as equal, so the search returns the index of the first later entry.
             let (Ok(first) | Err(first)) = queue.binary_search_by(is_after);
             entries.extend(queue.skip(first));
         }
@@ -326,9 +338,9 @@ fn task(store: &Store, action: &str, task: &Task) -> EntryBuilder {
 }
 
 fn task_changed(store: &Store, old: &Task, new: &Task) -> Option<EntryBuilder> {
-    let (before, now) = (old.state(), new.state());
-    if now.is_terminal() && !before.is_terminal() {
-        let builder = task(store, "die", new).with("state", now);
+    let (old_state, new_state) = (old.state(), new.state());
+    if new_state.is_terminal() && !old_state.is_terminal() {
+        let builder = task(store, "die", new).with("state", new_state);
         // The attribute names match Docker's.
         let code = new.status.exit_code.map(|code| code.to_string()).unwrap_or_default();
         let reason = match new.status.error.as_str() {
@@ -342,13 +354,13 @@ fn task_changed(store: &Store, old: &Task, new: &Task) -> Option<EntryBuilder> {
         let action = if new.status.is_stopped_manually() { "stop" } else { "start" };
         return Some(task(store, action, new));
     }
-    if now == TaskState::Running && before < now {
+    if new_state == TaskState::Running && old_state < new_state {
         let health = if new.is_healthy() { "" } else { "unhealthy" };
         return Some(task(store, "start", new).with("health", health));
     }
 
     let health = new.status.health();
-    let is_reported = now == TaskState::Running
+    let is_reported = new_state == TaskState::Running
         && health != old.status.health()
         && health >= shoal_proto::v1::Health::Healthy;
     // The action format matches Docker's.

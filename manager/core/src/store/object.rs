@@ -59,7 +59,8 @@ pub struct Node {
 }
 
 impl Node {
-    /// Returns whether `new` just lists the logs of other services, which concerns no control loop.
+    /// Returns whether `new` differs only in the list of services that have logs on the node. No
+    /// control loop depends on that list.
     pub(crate) fn differs_only_in_logs(&self, new: &Self) -> bool {
         if self.status.logged_services == new.status.logged_services {
             return false;
@@ -259,7 +260,7 @@ impl Service {
     }
 
     /// Returns whether `task` belongs to the current spec or job run. A rollback reuses an earlier
-    /// spec version, so tasks that were retired in that version's earlier life do not count.
+    /// spec version, so tasks that were shut down and predate the current update do not count.
     #[must_use]
     pub fn is_current(&self, task: &Task) -> bool {
         if self.is_job() {
@@ -307,11 +308,11 @@ impl Service {
     #[must_use]
     pub fn allocated_port(&self, index: usize) -> Option<u32> {
         let (wanted, allocated) = self.spec.ports.get(index).zip(self.ports.get(index))?;
-        let is_its = wanted.published_port == 0
+        let matches_spec = wanted.published_port == 0
             && !wanted.is_node_assigned()
             && wanted.candidates().contains(&allocated.published_port)
             && (wanted.protocol, wanted.target_port) == (allocated.protocol, allocated.target_port);
-        is_its.then_some(allocated.published_port)
+        matches_spec.then_some(allocated.published_port)
     }
 
     /// Returns whether the service has Compose semantics and never runs two tasks at once, so that
@@ -548,8 +549,8 @@ impl Task {
     /// paused, or is about to replace a stopped container.
     #[must_use]
     pub fn is_suspended(&self) -> bool {
-        let inherits = self.manual_stop == ManualStop::Inherited && !self.had_container();
-        self.is_live() && (self.status.is_suspended() || inherits)
+        let inherits_stop = self.manual_stop == ManualStop::Inherited && !self.had_container();
+        self.is_live() && (self.status.is_suspended() || inherits_stop)
     }
 
     /// Returns whether a container, and therefore storage, was ever created for the task.
@@ -585,8 +586,8 @@ impl Task {
     /// the task was created by a clock that is ahead, so that skew never extends it.
     #[must_use]
     pub fn held_until(&self, now: SystemTime) -> Option<SystemTime> {
-        let is_dated = system_time(&self.meta.created_at) <= now;
-        self.not_before.as_ref().map(system_time).filter(|at| is_dated && *at > now)
+        let was_created_in_past = system_time(&self.meta.created_at) <= now;
+        self.not_before.as_ref().map(system_time).filter(|at| was_created_in_past && *at > now)
     }
 
     /// Returns the most relevant status text: the error, the waiting reason or the status message.

@@ -48,18 +48,18 @@ impl Service {
 }
 
 impl Store {
-    /// Returns the stacks other than `own` whose reservations are in effect.
-    fn reserving_stacks(&self, own: Option<StackId>) -> impl Iterator<Item = &Arc<Stack>> {
-        self.stacks().filter(move |stack| !stack.removing && Some(stack.id) != own)
+    /// Returns the stacks other than `own_stack` whose reservations are in effect.
+    fn reserving_stacks(&self, own_stack: Option<StackId>) -> impl Iterator<Item = &Arc<Stack>> {
+        self.stacks().filter(move |stack| !stack.removing && Some(stack.id) != own_stack)
     }
 
-    /// Returns the numbered ports that stacks other than `own` have reserved. A range to pick from
-    /// excludes only deployers, as it does while it is in use.
+    /// Returns the numbered ports that stacks other than `own_stack` have reserved. A range to
+    /// pick from excludes only deployers, as it does while it is in use.
     pub(crate) fn reserved_ports(
         &self,
-        own: Option<StackId>,
+        own_stack: Option<StackId>,
     ) -> impl Iterator<Item = (&Arc<Stack>, &PortSpec)> {
-        let stacks = self.reserving_stacks(own);
+        let stacks = self.reserving_stacks(own_stack);
         let all =
             stacks.flat_map(|stack| stack.reserved.ports.iter().map(move |port| (stack, port)));
         all.filter(|(_, port)| port.published_port != 0)
@@ -68,11 +68,11 @@ impl Store {
     /// Narrows the default range of a task's node-assigned ports to its largest part without ports
     /// of other stacks. A node knows only the ports that are in use.
     pub(crate) fn avoid_owned_ports(&self, service: ServiceId, ports: &mut [PortSpec]) {
-        let own = self.service(service).and_then(|service| service.stack);
+        let own_stack = self.service(service).and_then(|service| service.stack);
         for port in
             ports.iter_mut().filter(|port| port.is_node_assigned() && port.published_from == 0)
         {
-            let owned = self.reserving_stacks(own).flat_map(|stack| {
+            let owned = self.reserving_stacks(own_stack).flat_map(|stack| {
                 let used = self.stack_services(stack.id).flat_map(|other| other.chosen_ports());
                 used.chain(stack.reserved.ports.iter().cloned())
             });
@@ -96,6 +96,8 @@ impl Store {
         self.conflict_since(self.service(service.id).map(|old| &**old), service, owner)
     }
 
+    /// Returns the first port or route that `new` claims in addition to `old` and that another
+    /// stack has reserved: the claim, that stack and the error for the user.
     fn conflict_since(
         &self,
         old: Option<&Service>,
@@ -215,20 +217,21 @@ impl Store {
             for route in service.routes() {
                 hosts.remove(&route.host);
             }
-            used.extend(service.chosen_ports().map(|port| sort_key(&port)));
+            used.extend(service.chosen_ports().map(|port| reservation_key(&port)));
         }
 
-        ports.retain(|port| used.insert(sort_key(port)));
-        ports.sort_by_cached_key(sort_key);
+        // This drops the ports that are in use, and duplicates.
+        ports.retain(|port| used.insert(reservation_key(port)));
+        ports.sort_by_cached_key(reservation_key);
         StackReservations { hosts: hosts.into_iter().cloned().collect(), ports }
     }
 
-    /// Returns whether anything outside the stack `own` publishes or reserves the numbered `port`.
-    fn is_foreign_port(&self, own: StackId, port: &PortSpec) -> bool {
-        let others = self.services().filter(|other| other.stack != Some(own));
+    /// Returns whether anything outside `own_stack` publishes or reserves the numbered `port`.
+    fn is_foreign_port(&self, own_stack: StackId, port: &PortSpec) -> bool {
+        let others = self.services().filter(|other| other.stack != Some(own_stack));
         port.published_port != 0
             && (others.flat_map(|other| other.published()).any(|other| other.overlaps(port))
-                || self.reserved_ports(Some(own)).any(|(_, other)| other.overlaps(port)))
+                || self.reserved_ports(Some(own_stack)).any(|(_, other)| other.overlaps(port)))
     }
 
     /// Returns whether the update that added `port` has failed without the service getting it. This
@@ -245,7 +248,7 @@ impl Store {
         };
         let mut earlier =
             revisions().filter(has_converged).flat_map(|revision| &revision.spec.ports);
-        if earlier.any(|old| sort_key(old) == sort_key(port)) {
+        if earlier.any(|old| reservation_key(old) == reservation_key(port)) {
             return false;
         }
 
@@ -272,7 +275,7 @@ impl Store {
 }
 
 /// Identifies a reservation, which covers both modes.
-fn sort_key(port: &PortSpec) -> (Option<(u32, u32)>, i32, String) {
+fn reservation_key(port: &PortSpec) -> (Option<(u32, u32)>, i32, String) {
     let numbers = port.chosen_ports().map(RangeInclusive::into_inner);
     (numbers, port.protocol, port.host_ip.clone())
 }

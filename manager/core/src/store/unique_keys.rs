@@ -123,6 +123,7 @@ pub(super) fn for_object(object: &Object) -> Vec<Claim> {
         Object::Task(task) => task
             .networks
             .iter()
+            // The service holds a stable address, not its task.
             .filter(|held| !held.stable)
             .map(|held| address(held.network, held.address.addr()))
             .collect(),
@@ -207,6 +208,7 @@ impl Claims {
                 before.filter(overlaps).map(|(_, holder)| holder)
             }
             Claim::Route { host, path } => self.routes.get(host, path),
+            // Several objects can hold conflicting ports, so `key` must not hide the others.
             Claim::Port(port) => return self.port(port).find(|holder| *holder != key),
         }
         .filter(|holder| *holder != key)
@@ -224,7 +226,9 @@ impl Claims {
                 self.addresses.insert((network, address), key);
             }
             Claim::Route { host, path } => self.routes.insert(&host, &path, key),
-            Claim::Range(range) => drop(self.ranges.insert(range.network(), (range, key))),
+            Claim::Range(range) => {
+                self.ranges.insert(range.network(), (range, key));
+            }
             Claim::Port(port) => {
                 let ports = self.ports.entry(port_bucket(&port)).or_default();
                 ports.push((*port, key));
@@ -250,7 +254,9 @@ impl Claims {
                 self.addresses.remove(&(*network, *address));
             }
             Claim::Route { host, path } => self.routes.remove(host, path),
-            Claim::Range(range) => drop(self.ranges.remove(&range.network())),
+            Claim::Range(range) => {
+                self.ranges.remove(&range.network());
+            }
             Claim::Port(port) => {
                 let bucket = port_bucket(port);
                 if let Some(ports) = self.ports.get_mut(&bucket) {

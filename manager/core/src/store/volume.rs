@@ -156,6 +156,7 @@ impl Volume {
         self.copy_id_after(existing.map_or(0, |copy| copy_id::generation(&copy.copy_id)), context)
     }
 
+    /// Returns a new identity that is newer than `generation` and than the current copy.
     fn copy_id_after(&self, generation: u64, context: &mut Context<'_>) -> String {
         // The clock orders this copy after copies that a restored cluster does not know about.
         let now = context.now.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
@@ -185,6 +186,7 @@ impl Volume {
         if self.backup.history.is_empty() { &self.copy_id } else { &self.backup.history }
     }
 
+    /// Unsets the volume's node, and lists the current copy and its standby as stale.
     fn retire_copy(&mut self) {
         self.backup.history = String::new();
         self.backup.restored = false;
@@ -255,8 +257,10 @@ impl Volume {
 
     /// Returns the name that no other record may have, which also selects the record in commands.
     pub(crate) fn unique_name(&self) -> String {
+        if !self.per_node && !self.is_path() {
+            return self.name.clone();
+        }
         match self.node {
-            _ if !self.per_node && !self.is_path() => self.name.clone(),
             Some(node) => format!("{}@{node}", self.name),
             None => self.id.to_string(),
         }

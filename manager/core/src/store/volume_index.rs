@@ -17,9 +17,11 @@ pub(super) struct VolumeIndex {
     by_node: OrdMap<NodeId, OrdSet<VolumeId>>,
     by_service: OrdMap<String, OrdSet<VolumeId>>,
     tasks: OrdMap<VolumeId, OrdSet<TaskId>>,
+    /// Nodes by the volume names and host paths that they have reported.
     copies: OrdMap<String, OrdSet<NodeId>>,
     /// Nodes by the IDs that their hosts had before.
     successors: OrdMap<String, OrdSet<NodeId>>,
+    /// Nodes that have not reported their volumes since the cluster was restored.
     outdated: OrdSet<NodeId>,
     /// Volumes with a running operation.
     busy: OrdSet<VolumeId>,
@@ -31,65 +33,82 @@ pub(super) struct VolumeIndex {
     mirror_sizes: OrdMap<String, OrdSet<(u64, StackId)>>,
 }
 
+/// What to do with the index entries of an object.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Edit {
+    Add,
+    Remove,
+}
+
 impl VolumeIndex {
     /// Replaces the entries for `old` with the entries for `new`.
     pub(super) fn update(&mut self, old: Option<&Object>, new: Option<&Object>) {
-        old.into_iter().for_each(|old| self.set_entries(old, new, false));
-        new.into_iter().for_each(|new| self.set_entries(new, old, true));
+        if let Some(old) = old {
+            self.set_entries(old, new, Edit::Remove);
+        }
+        if let Some(new) = new {
+            self.set_entries(new, old, Edit::Add);
+        }
     }
 
     /// Adds or removes an object's entries. `other` is its version before or after the change.
-    fn set_entries(&mut self, object: &Object, other: Option<&Object>, add: bool) {
+    fn set_entries(&mut self, object: &Object, other: Option<&Object>, edit: Edit) {
         match object {
-            Object::Volume(volume) => self.set_volume_entries(volume, add),
+            Object::Volume(volume) => self.set_volume_entries(volume, edit),
             Object::Stack(stack) => {
                 let volumes = stack.spec.volumes.iter().enumerate();
                 for (at, volume) in volumes.filter(|(_, volume)| volume.backup.is_some()) {
-                    set(&mut self.policies, &PathBuf::from(&volume.name), (stack.id, at), add);
+                    set(&mut self.policies, &PathBuf::from(&volume.name), (stack.id, at), edit);
                 }
                 for volume in stack.spec.volumes.iter().filter(|volume| volume.mirror_bytes > 0) {
-                    set(&mut self.mirror_sizes, &volume.name, (volume.mirror_bytes, stack.id), add);
+                    set(
+                        &mut self.mirror_sizes,
+                        &volume.name,
+                        (volume.mirror_bytes, stack.id),
+                        edit,
+                    );
                 }
             }
             Object::Task(task) if task.holds_resources() => {
-                task.volumes().for_each(|volume| set(&mut self.tasks, &volume, task.id, add));
+                task.volumes().for_each(|volume| set(&mut self.tasks, &volume, task.id, edit));
             }
-            Object::Node(node) => self.set_node_entries(node, other, add),
+            Object::Node(node) => self.set_node_entries(node, other, edit),
             _ => {}
         }
     }
 
-    fn set_volume_entries(&mut self, volume: &Volume, add: bool) {
-        set(&mut self.by_name, &volume.name, volume.id, add);
-        volume.nodes().for_each(|node| set(&mut self.by_node, &node, volume.id, add));
+    fn set_volume_entries(&mut self, volume: &Volume, edit: Edit) {
+        set(&mut self.by_name, &volume.name, volume.id, edit);
+        volume.nodes().for_each(|node| set(&mut self.by_node, &node, volume.id, edit));
         for user in &volume.users {
-            set(&mut self.by_service, &user.service, volume.id, add);
+            set(&mut self.by_service, &user.service, volume.id, edit);
         }
 
-        match add && volume.running_operation().is_some() {
+        match edit == Edit::Add && volume.running_operation().is_some() {
             true => self.busy.insert(volume.id),
             false => self.busy.remove(&volume.id),
         };
         let is_mirrored = volume.mirror.is_some() || volume.mirror_bytes > 0;
-        match add && is_mirrored {
+        match edit == Edit::Add && is_mirrored {
             true => self.mirrored.insert(volume.id),
             false => self.mirrored.remove(&volume.id),
         };
     }
 
-    fn set_node_entries(&mut self, node: &Node, other: Option<&Object>, add: bool) {
+    fn set_node_entries(&mut self, node: &Node, other: Option<&Object>, edit: Edit) {
+        // A copy that both versions of the node report keeps its entry.
         let is_in_both = |name: &str| match other {
             Some(Object::Node(other)) => other.description.volumes.contains_key(name),
             _ => false,
         };
         for name in node.description.volumes.keys().filter(|name| !is_in_both(name)) {
-            set(&mut self.copies, name, node.id, add);
+            set(&mut self.copies, name, node.id, edit);
         }
 
         for former in &node.spec.former_ids {
-            set(&mut self.successors, former, node.id, add);
+            set(&mut self.successors, former, node.id, edit);
         }
-        match add && node.description.volumes_outdated {
+        match edit == Edit::Add && node.description.volumes_outdated {
             true => self.outdated.insert(node.id),
             false => self.outdated.remove(&node.id),
         };
@@ -100,9 +119,9 @@ fn set<K: Ord + Clone, V: Ord + Clone>(
     index: &mut OrdMap<K, OrdSet<V>>,
     key: &K,
     value: V,
-    add: bool,
+    edit: Edit,
 ) {
-    if add {
+    if edit == Edit::Add {
         index.entry(key.clone()).or_default().insert(value);
     } else if let Some(values) = index.get_mut(key) {
         values.remove(&value);

@@ -99,9 +99,10 @@ pub struct Busy {
 }
 
 impl Volume {
-    /// Returns the record without an operation, for a change that must not overlap with one. The
-    /// operator may give up a committed copy that its node cannot put in place.
-    pub(crate) fn idle(&self, store: &Store) -> Result<Self, Busy> {
+    /// Checks that no operation is running, before a change that must not overlap with one. A stuck
+    /// operation does not count: the operator may give up a committed copy that its node cannot put
+    /// in place.
+    pub(crate) fn check_idle(&self, store: &Store) -> Result<(), Busy> {
         let is_stuck = |operation: &VolumeOperation| {
             operation.phase() == VolumePhase::Committed
                 && (!operation.error.is_empty()
@@ -109,8 +110,19 @@ impl Volume {
         };
         match self.running_operation().filter(|operation| !is_stuck(operation)) {
             Some(running) => Err(Busy { name: self.name.clone(), kind: running.kind() }),
-            None => Ok(Self { operation: None, ..self.clone() }),
+            None => Ok(()),
         }
+    }
+
+    /// Returns a copy of the record without its operation, or fails as [`Self::check_idle`] does.
+    pub(crate) fn clone_without_operation(&self, store: &Store) -> Result<Self, Busy> {
+        self.check_idle(store)?;
+        Ok(Self { operation: None, ..self.clone() })
+    }
+
+    /// Calls [`Self::clone_without_operation`].
+    pub(crate) fn idle(&self, store: &Store) -> Result<Self, Busy> {
+        self.clone_without_operation(store)
     }
 }
 
@@ -131,8 +143,9 @@ fn find_or_create(
     }
 }
 
-/// Lists the copies on other nodes as stale. For a host path, they may be other services' data.
-fn reject_other_copies(store: &Store, volume: &mut Volume) {
+/// Lists the copies on other nodes as stale. The same host path or per-node volume on another node
+/// may hold unrelated data, so such a copy counts only if it descends from this record.
+fn mark_other_copies_stale(store: &Store, volume: &mut Volume) {
     let name = volume.name.clone();
     for (node, copy) in store.copies(&name) {
         let is_related = (!volume.is_path() && !volume.per_node)
@@ -157,7 +170,8 @@ pub fn adopt(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<Volume, VolumeError> {
-    let mut volume = find_for_adoption(store, text, node, context)?.idle(store)?;
+    let mut volume =
+        find_for_adoption(store, text, node, context)?.clone_without_operation(store)?;
     if mirror_copy::is_member(&volume, node) {
         return mirror_copy::adopt(store, volume, node, context, changes);
     }
@@ -177,12 +191,12 @@ pub fn adopt(
     }
 
     if !is_current_copy(&volume, node) {
-        let mirror = mirror_copy::adopted(store, &volume, node, context)?;
+        let mirror = mirror_copy::mirror_for_adoption(store, &volume, node, context)?;
         volume.relocate(node, volume.next_copy_id(node, context), VolumeState::Adopting);
         volume.mirror = mirror;
     }
 
-    reject_other_copies(store, &mut volume);
+    mark_other_copies_stale(store, &mut volume);
     changes.put(context, volume.clone());
     Ok(volume)
 }
@@ -227,7 +241,7 @@ pub fn reset(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<Volume, VolumeError> {
-    let mut volume = find_or_create(store, text, context)?.idle(store)?;
+    let mut volume = find_or_create(store, text, context)?.clone_without_operation(store)?;
     // A path that was deleted on a running node can be created there again.
     let stays = |node: &&Arc<Node>| {
         volume.per_node || (volume.is_path() && node.status.state() == NodeState::Ready)
@@ -237,7 +251,7 @@ pub fn reset(
         None => volume.detach(VolumeState::Reset, context),
     }
 
-    reject_other_copies(store, &mut volume);
+    mark_other_copies_stale(store, &mut volume);
     changes.put(context, volume.clone());
     Ok(volume)
 }
@@ -250,7 +264,7 @@ pub fn reset(
 /// Returns an error if the volume is unknown or a service mounts it.
 pub fn remove(store: &Store, text: &str, changes: &mut Changes) -> Result<Volume, VolumeError> {
     let volume = lookup::volume(store, text)?;
-    volume.idle(store)?;
+    volume.check_idle(store)?;
 
     let services: Vec<String> = volume.services().map(str::to_owned).collect();
     // No task waits for a global service's volume on a removed node.

@@ -22,11 +22,15 @@ use crate::store::{Changes, Object, Service, Store, Volume};
 /// Where the data of a name is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Location {
+    /// On storage that several nodes can reach.
     Shared,
+    /// In a project's directory on this node.
     Project(NodeId),
+    /// In a global service's host path on this node.
     PerNode(NodeId),
 }
 
+/// The services that mount some data, each with its mount.
 type Users<'a> = Vec<(&'a Service, &'a Mount)>;
 
 /// Returns the records as they should be, and deletes those that are of no further use.
@@ -39,7 +43,7 @@ pub(super) fn records(
     let mut records = BTreeMap::new();
     let mut names = BTreeSet::new();
     for ((name, location), users) in unclaimed_data(store) {
-        let Some(mut volume) = describe(store, &name, location, &users) else { continue };
+        let Some(mut volume) = build_record(store, &name, location, &users) else { continue };
         if !names.insert(volume.unique_name()) {
             continue;
         }
@@ -73,6 +77,7 @@ pub(super) fn records(
     records.into_values().collect()
 }
 
+/// Returns the data that services mount but no task claims, by name and location.
 fn unclaimed_data(store: &Store) -> BTreeMap<(String, Location), Users<'_>> {
     let mut data: BTreeMap<_, Users<'_>> = BTreeMap::new();
     let mut sources = WrittenSources::default();
@@ -96,15 +101,13 @@ fn locations(
     name: &str,
     written: &impl Deref<Target = SlotSources>,
 ) -> BTreeSet<Location> {
+    if name.is_empty() || is_system_path(name) || mounts::has_slot_template(service, mount) {
+        return BTreeSet::new();
+    }
+
     let is_written =
         || written.overlapping(name).iter().any(|outer| Path::new(name).starts_with(outer));
     let location = match mount.r#type() {
-        _ if name.is_empty()
-            || is_system_path(name)
-            || mounts::has_slot_template(service, mount) =>
-        {
-            None
-        }
         MountType::Volume => is_network_volume(store, mount, name).then_some(Location::Shared),
         MountType::Bind if mount.shared_storage => Some(Location::Shared),
         MountType::Bind if !mount.node_id.is_empty() && !is_written() => {
@@ -137,10 +140,11 @@ fn is_network_volume(store: &Store, mount: &Mount, name: &str) -> bool {
 fn project_node(store: &Store, service: &Service, mount: &Mount, name: &str) -> Option<NodeId> {
     let host = store.host(&mount.node_id).map(|node| node.id);
     let recorded = || {
-        let own = store.volumes_named(name);
-        let own =
-            own.filter_map(|volume| Some((volume.user(&service.spec.name)?.former, volume.node?)));
-        own.min().map(|(_, node)| node)
+        let users = store
+            .volumes_named(name)
+            .filter_map(|volume| Some((volume.user(&service.spec.name)?.former, volume.node?)));
+        // A record that the service still uses sorts before one that it used formerly.
+        users.min().map(|(_, node)| node)
     };
     host.filter(|node| is_ready(store, *node)).or_else(recorded).or(host)
 }
@@ -159,7 +163,12 @@ fn task_nodes(store: &Store, service: &Service) -> impl Iterator<Item = (NodeId,
 
 /// Returns the record of some data, which has no copy ID if it is new. Returns `None` if no node is
 /// known to reach the data, or if it has a record that tasks claim.
-fn describe(store: &Store, name: &str, location: Location, users: &Users<'_>) -> Option<Volume> {
+fn build_record(
+    store: &Store,
+    name: &str,
+    location: Location,
+    users: &Users<'_>,
+) -> Option<Volume> {
     let (old, node) = match location {
         Location::Project(node) | Location::PerNode(node) => (store.volume_on(name, node), node),
         Location::Shared => locate_shared(store, name, users)?,

@@ -73,6 +73,7 @@ pub(crate) fn wait_reason(store: &Store, volume: &Volume) -> Option<String> {
     let primary = &volume.node_name;
     let standby = standby_name(mirror);
     let stall = || format!("the disk of {primary} has stalled");
+    // The first matching arm wins. Arms that return directly need no action from an operator.
     let outage = match (mirror.state(), last_report.filter(|_| is_ready)) {
         _ if mirror.restored => after_restore(store, volume, mirror),
         (MirrorState::FailingOver, _) if is_stalled => {
@@ -188,10 +189,10 @@ fn interrupted(
 
     let has_position =
         |report: &MirrorReport| report.epoch == mirror.epoch && report.position.is_some();
+    if node.status.state() != NodeState::Ready {
+        return Outage::new(cause, format!("bring back {standby}"));
+    }
     match node.status.mirrors.get(&mirror.id) {
-        _ if node.status.state() != NodeState::Ready => {
-            Outage::new(cause, format!("bring back {standby}"))
-        }
         Some(other) if has_position(report) && has_position(other) => {
             Outage::without_remedy(format!(
                 "the copies on {primary} and {standby} were interrupted, and neither is known to \

@@ -32,6 +32,7 @@ pub(super) fn is_member(volume: &Volume, node: &Node) -> bool {
         && has_same_device
 }
 
+/// Returns what `node` reports about the volume's mirror, if the node is ready.
 fn report<'a>(volume: &Volume, node: &'a Node) -> Option<&'a MirrorReport> {
     let report = node.status.mirrors.get(&volume.mirror.as_ref()?.id);
     report.filter(|_| node.status.state() == NodeState::Ready)
@@ -86,19 +87,32 @@ fn reported_device<'a>(store: &Store, volume: &Volume, node: &'a Node) -> Option
     (device.id.parse::<VolumeId>().is_ok() && !is_taken).then_some(device)
 }
 
-/// Returns the mirror with which the copy on `node` runs alone, if that copy is on a device.
-pub(super) fn adopted(
+/// Checks that the copy on `node` can be adopted, and returns the mirror with which it then runs
+/// alone. Returns `None` if the copy is not on a replicated block device.
+pub(super) fn mirror_for_adoption(
     store: &Store,
     volume: &Volume,
     node: &Node,
     context: &mut Context<'_>,
 ) -> Result<Option<VolumeMirror>, VolumeError> {
-    let own = volume.mirror.as_ref().filter(|_| is_member(volume, node));
-    let Some(device) = own.or_else(|| reported_device(store, volume, node)) else {
+    let recorded = volume.mirror.as_ref().filter(|_| is_member(volume, node));
+    let Some(device) = recorded.or_else(|| reported_device(store, volume, node)) else {
         return Ok(None);
     };
-    let report = node.status.mirrors.get(&device.id);
 
+    check_usable(volume, node, device, recorded.is_some())?;
+    Ok(Some(standalone_mirror(volume, node, device, context)))
+}
+
+/// Checks that `node` can serve its copy on `device`. `is_recorded` says whether the device comes
+/// from the volume's record, rather than only from the node's report.
+fn check_usable(
+    volume: &Volume,
+    node: &Node,
+    device: &VolumeMirror,
+    is_recorded: bool,
+) -> Result<(), VolumeError> {
+    let report = node.status.mirrors.get(&device.id);
     let unusable = |reason| {
         Err(VolumeError::Unusable {
             name: volume.name.clone(),
@@ -121,25 +135,42 @@ pub(super) fn adopted(
         return unusable("the copy is incomplete");
     }
     // A node attaches nothing for a restored record.
-    if own.is_some() && !report.is_some_and(|report| report.is_attached() || device.restored) {
+    let can_attach = report.is_some_and(|report| report.is_attached() || device.restored);
+    if is_recorded && !can_attach {
         return unusable("the node cannot attach the copy");
     }
+    Ok(())
+}
+
+/// Builds the mirror in which the copy on `node` is the primary and has no standby.
+fn standalone_mirror(
+    volume: &Volume,
+    node: &Node,
+    device: &VolumeMirror,
+    context: &mut Context<'_>,
+) -> VolumeMirror {
+    let report = node.status.mirrors.get(&device.id);
 
     // The clock orders this epoch after those that only an absent node knows.
     let now = context.now.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
-    let known = device.epoch.max(report.map_or(0, |report| report.epoch)).min(MAX_EPOCH);
-    Ok(Some(VolumeMirror {
+    let known_epoch = device.epoch.max(report.map_or(0, |report| report.epoch)).min(MAX_EPOCH);
+
+    // With a random count that no copy has seen, the next standby starts from nothing. 0 means that
+    // the mirror never had a standby, so the top bit is cleared to keep increments from wrapping.
+    let random_31_bits = context.bits() as u32 >> 1;
+    let standby_count = random_31_bits.max(1);
+
+    VolumeMirror {
         id: device.id.clone(),
         state: MirrorState::Standalone.into(),
-        epoch: (known + 1).max(u64::try_from(now).unwrap_or(0)).max(MIN_ADOPTED_EPOCH),
+        epoch: (known_epoch + 1).max(u64::try_from(now).unwrap_or(0)).max(MIN_ADOPTED_EPOCH),
         size_bytes: device.size_bytes.max(report.map_or(0, |report| report.size_bytes)),
-        // With a count that no copy has seen, the next standby starts from nothing.
-        standby_count: (context.bits() as u32 >> 1).max(1),
+        standby_count,
         forced: true,
         degraded_at: volume.standby().map(|_| context.stamp()),
         reason: format!("an operator adopted the copy on {}", node.spec.name),
         ..VolumeMirror::default()
-    }))
+    }
 }
 
 /// Returns `volume` and the volumes that are used with it, unless `node` already serves them.
@@ -179,8 +210,8 @@ pub(super) fn adopt(
     }
 
     for old in affected(store, &volume, node) {
-        let mut new = old.idle(store)?;
-        let mirror = adopted(store, &old, node, context)?;
+        let mut new = old.clone_without_operation(store)?;
+        let mirror = mirror_for_adoption(store, &old, node, context)?;
         // A new identity supersedes the other copy, even if that has been promoted meanwhile.
         new.relocate(node, old.next_copy_id(node, context), VolumeState::Adopting);
         new.mirror = mirror;
@@ -224,18 +255,7 @@ pub fn check_adoption(store: &Store, text: &str, node: &Node) -> Result<(), Volu
         return Ok(());
     }
 
-    let lack = match mirror.degraded_at.filter(|_| !is_primary && !mirror.restored) {
-        _ if is_reverted => "is known to be old: its disk has gone back to an earlier state, as \
-            after restoring a snapshot, and may lack writes"
-            .to_owned(),
-        _ if !is_member(volume, node) => "is stale, and lacks the later writes".to_owned(),
-        Some(mut at) => {
-            at.nanos = 0;
-            format!("lacks the writes since about {at}")
-        }
-        None => "may lack acknowledged writes".to_owned(),
-    };
-
+    let lack = describe_lack(volume, mirror, node, is_reverted);
     let loss = format!("the copy of {} on {} {lack}", names.join(", "), node.spec.name);
     Err(VolumeError::Loss(match other {
         Some(other) => format!(
@@ -244,6 +264,28 @@ pub fn check_adoption(store: &Store, text: &str, node: &Node) -> Result<(), Volu
         ),
         None => loss,
     }))
+}
+
+/// Describes which writes the copy on `node` lacks, as a predicate such as "is stale".
+fn describe_lack(volume: &Volume, mirror: &VolumeMirror, node: &Node, is_reverted: bool) -> String {
+    if is_reverted {
+        let text = "is known to be old: its disk has gone back to an earlier state, as after \
+                    restoring a snapshot, and may lack writes";
+        return text.to_owned();
+    }
+    if !is_member(volume, node) {
+        return "is stale, and lacks the later writes".to_owned();
+    }
+
+    let is_primary = volume.node == Some(node.id);
+    if let Some(mut since) = mirror.degraded_at
+        && !is_primary
+        && !mirror.restored
+    {
+        since.nanos = 0;
+        return format!("lacks the writes since about {since}");
+    }
+    "may lack acknowledged writes".to_owned()
 }
 
 /// Describes what choosing the copy on `node` does to the differing copy on `other`.

@@ -69,10 +69,10 @@ impl Requirement {
         let node = store.node(*self.only.as_ref()?.first()?)?;
         let record = store.volume(self.record?).filter(|record| !record.is_unwritten())?;
         let name = &self.name;
+        if node.is_shutting_down() {
+            return Some("the host was shut down, and the task returns with it".to_owned());
+        }
         Some(match node.status.state() {
-            _ if node.is_shutting_down() => {
-                "the host was shut down, and the task returns with it".to_owned()
-            }
             NodeState::Ready if record.storage.backup_only => return None,
             NodeState::Ready if record.is_path() => {
                 format!("to run elsewhere, copy it and run \"ctl volume adopt {name} --node NODE\"")
@@ -182,6 +182,7 @@ impl Request<'_> {
         })
     }
 
+    /// Returns the mount's requirement before any node is ruled out.
     fn unrestricted(&self, mount: &Mount) -> Option<Requirement> {
         let is_tracked = mount.is_node_local();
         let is_separate = is_tracked

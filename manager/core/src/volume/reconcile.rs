@@ -190,10 +190,12 @@ fn observe_current_copy(store: &Store, volume: &mut Volume) {
 
 /// Records when the previous copy was superseded, which is when the current copy was created.
 fn date_stale_copies(volume: &mut Volume) {
+    // A generation is normally the creation time in milliseconds.
     let seconds = (copy_id::generation(&volume.copy_id) / 1000).cast_signed();
-    let own = volume.stale_copies.iter_mut();
-    let own = own.filter(|stale| copy_id::supersedes(&volume.copy_id, &stale.copy_id));
-    if let Some(previous) = own.max_by_key(|stale| copy_id::generation(&stale.copy_id)) {
+    let superseded = volume.stale_copies.iter_mut();
+    let superseded =
+        superseded.filter(|stale| copy_id::supersedes(&volume.copy_id, &stale.copy_id));
+    if let Some(previous) = superseded.max_by_key(|stale| copy_id::generation(&stale.copy_id)) {
         // A node can inflate the generation.
         let seconds = seconds.min(volume.meta.updated_at.seconds);
         previous.superseded_at.get_or_insert(Timestamp { seconds, nanos: 0 });

@@ -54,7 +54,7 @@ pub(crate) fn reconcile(store: &Store, context: &mut Context<'_>, changes: &mut 
 }
 
 /// Returns whether an operation that has not committed has finished its phase, or why it must be
-/// abandoned.
+/// abandoned. Stops the users of the volumes if the phase requires that.
 pub(super) fn poll(
     store: &Store,
     volumes: &[Arc<Volume>],
@@ -77,12 +77,17 @@ pub(super) fn poll(
         return Ok(false);
     }
 
-    if operation.holds_volume() && !stop_users(store, volumes, operation, context, changes) {
-        return Ok(false);
+    if operation.holds_volume() {
+        let have_users_stopped = stop_users(store, volumes, operation, context, changes);
+        if !have_users_stopped {
+            return Ok(false);
+        }
     }
-    let has_no_step =
+    // A source node that is not ready cannot run its step of the `Stopping` phase.
+    let skips_step =
         operation.phase() == Stopping && ready_node(store, &operation.source_node_id).is_none();
-    if operation.acting_node().is_some() && !has_no_step {
+    let awaits_step = operation.acting_node().is_some() && !skips_step;
+    if awaits_step {
         return Ok(false);
     }
 

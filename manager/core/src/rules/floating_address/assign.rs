@@ -99,10 +99,13 @@ pub fn reconcile(
 
         let successor = successor(store, old, &addresses, contact);
         let new = &mut addresses[index];
-        new.unverified &= holder_state(store, old) != Some(AddressState::Held);
+        if holder_state(store, old) == Some(AddressState::Held) {
+            new.unverified = false;
+        }
         if let Some(node) = successor {
             new.node_id = node.to_string();
-            new.moves += u64::from(old.generation != 0 && old.node_id != new.node_id);
+            let is_move = old.generation != 0 && old.node_id != new.node_id;
+            new.moves += u64::from(is_move);
             // The time keeps generations increasing across a removal or a restore.
             let millis = context.now.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
             new.generation = (old.generation + 1).max(millis as u64);
@@ -115,6 +118,8 @@ pub fn reconcile(
     }
 }
 
+/// Returns the node that should take over `address`, if one is fitter than its holder. `others`
+/// holds all addresses, including the moves of this pass.
 fn successor(
     store: &Store,
     address: &FloatingAddress,
@@ -144,7 +149,7 @@ fn successor(
     let is_ipv6 = |floating: &FloatingAddress| floating.address.contains(':');
     let ranks = responsive.map(|node| {
         let id = node.id.to_string();
-        let lacks_it =
+        let lacks_address =
             report(node, address).is_none_or(|report| report.state() != AddressState::Held);
         let conflicts =
             node.status.port_conflicts.iter().filter(|conflict| !conflict.loopback).count();
@@ -152,7 +157,7 @@ fn successor(
             .iter()
             .filter(|other| other.node_id == id && is_ipv6(other) == is_ipv6(address))
             .count();
-        (fitness(store, node, address), lacks_it, conflicts, load, &node.spec.name, node.id)
+        (fitness(store, node, address), lacks_address, conflicts, load, &node.spec.name, node.id)
     });
     ranks.min().filter(|(fitness, ..)| *fitness < current).map(|(.., id)| id)
 }

@@ -150,14 +150,16 @@ fn sources(store: &Store) -> BTreeMap<&str, Attempt> {
 
     for (host, (source, owner)) in routed {
         let is_acme = source.tls() == RouteTls::Acme;
-        if !is_acme || !dns::wildcard::is_used_by(store, host, owner) {
+        let uses_shared_wildcard = is_acme && dns::wildcard::is_used_by(store, host, owner);
+        if !uses_shared_wildcard {
             let provider = dns::provider_for(store, host, owner).filter(|_| is_acme);
             let dns_provider = provider.map(|provider| provider.name.clone());
             sources.insert(host, Attempt::new(host, source, dns_provider));
         }
     }
 
-    // A deploy and a new domain may have passed their checks at the same time.
+    // No route may get a certificate for the dashboard's domain. Such a route can exist if a deploy
+    // and a new domain passed their checks at the same time.
     sources.retain(|host, _| dashboard::matched_by(store, host).is_none());
     for domain in dashboard::domains(store) {
         let attempt = match domain.tls() {
@@ -211,11 +213,15 @@ pub fn reconcile(store: &Store, context: &mut Context<'_>, changes: &mut Changes
     let mut due = Vec::new();
     let mut deadlines = Vec::new();
     let has_room = |changes: &Changes| changes.as_slice().len() < MAX_BATCH_SIZE;
+    // Delete or retire the records whose host no longer needs a certificate.
     for old in
         store.certificates().filter(|record| !sources.contains_key(record.status.host.as_str()))
     {
+        if !has_room(changes) {
+            break;
+        }
         match retained_until(old).filter(|until| *until > context.now) {
-            _ if !has_room(changes) => break,
+            // A record stays until its DNS challenges have been cleaned up.
             None if old.dns_challenges.is_empty() => {
                 changes.delete(&Object::Certificate(Arc::clone(old)));
             }
@@ -227,12 +233,14 @@ pub fn reconcile(store: &Store, context: &mut Context<'_>, changes: &mut Changes
         }
     }
 
+    // Find the due attempts, and give each remaining host a record that is in use.
     for attempt in sources.into_values() {
         match attempt.record(store) {
             Some(old) if !old.unused => match old.status.next_attempt.as_ref().map(system_time) {
                 Some(at) if at <= context.now => due.push((at, attempt)),
                 at => deadlines.extend(at),
             },
+            // The batch is full; the next call writes this record.
             _ if !has_room(changes) => {}
             Some(old) => changes.update(context, Certificate { unused: false, ..old.clone() }),
             None => {
@@ -389,8 +397,10 @@ fn install(record: &mut Certificate, issued: &IssuedCertificate, now: SystemTime
     status.not_after = Some(timestamp(issued.not_after));
     let lifetime = issued.not_after.duration_since(now).unwrap_or_default();
     if status.tls() != RouteTls::Secret {
+        // Renew after two thirds of the remaining lifetime.
         return (lifetime / 3 * 2).max(MIN_RETRY_DELAY);
     }
+    // Only the user can renew a certificate from a secret, so warn before it expires.
     if lifetime > EXPIRY_WARNING {
         return lifetime - EXPIRY_WARNING;
     }

@@ -122,7 +122,8 @@ pub fn next_status(store: &Store) -> Option<RouteStatus> {
 fn describe(store: &Store, domain: &DashboardDomain) -> RouteStatus {
     let route = route(domain);
     let settings = settings(store);
-    let failure = health::blocked(store, settings.ports()[1]).unwrap_or_default();
+    let [_, https_port] = settings.ports();
+    let failure = health::blocked(store, https_port).unwrap_or_default();
     RouteStatus {
         url: route.url(&settings),
         route: Some(route),
@@ -156,9 +157,9 @@ pub fn set(
     };
     let new = requested_domain(store, request, covers, context)?;
 
-    if record(store, host).is_some_and(|record| !record.unused && record.status.failures > 0)
-        && domains(store).any(|known| Some(known) == new.as_ref())
-    {
+    let has_failed_order =
+        record(store, host).is_some_and(|record| !record.unused && record.status.failures > 0);
+    if has_failed_order && domains(store).any(|known| Some(known) == new.as_ref()) {
         certificates::renew_now(store, host, context, changes)?;
     }
     if new.as_ref() == next(store).or(old) {
@@ -169,7 +170,9 @@ pub fn set(
     // The domain reaches the nodes as a part of the settings.
     ingress.settings.get_or_insert_default();
     ingress.shared_hosts.retain(|shared| shared.host != host);
-    if new.is_some() && key_pair(store).is_some() && old.is_some_and(|old| old.host != host) {
+    let replaces_working_domain =
+        new.is_some() && key_pair(store).is_some() && old.is_some_and(|old| old.host != host);
+    if replaces_working_domain {
         ingress.next_dashboard = new;
     } else {
         activate(&mut cluster, new);
@@ -219,16 +222,18 @@ pub(super) fn activate_next(store: &Store, context: &Context<'_>, changes: &mut 
     }
 }
 
+/// Makes `new` the current domain, or removes the domain if it is `None`.
 fn activate(cluster: &mut Cluster, new: Option<DashboardDomain>) {
     let state = &mut cluster.state;
     let ingress = state.ingress.get_or_insert_default();
-    // Links follow the domain, unless the URL only gives it another port.
-    let is_linked = |domain: &DashboardDomain| {
+    // A new domain replaces the configured URL, unless that URL is the domain with another port.
+    // Such a URL is cleared when its domain is removed.
+    let is_in_url = |domain: &DashboardDomain| {
         state.dashboard_url.starts_with(&format!("https://{}:", domain.host))
     };
     let is_outdated = match (ingress.dashboard.as_ref(), &new) {
-        (old, Some(new)) => old.is_none_or(|old| old.host != new.host) && !is_linked(new),
-        (old, None) => old.is_some_and(is_linked),
+        (old, Some(new)) => old.is_none_or(|old| old.host != new.host) && !is_in_url(new),
+        (old, None) => old.is_some_and(is_in_url),
     };
     if is_outdated {
         state.dashboard_url.clear();

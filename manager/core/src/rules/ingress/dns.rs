@@ -96,6 +96,7 @@ fn zone_len(provider: &DnsProvider, name: &str) -> Option<usize> {
     provider.zones.iter().filter(contains).map(String::len).max()
 }
 
+/// Returns whether `owner`, a stack or a service outside a stack, may use the provider.
 fn admits(provider: &DnsProvider, owner: &str) -> bool {
     provider.stacks.is_empty() || provider.stacks.iter().any(|pattern| matches(pattern, owner))
 }
@@ -119,9 +120,10 @@ pub fn any_provider_for<'a>(store: &'a Store, host: &str) -> Option<&'a DnsProvi
     closest(accounts(store), host).first().copied()
 }
 
-/// Returns the account that writes the record `name`, to which a CNAME record may have led from a
-/// zone of `own`. Returns `None` if the name is in a zone that excludes stacks that `own` admits,
-/// because their users may control that CNAME record.
+/// Returns the account that writes the TXT record `name` of a challenge for the account `own`. A
+/// CNAME record may have redirected the challenge to another provider's zone. Returns `None` if
+/// that provider excludes a stack that `own` admits, because the stack's users may control the
+/// CNAME record.
 #[must_use]
 pub fn writer<'a>(store: &'a Store, own: &'a DnsAccount, name: &str) -> Option<&'a DnsAccount> {
     let origin = own.provider.as_ref()?;
@@ -202,6 +204,7 @@ pub fn requested(store: &Store, request: &SetDnsProviderRequest) -> Result<DnsAc
     match (account(store, &name), request.replace) {
         (Some(_), false) => return Err(DnsError::Exists(name)),
         (None, true) => return Err(DnsError::NotFound(name)),
+        // An update without credentials keeps the stored ones, but only for the same server.
         (Some(old), true) if new.credentials.is_empty() && !old.credentials.is_empty() => {
             if !has_same_endpoint(old, &new) {
                 return Err(DnsError::CredentialsNeeded);
@@ -262,6 +265,8 @@ pub fn remove(
     replace(store, (name, None), force, context, changes)
 }
 
+/// Records that `new` replaces the named provider, or removes the provider if it is `None`. Unless
+/// `force` is set, fails if a host would lose its provider.
 fn replace(
     store: &Store,
     (name, new): (&str, Option<DnsAccount>),

@@ -142,8 +142,11 @@ pub(super) fn outage(
     let url = route.auth_url()?;
     let target = route.forward_auth.as_ref()?.target()?;
 
+    if service.is_stopped() {
+        return None;
+    }
+
     let (reason, next_step) = match store.auth_service(service, route) {
-        _ if service.is_stopped() => return None,
         None => (
             format!("the auth service {} does not exist", url.host),
             "Deploy it, or correct the URL in `forward_auth`.".to_owned(),

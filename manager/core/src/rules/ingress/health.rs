@@ -96,6 +96,7 @@ impl<'a> Reports<'a> {
         for node in edge::nodes(store).filter(|node| node.status.state() != NodeState::Down) {
             for new in node.status.warnings.iter().flat_map(|all| &all.failing_routes) {
                 let old = routes.entry((&*new.host, &*new.path)).or_insert((new, &**node));
+                // Prefer a recent report, and then the failure with the lower number.
                 if (!new.recent, new.failure) < (!old.0.recent, old.0.failure) {
                     *old = (new, &**node);
                 }
@@ -113,8 +114,11 @@ impl<'a> Reports<'a> {
         let port = route.target_port()?;
         let mut closed = ready_tasks(self.store, service)
             .map(|task| port_of(task, route).filter(|port| !port.open));
-        // The proxy tries the other tasks if one refuses a connection.
-        if let Some(port) = closed.next()?.filter(|_| closed.all(|port| port.is_some())) {
+        let first_closed = closed.next()?;
+        // The proxy tries the other tasks if one refuses a connection, so all must refuse.
+        if let Some(port) = first_closed
+            && closed.all(|port| port.is_some())
+        {
             return Some(refused(&service.spec.name, port));
         }
 

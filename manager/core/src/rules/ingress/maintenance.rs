@@ -61,10 +61,13 @@ pub fn set(
     }
 
     let hosts: BTreeSet<&str> = routes(store, stack).map(|route| route.host.as_str()).collect();
+    // An entry without a host applies to the whole stack, and a request without a host replaces all
+    // entries. Otherwise, drop this host's entry and those of hosts that are no longer routed.
     let mut entries = if host.is_empty() { Vec::new() } else { stack.maintenance.clone() };
     entries.retain(|entry| {
         entry.host.is_empty() || (entry.host != *host && hosts.contains(&*entry.host))
     });
+    // An entry without a page exempts its host from the stack's page.
     let is_exempt = page.is_none() && entries.iter().any(|entry| entry.host.is_empty());
     if page.is_some() || is_exempt {
         entries.push(Maintenance { host: host.clone(), page: page.clone() });

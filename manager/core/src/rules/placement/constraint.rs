@@ -48,6 +48,7 @@ enum Rule {
         values: Vec<Value>,
         wanted: bool,
     },
+    /// Requires the attribute to be set, or to be missing if `wanted` is false.
     Exists {
         wanted: bool,
     },
@@ -180,8 +181,8 @@ impl FromStr for Constraint {
     type Err = ConstraintError;
 
     fn from_str(text: &str) -> Result<Self, ConstraintError> {
-        let operator = || ConstraintError::Operator { text: text.to_owned() };
-        let (subject, symbol, value) = split(text).ok_or_else(operator)?;
+        let missing_operator = || ConstraintError::Operator { text: text.to_owned() };
+        let (subject, symbol, value) = split(text).ok_or_else(missing_operator)?;
         let subject: Subject = subject
             .parse()
             .map_err(|source| ConstraintError::Subject { text: text.to_owned(), source })?;
@@ -259,23 +260,24 @@ impl Constraint {
     }
 
     /// Evaluates the constraint against an attribute value.
-    fn holds(&self, own: Option<&str>) -> bool {
-        let compare =
-            |holds: &dyn Fn(f64) -> bool| own.and_then(|own| own.parse().ok()).is_some_and(holds);
+    fn holds(&self, actual: Option<&str>) -> bool {
+        let compare = |holds: &dyn Fn(f64) -> bool| {
+            actual.and_then(|actual| actual.parse().ok()).is_some_and(holds)
+        };
         match &self.rule {
-            Rule::Exists { wanted } => own.is_some() == *wanted,
-            Rule::Less(bound) => compare(&|own| own < *bound),
-            Rule::Greater(bound) => compare(&|own| own > *bound),
+            Rule::Exists { wanted } => actual.is_some() == *wanted,
+            Rule::Less(bound) => compare(&|actual| actual < *bound),
+            Rule::Greater(bound) => compare(&|actual| actual > *bound),
             Rule::OneOf { values, wanted } => {
-                let is_one = own.is_some_and(|own| {
+                let is_listed = actual.is_some_and(|actual| {
                     values.iter().any(|value| match value {
-                        Value::Text(text) => text == own,
+                        Value::Text(text) => text == actual,
                         Value::Range(range) => {
-                            own.parse::<IpAddr>().is_ok_and(|own| range.contains(&own))
+                            actual.parse::<IpAddr>().is_ok_and(|actual| range.contains(&actual))
                         }
                     })
                 });
-                is_one == *wanted
+                is_listed == *wanted
             }
         }
     }

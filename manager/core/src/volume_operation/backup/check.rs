@@ -68,7 +68,7 @@ pub enum Outcome {
 #[must_use]
 pub fn repositories(store: &Store) -> Vec<Repository> {
     let is_scheduled =
-        |policy: &BackupPolicy| !(policy.schedule.is_empty() && policy.check_schedule.is_empty());
+        |policy: &BackupPolicy| !policy.schedule.is_empty() || !policy.check_schedule.is_empty();
     let new = |name: String, policy: Option<BackupPolicy>| Repository {
         status: status(store, &name),
         name,

@@ -28,6 +28,8 @@ use crate::store::{BackupRun, Changes, Meta, Object, PausedError, Store};
 const MAX_ENDED_RUNS: usize = 2;
 /// Interval between checks of whether a postponed volume can be backed up.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// The stack name of a run that covers the whole cluster.
+const WHOLE_CLUSTER: &str = "";
 /// Warning for a backup or restore in a cluster without a policy.
 pub(crate) const VOLUMES_ONLY: &str = "the cluster has no backup policy, so this covers only \
     volumes with their own repository, and no revisions or images; see \"ctl backup policy set\"";
@@ -62,14 +64,22 @@ pub fn start(
 ) -> Result<String, RunError> {
     store.check_not_paused()?;
 
-    let stack = if stack.is_empty() { "" } else { lookup::stack(store, stack)?.spec.name.as_str() };
+    let stack = if stack.is_empty() {
+        WHOLE_CLUSTER
+    } else {
+        lookup::stack(store, stack)?.spec.name.as_str()
+    };
     if policy::cluster_policy(store).is_none() && covered(store, stack).is_empty() {
         return Err(RunError::NoPolicy);
     }
 
     // A run that has begun may lack the latest writes, so only a queued run can be shared.
     let queued = runs_of(store, stack).find(|run| run.phase() == Phase::Queued && !run.scheduled);
-    Ok(queued.map_or_else(|| create(store, stack, false, context, changes), |run| run.id.clone()))
+    if let Some(run) = queued {
+        return Ok(run.id.clone());
+    }
+    let scheduled = false;
+    Ok(create(store, stack, scheduled, context, changes))
 }
 
 fn create(
@@ -115,8 +125,8 @@ pub fn running(store: &Store) -> Option<&v1::BackupRun> {
 /// Summarizes the backups of the whole cluster.
 #[must_use]
 pub fn status(store: &Store) -> BackupStatus {
-    let ended = runs_of(store, "").find(|run| run.ended_at.is_some());
-    let succeeded = runs_of(store, "").find(|run| run.phase() == Phase::Succeeded);
+    let ended = runs_of(store, WHOLE_CLUSTER).find(|run| run.ended_at.is_some());
+    let succeeded = runs_of(store, WHOLE_CLUSTER).find(|run| run.phase() == Phase::Succeeded);
     let result = succeeded.and_then(|run| run.saved.as_ref()?.result.clone());
     BackupStatus {
         succeeded_at: succeeded.filter(|run| run.saved.is_some()).and_then(|run| run.started_at),
@@ -124,7 +134,7 @@ pub fn status(store: &Store) -> BackupStatus {
         attempted_at: ended.and_then(|run| run.ended_at),
         error: ended.map(|run| run.error.clone()).unwrap_or_default(),
         warning: result.as_ref().map(|result| result.warnings.join("; ")).unwrap_or_default(),
-        scheduled_at: runs_of(store, "").next().and_then(|run| run.started_at),
+        scheduled_at: runs_of(store, WHOLE_CLUSTER).next().and_then(|run| run.started_at),
         result,
         ..BackupStatus::default()
     }
@@ -162,6 +172,7 @@ pub fn reconcile(
 
     let mut active = BTreeSet::new();
     for record in unfinished(store) {
+        // Only the oldest run of each stack advances, and only until one run records a change.
         if changes.is_empty() && active.insert(record.run.stack.as_str()) {
             let run = advance(store, record.run.clone(), context, changes);
             update(store, record, run, context, changes);
@@ -171,9 +182,10 @@ pub fn reconcile(
         return None;
     }
 
-    let due = next_due(store, context.now).filter(|_| !active.contains(""));
+    let due = next_due(store, context.now).filter(|_| !active.contains(WHOLE_CLUSTER));
     if due.is_some_and(|due| due <= context.now) {
-        create(store, "", true, context, changes);
+        let scheduled = true;
+        create(store, WHOLE_CLUSTER, scheduled, context, changes);
         return None;
     }
     earliest(due, (!active.is_empty()).then(|| context.now + RETRY_INTERVAL))
@@ -190,6 +202,7 @@ fn next_due(store: &Store, now: SystemTime) -> Option<SystemTime> {
     last.map_or(Some(now), |last| schedule.after(last))
 }
 
+/// Returns `run` after its next step, which may start backups of volumes.
 fn advance(
     store: &Store,
     mut run: v1::BackupRun,
@@ -220,6 +233,7 @@ fn advance(
                 end(&mut run, None, context);
             }
         }
+        // In the `State` phase, the leader saves the store and then calls `finish`.
         Phase::Unspecified | Phase::State | Phase::Succeeded | Phase::Failed => {}
     }
     run
@@ -258,6 +272,7 @@ pub fn finish(
     update(store, record, run, context, changes);
 }
 
+/// Sets the final phase and the error summary. `error` is the failure to save the state, if any.
 fn end(run: &mut v1::BackupRun, error: Option<&RunError>, context: &Context<'_>) {
     let mut problems = Vec::from_iter(error.map(|why| format!("cannot save the state: {why}")));
     // Viewers can read the summary in an alert, and a volume's error may quote a command's output.
@@ -311,7 +326,8 @@ fn prune(store: &Store, changes: &mut Changes) {
         let is_latest_outcome = outcomes.insert((&run.stack, run.phase, run.saved.is_some()));
         let exists = run.stack.is_empty() || store.stack_by_name(&run.stack).is_some();
         let is_relevant = is_latest_outcome || *count <= MAX_ENDED_RUNS;
-        if !(is_own && exists && is_relevant) {
+        let is_kept = is_own && exists && is_relevant;
+        if !is_kept {
             changes.delete(&Object::BackupRun(Arc::clone(record)));
         }
     }

@@ -39,6 +39,7 @@ fn addresses_of(node: &Node) -> impl Iterator<Item = IpAddr> {
     advertised.into_iter().chain(node.status.host_addresses.iter().flat_map(|text| text.parse()))
 }
 
+/// Returns whether one of this cluster's nodes answered the probe.
 fn is_confirmed((_, reply): &Probe) -> bool {
     matches!(reply, Reply::Node(_))
 }
@@ -86,8 +87,10 @@ impl Check<'_> {
         for (https, standard) in [(true, 443), (false, 80)] {
             let usual = [self.port(https), if is_node { self.port(https) } else { standard }];
             let given = self.target.port.filter(|_| https == self.starts_in_https());
+            // A port in the URL replaces both usual ports. Duplicates are removed below.
             for port in given.map_or(usual, |port| [port; 2]) {
                 let is_usual_target = (is_node || is_public(address)) && usual.contains(&port);
+                // Only admins may make the manager connect to other ports or private addresses.
                 if self.is_admin || is_usual_target {
                     endpoints.push(Endpoint { address: SocketAddr::new(address, port), https });
                 }
@@ -204,6 +207,7 @@ impl Check<'_> {
             report.add(Step::Dns, outcome, format!("{address} {text}"), next_step);
         };
         let https = self.ends_in_https();
+        // Judge the most telling probe: one with an HTTP status, then one of the final scheme.
         let rank = |probe: &Probe| (!matches!(probe.1, Reply::Status(_)), probe.0.https != https);
         let Some(probe) = probes.iter().min_by_key(|probe| rank(probe)) else {
             add(Outcome::Warning, "is not a node's address, and only an admin may probe it", "");
@@ -260,12 +264,15 @@ impl Check<'_> {
             self.store.dashboard_domain().is_some_and(|own| own.host == self.target.host);
         let has_https = probes.iter().any(|probe| probe.0.https && is_confirmed(probe));
 
+        // Always judge HTTP, and HTTPS only if the request ends up using it.
         for https in [false, true].into_iter().filter(|https| !https || self.ends_in_https()) {
+            // Judge the best probe: a confirmed one, then one with an HTTP status.
             let rank = |probe: &Probe| (!is_confirmed(probe), !matches!(probe.1, Reply::Status(_)));
             let of_scheme = probes.iter().filter(|probe| probe.0.https == https);
             let Some(probe) = of_scheme.min_by_key(|probe| rank(probe)) else { continue };
             let found = describe(probe);
             let port = probe.0.address.port();
+            // A broken HTTP port is no failure for a request that starts with HTTPS.
             let severity = failed_if(https || !self.starts_in_https());
 
             // The manager's own connections may be exempt from the firewall.
@@ -296,11 +303,13 @@ impl Check<'_> {
             );
         };
         let name = node.shell_safe_name();
+        if endpoint.address.port() != port {
+            return format!("The ingress listens on port {port}.");
+        }
+        if node.status.state() == NodeState::Down {
+            return format!("Node {name} is down. Start it, or remove its DNS record.");
+        }
         match node.status.warnings.as_ref().filter(|warnings| !warnings.ingress.is_empty()) {
-            _ if endpoint.address.port() != port => format!("The ingress listens on port {port}."),
-            _ if node.status.state() == NodeState::Down => {
-                format!("Node {name} is down. Start it, or remove its DNS record.")
-            }
             Some(warnings) => format!("Node {name} reports: {}", warnings.ingress),
             None => format!(
                 "Open TCP port {port} in the firewalls before the node, and run `ctl node check {name}`."

@@ -85,8 +85,8 @@ fn hint(rule: &Constraint) -> &'static str {
 /// Returns whether any value satisfies all `rules`, which must have the same subject.
 fn is_satisfiable(rules: &[&Constraint]) -> bool {
     let Some(first) = rules.first() else { return true };
-    let holds = |own: Option<&str>| rules.iter().all(|rule| rule.holds(own));
-    let (own, may_lack) = match first.subject {
+    let holds = |value: Option<&str>| rules.iter().all(|rule| rule.holds(value));
+    let (samples, may_be_missing) = match first.subject {
         Subject::Role => (roles(), false),
         Subject::Ip => (addresses(rules), false),
         Subject::Label(_) | Subject::EngineLabel(_) => (texts(rules), true),
@@ -94,13 +94,14 @@ fn is_satisfiable(rules: &[&Constraint]) -> bool {
             (texts(rules), false)
         }
     };
-    (may_lack && holds(None)) || own.iter().any(|own| holds(Some(own)))
+    (may_be_missing && holds(None)) || samples.iter().any(|sample| holds(Some(sample)))
 }
 
 fn roles() -> Vec<String> {
     [NodeRole::Manager, NodeRole::Worker].iter().map(ToString::to_string).collect()
 }
 
+/// Returns sample values: every named value, one other value, and numbers within the bounds.
 fn texts(rules: &[&Constraint]) -> Vec<String> {
     let mut texts = vec![OTHER.to_owned()];
     let (mut low, mut high) = (None, None);

@@ -136,6 +136,7 @@ pub(super) fn collect(store: &Store, run: &mut BackupRun) {
             None => entry.operation_id.clear(),
             Some(operation) if operation.is_running() => {}
             Some(operation) => match operation.result(&entry.name) {
+                // A scheduled backup that a shutdown or takeover has interrupted is repeated.
                 None if is_interrupted && run.scheduled => entry.operation_id.clear(),
                 None if operation.error.is_empty() => entry.error = "no snapshot".to_owned(),
                 None => entry.error.clone_from(&operation.error),
@@ -169,7 +170,7 @@ pub(super) fn start_next(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) {
-    let mut full = full_nodes(store);
+    let mut saturated = saturated_nodes(store);
     let now = context.now;
     let may_wait =
         run.started_at.is_some_and(|at| abs_diff(now, system_time(&at)) < POSTPONE_TIMEOUT);
@@ -179,13 +180,13 @@ pub(super) fn start_next(
         run.volumes.iter_mut().filter(|entry| entry.is_pending() && entry.operation_id.is_empty());
     for entry in waiting {
         let Some(volume) = record(store, entry) else { continue };
-        let is_node_full = volume.node.is_some_and(|node| full.contains(&node));
-        if is_node_full || must_wait(store, volume, may_wait, now) {
+        let is_node_saturated = volume.node.is_some_and(|node| saturated.contains(&node));
+        if is_node_saturated || must_wait(store, volume, may_wait, now) {
             continue;
         }
 
         let begun = match policy::effective(store, volume, None)
-            .map(|policy| feasible(store, policy))
+            .map(|policy| with_feasible_method(store, policy))
         {
             Ok(policy) if may_wait && run.scheduled && is_starting(store, volume, &policy, now) => {
                 continue;
@@ -195,12 +196,12 @@ pub(super) fn start_next(
         };
         match begun {
             Ok(group) => {
-                full.extend(volume.node);
+                saturated.extend(volume.node);
                 started.extend(group.volumes.iter().map(|id| (*id, group.id.clone())));
             }
             Err(error) => {
                 entry.error = error.to_string();
-                full.extend(volume.node);
+                saturated.extend(volume.node);
                 schedule::record_failure((**volume).clone(), &error, context, changes);
             }
         }
@@ -232,7 +233,8 @@ fn is_backup(operation: &VolumeOperation) -> bool {
     matches!(operation.kind(), Kind::Backup | Kind::OfflineBackup)
 }
 
-fn full_nodes(store: &Store) -> BTreeSet<NodeId> {
+/// Returns the nodes that already run [`MAX_BACKUPS_PER_NODE`] backups.
+fn saturated_nodes(store: &Store) -> BTreeSet<NodeId> {
     let mut backups: BTreeMap<NodeId, BTreeSet<&str>> = BTreeMap::new();
     for volume in store.busy_volumes() {
         let backup = volume.running_operation().filter(|operation| is_backup(operation));
@@ -258,7 +260,7 @@ fn related_operations<'a>(
 }
 
 /// Replaces the dump of a database that is not meant to run with a backup of its files.
-fn feasible(store: &Store, policy: BackupPolicy) -> BackupPolicy {
+fn with_feasible_method(store: &Store, policy: BackupPolicy) -> BackupPolicy {
     let service = policy.dump.as_ref().and_then(|dump| store.service_by_name(&dump.service));
     match service.filter(|service| {
         manual_stop::is_stopped_by_operator(store, service)
