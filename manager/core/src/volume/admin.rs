@@ -119,11 +119,6 @@ impl Volume {
         self.check_idle(store)?;
         Ok(Self { operation: None, ..self.clone() })
     }
-
-    /// Calls [`Self::clone_without_operation`].
-    pub(crate) fn idle(&self, store: &Store) -> Result<Self, Busy> {
-        self.clone_without_operation(store)
-    }
 }
 
 /// Finds a record, or creates one for data that so far only nodes know about.

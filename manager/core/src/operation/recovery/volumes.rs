@@ -21,6 +21,7 @@ use crate::volume_operation::restore::{self, Fill};
 /// Maximum number of volumes that are restored at a time.
 const MAX_RESTORES: usize = 4;
 
+/// Returns the store's record of the volume, unless it has been deleted.
 pub(super) fn record<'a>(store: &'a Store, entry: &RecoveredVolume) -> Option<&'a Arc<Volume>> {
     store.volume(entry.id.parse().ok()?)
 }
@@ -109,7 +110,7 @@ pub fn choose_snapshot(
 
     let inconsistency = describe_inconsistency(recovery, entry, usable, chosen);
     let omission = describe_omission(recovery, omitted);
-    let is_excluded = policy::declared_for(store, volume).is_some_and(|(_, own)| own.disabled);
+    let is_excluded = policy::declared_for(store, volume).is_some_and(|(_, declared)| declared.disabled);
     let mut users = volume.services().filter_map(|name| store.service_by_name(name));
     let is_needed = users.any(|service| !super::is_cloned(store, service));
     let is_drill = recovery.mode() == RecoveryMode::Drill;
@@ -214,8 +215,8 @@ fn describe_inconsistency(
     chosen: Option<&VolumeSnapshot>,
 ) -> String {
     let consistent = snapshots.iter().rfind(|snapshot| {
-        let is_own = chosen.is_some_and(|chosen| chosen.instance == snapshot.instance);
-        !snapshot.inconsistent && is_own && is_in_time(recovery, entry, snapshot)
+        let is_same_cluster = chosen.is_some_and(|chosen| chosen.instance == snapshot.instance);
+        !snapshot.inconsistent && is_same_cluster && is_in_time(recovery, entry, snapshot)
     });
     match consistent {
         Some(last) => format!("it is inconsistent; the last consistent snapshot is {:.8}", last.id),
@@ -238,8 +239,9 @@ fn is_taken(store: &Store, volume: &Volume, node: &Node) -> bool {
     store.volume_on(&volume.name, node.id).is_some_and(|other| other.id != volume.id)
 }
 
-/// Points one record at the copy from which the plan starts: the original's copy, or none. A copy
-/// that a drill has made becomes stale. Returns whether nothing was left to do.
+/// Points the next volume record at the copy from which the plan starts: the original's copy, or
+/// none. A copy that a drill has made becomes stale. Each call changes at most one record. Returns
+/// `true` once all records are reverted.
 pub(super) fn revert(
     store: &Store,
     recovery: &ClusterRecovery,
@@ -249,12 +251,13 @@ pub(super) fn revert(
     for entry in recovery.volumes.iter().filter(|entry| entry.state() != State::Unspecified) {
         let Some(old) = record(store, entry) else { continue };
         // An operation ends by itself when its node is down or it is from an earlier epoch.
-        let Ok(mut new) = old.idle(store) else { return false };
+        let without_operation = old.clone_without_operation(store);
+        let Ok(mut new) = without_operation else { return false };
 
-        let stays = |node: &&Arc<Node>| old.per_node || (old.is_path() && node.is_connected());
-        match (entry.state(), heir(store, recovery, entry, old)) {
+        let keeps_volume = |node: &&Arc<Node>| old.per_node || (old.is_path() && node.is_connected());
+        match (entry.state(), replacement_of_former_node(store, recovery, entry, old)) {
             (State::Empty, _) if old.is_unwritten() || old.storage.backup_only => continue,
-            (State::Empty, _) => match old.node.and_then(|id| store.node(id)).filter(stays) {
+            (State::Empty, _) => match old.node.and_then(|id| store.node(id)).filter(keeps_volume) {
                 Some(node) => {
                     new.relocate(node, old.next_copy_id(node, context), VolumeState::Reset)
                 }
@@ -273,7 +276,8 @@ pub(super) fn revert(
             }
         }
 
-        if (new.node, &new.copy_id) != (old.node, &old.copy_id) {
+        let has_other_copy = new.node != old.node || new.copy_id != old.copy_id;
+        if has_other_copy {
             let standby = new.mirror.as_mut().and_then(|mirror| mirror.standby.as_mut());
             if let Some(standby) = standby.filter(|standby| standby.secret.is_empty()) {
                 standby.secret = format!("{:032x}", context.bits());
@@ -286,7 +290,7 @@ pub(super) fn revert(
 }
 
 /// Returns the ready node that takes the place of the volume's former node.
-fn heir<'a>(
+fn replacement_of_former_node<'a>(
     store: &'a Store,
     recovery: &ClusterRecovery,
     entry: &RecoveredVolume,
@@ -315,14 +319,14 @@ pub(super) fn restore(
         .find_map(|(index, entry)| Some((index, restore::outcome(store, &entry.operation_id)?)));
 
     // A database may need its other files while it loads a dump.
-    let loads = |entry: &RecoveredVolume| {
-        let own = record(store, entry).and_then(|volume| policy::declared_for(store, volume));
-        own.is_some_and(|(_, own)| own.load.is_some())
+    let loads_dump = |entry: &RecoveredVolume| {
+        let declared = record(store, entry).and_then(|volume| policy::declared_for(store, volume));
+        declared.is_some_and(|(_, declared)| declared.load.is_some())
     };
-    let has_files = with_state(State::Pending)
+    let awaits_file_restores = with_state(State::Pending)
         .chain(with_state(State::Restoring))
-        .any(|(_, entry)| !loads(entry));
-    let mut due = with_state(State::Pending).filter(|(_, entry)| !has_files || !loads(entry));
+        .any(|(_, entry)| !loads_dump(entry));
+    let mut due = with_state(State::Pending).filter(|(_, entry)| !awaits_file_restores || !loads_dump(entry));
     // Records of the same name compete for one place on their successor.
     let next = due.find(|(_, entry)| {
         running < MAX_RESTORES
@@ -340,12 +344,13 @@ pub(super) fn restore(
         }
         (None, Some((index, entry))) => {
             let mut entry = entry.clone();
-            begin(store, recovery, &mut entry, context, changes);
+            begin_restore(store, recovery, &mut entry, context, changes);
             (index, entry)
         }
         (None, None) => return running == 0,
     };
 
+    // No service waits for an unused volume, so its failure does not count.
     let is_unused = record(store, &entry).is_none_or(|volume| volume.services().next().is_none());
     if entry.state() == State::Failed && is_unused {
         entry.set_state(State::Unspecified);
@@ -359,7 +364,8 @@ fn fail(entry: &mut RecoveredVolume, reason: &str) {
     entry.message = truncate(reason, MAX_TEXT_LEN);
 }
 
-fn begin(
+/// Starts restoring the entry's snapshot on its successor, or records in `entry` why it cannot.
+fn begin_restore(
     store: &Store,
     recovery: &ClusterRecovery,
     entry: &mut RecoveredVolume,
@@ -386,6 +392,7 @@ fn begin(
         Err(error) => return fail(entry, &error.to_string()),
     };
     let mut volume = (**old).clone();
+    // A drill restores into a substitute, because the original cluster may use the same storage.
     if recovery.mode() == RecoveryMode::Drill && old.may_be_shared() {
         let name = drill::substitute(&old.name);
         let existing = store.volume_by_name(&name).map(|existing| (**existing).clone());
