@@ -100,6 +100,7 @@ pub(crate) async fn extract(
     download(&restic, snapshot_id, FILES_DIR, paths, dir).await
 }
 
+/// Restores `paths` below `root` in the snapshot `id`, or all of `root`, into `dir`.
 async fn download(
     restic: &Restic<'_>,
     id: &str,
@@ -107,7 +108,8 @@ async fn download(
     paths: &[&str],
     dir: &Path,
 ) -> Result<(), BackupError> {
-    // A forged snapshot can contain other paths than it declares, such as files in /proc.
+    // Name what to restore, because a forged snapshot can contain other paths than it declares,
+    // such as files in /proc.
     let includes: Vec<String> = match paths {
         [] => {
             vec![format!("--include={root}"), format!("--include={METADATA_DIR}/{DELIVERED_FILES}")]

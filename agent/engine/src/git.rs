@@ -107,6 +107,8 @@ impl GitClient {
         })
     }
 
+    /// Fetches the commit `id` into the repository `dir`. Falls back to `reference` if the server
+    /// refuses that.
     async fn download(
         &self,
         remote: &RemoteRepository,
@@ -134,6 +136,7 @@ impl GitClient {
         }
     }
 
+    /// Reads the author and the subject of a fetched commit.
     async fn describe(&self, dir: &Path, id: &str) -> Result<GitCommit, FetchError> {
         let args = ["log", "-1", "--format=%an%n%s", &format!("{id}^{{commit}}"), "--"];
         let output = run(&self.node, git_in(dir, MountAccess::Read, &args)?, Limits::Query).await?;
@@ -144,6 +147,7 @@ impl GitClient {
         Ok(GitCommit { id: id.to_owned(), subject: excerpt(subject), author: excerpt(author) })
     }
 
+    /// Returns a temporary tar archive of the commit's files.
     async fn archive(&self, repository: &Path, id: &str) -> Result<File, FetchError> {
         let scratch = Scratch::new(&self.node.data_dir);
         let dir = scratch.subdir("archive").map_err(io::Error::other)?;
@@ -161,6 +165,7 @@ impl GitClient {
     }
 }
 
+/// Returns a Git command for the bare repository in `dir`.
 fn git_in(dir: &Path, access: MountAccess, args: &[&str]) -> Result<HelperCommand, FetchError> {
     let mut command = git(args)?;
     command.env.push(("GIT_DIR".to_owned(), REPOSITORY_DIR.to_owned()));

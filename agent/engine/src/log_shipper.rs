@@ -156,6 +156,7 @@ impl LogShipper {
         let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, self.tasks.wait()).await;
     }
 
+    /// Passes `assignment` to the container's task, which it spawns if there is none.
     fn assign(&self, id: &str, assignment: Assignment) {
         let mut state = self.state.lock();
         state.counters.entry(assignment.source.driver.clone()).or_default();
@@ -171,7 +172,8 @@ impl LogShipper {
     /// Unregisters a task and returns true, unless its assignment has changed since it last looked.
     fn finish(&self, id: &str, assignment: &watch::Receiver<Assignment>) -> bool {
         let mut state = self.state.lock();
-        !assignment.has_changed().unwrap_or(false) && state.assignments.remove(id).is_some()
+        let has_changed = assignment.has_changed().unwrap_or(false);
+        !has_changed && state.assignments.remove(id).is_some()
     }
 
     fn count(&self, driver: &str, update: impl FnOnce(&mut LogCounters)) {
@@ -207,7 +209,9 @@ impl State {
         let mut total = 0;
         for (index, (_, bytes, sender)) in removed.into_iter().enumerate() {
             total += bytes;
-            if index >= MAX_REMOVED_LOGS || index > 0 && total > MAX_REMOVED_BYTES {
+            let is_newest = index == 0;
+            let exceeds_size = !is_newest && total > MAX_REMOVED_BYTES;
+            if index >= MAX_REMOVED_LOGS || exceeds_size {
                 sender.modify(|assignment| assignment.phase = Phase::Discarded);
             }
         }

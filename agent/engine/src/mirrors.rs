@@ -79,6 +79,7 @@ impl Mirrors {
         }
     }
 
+    /// Recomputes the goal of each device, and passes it to the device's thread.
     fn settle(&self) {
         // Steps are published after the records, so the records are at least as new.
         let steps = self.node.volume_steps.borrow().clone();
@@ -103,17 +104,18 @@ impl Mirrors {
         }
     }
 
+    /// Stores a device's goal, and wakes or spawns its thread if the goal has changed.
     fn set_goal(&self, table: &mut Table, id: String, goal: Goal) {
         match table.entries.get(&id) {
             Some(entry) if entry.goal == goal => return,
             Some(entry) if entry.is_supervised => _ = self.goal_changed.notify_all(),
             _ => {
                 let this = self.clone();
-                let own = id.clone();
+                let device = id.clone();
                 let runtime = tokio::runtime::Handle::current();
                 let spawned = thread::Builder::new().name("mirror".to_owned()).spawn(move || {
                     let _runtime = runtime.enter();
-                    this.supervise(&own);
+                    this.supervise(&device);
                 });
                 if let Err(error) = spawned {
                     return tracing::error!(mirror = id, %error, "cannot supervise the mirror");
@@ -124,12 +126,14 @@ impl Mirrors {
         table.entries.insert(id, Entry { goal, is_supervised: true });
     }
 
+    /// Runs a device's thread, until the device has reached a goal that needs no further work.
     fn supervise(&self, id: &str) {
         let mut supervisor = Supervisor::new(self.node.clone(), id);
         let current_goal = || self.table.lock().entries.get(id).map(|entry| entry.goal.clone());
         while let Some(goal) = current_goal() {
             let delay = supervisor.pursue(&goal);
             let mut table = self.table.lock();
+            // If the goal has changed meanwhile, pursue the new goal at once.
             let Some(entry) = table.entries.get_mut(id).filter(|entry| entry.goal == goal) else {
                 continue;
             };
@@ -152,9 +156,9 @@ impl Mirrors {
     /// pause the primary, or cost a comparison of all blocks.
     #[must_use]
     pub fn is_paired(&self) -> bool {
-        let own = self.node.id.to_string();
+        let node_id = self.node.id.to_string();
         let is_paired = |mirror: &VolumeMirror| {
-            let own_standby = mirror.standby.as_ref().filter(|standby| standby.node_id == own);
+            let own_standby = mirror.standby.as_ref().filter(|standby| standby.node_id == node_id);
             mirror.state() != MirrorState::Standalone
                 || own_standby.is_some_and(|standby| standby.sealing)
         };
@@ -167,9 +171,9 @@ impl Mirrors {
     /// Returns whether this node is the primary of a mirror in `state` whose standby is up.
     #[must_use]
     pub fn has_live_standby(&self, state: MirrorState) -> bool {
-        let own = self.node.id.to_string();
+        let node_id = self.node.id.to_string();
         let assigned = self.node.statuses.assignments();
-        let records = assigned.volumes.values().filter(|record| record.node_id == own);
+        let records = assigned.volumes.values().filter(|record| record.node_id == node_id);
         let mirrors =
             records.flat_map(|record| &record.mirror).filter(|mirror| mirror.state() == state);
         let mut standbys =
@@ -201,6 +205,7 @@ impl Mirrors {
     /// Returns an error if a device cannot be stopped.
     pub fn stop_all(runtime: &shoal_runtime::Runtime, data_dir: &Path) -> io::Result<()> {
         let dirs = fs::read_dir(data_dir.join("volumes").join(DEVICES_DIR)).into_iter().flatten();
+        // Try all devices before returning the first error.
         let results: Vec<_> =
             dirs.map(|dir| supervisor::stop_unsupervised(runtime, &dir?)).collect();
         results.into_iter().collect()

@@ -243,13 +243,14 @@ impl StandaloneContainers {
     /// Loads the container records from disk.
     pub fn open(node: Node, manager_payload: PayloadLookup) -> std::io::Result<Self> {
         let fallback = node.run_dir.join("records/containers");
-        let has_booted = !fallback.exists();
+        // The run directory does not survive a reboot.
+        let is_first_start_since_boot = !fallback.exists();
         let newest = StateFiles::open(node.data_dir.join("containers"), fallback)?;
         let durable = node.data_dir.join("containers/made");
         let durable = StateFiles::open(durable, node.run_dir.join("records/made"))?;
         let store = Store::new(newest, durable);
 
-        if has_booted {
+        if is_first_start_since_boot {
             store.abandon_pending_starts()?;
         }
         let loaded = store.load()?;
@@ -258,9 +259,12 @@ impl StandaloneContainers {
             node.events.set_image_labels(&record.id, &image);
         }
 
-        let list = loaded.records.into_iter();
-        let list = list.map(|record| (record.id.clone(), StandaloneContainer::new(record, false)));
-        let list: BTreeMap<String, Arc<StandaloneContainer>> = list.collect();
+        let is_new = false;
+        let list: BTreeMap<String, Arc<StandaloneContainer>> = loaded
+            .records
+            .into_iter()
+            .map(|record| (record.id.clone(), StandaloneContainer::new(record, is_new)))
+            .collect();
         for container in list.values().filter(|container| container.may_run()) {
             node.ports.insert(&container.id, container.record().ports);
         }
@@ -338,25 +342,26 @@ impl StandaloneContainers {
     }
 
     /// Modifies a container's record, saves it and notifies waiters.
-    fn change(&self, standalone: &StandaloneContainer, change: impl FnOnce(&mut ContainerRecord)) {
-        change(&mut lock(&standalone.record));
+    fn change(&self, container: &StandaloneContainer, change: impl FnOnce(&mut ContainerRecord)) {
+        change(&mut lock(&container.record));
         {
-            let is_deleted = lock(&standalone.is_deleted);
+            let is_deleted = lock(&container.is_deleted);
             // Read the record again, in case it was changed concurrently.
             let saved =
-                if *is_deleted { Ok(()) } else { self.shared.store.save(&standalone.record()) };
+                if *is_deleted { Ok(()) } else { self.shared.store.save(&container.record()) };
             if let Err(error) = saved {
                 tracing::warn!(
-                    container.id = standalone.id,
+                    container.id = container.id,
                     %error,
                     fix = "check the disk of the data directory",
                     "cannot save the container's state"
                 );
             }
         }
-        standalone.changed.modify(|count| *count += 1);
+        container.changed.modify(|count| *count += 1);
     }
 
+    /// Like [`Self::change_with_state`], for a change that affects only the container's state.
     fn change_state(
         &self,
         container: &StandaloneContainer,

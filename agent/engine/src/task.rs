@@ -81,7 +81,9 @@ pub(crate) fn find_by_id(node: &Node, text: &str) -> Option<Task> {
     let text = shoal_proto::native_id(text);
     let assigned = node.statuses.assignments();
     let mut matching = assigned.tasks().filter(|task| task.id.starts_with(text));
-    matching.next().filter(|_| text.len() >= MIN_PREFIX_LEN && matching.next().is_none()).cloned()
+    let task = matching.next()?;
+    let is_safe_match = text.len() >= MIN_PREFIX_LEN && matching.next().is_none();
+    is_safe_match.then(|| task.clone())
 }
 
 /// Returns all tasks assigned to this node.
@@ -142,23 +144,24 @@ impl Tasks {
     async fn reconcile(&mut self, assignments: Vec<Assignments>) {
         let epoch = self.assigned.epoch;
         let mirror_epochs = self.assigned.mirror_epochs();
-        let is_replaced = assignments.iter().any(|message| message.full);
+        let is_full_snapshot = assignments.iter().any(|message| message.full);
         self.merge(assignments);
 
-        self.update_network(is_replaced).await;
+        self.update_network(is_full_snapshot).await;
         self.remove_unassigned(self.assigned.epoch != epoch).await;
 
         // Save before starting workers, so that they do not allocate a port that a service has just
         // published.
         self.save();
-        // A device ignores older records, so it would not start after a reboot without managers.
+        // A mirror's device ignores records of an older epoch. If a reboot brought those back, it
+        // could not start without the managers.
         if self.assigned.mirror_epochs() != mirror_epochs {
             self.sync();
         }
 
         self.update_volumes().await;
         self.update_workers();
-        if is_replaced {
+        if is_full_snapshot {
             self.node.is_synced.send_replace(true);
         }
 
@@ -168,10 +171,10 @@ impl Tasks {
 
     /// Merges the managers' messages into the node's assignments.
     fn merge(&mut self, assignments: Vec<Assignments>) {
-        let own = self.node.id.to_string();
+        let node_id = self.node.id.to_string();
         let epoch = self.assigned.epoch;
         let was_encrypted = self.assigned.is_encrypted();
-        let was_private = self.assigned.is_private(&own);
+        let was_private = self.assigned.is_private(&node_id);
         let blocked_metadata = self.assigned.blocks_cloud_metadata();
 
         for message in assignments {
@@ -184,7 +187,7 @@ impl Tasks {
         // Neither must it open the cloud metadata service, or the ports that a private node closed.
         let starts_encrypting = self.assigned.is_encrypted() && !was_encrypted;
         let starts_blocking_metadata = self.assigned.blocks_cloud_metadata() && !blocked_metadata;
-        let becomes_private = self.assigned.is_private(&own) && !was_private;
+        let becomes_private = self.assigned.is_private(&node_id) && !was_private;
         let is_stricter = starts_encrypting || starts_blocking_metadata || becomes_private;
         if is_stricter && self.assigned.epoch == epoch {
             self.save();
@@ -192,9 +195,8 @@ impl Tasks {
         }
     }
 
-    /// Updates the cluster's networks, the ingress proxy and the floating addresses. `is_replaced`
-    /// is set after a full snapshot of the assignments.
-    async fn update_network(&mut self, is_replaced: bool) {
+    /// Updates the cluster's networks, the ingress proxy and the floating addresses.
+    async fn update_network(&mut self, is_full_snapshot: bool) {
         let allocated = |task: &str| self.node.ports.get(task);
         self.node.peer_addresses.retain(self.assigned.peer_addresses());
         let find = |host: &str| self.node.peer_addresses.address(host);
@@ -215,8 +217,8 @@ impl Tasks {
             self.node.ingress.apply(config).await;
         }
 
-        // An address attracts clients, so it follows the ports and the proxy.
-        if is_replaced || self.assigned.ingress.is_some() {
+        // Clients connect as soon as a floating address is up, so the ports and the proxy go first.
+        if is_full_snapshot || self.assigned.ingress.is_some() {
             self.assign_floating_addresses();
         }
         if *self.node.cluster.borrow() != *self.network.view() {
@@ -301,6 +303,7 @@ impl Tasks {
         }
     }
 
+    /// Writes the assignments without waiting for the disk, and logs a failure.
     fn save(&self) {
         if let Err(error) = self.node.statuses.save_assignments(self.assigned.clone()) {
             tracing::warn!(
@@ -311,6 +314,7 @@ impl Tasks {
         }
     }
 
+    /// Makes the saved assignments survive a power failure, and logs a failure.
     fn sync(&self) {
         if let Err(error) = self.node.statuses.sync_assignments() {
             tracing::warn!(%error, "cannot sync the task assignments to disk");
@@ -392,6 +396,7 @@ impl Tasks {
 
 /// Spawns the worker that drives `task` through its states.
 fn start_worker(node: Node, mut task: Task, assigned: &Assigned) -> Worker {
+    // The service's record may override the numbered host ports of the task.
     let fixed = assigned.fixed_host_ports(&task);
     task.ports.retain(|port| !port.is_fixed_host_port());
     task.ports.extend(fixed);

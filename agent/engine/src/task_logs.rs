@@ -76,6 +76,7 @@ impl Drop for LogHold {
 /// How a slot's most recently removed task ended.
 struct Exit {
     started_at: SystemTime,
+    /// The task's spec version, terminal state and exit code.
     outcome: (u64, TaskState, Option<i32>),
 }
 
@@ -132,8 +133,8 @@ impl TaskLogs {
     /// Returns the task IDs and records of a service's logs.
     pub fn of_service(&self, service_id: &str) -> Vec<(String, TaskLog)> {
         let state = self.state.lock();
-        let own = state.logs.iter().filter(|(_, log)| log.service_id == service_id);
-        own.map(|(task, log)| (task.clone(), log.clone())).collect()
+        let matching = state.logs.iter().filter(|(_, log)| log.service_id == service_id);
+        matching.map(|(task, log)| (task.clone(), log.clone())).collect()
     }
 
     /// Returns whether the task was removed and its log is kept.
@@ -161,9 +162,9 @@ impl TaskLogs {
         if self.get(&task.id).is_some() {
             return;
         }
-        let own = task.spec.as_ref().and_then(|spec| spec.container.as_ref()?.log.as_ref());
+        let task_driver = task.spec.as_ref().and_then(|spec| spec.container.as_ref()?.log.as_ref());
         let mut options = default.options.clone();
-        options.extend(own.map(|driver| driver.options.clone()).unwrap_or_default());
+        options.extend(task_driver.map(|driver| driver.options.clone()).unwrap_or_default());
         let retention = Retention::from_options(&options);
         let log = TaskLog {
             service_id: task.service_id.clone(),
@@ -181,7 +182,9 @@ impl TaskLogs {
         files::save(&self.root.join(&task.id), &log);
         let mut state = self.state.lock();
         state.logs.insert(task.id.clone(), log);
-        if !self.services.modify_if(|services| services.insert(task.service_id.clone())) {
+        let is_new_service =
+            self.services.modify_if(|services| services.insert(task.service_id.clone()));
+        if !is_new_service {
             // The service's limits may have changed.
             self.changed.notify_one();
         }
@@ -196,7 +199,8 @@ impl TaskLogs {
         }
         let dir = self.root.join(task);
         log.is_first_exit = self.state.lock().record_exit(&log, status);
-        (log.removed_at, log.bytes) = (Some(now), files::size(&dir));
+        log.removed_at = Some(now);
+        log.bytes = files::size(&dir);
         let is_kept = log.bytes > 0;
         if is_kept {
             files::save(&dir, &log);
@@ -210,15 +214,17 @@ impl TaskLogs {
 }
 
 impl State {
-    /// Returns whether the task exited by itself, without just repeating its predecessor's exit.
+    /// Records the exit as the slot's latest. Returns whether the task exited by itself, without
+    /// just repeating its predecessor's exit.
     fn record_exit(&mut self, log: &TaskLog, status: &TaskStatus) -> bool {
         let outcome = (log.spec_version, status.state(), status.exit_code);
         let exit = Exit { started_at: log.started_at, outcome };
         let previous = self.exits.insert((log.service_id.clone(), log.slot), exit);
         let ended_at = status.since.as_ref().map_or(log.started_at, system_time);
-        let is_repeat = previous.is_some_and(|previous| {
+        let ended_like_predecessor = previous.is_some_and(|previous| {
             previous.outcome == outcome && previous.started_at < log.started_at
-        }) && ended_at < log.started_at + STABLE_RUN_TIME;
+        });
+        let is_repeat = ended_like_predecessor && ended_at < log.started_at + STABLE_RUN_TIME;
         matches!(status.state(), TaskState::Failed | TaskState::Complete) && !is_repeat
     }
 }

@@ -189,6 +189,7 @@ impl Volumes {
         Ok(())
     }
 
+    /// Takes the lock that serializes the creation and removal of volumes.
     fn changing(&self) -> MutexGuard<'_, ()> {
         self.changing.lock()
     }
@@ -205,7 +206,7 @@ impl Volumes {
         mount: &Mount,
         holder: &str,
     ) -> Result<PathBuf, VolumeError> {
-        let (source, is_renewed) = self.ensure_exists(name, mount, holder)?;
+        let (source, has_source_changed) = self.ensure_exists(name, mount, holder)?;
         self.check_location(name)?;
         let files = self.path(name);
         if self.device(name).is_some() {
@@ -214,7 +215,7 @@ impl Volumes {
         }
 
         let failed = |error| VolumeError::Mount { name: name.to_owned(), error };
-        if is_renewed {
+        if has_source_changed {
             self.mounts.detach_for_remount(&files, name).map_err(failed)?;
         }
         self.mounts.acquire(&files, (name, holder), &source).map_err(failed)?;
@@ -263,7 +264,7 @@ impl Volumes {
             }
         }
 
-        let (source, is_renewed) = match requested_options(mount) {
+        let (source, has_source_changed) = match requested_options(mount) {
             Some(wanted) => self.declare(name, &wanted.options, holder)?,
             None => (self.source(name)?, false),
         };
@@ -272,7 +273,7 @@ impl Volumes {
             let _ = self.dir_holders.add(name, holder);
         }
         self.report(name);
-        Ok((source, is_renewed))
+        Ok((source, has_source_changed))
     }
 
     fn labels(&self, name: &str) -> BTreeMap<String, String> {
@@ -295,6 +296,7 @@ impl Volumes {
             .for_each(|holder| self.release(holder));
     }
 
+    /// Atomically replaces one of the volume's metadata files with `value` as JSON.
     fn write(&self, name: &str, file: &str, value: &impl Serialize) -> Result<(), VolumeError> {
         let write = |text: Vec<u8>| {
             atomic::replace(&self.dir(name).join(file), |file| file.write_all(&text))
@@ -309,6 +311,7 @@ impl Volumes {
         move |source| VolumeError::Files { path, source }
     }
 
+    /// Creates the volume's data directory, unless it is on a device, and updates the inventory.
     fn create_dir(&self, name: &str) -> Result<(), VolumeError> {
         if self.device(name).is_none() {
             fs::create_dir_all(self.path(name)).map_err(self.failed(name))?;
@@ -342,7 +345,8 @@ impl Volumes {
                 self.write(name, LABELS, labels)?;
             }
             if !options.is_empty() {
-                self.record(name, options, false)?;
+                let is_declared_by_mount = false;
+                self.store_options(name, options, is_declared_by_mount)?;
                 self.report(name);
             }
         } else if !options.is_empty() && self.recorded(name)?.options != *options {
@@ -360,6 +364,7 @@ impl Volumes {
         Ok(self.dirs()?.into_iter().map(|name| self.volume(name)).collect())
     }
 
+    /// Returns the names of all volume directories.
     fn dirs(&self) -> Result<BTreeSet<String>, VolumeError> {
         Ok(self.entries()?.into_iter().filter(|entry| !is_hidden(entry)).collect())
     }
@@ -380,6 +385,7 @@ impl Volumes {
         }
     }
 
+    /// Reads a volume's metadata. Whatever is unreadable gets its default value.
     fn volume(&self, name: String) -> Volume {
         let dir = self.dir.join(&name);
         let metadata = fs::metadata(&dir).ok();
@@ -414,7 +420,7 @@ impl Volumes {
         users: impl FnOnce() -> Result<Vec<String>, VolumeError>,
     ) -> Result<(), VolumeError> {
         let trash = self.unused_trash_dir();
-        let (identity, recorded) = {
+        let (identity, tombstone_written) = {
             let _changing = self.changing();
             self.check_not_standby(name)?;
             self.find(name)?;
@@ -430,18 +436,18 @@ impl Volumes {
                 self.disown(&id).map_err(self.failed(name))?;
             }
             // Unmount first, so that data on the mounted filesystem is not deleted.
-            let freed = detach(&path.join(DATA_DIR)).and_then(|()| fs::rename(&path, &trash));
-            if let Err(source) = freed {
+            let moved = detach(&path.join(DATA_DIR)).and_then(|()| fs::rename(&path, &trash));
+            if let Err(source) = moved {
                 return Err(VolumeError::Files { path, source });
             }
-            let recorded = self.add_tombstone(&identity);
-            (identity, recorded)
+            let tombstone_written = self.add_tombstone(&identity);
+            (identity, tombstone_written)
         };
 
         self.devices.changed.notify_one();
         remove_tree(&trash).map_err(|source| VolumeError::Files { path: trash, source })?;
         // On a full disk, the tombstone fits only now.
-        recorded.or_else(|_| self.add_tombstone(&identity)).map_err(self.failed(name))
+        tombstone_written.or_else(|_| self.add_tombstone(&identity)).map_err(self.failed(name))
     }
 
     /// Returns a path for a directory that the next start of the agent deletes.

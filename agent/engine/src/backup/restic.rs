@@ -28,13 +28,18 @@ const PROXY_VARIABLES: [&str; 6] =
 const REPOSITORY_DIR: &str = "/repository";
 /// How long a command that transfers little may make no progress.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long any other command may do so. A slow link needs time to drain the socket buffers.
+/// How long any other command may make no progress. A slow link needs time to drain the socket
+/// buffers.
 const STALL_TIMEOUT: Duration = Duration::from_secs(90);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// restic's exit code for errors that have no code of their own.
 pub(super) const EXIT_FAILURE: i32 = 1;
 /// The exit code of a Go program whose runtime has failed.
 const EXIT_GO_FATAL: i32 = 2;
+/// restic's exit codes since 0.17.1 for a repository that it cannot open.
+const EXIT_NO_REPOSITORY: i32 = 10;
+const EXIT_LOCKED: i32 = 11;
+const EXIT_WRONG_PASSWORD: i32 = 12;
 /// The commands that do not load the repository's index.
 const QUERIES: [&str; 6] = ["cat", "init", "key", "list", "snapshots", "unlock"];
 /// Allowance for thread stacks and for heap that Go has released but keeps mapped.
@@ -167,14 +172,17 @@ impl<'a> Restic<'a> {
                 .mounts
                 .extend(files.map(|(dir, path, access)| (dir.into(), path.into(), access)));
             let done = self.watch(name, HelperProcess::start(self.node, command).await?).await?;
-            open_error(&done, &self.location).map_or(Ok(done), Err)
+            match open_error(&done, &self.location) {
+                Some(error) => Err(error),
+                None => Ok(done),
+            }
         })
     }
 
     /// Collects the output of a command until it exits or stalls.
     async fn watch(&self, name: &str, mut process: HelperProcess) -> Result<Output, BackupError> {
-        let limit =
-            if matches!(name, "snapshots" | "init") { CONNECT_TIMEOUT } else { STALL_TIMEOUT };
+        let is_short_command = matches!(name, "snapshots" | "init");
+        let limit = if is_short_command { CONNECT_TIMEOUT } else { STALL_TIMEOUT };
         let start = Instant::now();
         let meter = process.meter();
         let mut watchdog = Watchdog::default();
@@ -189,7 +197,7 @@ impl<'a> Restic<'a> {
                 loop {
                     ticks.tick().await;
                     // Without counters, only the short commands have a limit.
-                    let activity = meter().or((limit == CONNECT_TIMEOUT).then(Default::default));
+                    let activity = meter().or(is_short_command.then(Default::default));
                     if watchdog.idle_time(start.elapsed(), activity) >= limit {
                         break;
                     }
@@ -204,7 +212,8 @@ impl<'a> Restic<'a> {
                 ConsoleEvent::Stdout(data) => keep_tail(&mut stdout, data, MAX_STDOUT_BYTES),
                 ConsoleEvent::Stderr(data) => {
                     let text = String::from_utf8_lossy(&data);
-                    // A check also retries damaged files, and must get to report them.
+                    // `restic check` also prints retries for damaged files. Let it finish, so that
+                    // it reports the damage.
                     if name != "check" && watchdog.is_refused(start.elapsed(), &text) {
                         let message = self.summary(&stderr).unwrap_or_default();
                         return Err(BackupError::Refused {
@@ -261,6 +270,8 @@ impl<'a> Restic<'a> {
         BackupError::Unreachable { location: self.location.clone(), message }
     }
 
+    /// Creates the scratch directories, and returns the helper command that runs restic with
+    /// `args`.
     fn command(&self, args: &[&str]) -> Result<HelperCommand, BackupError> {
         // `restic check` needs an existing cache directory.
         self.scratch.subdir("tmp/cache")?;
@@ -309,11 +320,11 @@ fn open_error(done: &Output, location: &str) -> Option<BackupError> {
     let location = location.to_owned();
     let message = done.message.clone();
 
-    if done.code == 10 || is_absent {
+    if done.code == EXIT_NO_REPOSITORY || is_absent {
         Some(BackupError::NoRepository { location })
-    } else if done.code == 11 || says("already locked") {
+    } else if done.code == EXIT_LOCKED || says("already locked") {
         Some(BackupError::Locked(message))
-    } else if done.code == 12 || says("wrong password or no key found") {
+    } else if done.code == EXIT_WRONG_PASSWORD || says("wrong password or no key found") {
         Some(BackupError::WrongPassword { location })
     } else if says("no credentials found") {
         Some(BackupError::NoCredentials { location })

@@ -76,7 +76,7 @@ impl<'a> Backup<'a> {
 
     /// Checks that the repository opens, or creates it. Only needed to fail before expensive work.
     pub(crate) async fn prepare(&self) -> Result<(), BackupError> {
-        match self.list().await {
+        match self.load_snapshots().await {
             Err(BackupError::NoRepository { .. }) => self.create().await,
             listed => listed,
         }
@@ -88,7 +88,8 @@ impl<'a> Backup<'a> {
         Ok(self.listed.get().cloned().unwrap_or_default())
     }
 
-    async fn list(&self) -> Result<(), BackupError> {
+    /// Reads the repository's snapshots into `listed`, unless that is already done.
+    async fn load_snapshots(&self) -> Result<(), BackupError> {
         self.listed.get_or_try_init(|| snapshots::list(&self.restic)).await.map(drop)
     }
 
@@ -100,7 +101,7 @@ impl<'a> Backup<'a> {
 
     /// Creates a snapshot of files, and applies the retention rules.
     pub(crate) async fn save(&self, source: Source<'_>) -> Result<BackupResult, BackupError> {
-        let (snapshot, result) = self.limited(self.snapshot(source, FILES_DIR)).await?;
+        let (snapshot, result) = self.with_timeout(self.snapshot(source, FILES_DIR)).await?;
         Ok(self.expire(&snapshot, result).await)
     }
 
@@ -114,10 +115,11 @@ impl<'a> Backup<'a> {
             dump::write(self.restic.node, volume, &command, &spool.join("dump")).await?;
             self.snapshot(Source::new(&spool), DUMP_DIR).await
         };
-        let (snapshot, result) = self.limited(save).await?;
+        let (snapshot, result) = self.with_timeout(save).await?;
         Ok(self.expire(&snapshot, result).await)
     }
 
+    /// Uploads `source` as `path`, creating the repository if it is missing.
     async fn snapshot(
         &self,
         source: Source<'_>,
@@ -141,7 +143,10 @@ impl<'a> Backup<'a> {
             ..VolumeSnapshot::default()
         };
         let upload = || self.upload(&source, path, &snapshot);
-        let list = async { if self.policy.keep.is_empty() { Ok(()) } else { self.list().await } };
+        // Only the retention rules need the list.
+        let list = async {
+            if self.policy.keep.is_empty() { Ok(()) } else { self.load_snapshots().await }
+        };
         let (id, warning) = match tokio::try_join!(list, upload()) {
             Err(BackupError::NoRepository { .. }) => {
                 self.create().await?;
@@ -181,7 +186,9 @@ impl<'a> Backup<'a> {
         let done = locks::run_locking(&self.restic, &args, files).await?;
         match (done.code, snapshots::created_id(&done.stdout)) {
             (0, Some(id)) => Ok((id, None)),
+            // Files in use may vanish while they are read, which is only a warning.
             (EXIT_INCOMPLETE, Some(id)) if source.is_live => Ok((id, Some(done.message))),
+            // Do not keep the snapshot of a failed backup.
             (_, Some(id)) => {
                 snapshots::delete(&self.restic, &[id]).await?;
                 Err(done.into_error())
@@ -194,7 +201,7 @@ impl<'a> Backup<'a> {
     async fn expire(&self, new: &VolumeSnapshot, mut result: BackupResult) -> BackupResult {
         let listed = self.listed.get().map(Vec::as_slice).unwrap_or_default();
         let expired = retention::expired(listed, new, &self.policy, &self.job.keep_runs);
-        match self.limited(snapshots::delete(&self.restic, &expired)).await {
+        match self.with_timeout(snapshots::delete(&self.restic, &expired)).await {
             Ok(()) => result.deleted = expired,
             Err(error) => {
                 result.warnings.push(format!("cannot finish deleting expired snapshots: {error}"))
@@ -203,7 +210,7 @@ impl<'a> Backup<'a> {
         result
     }
 
-    async fn limited<T>(
+    async fn with_timeout<T>(
         &self,
         work: impl Future<Output = Result<T, BackupError>>,
     ) -> Result<T, BackupError> {

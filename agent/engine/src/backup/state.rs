@@ -136,11 +136,13 @@ impl StateRepository {
             Err(error) => return Err(error),
         };
 
-        if !wrong_password && !self.location.starts_with('/') {
+        let is_host_dir = self.location.starts_with('/');
+        if !wrong_password && !is_host_dir {
             let restic =
                 Restic::new(&self.node, &self.location, &self.secrets, MountAccess::Write)?;
             let written = match missing {
                 true => restic.init().await,
+                // This command is cheap, and writes a lock.
                 false => restic.run(&["key", "list"]).await.map(drop),
             };
             match written {
@@ -149,7 +151,7 @@ impl StateRepository {
             }
         }
 
-        if missing && self.location.starts_with('/') {
+        if missing && is_host_dir {
             // A node of release 0.1 that shares the mount does not create this directory. If it
             // cannot be created, the first backup reports why.
             let volumes = Path::new(&self.location).with_file_name(VOLUME_REPOSITORIES);
@@ -186,6 +188,7 @@ impl StateRepository {
         }
         let mut result = backup.save(source).await?;
 
+        // Report the expired snapshots by their backup IDs.
         let deleted = earlier.extract_if(.., |backup| result.deleted.contains(&backup.snapshot_id));
         result.deleted = deleted.map(|backup| backup.id).collect();
         if job.policy.is_some_and(|policy| !policy.keep.is_empty()) {

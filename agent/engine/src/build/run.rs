@@ -143,7 +143,7 @@ impl CommandRunner {
         let standalone = self.standalone.clone();
         let id = command.id.clone();
         let released = self.in_flight.spawn(async move { release(&standalone, &id).await });
-        // Scripts remove a build's network right after the build.
+        // Wait for the release on a named network, because scripts remove it right after the build.
         if matches!(command.network, NetworkMode::Named(_)) {
             let _ = released.await;
         }
@@ -180,7 +180,7 @@ impl CommandRunner {
 
         let attachments = self.lease_addresses(command).await?;
         // Apply the network state while the container is created.
-        let known = (!attachments.is_empty()).then(|| {
+        let network_applied = (!attachments.is_empty()).then(|| {
             let standalone = self.standalone.clone();
             shoal_spawn::task(async move { standalone.require_network().await })
         });
@@ -213,11 +213,13 @@ impl CommandRunner {
         let interfaces =
             self.standalone.interfaces(&attachments).await.map_err(|error| failed(&error))?;
         let attached = async {
-            if let Some(known) = known {
-                let known = known.await.map_err(|error| StartError::Setup(error.to_string()))?;
-                known.map_err(|error| StartError::Setup(error.to_string()))?;
+            if let Some(network_applied) = network_applied {
+                let network_applied =
+                    network_applied.await.map_err(|error| StartError::Setup(error.to_string()))?;
+                network_applied.map_err(|error| StartError::Setup(error.to_string()))?;
             }
-            Ok::<_, StartError>(node.runtime.attach(&command.id, false).await?)
+            let with_input = false;
+            Ok::<_, StartError>(node.runtime.attach(&command.id, with_input).await?)
         };
 
         let snapshot = command.snapshot().clone();
@@ -320,12 +322,12 @@ impl Runner for CommandRunner {
 
     fn run(&self, command: Command, output: mpsc::Sender<Output>) -> Running {
         let cancel = CancellationToken::new();
-        let waiting = cancel.clone().drop_guard();
+        let cancel_on_drop = cancel.clone().drop_guard();
         let work = self.clone().run_to_completion(command, output, cancel);
         let work = self.in_flight.spawn(work);
         Box::pin(async move {
             let result = work.await;
-            waiting.disarm();
+            cancel_on_drop.disarm();
             result.map_err(|error| {
                 CommandError(format!("the build command failed unexpectedly: {error}"))
             })
@@ -333,6 +335,7 @@ impl Runner for CommandRunner {
     }
 }
 
+/// Releases the host resources, the log and the addresses of a command's container.
 async fn release(standalone: &StandaloneContainers, id: &str) {
     crate::task::release_run(standalone.node(), id).await;
     remove_dir(&standalone.node().log_dir(id));
@@ -439,10 +442,13 @@ fn build_mount(
             spec::overlay(HOSTNAME, dirs, part, target, writes)
         }
         MountSource::Memory { size } => {
-            let size = format!("size={size}");
-            let options = ["nosuid", "nodev", "noexec", "rw", size.as_str()];
-            let length = if size == "size=0" { options.len() - 1 } else { options.len() };
-            spec::mount("tmpfs", Path::new("tmpfs"), target, &options[..length])
+            let size_option = format!("size={size}");
+            let mut options = vec!["nosuid", "nodev", "noexec", "rw"];
+            // Without a size, use the kernel's default. `size=0` would mean unlimited (tmpfs(5)).
+            if *size != 0 {
+                options.push(size_option.as_str());
+            }
+            spec::mount("tmpfs", Path::new("tmpfs"), target, &options)
         }
         MountSource::File { data, mode, owner } => {
             let dir = node.payloads.task_dir(id);
@@ -452,11 +458,11 @@ fn build_mount(
         }
         MountSource::Socket { to, mode, owner } => {
             let dir = node.payloads.task_dir(id);
-            let own = dir.join(format!("socket-{number}"));
+            let socket = dir.join(format!("socket-{number}"));
             let created = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
-            let created = created.and_then(|()| relays.add(&own, to, *mode, *owner));
+            let created = created.and_then(|()| relays.add(&socket, to, *mode, *owner));
             created.map_err(|error| anyhow!("cannot forward the ssh agent: {error}"))?;
-            spec::mount("bind", &own, target, &["bind", "rprivate", "idmap", "ro"])
+            spec::mount("bind", &socket, target, &["bind", "rprivate", "idmap", "ro"])
         }
     };
     Ok(built?)

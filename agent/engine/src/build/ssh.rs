@@ -92,6 +92,7 @@ impl Relays {
     }
 }
 
+/// Sends signals to a canceled relay thread until it exits, because it may be blocked in a close.
 async fn interrupt_until_exit<T>(thread: JoinHandle<T>) -> io::Result<()> {
     loop {
         tokio::time::sleep(INTERRUPT_INTERVAL).await;
@@ -113,6 +114,7 @@ fn fd_path(file: &File) -> PathBuf {
 async fn serve(listener: UnixListener, agent: SshAgent) {
     let mut connections = JoinSet::new();
     while let Ok((mut client, _)) = listener.accept().await {
+        // Reap the finished connections, so that only open ones count toward the limit.
         while connections.try_join_next().is_some() {}
         if connections.len() >= MAX_CONNECTIONS {
             connections.join_next().await;
@@ -123,6 +125,7 @@ async fn serve(listener: UnixListener, agent: SshAgent) {
             // The two endpoints report their own errors.
             while relay_request(&mut client, &agent, connection).await.is_some() {}
             drop(client);
+            // An empty message tells the client that the connection has closed.
             send(&agent, connection, Vec::new()).await;
         });
     }
@@ -139,6 +142,8 @@ async fn relay_request(client: &mut UnixStream, agent: &SshAgent, connection: u6
     client.write_all(&[&length.to_be_bytes()[..], &response].concat()).await.ok()
 }
 
+/// Queues a message for the client. Returns the channel of its response, or `None` if the build has
+/// ended.
 async fn send(
     agent: &SshAgent,
     connection: u64,

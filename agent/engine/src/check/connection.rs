@@ -116,23 +116,26 @@ pub fn without_node<'a>(
     })
 }
 
+/// Connects from `client` to `server` and to the DNS server, and then runs the client's command.
+/// Returns a finding for each connection that fails.
 async fn test(
     runtime: &Runtime,
     engine: &Engine,
     network: &Network,
     [client, server]: &[Probe; 2],
 ) -> anyhow::Result<Vec<Finding>> {
-    let from = create(runtime, engine, network, client).await?;
-    let to = create(runtime, engine, network, server).await?;
+    let client_netns = create(runtime, engine, network, client).await?;
+    let server_netns = create(runtime, engine, network, server).await?;
     let (address, gateway) = (server.address, network.gateway);
-    let listener = inside(&to, move || TcpListener::bind((address, 0))).await?;
+    let listener = inside(&server_netns, move || TcpListener::bind((address, 0))).await?;
     let target = listener.local_addr()?;
     let (forwarded, resolved) = tokio::join!(
-        inside(&from, move || TcpStream::connect_timeout(&target, CONNECT_TIMEOUT)),
-        inside(&from, move || query_dns(gateway)),
+        inside(&client_netns, move || TcpStream::connect_timeout(&target, CONNECT_TIMEOUT)),
+        inside(&client_netns, move || query_dns(gateway)),
     );
 
-    let (starter, id) = (runtime.clone(), client.id.clone());
+    let starter = runtime.clone();
+    let id = client.id.clone();
     blocking(move || starter.start(&id)).await?;
     let exit = runtime.wait(&client.id).await?.context("its exit status is unknown")?;
     ensure!(exit.code == 0, "/bin/sh has exited with code {}", exit.code);

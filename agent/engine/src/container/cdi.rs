@@ -106,9 +106,10 @@ pub(super) fn edits(names: &[String]) -> anyhow::Result<ContainerEdits> {
     edits_from(&SPEC_DIRS.map(Path::new), names)
 }
 
+/// Reads the spec files in `dirs` and combines the edits of the named devices.
 fn edits_from(dirs: &[&Path], names: &[String]) -> anyhow::Result<ContainerEdits> {
     let mut known: BTreeMap<String, ContainerEdits> = BTreeMap::new();
-    let mut by_kind: BTreeMap<String, ContainerEdits> = BTreeMap::new();
+    let mut common_by_kind: BTreeMap<String, ContainerEdits> = BTreeMap::new();
     let mut unreadable = Vec::new();
     for path in dirs.iter().flat_map(|dir| files(dir)) {
         match read(&path) {
@@ -117,7 +118,7 @@ fn edits_from(dirs: &[&Path], names: &[String]) -> anyhow::Result<ContainerEdits
                 for device in devices {
                     known.insert(format!("{kind}={}", device.name), device.container_edits);
                 }
-                by_kind.insert(kind, container_edits);
+                common_by_kind.insert(kind, container_edits);
             }
             // The file may be unrelated, so report it only if a device is not found.
             Err(error) => unreadable.push(format!("{}: {error}", path.display())),
@@ -125,16 +126,16 @@ fn edits_from(dirs: &[&Path], names: &[String]) -> anyhow::Result<ContainerEdits
     }
 
     let mut all = ContainerEdits::default();
-    let mut kinds = Vec::new();
-    for name in names.iter().flat_map(|name| expand_name(&known, &by_kind, name)) {
+    let mut applied_kinds = Vec::new();
+    for name in names.iter().flat_map(|name| expand_name(&known, &common_by_kind, name)) {
         let (kind, _) = name.split_once('=').unwrap_or((&name, ""));
         let edits = known.get(&name).ok_or_else(|| unknown_device(&name, &known, &unreadable))?;
         all.add(edits);
 
         // Apply each kind's common edits only once.
-        if !kinds.iter().any(|known| known == kind) {
-            kinds.push(kind.to_owned());
-            if let Some(edits) = by_kind.get(kind) {
+        if !applied_kinds.iter().any(|known| known == kind) {
+            applied_kinds.push(kind.to_owned());
+            if let Some(edits) = common_by_kind.get(kind) {
                 all.add(edits);
             }
         }
@@ -173,17 +174,18 @@ fn unknown_device(
 /// that name.
 fn expand_name(
     known: &BTreeMap<String, ContainerEdits>,
-    by_kind: &BTreeMap<String, ContainerEdits>,
+    common_by_kind: &BTreeMap<String, ContainerEdits>,
     name: &str,
 ) -> Vec<String> {
     let (kind, device) = name.split_once('=').unwrap_or((name, ""));
     let is_of_class = |full: &&String| full.split_once('/').is_some_and(|(_, class)| class == kind);
-    let kind = by_kind.keys().find(is_of_class).map_or(kind, String::as_str);
+    let kind = common_by_kind.keys().find(is_of_class).map_or(kind, String::as_str);
     let name = format!("{kind}={device}");
-    if device != "all" || known.contains_key(&name) || !by_kind.contains_key(kind) {
+    if device != "all" || known.contains_key(&name) || !common_by_kind.contains_key(kind) {
         return vec![name];
     }
-    let is_of_kind = |name: &&String| name.split_once('=').is_some_and(|(own, _)| own == kind);
+    let is_of_kind =
+        |name: &&String| name.split_once('=').is_some_and(|(device_kind, _)| device_kind == kind);
     known.keys().filter(is_of_kind).cloned().collect()
 }
 

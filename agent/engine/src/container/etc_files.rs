@@ -38,13 +38,16 @@ pub(crate) fn servers(dns: &[String]) -> Vec<IpAddr> {
 }
 
 /// Writes the files and returns their host and container paths.
-pub(crate) fn write(dir: &Path, names: &EtcConfig<'_>) -> io::Result<Vec<(PathBuf, &'static str)>> {
+pub(crate) fn write(
+    dir: &Path,
+    config: &EtcConfig<'_>,
+) -> io::Result<Vec<(PathBuf, &'static str)>> {
     fs::create_dir_all(dir)?;
     let host = crate::host::read_lossy(HOST_RESOLV_CONF);
     let files = [
-        ("hostname", "/etc/hostname", format!("{}\n", names.hostname)),
-        ("hosts", "/etc/hosts", hosts(names)),
-        ("resolv.conf", "/etc/resolv.conf", resolv_conf(names, &host)),
+        ("hostname", "/etc/hostname", format!("{}\n", config.hostname)),
+        ("hosts", "/etc/hosts", hosts(config)),
+        ("resolv.conf", "/etc/resolv.conf", resolv_conf(config, &host)),
     ];
     files
         .into_iter()
@@ -58,8 +61,8 @@ pub(crate) fn write(dir: &Path, names: &EtcConfig<'_>) -> io::Result<Vec<(PathBu
 
 /// Hard-links another container's files, where they exist, so that sharing is transitive. Returns
 /// the paths like [`write`].
-pub(crate) fn share(source: &Path, own: &Path) -> io::Result<Vec<(PathBuf, &'static str)>> {
-    fs::create_dir_all(own)?;
+pub(crate) fn share(source: &Path, dir: &Path) -> io::Result<Vec<(PathBuf, &'static str)>> {
+    fs::create_dir_all(dir)?;
     let mut shared = Vec::new();
 
     for (name, target) in [
@@ -67,8 +70,8 @@ pub(crate) fn share(source: &Path, own: &Path) -> io::Result<Vec<(PathBuf, &'sta
         ("hosts", "/etc/hosts"),
         ("resolv.conf", "/etc/resolv.conf"),
     ] {
-        let path = own.join(name);
-        clear(&path)?;
+        let path = dir.join(name);
+        remove_if_exists(&path)?;
         match fs::hard_link(source.join(name), &path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             linked => {
@@ -82,11 +85,11 @@ pub(crate) fn share(source: &Path, own: &Path) -> io::Result<Vec<(PathBuf, &'sta
 
 /// Replaces a file with a new inode. A container may still hold the old one and block writes to it.
 fn write_new(path: &Path, text: &str) -> io::Result<()> {
-    clear(path)?;
+    remove_if_exists(path)?;
     File::create_new(path)?.write_all(text.as_bytes())
 }
 
-fn clear(path: &Path) -> io::Result<()> {
+fn remove_if_exists(path: &Path) -> io::Result<()> {
     match shoal_files::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
@@ -135,8 +138,8 @@ fn open(path: &Path) -> io::Result<Option<(File, String)>> {
 pub(crate) fn hostname(dir: &Path) -> Option<String> {
     let (_, text) = open(&dir.join("hostname")).ok()??;
     let name = text.trim_end();
-    let good = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-    let is_name = (1..=64).contains(&name.len()) && name.chars().all(good);
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+    let is_name = (1..=64).contains(&name.len()) && name.chars().all(is_allowed);
     is_name.then(|| name.to_owned())
 }
 
@@ -146,19 +149,19 @@ fn replace(file: &mut File, text: &str) -> io::Result<()> {
     file.write_all(text.as_bytes())
 }
 
-fn hosts(names: &EtcConfig<'_>) -> String {
-    let mut text = match names.host_network {
+fn hosts(config: &EtcConfig<'_>) -> String {
+    let mut text = match config.host_network {
         true => crate::host::read_lossy("/etc/hosts"),
         false => "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n".to_owned(),
     };
 
-    for extra in names.extra_hosts {
+    for extra in config.extra_hosts {
         if let Some((name, address)) = extra.split_once('=') {
             // The node's address from the container's point of view.
-            let gateway = names.nameservers.first().map(ToString::to_string);
+            let gateway = config.nameservers.first().map(ToString::to_string);
             let address = match (address, gateway) {
                 ("host-gateway", Some(gateway)) => gateway,
-                ("host-gateway", None) if names.host_network => Ipv4Addr::LOCALHOST.to_string(),
+                ("host-gateway", None) if config.host_network => Ipv4Addr::LOCALHOST.to_string(),
                 // Without a network, the node is unreachable.
                 ("host-gateway", None) => continue,
                 (address, _) => address.to_owned(),
@@ -167,17 +170,15 @@ fn hosts(names: &EtcConfig<'_>) -> String {
         }
     }
 
-    let first = |of: fn(&&IpAddr) -> bool| names.addresses.iter().find(of);
-    for own in [first(|address| address.is_ipv4()), first(|address| address.is_ipv6())]
-        .into_iter()
-        .flatten()
-    {
-        let hostname = names.hostname;
+    let first_ipv4 = config.addresses.iter().find(|address| address.is_ipv4());
+    let first_ipv6 = config.addresses.iter().find(|address| address.is_ipv6());
+    for address in first_ipv4.into_iter().chain(first_ipv6) {
+        let hostname = config.hostname;
         // As in Docker, list both the full name and its first label.
-        match (names.domainname, hostname.split_once('.')) {
-            ("", None) => text.push_str(&format!("{own}\t{hostname}\n")),
-            ("", Some((first, _))) => text.push_str(&format!("{own}\t{hostname} {first}\n")),
-            (domain, _) => text.push_str(&format!("{own}\t{hostname}.{domain} {hostname}\n")),
+        match (config.domainname, hostname.split_once('.')) {
+            ("", None) => text.push_str(&format!("{address}\t{hostname}\n")),
+            ("", Some((first, _))) => text.push_str(&format!("{address}\t{hostname} {first}\n")),
+            (domain, _) => text.push_str(&format!("{address}\t{hostname}.{domain} {hostname}\n")),
         }
     }
     text
@@ -185,31 +186,31 @@ fn hosts(names: &EtcConfig<'_>) -> String {
 
 /// Generates resolv.conf. On a network it points to the embedded DNS server on the gateway, and
 /// otherwise to the custom servers. `host` is the content of the host's file.
-fn resolv_conf(names: &EtcConfig<'_>, host: &str) -> String {
+fn resolv_conf(config: &EtcConfig<'_>, host: &str) -> String {
     let mut text = String::new();
-    if names.host_network {
+    if config.host_network {
         host.lines()
-            .filter(|line| !is_replaced(line, names))
+            .filter(|line| !is_replaced(line, config))
             .for_each(|line| push(&mut text, line));
     }
-    match names.nameservers.first() {
+    match config.nameservers.first() {
         Some(server) => push(&mut text, &format!("nameserver {server}")),
-        None => names.dns.iter().for_each(|dns| push(&mut text, &format!("nameserver {dns}"))),
+        None => config.dns.iter().for_each(|dns| push(&mut text, &format!("nameserver {dns}"))),
     }
 
-    let inherited = match names.search.is_empty() && !names.host_network {
+    let inherited = match config.search.is_empty() && !config.host_network {
         true => search_domains(host),
         false => Vec::new(),
     };
-    let domains = names.search.iter().map(String::as_str).chain(inherited);
+    let domains = config.search.iter().map(String::as_str).chain(inherited);
     let domains: Vec<&str> = domains.filter(|domain| *domain != ".").collect();
     if !domains.is_empty() {
         push(&mut text, &format!("search {}", domains.join(" ")));
     }
 
-    if !names.options.is_empty() {
-        push(&mut text, &format!("options {}", names.options.join(" ")));
-    } else if !names.host_network {
+    if !config.options.is_empty() {
+        push(&mut text, &format!("options {}", config.options.join(" ")));
+    } else if !config.host_network {
         push(&mut text, "options ndots:0");
     }
     text
@@ -221,11 +222,11 @@ fn push(text: &mut String, line: &str) {
 }
 
 /// Returns whether the container's settings override a line of the host's resolv.conf.
-fn is_replaced(line: &str, names: &EtcConfig<'_>) -> bool {
+fn is_replaced(line: &str, config: &EtcConfig<'_>) -> bool {
     match line.split_whitespace().next() {
-        Some("nameserver") => !names.dns.is_empty(),
-        Some("search" | "domain") => !names.search.is_empty(),
-        Some("options") => !names.options.is_empty(),
+        Some("nameserver") => !config.dns.is_empty(),
+        Some("search" | "domain") => !config.search.is_empty(),
+        Some("options") => !config.options.is_empty(),
         _ => false,
     }
 }

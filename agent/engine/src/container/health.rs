@@ -71,9 +71,10 @@ impl Check {
             _ => return None,
         };
 
-        let or = |own: &Option<shoal_proto::ProtoDuration>, image: Duration, default| {
-            let own = own.as_ref().map(std_duration);
-            let set = own.into_iter().chain([image]).find(|set| !set.is_zero());
+        // The spec has precedence over the image. Zero means unset.
+        let first_set = |of_spec: &Option<shoal_proto::ProtoDuration>, image: Duration, default| {
+            let of_spec = of_spec.as_ref().map(std_duration);
+            let set = of_spec.into_iter().chain([image]).find(|set| !set.is_zero());
             set.unwrap_or(default)
         };
         let clamped = |requested: Duration| {
@@ -83,10 +84,10 @@ impl Check {
 
         Some(Self {
             args,
-            interval: or(&check.interval, clamped(image.interval), DEFAULT_INTERVAL),
-            timeout: or(&check.timeout, image.timeout, DEFAULT_TIMEOUT),
-            start_period: or(&check.start_period, image.start_period, Duration::ZERO),
-            start_interval: or(
+            interval: first_set(&check.interval, clamped(image.interval), DEFAULT_INTERVAL),
+            timeout: first_set(&check.timeout, image.timeout, DEFAULT_TIMEOUT),
+            start_period: first_set(&check.start_period, image.start_period, Duration::ZERO),
+            start_interval: first_set(
                 &check.start_interval,
                 clamped(image.start_interval),
                 DEFAULT_START_INTERVAL,
@@ -103,13 +104,13 @@ impl Check {
 
     /// Returns whether a failure counts toward the retry limit. Docker first checks after one
     /// interval, so earlier checks serve only to detect readiness sooner.
-    fn counts(&self, elapsed: Duration, was_healthy: bool) -> bool {
+    fn counts_failure(&self, elapsed: Duration, was_healthy: bool) -> bool {
         was_healthy || elapsed >= self.interval.max(self.start_period)
     }
 
-    /// Returns the delay until the next check. `early` applies during the first interval, at whose
-    /// end a check always runs.
-    fn next_delay(&self, elapsed: Duration, was_healthy: bool, early: Duration) -> Duration {
+    /// Returns the delay until the next check. `early_delay` applies during the first interval, at
+    /// whose end a check always runs.
+    fn next_delay(&self, elapsed: Duration, was_healthy: bool, early_delay: Duration) -> Duration {
         if was_healthy {
             return self.interval;
         }
@@ -119,7 +120,7 @@ impl Check {
         };
         match self.interval.saturating_sub(elapsed) {
             Duration::ZERO => usual,
-            rest => early.min(rest).min(usual),
+            rest => early_delay.min(rest).min(usual),
         }
     }
 }
@@ -153,7 +154,7 @@ pub(crate) async fn run(node: Node, id: String, check: Check, updates: mpsc::Sen
     let started = Instant::now();
     let mut was_healthy = false;
     let mut failures = 0;
-    let mut early = INITIAL_INTERVAL;
+    let mut early_delay = INITIAL_INTERVAL;
     let mut last_report = LastReport::default();
 
     loop {
@@ -166,7 +167,7 @@ pub(crate) async fn run(node: Node, id: String, check: Check, updates: mpsc::Sen
                 was_healthy = true;
             }
             Err(output) => {
-                failures += u32::from(check.counts(started.elapsed(), was_healthy));
+                failures += u32::from(check.counts_failure(started.elapsed(), was_healthy));
                 let is_starting = !was_healthy && failures < check.retries;
                 if is_starting
                     && last_report.should_report(&output, Instant::now())
@@ -190,39 +191,41 @@ pub(crate) async fn run(node: Node, id: String, check: Check, updates: mpsc::Sen
         let min_delay =
             if failures >= check.retries { MIN_REPORT_INTERVAL } else { Duration::ZERO };
         let elapsed = started.elapsed();
-        let mut delay = check.next_delay(elapsed, was_healthy, early);
-        if !check.counts(elapsed, was_healthy) && is_in_closed_stack(&node, &id) {
+        let mut delay = check.next_delay(elapsed, was_healthy, early_delay);
+        if !check.counts_failure(elapsed, was_healthy) && is_in_closed_stack(&node, &id) {
             delay = delay.min(CUTOVER_INTERVAL);
         }
         tokio::time::sleep(delay.max(min_delay)).await;
-        early = early.saturating_mul(2);
+        early_delay = early_delay.saturating_mul(2);
     }
 }
 
 fn is_in_closed_stack(node: &Node, task: &str) -> bool {
     let assigned = node.statuses.assignments();
-    let service =
-        assigned.endpoints.get(task).and_then(|own| assigned.frontends.get(&own.service_id));
+    let service = assigned
+        .endpoints
+        .get(task)
+        .and_then(|endpoint| assigned.frontends.get(&endpoint.service_id));
     service.is_some_and(|service| service.closed)
 }
 
 /// Runs the check once. Returns its output if it fails.
 pub(crate) async fn probe(node: &Node, id: &str, check: &Check) -> Result<(), String> {
     let (started_at, outcome) = loop {
-        until_paused(node, id, false).await;
+        until_unpaused(node, id).await;
         let started_at = Some(timestamp(SystemTime::now()));
         let mut running = pin!(exec_check(node, id, check));
         tokio::select! {
             outcome = &mut running => break (started_at, outcome),
             // Discard the result if the container was paused during the check, for example by a
             // commit.
-            () = until_paused(node, id, true) => drop(running.await),
+            () = until_paused(node, id) => drop(running.await),
         }
     };
 
     let (exit_code, output) = match &outcome {
         Ok((exit_code, output)) => (*exit_code, output.clone()),
-        Err(words) => (-1, words.clone()),
+        Err(message) => (-1, message.clone()),
     };
     let finished_at = Some(timestamp(SystemTime::now()));
     node.health_results.add(id, HealthResult { started_at, finished_at, exit_code, output });
@@ -233,8 +236,14 @@ pub(crate) async fn probe(node: &Node, id: &str, check: &Check) -> Result<(), St
     }
 }
 
-async fn until_paused(node: &Node, id: &str, is_paused: bool) {
-    while node.runtime.is_paused(id) != is_paused {
+async fn until_paused(node: &Node, id: &str) {
+    while !node.runtime.is_paused(id) {
+        tokio::time::sleep(PAUSE_POLL_INTERVAL).await;
+    }
+}
+
+async fn until_unpaused(node: &Node, id: &str) {
+    while node.runtime.is_paused(id) {
         tokio::time::sleep(PAUSE_POLL_INTERVAL).await;
     }
 }
@@ -310,7 +319,7 @@ mod tests {
             let (mut elapsed, mut early, mut counted) =
                 (Duration::ZERO, INITIAL_INTERVAL, Vec::new());
             while counted.len() < 3 {
-                if check.counts(elapsed, false) {
+                if check.counts_failure(elapsed, false) {
                     counted.push(elapsed.as_secs());
                 }
                 elapsed += check.next_delay(elapsed, false, early);

@@ -101,22 +101,24 @@ impl<'a> MountSources<'a> {
         let host_sources: Vec<HostSource<'_>> = all.iter().filter_map(source).collect();
 
         let dirs: Vec<PathBuf> = host_sources.iter().filter_map(HostSource::writable_dir).collect();
-        let leaves_links = !dirs.is_empty() || all.iter().any(is_listed);
-        let host = if leaves_links { MountTable::read() } else { Ok(MountTable::default()) };
+        let may_plant_symlinks = !dirs.is_empty() || all.iter().any(is_listed);
+        let host = if may_plant_symlinks { MountTable::read() } else { Ok(MountTable::default()) };
         let host = host.map_err(|error| anyhow!("cannot read {}: {error}", MountTable::FILE))?;
-        let real = dirs.iter().filter_map(|dir| dir.canonicalize().ok());
-        let aliases: Vec<PathBuf> = real.flat_map(|dir| mount_aliases(&host, &dir)).collect();
+        let canonical_dirs = dirs.iter().filter_map(|dir| dir.canonicalize().ok());
+        let aliases: Vec<PathBuf> =
+            canonical_dirs.flat_map(|dir| mount_aliases(&host, &dir)).collect();
 
         let files =
             secret_config_paths::targets(spec).chain(ETC_FILES.map(PathBuf::from)).collect();
-        let is_top_alone = |mount: &Mount| {
+        let is_non_recursive = |mount: &Mount| {
             let source =
                 volume(&node.volumes, container, mount).map(|name| node.volumes.source(&name));
             source.is_some_and(|source| source.is_ok_and(|source| source.is_non_recursive_bind()))
         };
-        let tops = host_sources.iter().filter(|source| is_top_alone(source.mount));
-        let omitted =
-            tops.flat_map(|source| mounts_below(&host, &source.path, source.mount)).collect();
+        let non_recursive = host_sources.iter().filter(|source| is_non_recursive(source.mount));
+        let omitted = non_recursive
+            .flat_map(|source| mounts_below(&host, &source.path, source.mount))
+            .collect();
 
         Ok(Self {
             node,
@@ -140,9 +142,9 @@ impl<'a> MountSources<'a> {
     /// container could have created points beyond that container's access.
     pub(super) fn find(&self, mount: &Mount) -> anyhow::Result<Option<TracedPath>> {
         // Also compare the source, because a CDI mount may have the same target.
-        let is_it =
+        let is_same_mount =
             |other: &Mount| (&other.target, &other.source) == (&mount.target, &mount.source);
-        let source = self.host_sources.iter().find(|source| is_it(source.mount));
+        let source = self.host_sources.iter().find(|source| is_same_mount(source.mount));
         let checked = source.map(|source| match &source.traced {
             Ok(traced) => self.check(&source.path, traced.clone()),
             Err(error) => Err(anyhow!("{error}")),
@@ -159,6 +161,7 @@ impl<'a> MountSources<'a> {
         self.check(path, walk(path)?)
     }
 
+    /// Rejects a path with an untrusted symlink, but only under `strict-mounts`.
     fn check(&self, path: &Path, traced: TracedPath) -> anyhow::Result<TracedPath> {
         match self.untrusted_symlink(path, &traced) {
             Some(link) if self.node.strict_mounts => Err(anyhow!("{link}")),
@@ -169,8 +172,10 @@ impl<'a> MountSources<'a> {
     /// Returns the first symlink on `path` with which a container could gain access.
     fn untrusted_symlink(&self, path: &Path, traced: &TracedPath) -> Option<UntrustedSymlink> {
         let mut links = traced.links.iter();
-        let own = links.find_map(|link| Some((link, self.check_own_symlink(&link.path, traced)?)));
-        let (link, reason) = own.or_else(|| self.check_foreign_symlinks(path, traced))?;
+        let planted_by_self =
+            links.find_map(|link| Some((link, self.check_own_symlink(&link.path, traced)?)));
+        let (link, reason) =
+            planted_by_self.or_else(|| self.check_foreign_symlinks(path, traced))?;
         let target = link.path.canonicalize().unwrap_or_else(|_| link.target.clone());
         Some(UntrustedSymlink { link: link.path.clone(), target, reason })
     }
@@ -178,8 +183,9 @@ impl<'a> MountSources<'a> {
     /// Returns the reason to reject a symlink that this container could have created. This also
     /// covers replicas on other nodes, which the node's list does not.
     fn check_own_symlink(&self, link: &Path, traced: &TracedPath) -> Option<String> {
-        let mut around = link.ancestors().skip(1).filter(|dir| self.writable.contains(dir));
-        let dir = around.next()?;
+        let mut writable_ancestors =
+            link.ancestors().skip(1).filter(|dir| self.writable.contains(dir));
+        let dir = writable_ancestors.next()?;
         let shown = dir.display();
         if traced.is_magic || !traced.resolved.starts_with(dir) {
             return Some(format!(
@@ -189,7 +195,7 @@ impl<'a> MountSources<'a> {
 
         // With nested mounts or a user namespace, the container may have less access to the
         // directory than its mount suggests.
-        let is_nested = around.next().is_some();
+        let is_nested = writable_ancestors.next().is_some();
         (is_nested || self.aliases.contains(dir) || self.in_userns || self.has_guarded_part(dir))
             .then(|| {
                 format!(
@@ -238,7 +244,7 @@ impl<'a> MountSources<'a> {
     ///
     /// # Errors
     ///
-    /// See [`Self::part`].
+    /// See [`Self::subpath_options`].
     pub(super) fn source_and_options(
         &self,
         mount: &Mount,
@@ -312,9 +318,9 @@ impl<'a> MountSources<'a> {
             .filter(|source| source.traced.iter().any(|traced| dir.is_traversed_by(traced)));
         // A read-only volume counts as fully protected, although it can contain the image's
         // symlinks.
-        let is_filled_alone = |outer| can_plant_symlinks(outer) && !is_writable(outer);
+        let is_only_populated = |outer| can_plant_symlinks(outer) && !is_writable(outer);
         let mut within = within.map(|source| source.mount);
-        within.any(|outer| is_filled_alone(outer) || !self.guarded_parts(outer).is_empty())
+        within.any(|outer| is_only_populated(outer) || !self.guarded_parts(outer).is_empty())
     }
 
     /// Returns the relative paths in a mount's source that other mounts hide from the container. An
@@ -328,8 +334,8 @@ impl<'a> MountSources<'a> {
         let others = self.all.iter().filter(|other| {
             other.target != outer.target && other.target.starts_with(&outer.target)
         });
-        let further = self.files.iter().chain(&self.omitted).map(PathBuf::as_path);
-        let locations = others.map(|other| Path::new(&other.target)).chain(further);
+        let injected_or_omitted = self.files.iter().chain(&self.omitted).map(PathBuf::as_path);
+        let locations = others.map(|other| Path::new(&other.target)).chain(injected_or_omitted);
         locations
             .filter_map(|location| Some(location.strip_prefix(&outer.target).ok()?.to_owned()))
             .collect()
@@ -367,10 +373,12 @@ fn escaped_dir(list: &WritableDirs, link: &Symlink, traced: &TracedPath) -> Opti
     if let Some(volume) = link.path.ancestors().skip(1).find(is_anonymous) {
         return Some(volume.to_owned());
     }
-    let is_prior =
+    let predates_write_access =
         pair(&link.path, &link.target).is_some_and(|entry| list.prior_links.contains(&entry));
-    let is_within = !traced.is_magic && list.allows_symlink(&link.path, &traced.resolved);
-    list.enclosing_dir(&link.path).filter(|_| !is_prior && !is_within).map(Path::to_owned)
+    let stays_inside = !traced.is_magic && list.allows_symlink(&link.path, &traced.resolved);
+    list.enclosing_dir(&link.path)
+        .filter(|_| !predates_write_access && !stays_inside)
+        .map(Path::to_owned)
 }
 
 /// Converts two paths to a list entry. Returns `None` unless both are UTF-8.
@@ -421,6 +429,7 @@ fn can_plant_symlinks(mount: &Mount) -> bool {
     is_filled || is_writable(mount)
 }
 
+/// Returns the other host directories at which `dir` is mounted, except for system directories.
 fn mount_aliases(host: &MountTable, dir: &Path) -> Vec<PathBuf> {
     let mut locations = host.aliases(dir);
     locations.retain(|location| location.is_dir() && !is_system_dir(location));

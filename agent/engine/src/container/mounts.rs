@@ -50,26 +50,28 @@ pub(crate) fn effective_mounts(
 ) -> anyhow::Result<Vec<Mount>> {
     let mut mounts: BTreeMap<PathBuf, Mount> = BTreeMap::new();
     for mount in &spec.mounts {
-        let target = target(&mount.target)?;
+        let target = normalize_target(&mount.target)?;
         if mounts.contains_key(&target) {
             bail!("Duplicate mount point: {}", target.display());
         }
         mounts.insert(target, mount.clone());
     }
 
-    let volumes = image.config().as_ref().and_then(|own| own.volumes().clone());
+    let volumes = image.config().as_ref().and_then(|config| config.volumes().clone());
     for text in volumes.unwrap_or_default() {
-        let target = target(&text).map_err(|error| anyhow!("the image's volume: {error}"))?;
+        let target =
+            normalize_target(&text).map_err(|error| anyhow!("the image's volume: {error}"))?;
+        // The default mount is a volume without a source, which makes it anonymous.
         mounts.entry(target).or_default();
     }
 
     let mut mounts: Vec<(PathBuf, Mount)> = mounts.into_iter().collect();
     mounts.sort_by_key(|(target, _)| target.components().count());
-    let placed = |(target, mount): (PathBuf, Mount)| {
+    let with_normalized_target = |(target, mount): (PathBuf, Mount)| {
         let target = target.to_string_lossy().into_owned();
         Mount { target, ..mount }
     };
-    Ok(mounts.into_iter().map(placed).collect())
+    Ok(mounts.into_iter().map(with_normalized_target).collect())
 }
 
 /// Returns whether the container may write to a volume or a host path, which outlive it.
@@ -79,7 +81,8 @@ pub(crate) fn has_writable_storage(spec: &ContainerSpec, image: &ImageConfigurat
     mounts.iter().any(|mount| is_storage(mount) && !mount.read_only)
 }
 
-fn target(text: &str) -> anyhow::Result<PathBuf> {
+/// Validates a mount target and removes `.` and `..` from it.
+fn normalize_target(text: &str) -> anyhow::Result<PathBuf> {
     if !text.starts_with('/') || text.contains('\0') {
         bail!("mount target {:?} is not an absolute path", excerpt(text));
     }
@@ -179,7 +182,8 @@ fn populate_volumes(
     is_new: bool,
 ) -> anyhow::Result<()> {
     let in_userns = uses_userns(node, spec);
-    let mut held = Vec::new();
+    // Keeps the descriptors open for as long as their /proc/self/fd paths are in use.
+    let mut open_sources = Vec::new();
     let mut provided = Vec::new();
 
     for AcquiredVolume { mount, name, mut files } in volumes {
@@ -187,23 +191,26 @@ fn populate_volumes(
         if let Some(source) = sources.find(mount)? {
             let opened = source.open().map_err(|error| anyhow!("volume {name}: {error}"))?;
             files = format!("/proc/self/fd/{}", opened.as_raw_fd()).into();
-            held.push(opened);
+            open_sources.push(opened);
         }
 
         let source = node.volumes.source(&name)?;
-        let noted = node.volumes.add_user(&name, id, mount);
-        noted.map_err(|error| anyhow!("volume {name}: {error}"))?;
+        let recorded = node.volumes.add_user(&name, id, mount);
+        recorded.map_err(|error| anyhow!("volume {name}: {error}"))?;
         if source.is_read_only() {
             continue;
         }
 
-        let populate = match is_new {
-            // A subpath must already exist, so it is never populated.
-            _ if mount.no_copy || !mount.subpath.is_empty() => PopulateMode::Never,
-            // Files meant for the container's root would be owned by the host's root.
-            _ if in_userns && node.volumes.is_host_visible(&name) => PopulateMode::Never,
-            true => PopulateMode::IfEmpty,
-            false => PopulateMode::IfInterrupted,
+        // A subpath must already exist, so it is never populated.
+        let is_exempt = mount.no_copy || !mount.subpath.is_empty();
+        // Files meant for the container's root would be owned by the host's root.
+        let would_get_wrong_owner = || in_userns && node.volumes.is_host_visible(&name);
+        let populate = if is_exempt || would_get_wrong_owner() {
+            PopulateMode::Never
+        } else if is_new {
+            PopulateMode::IfEmpty
+        } else {
+            PopulateMode::IfInterrupted
         };
         provided.push(VolumeFiles {
             files,
@@ -244,7 +251,9 @@ pub(crate) async fn create_volumes(
         }
     }
 
-    prepare_volumes(node, id, id, spec, image, rootfs(snapshot.clone()), true).await
+    let holder = id;
+    let is_new = true;
+    prepare_volumes(node, id, holder, spec, image, rootfs(snapshot.clone()), is_new).await
 }
 
 /// Returns whether the image has a regular file at `target`. Does not follow symlinks, which could
@@ -300,13 +309,13 @@ pub(crate) fn stopped_files(
 /// Adds the injected files to `mounts`. They go last, so that no volume hides them, even through a
 /// symlink. An injected directory still precedes the mounts nested in it.
 pub(super) fn with_files(mut mounts: Vec<OciMount>, files: &[OciMount]) -> Vec<OciMount> {
-    let holds = |dir: &OciMount| {
+    let contains_another_mount = |dir: &OciMount| {
         let mut destinations = mounts.iter().chain(files).map(OciMount::destination);
         destinations.any(|destination| {
             destination != dir.destination() && destination.starts_with(dir.destination())
         })
     };
-    let (dirs, last): (Vec<_>, Vec<_>) = files.iter().cloned().partition(holds);
+    let (dirs, last): (Vec<_>, Vec<_>) = files.iter().cloned().partition(contains_another_mount);
     mounts.extend(dirs);
     mounts.sort_by_key(|mount| mount.destination().components().count());
     mounts.extend(last);
@@ -344,7 +353,10 @@ pub(super) fn prepare_sources<'a>(
         let path = normalize(PathBuf::from(&mount.source));
         // Do not create the target of a dangling symlink, which may be on an unmounted disk.
         let nearest = path.ancestors().find(|ancestor| ancestor.symlink_metadata().is_ok());
-        if nearest.is_none_or(|existing| existing == path || !existing.exists()) {
+        let Some(nearest) = nearest else { continue };
+        let is_present = nearest == path;
+        let is_below_dangling_symlink = || !nearest.exists();
+        if is_present || is_below_dangling_symlink() {
             continue;
         }
 
@@ -377,7 +389,7 @@ pub(crate) fn create_bind_source(
     spec: &ContainerSpec,
 ) -> anyhow::Result<()> {
     let all = effective_mounts(spec, &ImageConfiguration::default())?;
-    let target = target(&mount.target)?.to_string_lossy().into_owned();
+    let target = normalize_target(&mount.target)?.to_string_lossy().into_owned();
     prepare_sources(node, container, &[Mount { target, ..mount }], &all, spec).map(drop)
 }
 
@@ -459,10 +471,10 @@ fn volume_mount(
         None => options.push("idmap"),
     }
 
-    let own = node.volumes.path(&name);
+    let data_dir = node.volumes.path(&name);
     let (source, extra) = match host_source {
         Some(traced) => sources.source_and_options(mount, traced)?,
-        None => (own.clone(), sources.subpath_options(mount, &own)?),
+        None => (data_dir.clone(), sources.subpath_options(mount, &data_dir)?),
     };
     oci_bind(&source, mount, &options, &extra)
 }
@@ -506,17 +518,18 @@ fn oci_bind(
 
 fn tmpfs_mount(mount: &Mount, access: &str) -> anyhow::Result<OciMount> {
     for option in &mount.tmpfs_options {
+        // Only validates the option. The result is discarded.
         tmpfs::set(&mut Mount::default(), option)?;
     }
 
     // Apply Docker's default options unless they are explicitly negated.
     let defaults = ["nosuid", "nodev", "noexec"].into_iter();
-    let applies = |option: &&str| {
+    let is_not_negated = |option: &&str| {
         let opposite = option.strip_prefix("no");
         mount.tmpfs_options.iter().all(|requested| opposite != Some(requested.as_str()))
     };
     let mut options: Vec<String> =
-        defaults.filter(applies).chain([access]).map(str::to_owned).collect();
+        defaults.filter(is_not_negated).chain([access]).map(str::to_owned).collect();
 
     options.extend(mount.tmpfs_options.iter().cloned());
     if mount.tmpfs_size_bytes > 0 {

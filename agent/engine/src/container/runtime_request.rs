@@ -55,7 +55,8 @@ impl Sandbox {
             sandbox.addresses.extend(network.dual_stack(address));
             sandbox.nameservers.push(network.nameserver());
         }
-        // The first address is also `host-gateway`, but that of a LAN network serves only DNS.
+        // The first nameserver also stands for `host-gateway`. A LAN network's link-local address
+        // serves only DNS, so it goes last.
         sandbox.nameservers.sort_by_key(Ipv4Addr::is_link_local);
         sandbox
     }
@@ -83,7 +84,7 @@ pub(crate) fn uts_name(id: &str, spec: &ContainerSpec) -> String {
 /// Returns the container's link aliases, mapped to their target names.
 pub(crate) fn links(spec: &ContainerSpec) -> BTreeMap<String, String> {
     let links = spec.links.iter().filter_map(|link| link.split_once('='));
-    links.map(|(own, name)| (own.to_owned(), name.to_owned())).collect()
+    links.map(|(alias, name)| (alias.to_owned(), name.to_owned())).collect()
 }
 
 /// Inputs for creating a container.
@@ -101,7 +102,8 @@ pub(crate) struct CreateParams<'a> {
     pub(crate) console_size: (u32, u32),
 }
 
-/// Validates a container spec without creating anything.
+/// Validates a container spec without creating anything. Runs the conversions that a start needs,
+/// under the placeholder ID and hostname `check`, and discards their results.
 pub(crate) fn check(
     node: &Node,
     spec: &ContainerSpec,
@@ -144,12 +146,14 @@ fn check_sysctls<'a>(
     namespaces: &Namespaces,
 ) -> anyhow::Result<()> {
     // All other permitted sysctls (see shoal_runtime::spec) belong to the IPC namespace.
-    let of = |name: &str| match name.starts_with("net.") {
+    let namespace_of = |name: &str| match name.starts_with("net.") {
         true => (&namespaces.network, "network"),
         false => (&namespaces.ipc, "IPC namespace"),
     };
-    let Some(name) = names.find(|name| *of(name).0 != Namespace::Private) else { return Ok(()) };
-    let what = of(name).1;
+    let Some(name) = names.find(|name| *namespace_of(name).0 != Namespace::Private) else {
+        return Ok(());
+    };
+    let what = namespace_of(name).1;
     Err(anyhow!(
         "sysctl {name} cannot be set: the container shares its {what} with the host or another \
          container"
@@ -279,7 +283,7 @@ fn labeled_mounts(
     sources: &MountSources<'_>,
 ) -> anyhow::Result<(Vec<OciMount>, Labels)> {
     let CreateParams { id, spec, sandbox, .. } = *wanted;
-    let mut etc_files = network_files(node, wanted)?;
+    let mut etc_files = write_etc_files(node, wanted)?;
     let mut mounts = shared_memory(&sandbox.namespaces.ipc)?;
     super::host_sockets::check(spec, requested, sources)?;
     let mut built = mounts::build(node, id, requested, sources)?;
@@ -345,6 +349,7 @@ fn set_mount_label(built: &mut Spec, label: Option<String>, namespaces: &Namespa
     }
 }
 
+/// Merges the spec with the image's defaults and the CDI edits. The caller adds the mounts.
 fn options(
     node: &Node,
     spec: &ContainerSpec,
@@ -353,12 +358,12 @@ fn options(
     edits: &cdi::ContainerEdits,
     sources: &MountSources<'_>,
 ) -> anyhow::Result<ContainerOptions> {
-    let own = image.config().clone().unwrap_or_default();
+    let image_config = image.config().clone().unwrap_or_default();
     let limits = spec.limits();
     let security = security::parse(&spec.security)?;
 
     let cwd = match spec.working_dir.as_str() {
-        "" => own.working_dir().clone().unwrap_or_default(),
+        "" => image_config.working_dir().clone().unwrap_or_default(),
         cwd => cwd.to_owned(),
     };
     if !cwd.is_empty() && !cwd.starts_with('/') {
@@ -366,9 +371,9 @@ fn options(
     }
 
     let mut options = ContainerOptions {
-        args: command(spec, own.entrypoint().as_deref(), own.cmd().as_deref()),
+        args: command(spec, image_config.entrypoint().as_deref(), image_config.cmd().as_deref()),
         env: environment(
-            &[own.env().as_deref().unwrap_or_default(), &edits.env].concat(),
+            &[image_config.env().as_deref().unwrap_or_default(), &edits.env].concat(),
             spec,
             hostname,
         ),
@@ -437,10 +442,10 @@ pub(crate) fn command(
         true => spec.command.clone(),
         false => entrypoint.unwrap_or_default().to_vec(),
     };
-    match (spec.overrides_args(), spec.overrides_command()) {
-        (true, _) => args.extend(spec.args.iter().cloned()),
-        (false, true) => {}
-        (false, false) => args.extend(cmd.unwrap_or_default().iter().cloned()),
+    if spec.overrides_args() {
+        args.extend(spec.args.iter().cloned());
+    } else if !spec.overrides_command() {
+        args.extend(cmd.unwrap_or_default().iter().cloned());
     }
     args
 }
@@ -481,7 +486,9 @@ fn shared_memory(ipc: &Namespace) -> anyhow::Result<Vec<OciMount>> {
         .collect()
 }
 
-fn network_files(node: &Node, wanted: &CreateParams<'_>) -> anyhow::Result<Vec<OciMount>> {
+/// Writes /etc/hostname, /etc/hosts and /etc/resolv.conf, or shares those of the container whose
+/// network this container joins. Returns their mounts.
+fn write_etc_files(node: &Node, wanted: &CreateParams<'_>) -> anyhow::Result<Vec<OciMount>> {
     let CreateParams { id, spec, sandbox, .. } = *wanted;
     // These files live on the host's disk but count as part of the rootfs, so they follow its
     // read-only setting.
@@ -492,9 +499,9 @@ fn network_files(node: &Node, wanted: &CreateParams<'_>) -> anyhow::Result<Vec<O
 
     if let Namespace::Container(other) = &sandbox.namespaces.network {
         // Containers that share a network also share these files.
-        let own = node.etc_dir(id);
+        let own_dir = node.etc_dir(id);
         let other_dir = node.etc_dir(other);
-        let files = etc_files::share(&other_dir, &own).map_err(|error| {
+        let files = etc_files::share(&other_dir, &own_dir).map_err(|error| {
             anyhow!("cannot share the /etc files of container {other}: {error}")
         })?;
         return files.into_iter().map(|(path, target)| bind(&path, target)).collect();

@@ -90,8 +90,8 @@ impl Labels {
         }
         if mount.relabel.is_empty() {
             let volume = mounts::volume(&node.volumes, id, mount);
-            let is_own = volume.is_some_and(|name| !node.volumes.is_host_visible(&name));
-            return Ok(self.shared.as_deref().filter(|_| is_own));
+            let is_private_volume = volume.is_some_and(|name| !node.volumes.is_host_visible(&name));
+            return Ok(self.shared.as_deref().filter(|_| is_private_volume));
         }
 
         if let Some(traced) = sources.find(mount)? {
@@ -132,7 +132,9 @@ fn default_level(id: &str, spec: &ContainerSpec) -> String {
     let hash =
         stable_hash(if sources.is_empty() { id.to_owned() } else { String::from_iter(sources) });
     let first = hash % CATEGORIES;
-    let second = (first + 1 + hash / CATEGORIES % (CATEGORIES - 1)) % CATEGORIES;
+    // The distance is never a multiple of `CATEGORIES`, so the two categories differ.
+    let distance = 1 + (hash / CATEGORIES) % (CATEGORIES - 1);
+    let second = (first + distance) % CATEGORIES;
     format!("s0:c{},c{}", first.min(second), first.max(second))
 }
 

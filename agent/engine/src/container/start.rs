@@ -64,7 +64,9 @@ pub(crate) async fn start<T>(
     let rootfs = rootfs(snapshot);
     let CreateParams { id, spec, image, .. } = *params;
     super::drill::check(node, spec)?;
-    prepare_volumes(node, id, id, spec, image, rootfs.clone(), false).await?;
+    let holder = id;
+    let is_new = false;
+    prepare_volumes(node, id, holder, spec, image, rootfs.clone(), is_new).await?;
     image_mounts::pin(node, id, spec, image, &params.sandbox.image_limits).await?;
 
     // This blocks on host filesystem access and pairwise mount checks.
@@ -149,7 +151,8 @@ pub(crate) async fn attach(
         && runtime_request::capabilities(spec).is_ok_and(|set| capability::has(set, "NET_ADMIN"));
 
     let mut interfaces = interfaces.to_vec();
-    // A LAN interface bypasses the firewall, and has the address of the original's container.
+    // A drill gets no LAN interface. It would bypass the firewall, and have the same address as the
+    // container in the original cluster.
     interfaces
         .retain(|interface| interface.network.lan.is_none() || !super::drill::is_active(node));
     interfaces.iter_mut().for_each(|interface| interface.settings.is_router = is_router);

@@ -110,7 +110,8 @@ pub(super) async fn run(
     };
     // Git has the same exit code for all fatal errors.
     let lacks_memory = output.stderr.lines().any(|line| line.starts_with("fatal: Out of memory"));
-    if output.code == EXIT_KILLED || output.code != 0 && lacks_memory {
+    let has_given_up = output.code != 0 && lacks_memory;
+    if output.code == EXIT_KILLED || has_given_up {
         return Err(FetchError::OutOfMemory(max_memory));
     }
     Ok(output)
@@ -118,7 +119,9 @@ pub(super) async fn run(
 
 async fn collect(node: &Node, command: HelperCommand) -> Result<Output, FetchError> {
     let mut process = HelperProcess::start(node, command).await?;
-    let (mut stdout, mut stderr, mut total) = (Vec::new(), Vec::new(), 0);
+    let mut stdout = Vec::new();
+    let mut stderr = Vec::new();
+    let mut total = 0;
     let code = loop {
         let (buffer, data) = match process.next().await? {
             ConsoleEvent::Stdout(data) => (&mut stdout, data),
@@ -141,7 +144,8 @@ async fn collect(node: &Node, command: HelperCommand) -> Result<Output, FetchErr
 async fn watch_disk(limits: Limits<'_>) -> Result<(), FetchError> {
     let Limits::Transfer { dir, max_bytes } = limits else { return Ok(()) };
     let initial = usage(dir).await?.bytes;
-    let (mut last, mut changed_at) = (initial, Instant::now());
+    let mut last = initial;
+    let mut changed_at = Instant::now();
     loop {
         tokio::time::sleep(DISK_CHECK_INTERVAL).await;
         let bytes = usage(dir).await?.bytes;
@@ -152,7 +156,8 @@ async fn watch_disk(limits: Limits<'_>) -> Result<(), FetchError> {
             return Err(io::Error::other("the leader's data directory is almost full").into());
         }
         if bytes != last {
-            (last, changed_at) = (bytes, Instant::now());
+            last = bytes;
+            changed_at = Instant::now();
         } else if changed_at.elapsed() > STALL_TIMEOUT {
             return Err(FetchError::Timeout(STALL_TIMEOUT));
         }

@@ -138,6 +138,7 @@ impl Collector {
             batch.lines += 1;
             let time = entry.time.duration_since(UNIX_EPOCH).unwrap_or_default();
             let whole = String::from_utf8_lossy(&entry.line);
+            // Split a long line between characters. An empty line is still encoded once.
             let mut rest = Some(&*whole);
             while let Some(text) = rest {
                 let limit = text.len().min(self.format.max_line());

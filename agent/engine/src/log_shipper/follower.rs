@@ -51,39 +51,51 @@ struct Follower {
     failures: u32,
 }
 
-pub(super) async fn run(shipper: LogShipper, id: String, mut orders: watch::Receiver<Assignment>) {
-    let mut follower = Follower::new(&shipper, &id, Arc::clone(&orders.borrow().source));
-    let mut pause = MIN_POLL_INTERVAL;
+/// Ships the log of the container `id` until the log has ended or the shipper stops.
+pub(super) async fn run(
+    shipper: LogShipper,
+    id: String,
+    mut assignment: watch::Receiver<Assignment>,
+) {
+    let mut follower = Follower::new(&shipper, &id, Arc::clone(&assignment.borrow().source));
+    let mut delay = MIN_POLL_INTERVAL;
     while !shipper.stop.is_cancelled() {
         // Look at the phase before the log: only then is the log's end known to be final.
-        let Assignment { source, phase } = orders.borrow_and_update().clone();
+        let Assignment { source, phase } = assignment.borrow_and_update().clone();
         follower.set_source(source);
         let result = match phase {
             Phase::Discarded => follower.discard().await,
             Phase::Removed { at, .. } if at.elapsed() > REMOVED_TIMEOUT => follower.discard().await,
             _ => follower.step().await,
         };
+
         if phase != Phase::Running {
             // Old tasks that have a mistyped address must not keep the alert active.
             shipper.set_error(&id, None);
         }
-        pause = match result {
+        delay = match result {
             Ok(Progress::Sent) => {
-                pause = Duration::ZERO;
+                delay = Duration::ZERO;
                 continue;
             }
-            Ok(Progress::Delivered) if phase != Phase::Running && shipper.finish(&id, &orders) => {
-                return;
+            Ok(progress) => {
+                let has_log_ended =
+                    matches!(progress, Progress::Delivered) && phase != Phase::Running;
+                if has_log_ended && shipper.finish(&id, &assignment) {
+                    return;
+                }
+                (delay * 2).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)
             }
-            Ok(_) => (pause * 2).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL),
             Err(error) => follower.fail(&error, phase),
         };
         tokio::select! {
-            () = tokio::time::sleep(pause) => {}
+            () = tokio::time::sleep(delay) => {}
             () = shipper.stop.cancelled() => {}
-            _ = orders.changed() => {}
+            _ = assignment.changed() => {}
         }
     }
+
+    // The shipper is stopping. Wait for the batches in flight, so that they are not sent again.
     while follower.confirm().is_ok() && !follower.in_flight.is_empty() {
         tokio::time::sleep(MIN_POLL_INTERVAL).await;
     }
@@ -109,7 +121,8 @@ impl Follower {
     /// Switches to the settings of a restarted container once no batch is in flight.
     fn set_source(&mut self, source: Arc<LogSource>) {
         if self.in_flight.is_empty() && source != self.source {
-            (self.source, self.collector) = (source, None);
+            self.source = source;
+            self.collector = None;
         }
     }
 
@@ -124,7 +137,10 @@ impl Follower {
         if self.reader.as_ref().is_some_and(CursorReader::is_at_end) {
             return Ok(idle);
         }
-        let (mut reader, collector) = (self.take_reader(), self.collector.take());
+
+        // The reader and the collector move to a blocking thread and back.
+        let mut reader = self.take_reader();
+        let collector = self.collector.take();
         let source = Arc::clone(&self.source);
         let read = shoal_spawn::blocking(move || -> Result<(_, _, Batch), ShipError> {
             let mut collector = collector.map_or_else(|| Collector::new(&source), Ok)?;
@@ -137,6 +153,7 @@ impl Follower {
         if batch.lines == 0 {
             return Ok(idle);
         }
+
         let bytes = batch.bytes.len();
         let rejected = collector.send(batch).await?;
         self.in_flight.push_back((bytes, end, rejected));
@@ -218,6 +235,7 @@ impl Follower {
         self.shipper.set_error(&self.id, Some(format!("{container} ({driver}): {error}")));
     }
 
+    /// Drops the batches in flight and disconnects, so that reading restarts at the cursor.
     fn rewind(&mut self) {
         self.reader = None;
         self.in_flight.clear();
@@ -233,7 +251,8 @@ impl Follower {
             reader.cursor()
         });
         let end = skipped.await.map_err(io::Error::from)?;
-        self.advance(end, end.read - self.cursor.read);
+        let undelivered = end.read - self.cursor.read;
+        self.advance(end, undelivered);
         Ok(Progress::Delivered)
     }
 }

@@ -68,6 +68,7 @@ impl Socket {
     /// write alone proves nothing, because the peer may have vanished.
     pub(super) fn unconfirmed_bytes(&self) -> Result<usize, ShipError> {
         let bytes = self.queued_bytes().map_err(|source| self.error(source))?;
+        // During the probation period, nothing counts as confirmed.
         Ok(if Instant::now() < self.trusted_from { usize::MAX } else { bytes })
     }
 
@@ -115,6 +116,7 @@ impl Socket {
         let (host, port) = (self.address.host.as_str(), self.address.port);
         match self.address.scheme {
             Scheme::Unix => match UnixStream::connect(host).await {
+                // The path is a datagram socket, such as /dev/log.
                 Err(error) if Errno::from_io_error(&error) == Some(Errno::PROTOTYPE) => {
                     let socket = UnixDatagram::unbound()?;
                     socket.connect(host).map(|()| Connection::UnixDatagram(socket))
@@ -122,6 +124,7 @@ impl Socket {
                 stream => stream.map(Connection::Unix),
             },
             Scheme::Udp => {
+                // Prefer IPv4.
                 let peer = lookup_host((host, port)).await?.min_by_key(SocketAddr::is_ipv6);
                 let peer = peer.ok_or(ErrorKind::AddrNotAvailable)?;
                 let any = if peer.is_ipv6() { "[::]:0" } else { "0.0.0.0:0" };
@@ -144,6 +147,7 @@ impl Socket {
 impl Connection {
     async fn send(&mut self, batch: &Batch) -> io::Result<()> {
         let mut start = 0;
+        // Returns the bytes from the end of the previous message to `end`.
         let mut message = |end: usize| &batch.bytes[std::mem::replace(&mut start, end)..end];
         match self {
             Self::Tcp(stream) => write(stream, batch).await,

@@ -50,15 +50,19 @@ struct Teardown {
 impl Supervisor {
     pub(super) fn new(node: Node, id: &str) -> Self {
         let volume = Arc::new(Mutex::new(String::new()));
-        let owner = node.clone();
-        let device = id.to_owned();
-        let name = Arc::clone(&volume);
-        let driver = Drbd::new(&node.volumes.device_dir(id), id, move || {
-            let volumes = &owner.volumes;
-            volumes.devices.revoke(&device);
-            let known = volumes.device_holders(&name.lock(), &device);
-            holders::kill(&owner.runtime, &volumes.device_dir(&device), &known)
-        });
+        // The driver calls this before it unmounts the filesystem, for example to demote a primary.
+        let kill_users = {
+            let node = node.clone();
+            let device = id.to_owned();
+            let volume = Arc::clone(&volume);
+            move || {
+                let volumes = &node.volumes;
+                volumes.devices.revoke(&device);
+                let known_holders = volumes.device_holders(&volume.lock(), &device);
+                holders::kill(&node.runtime, &volumes.device_dir(&device), &known_holders)
+            }
+        };
+        let driver = Drbd::new(&node.volumes.device_dir(id), id, kill_users);
 
         Self {
             node,
@@ -89,8 +93,8 @@ impl Supervisor {
         }
 
         let result = match goal {
-            Goal::Run(record) => self.follow(record),
-            Goal::Read => self.read(),
+            Goal::Run(record) => self.follow_record(record),
+            Goal::Read => self.mount_for_reading(),
             Goal::Stop => stop(&mut self.driver).map(|()| DeviceState::default()),
             Goal::Delete => self.delete().map(|()| DeviceState::default()),
         };
@@ -100,24 +104,30 @@ impl Supervisor {
             ..DeviceState::default()
         });
 
-        let delay = match goal {
-            _ if !state.error.is_empty() => Some(RETRY_INTERVAL),
-            Goal::Run(_) | Goal::Read => Some(POLL_INTERVAL),
-            Goal::Stop | Goal::Delete => None,
+        let delay = if state.error.is_empty() {
+            match goal {
+                Goal::Run(_) | Goal::Read => Some(POLL_INTERVAL),
+                Goal::Stop | Goal::Delete => None,
+            }
+        } else {
+            Some(RETRY_INTERVAL)
         };
 
         let volumes = &self.node.volumes;
-        if !has_role && volumes.devices.reports.modify_if(|all| all.remove(&self.id).is_some()) {
+        let withdraw_report =
+            || volumes.devices.reports.modify_if(|all| all.remove(&self.id).is_some());
+        if !has_role && withdraw_report() {
             tracing::info!(mirror = self.id, "mirror no longer runs on this node");
             // DRBD writes the copy's consistency to disk when the device stops.
-            drop(volumes.inventory());
+            volumes.refresh_inventory();
         }
 
         self.check_space(name, state.is_mounted);
-        self.publish(name, state);
+        self.publish_state(name, state);
         delay
     }
 
+    /// Stops the watchers that `goal` does not need, and starts the watcher of a teardown.
     fn update_watchers(&mut self, goal: &Goal) {
         if !matches!(goal, Goal::Run(_)) {
             self.disk_watcher = None;
@@ -142,20 +152,26 @@ impl Supervisor {
             && self.driver.observe().ok().flatten().is_some_and(is_standby)
     }
 
-    fn follow(&mut self, record: &ClusterVolume) -> io::Result<DeviceState> {
+    /// Reconciles the device with the role that `record` gives this node, primary or standby, and
+    /// publishes its report. Returns the state that the volume store should see.
+    fn follow_record(&mut self, record: &ClusterVolume) -> io::Result<DeviceState> {
         self.release_offline(record)?;
-        let own = self.node.id.to_string();
-        let mut assignment = Assignment::new(record, &own).ok_or(ErrorKind::InvalidInput)?;
+        let node_id = self.node.id.to_string();
+        let mut assignment = Assignment::new(record, &node_id).ok_or(ErrorKind::InvalidInput)?;
         assignment.addresses = self.addresses(&assignment);
         let mut report = reconcile(&assignment, &mut self.driver);
-        if self.driver.describe_offline(&mut report) {
+
+        // If DRBD has not attached the copy, this fills in `report` from the stored data. Call it
+        // once per reconciliation: it clears the driver's record of the refused attachment.
+        let is_offline = self.driver.describe_offline(&mut report);
+        if is_offline {
             return self.follow_offline(record, &report);
         }
 
         if !report.mounted {
             self.layout = LayoutCheck::Due;
         } else if !report.suspended
-            && let Err(error) = self.check_layout()
+            && let Err(error) = self.poll_layout_check()
         {
             report.mounted = false;
             report.error = error.to_string();
@@ -163,7 +179,7 @@ impl Supervisor {
 
         // The managers do not know a staged device as a mirror yet.
         if !record.id.is_empty() {
-            self.report(&record.name, report.clone());
+            self.publish_report(&record.name, report.clone());
         }
         if report.is_attached() && self.disk_watcher.is_none() {
             self.disk_watcher = Some(watchers::watch_disk(self.node.clone(), self.id.clone()));
@@ -174,7 +190,7 @@ impl Supervisor {
 
         Ok(DeviceState {
             is_mounted: matches!(self.layout, LayoutCheck::Passed)
-                && record.node_id == own
+                && record.node_id == node_id
                 && !assignment.mirror.demoting,
             is_suspended: report.suspended,
             has_role: true,
@@ -183,9 +199,11 @@ impl Supervisor {
         })
     }
 
-    fn read(&mut self) -> io::Result<DeviceState> {
+    /// Stops the device and mounts its stored data read-only. The copy counts as mounted only once
+    /// its layout check has passed.
+    fn mount_for_reading(&mut self) -> io::Result<DeviceState> {
         self.driver.mount_offline().map_err(io::Error::other)?;
-        Ok(DeviceState { is_mounted: self.check_layout()?, ..DeviceState::default() })
+        Ok(DeviceState { is_mounted: self.poll_layout_check()?, ..DeviceState::default() })
     }
 
     /// Warns while the filesystem is nearly full, which the host's disk usage does not show.
@@ -198,10 +216,13 @@ impl Supervisor {
         shoal_findings::set(&format!("mirror-space-{}", self.id), finding);
     }
 
-    fn check_layout(&mut self) -> io::Result<bool> {
+    /// Starts or advances the check of the mounted filesystem's layout. Returns whether it has
+    /// passed.
+    fn poll_layout_check(&mut self) -> io::Result<bool> {
         self.layout.poll(&self.node.volumes.device_dir(&self.id))
     }
 
+    /// Stops the device and deletes its files.
     fn delete(&mut self) -> io::Result<()> {
         stop(&mut self.driver)?;
         // The driver caches its files, and the device may be assigned again.
@@ -223,9 +244,10 @@ impl Supervisor {
         self.node.network.guards_mirror(port, peer).then_some((local.into(), peer.into()))
     }
 
-    fn report(&self, volume: &str, mut report: MirrorReport) {
+    /// Publishes the device's report for the managers, and logs it if it has changed.
+    fn publish_report(&self, volume: &str, mut report: MirrorReport) {
         let has_changed = self.node.volumes.devices.reports.modify_if(|reports| {
-            // That field belongs to the disk's watcher.
+            // Keep `stalled`, which only the disk's watcher sets.
             report.stalled = reports.get(&self.id).is_some_and(|published| published.stalled);
             reports.insert(self.id.clone(), report.clone()).as_ref() != Some(&report)
         });
@@ -246,7 +268,9 @@ impl Supervisor {
         );
     }
 
-    fn publish(&self, volume: &str, state: DeviceState) {
+    /// Publishes the device's state for the volume store. Logs a new error, and replicates the
+    /// labels of a volume that has just been mounted.
+    fn publish_state(&self, volume: &str, state: DeviceState) {
         let devices = &self.node.volumes.devices;
         let old = devices.state(&self.id);
         if state.error != old.error && !state.error.is_empty() {
@@ -258,9 +282,9 @@ impl Supervisor {
             );
         }
 
-        let is_new = state.is_mounted && !old.is_mounted;
+        let is_newly_mounted = state.is_mounted && !old.is_mounted;
         devices.states.modify_if(|all| all.insert(self.id.clone(), state.clone()) != Some(state));
-        if is_new && !volume.is_empty() {
+        if is_newly_mounted && !volume.is_empty() {
             let node = self.node.clone();
             let volume = volume.to_owned();
             // If this fails, the next container that mounts the volume tries again.

@@ -102,9 +102,9 @@ impl Assigned {
         self.peers.values().next().is_some_and(|peer| peer.block_cloud_metadata)
     }
 
-    /// Returns whether the node `own` leaves ingress ports and the HTTP ingress to edge nodes.
-    pub(crate) fn is_private(&self, own: &str) -> bool {
-        self.peers.get(own).is_some_and(|peer| peer.private)
+    /// Returns whether the node `node_id` leaves ingress ports and the HTTP ingress to edge nodes.
+    pub(crate) fn is_private(&self, node_id: &str) -> bool {
+        self.peers.get(node_id).is_some_and(|peer| peer.private)
     }
 
     /// Returns the IDs of the nodes that are not edge nodes.
@@ -112,26 +112,24 @@ impl Assigned {
         self.peers.iter().filter(|(_, peer)| peer.private).map(|(id, _)| id)
     }
 
-    /// Returns whether a service's `port` applies to the node `own`.
-    pub(crate) fn may_open(&self, own: &str, port: &PortSpec) -> bool {
-        port.mode() == PublishMode::Host || !self.is_private(own)
+    /// Returns whether a service's `port` applies to the node `node_id`.
+    pub(crate) fn may_open(&self, node_id: &str, port: &PortSpec) -> bool {
+        port.mode() == PublishMode::Host || !self.is_private(node_id)
     }
 
-    /// Returns a service and its published port that overlaps `wanted` on the node `own`.
+    /// Returns a service and its published port that overlaps `wanted` on the node `node_id`.
     pub(crate) fn publisher(
         &self,
-        own: &str,
+        node_id: &str,
         wanted: &PortSpec,
     ) -> Option<(&ServiceFrontend, &PortSpec)> {
         let (first, last) = port_blocks(wanted).into_inner();
         let mut nearby = self.publishers.range((first, String::new())..(last + 1, String::new()));
         nearby.find_map(|(_, id)| {
             let service = self.frontends.get(id)?.as_ref();
-            Some((
-                service,
-                numbered_ports(service)
-                    .find(|port| port.overlaps(wanted) && self.may_open(own, port))?,
-            ))
+            let port = numbered_ports(service)
+                .find(|port| port.overlaps(wanted) && self.may_open(node_id, port))?;
+            Some((service, port))
         })
     }
 
@@ -139,9 +137,10 @@ impl Assigned {
     pub(crate) fn update(&mut self, assignments: Assignments) {
         if assignments.full {
             *self = Self { epoch: assignments.epoch, ..Self::default() };
-            // Only saved assignments have no sequence number.
-            self.volume_steps = (assignments.sequence > 0).then(Arc::default);
-            self.ingress = (assignments.sequence > 0).then(IngressSettings::default);
+            // Saved assignments have no sequence number. They lack these two, which stay unknown.
+            let is_from_manager = assignments.sequence > 0;
+            self.volume_steps = is_from_manager.then(Arc::default);
+            self.ingress = is_from_manager.then(IngressSettings::default);
         }
         for change in assignments.changes.into_iter().filter_map(|change| change.change) {
             self.apply(change);
@@ -191,6 +190,7 @@ impl Assigned {
         }
     }
 
+    /// Replaces or removes a service, and updates the index of published ports.
     fn set_frontend(&mut self, id: String, new: Option<ServiceFrontend>) {
         if let Some(old) = self.frontends.remove(&id) {
             for block in numbered_ports(&old).flat_map(port_blocks) {
@@ -218,10 +218,10 @@ impl Assigned {
         }
     }
 
-    /// Passes each payload that still has data to `keep`, and drops the data if it returns `true`.
-    pub(crate) fn drain_payloads(&mut self, mut keep: impl FnMut(&Payload) -> bool) {
+    /// Passes each payload that still has data to `store`, and drops the data if it returns `true`.
+    pub(crate) fn drain_payloads(&mut self, mut store: impl FnMut(&Payload) -> bool) {
         for (id, payload) in &self.payloads.clone() {
-            if **payload != stub(id) && keep(payload) {
+            if **payload != stub(id) && store(payload) {
                 self.apply(Change::Payload(stub(id)));
             }
         }

@@ -50,6 +50,7 @@ pub(crate) fn is_ownership_label(label: &str) -> bool {
 fn labels_of(image: &ImageConfiguration) -> Vec<(String, String)> {
     let labels = image.config().iter().flat_map(|config| config.labels().iter().flatten());
     let mut labels: Vec<_> = labels.filter(|(name, _)| !is_ownership_label(name)).collect();
+    // Keep the smallest labels that fit.
     labels.sort_by_key(|&(name, value)| (name.len() + value.len(), name));
     let mut bytes = 0;
     labels.retain(|(name, value)| {
@@ -166,6 +167,7 @@ impl EventLog {
             since.is_none_or(|since| time >= since) && until.is_none_or(|until| time <= until)
         };
         let mut newest = self.newest.subscribe();
+        // Without a starting point, stream only new events.
         let mut last = match (request.after, since) {
             (0, None) => *newest.borrow(),
             (after, _) => after,
@@ -173,21 +175,23 @@ impl EventLog {
         Box::pin(async_stream::stream! {
             loop {
                 newest.mark_unchanged();
-                let left = until.map(|until| until.duration_since(SystemTime::now()));
+                // Read the clock first, so that no event before `until` is missed.
+                let remaining = until.map(|until| until.duration_since(SystemTime::now()));
                 while let Some(entry) = self.next_after(last) {
                     last = entry.number;
                     if is_wanted(&entry) {
                         yield (*entry).clone();
                     }
                 }
-                if left.as_ref().is_some_and(Result::is_err) {
+                let has_expired = remaining.as_ref().is_some_and(Result::is_err);
+                if has_expired {
                     return;
                 }
-                let left = left.and_then(Result::ok).unwrap_or_default();
+                let remaining = remaining.and_then(Result::ok).unwrap_or_default();
                 tokio::select! {
                     // The sender is in `self`.
                     _ = newest.changed() => {}
-                    () = tokio::time::sleep(left), if until.is_some() => {}
+                    () = tokio::time::sleep(remaining), if until.is_some() => {}
                 }
             }
         })

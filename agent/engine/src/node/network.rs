@@ -95,8 +95,13 @@ impl NodeNetwork {
             pairs: Default::default(),
             policy: Default::default(),
         };
-        let (parts, is_ready, subnets) = Default::default();
-        Ok(Self { engine, network, parts, is_ready, subnets })
+        Ok(Self {
+            engine,
+            network,
+            parts: Default::default(),
+            is_ready: Default::default(),
+            subnets: Default::default(),
+        })
     }
 
     /// Returns the node-local network.
@@ -131,6 +136,7 @@ impl NodeNetwork {
         free.clone().find(is_preferred).or_else(|| free.next())
     }
 
+    /// Updates and applies the cluster state. `is_isolated` makes every network internal.
     pub(crate) async fn set_cluster(
         &self,
         cluster: Desired,

@@ -177,9 +177,9 @@ async fn open(config: NodeConfig) -> anyhow::Result<Node> {
 }
 
 fn open_statuses(data_dir: &Path, run_dir: &Path) -> anyhow::Result<StatusStore> {
-    let records = |name: &str, spare: &str| {
-        let spare = run_dir.join("records").join(spare);
-        StateFiles::open(data_dir.join(name), spare)
+    let records = |name: &str, fallback: &str| {
+        let fallback = run_dir.join("records").join(fallback);
+        StateFiles::open(data_dir.join(name), fallback)
             .with_context(|| format!("cannot use {}", data_dir.join(name).display()))
     };
     StatusStore::open(records("agent", "agent")?, records("agent/tasks", "tasks")?)
@@ -190,8 +190,10 @@ fn open_statuses(data_dir: &Path, run_dir: &Path) -> anyhow::Result<StatusStore>
 /// from the node-local network (SSRF).
 fn isolate_registry_requests(images: &ImageStore, fabric: &NodeNetwork) {
     let is_isolated = fabric.cluster_address_filter();
-    let own = ipnet::IpNet::from(fabric.network().subnet);
-    images.set_isolated_addresses(move |address| is_isolated(address) || own.contains(&address));
+    let local_subnet = ipnet::IpNet::from(fabric.network().subnet);
+    images.set_isolated_addresses(move |address| {
+        is_isolated(address) || local_subnet.contains(&address)
+    });
 }
 
 fn open_writable_dirs(data_dir: &Path, run_dir: &Path) -> anyhow::Result<WritableDirStore> {

@@ -51,7 +51,7 @@ impl PeerAddresses {
     }
 
     /// Returns the known IPv4 address of `HOST:PORT`. A new name is resolved in the background; see
-    /// [`Self::found`].
+    /// [`Self::subscribe`].
     pub(crate) fn address(&self, text: &str) -> Option<Ipv4Addr> {
         if let Ok(address) = text.parse::<SocketAddr>() {
             return usable([address]);
@@ -140,6 +140,7 @@ impl PeerAddresses {
     }
 }
 
+/// Returns the first IPv4 address that is not a loopback address.
 fn usable(addresses: impl IntoIterator<Item = SocketAddr>) -> Option<Ipv4Addr> {
     addresses.into_iter().find_map(|address| match address.ip() {
         IpAddr::V4(address) if !address.is_loopback() => Some(address),

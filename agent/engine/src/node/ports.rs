@@ -142,7 +142,7 @@ impl Ports {
     }
 
     /// Allocates and binds a container's ports before it starts. A port without a number gets the
-    /// first free one in its range. `before` lists the ports of its previous run, which take
+    /// first free one in its range. `previous` lists the ports of its previous run, which take
     /// precedence over services created since.
     ///
     /// The caller must call [`Self::release`] and [`shoal_network::Engine::release_ports`], even
@@ -157,7 +157,7 @@ impl Ports {
         owner: &str,
         holder: &PortHolder,
         wanted: &[PortSpec],
-        before: &[PortSpec],
+        previous: &[PortSpec],
     ) -> Result<Vec<PortSpec>, PortError> {
         if wanted.is_empty() {
             return Ok(Vec::new());
@@ -165,13 +165,13 @@ impl Ports {
         let _guard = self.allocating.lock().await;
 
         let numbered = || wanted.iter().filter(|port| port.published_port != 0);
-        let mut taken = self.wait_until_free(node, owner, wanted, before).await?;
+        let mut taken = self.wait_until_free(node, owner, wanted, previous).await?;
         let sockets: Vec<PublishedPort> = numbered().filter_map(host_port).collect();
         node.network.claim_ports(owner, holder, &sockets).await?;
         numbered().for_each(|port| taken.add(owner, port));
 
-        let is_picked = |port: &PortSpec| port.published_port == 0 && is_udp(port);
-        let in_use = match wanted.iter().any(is_picked) {
+        let is_unnumbered_udp = |port: &PortSpec| port.published_port == 0 && is_udp(port);
+        let udp_flow_ports = match wanted.iter().any(is_unnumbered_udp) {
             true => node.network.udp_source_ports().await,
             false => BTreeSet::new(),
         };
@@ -180,7 +180,7 @@ impl Ports {
         for spec in wanted {
             let mut spec = spec.clone();
             if spec.published_port == 0 {
-                spec = pick(node, owner, holder, &taken, &in_use, &spec).await?;
+                spec = pick(node, owner, holder, &taken, &udp_flow_ports, &spec).await?;
                 taken.add(owner, &spec);
             }
             allocated.push(spec);
@@ -196,10 +196,12 @@ impl Ports {
         node: &Node,
         owner: &str,
         wanted: &[PortSpec],
-        before: &[PortSpec],
+        previous: &[PortSpec],
     ) -> Result<UsedPorts, PortError> {
-        let own = node.id.to_string();
-        let used = |assigned| UsedPorts::by_others(&self.allocations.lock(), assigned, &own, owner);
+        let node_id = node.id.to_string();
+        let used =
+            |assigned| UsedPorts::by_others(&self.allocations.lock(), assigned, &node_id, owner);
+        // With empty assignments, the ports of services are left out.
         let of_containers = used(Arc::default());
         let deadline = Instant::now() + SERVICE_REMOVAL_TIMEOUT;
 
@@ -207,8 +209,10 @@ impl Ports {
             let taken = used(node.statuses.assignments());
             let checked =
                 wanted.iter().filter(|port| port.published_port != 0).try_for_each(|port| {
-                    let was_its_own = before.iter().any(|own| own.overlaps(port));
-                    if was_its_own { &of_containers } else { &taken }.check(port)
+                    // A port of the previous run takes precedence over services.
+                    let is_from_previous_run = previous.iter().any(|old| old.overlaps(port));
+                    let rivals = if is_from_previous_run { &of_containers } else { &taken };
+                    rivals.check(port)
                 });
             match checked {
                 Ok(()) => return Ok(taken),
@@ -224,18 +228,19 @@ impl Ports {
     }
 }
 
-/// Binds the first free port in the requested range. Ports in `in_use` by other UDP flows are tried
+/// Binds the first free port in the requested range. Ports that other UDP flows use are tried
 /// last rather than excluded, because one container could occupy them all.
 async fn pick(
     node: &Node,
     owner: &str,
     holder: &PortHolder,
     taken: &UsedPorts,
-    in_use: &BTreeSet<u16>,
+    udp_flow_ports: &BTreeSet<u16>,
     wanted: &PortSpec,
 ) -> Result<PortSpec, PortError> {
     let is_in_use = |spec: &PortSpec| {
-        is_udp(spec) && u16::try_from(spec.published_port).is_ok_and(|port| in_use.contains(&port))
+        is_udp(spec)
+            && u16::try_from(spec.published_port).is_ok_and(|port| udp_flow_ports.contains(&port))
     };
     let unused = taken.free(wanted).filter(|candidate| !is_in_use(candidate));
     for candidate in unused.chain(taken.free(wanted).filter(is_in_use)) {
@@ -298,6 +303,7 @@ impl UsedPorts {
 
     fn check(&self, wanted: &PortSpec) -> Result<(), PortError> {
         let Some((publisher, used)) = self.conflict(wanted) else { return Ok(()) };
+        // Both may be ranges. The later start is the first port that they share.
         let port = wanted.published_port.max(used.published_port);
         let protocol = wanted.protocol();
         Err(PortError::Published { port, protocol, publisher })

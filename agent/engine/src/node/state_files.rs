@@ -47,11 +47,11 @@ impl StateFiles {
                 }
             }
         }
-        let records = Self { dir, fallback, is_catching_up: Arc::default() };
-        if fs::read_dir(&records.fallback)?.next().is_some() {
-            records.catch_up(&mut records.lock());
+        let files = Self { dir, fallback, is_catching_up: Arc::default() };
+        if fs::read_dir(&files.fallback)?.next().is_some() {
+            files.catch_up(&mut files.lock());
         }
-        Ok(records)
+        Ok(files)
     }
 
     /// Saves a file atomically, without fsync.
@@ -63,8 +63,10 @@ impl StateFiles {
         let mut is_catching_up = self.lock();
         let path = self.dir.join(name);
         let Err(error) = reclaim::file(&path, || atomic::replace_unsynced(&path, bytes)) else {
+            // The disk now has the latest content, so a fallback copy is outdated.
             return remove(&self.fallback.join(name));
         };
+
         atomic::replace_unsynced(&self.fallback.join(name), bytes).map_err(|_| error)?;
         // Try to overwrite in place, in case the host reboots before space is freed. Until then the
         // fallback copy is authoritative.
@@ -106,8 +108,9 @@ impl StateFiles {
             }
         };
         // If the thread cannot be started, the next save tries again.
-        *is_catching_up = *is_catching_up
-            || thread::Builder::new().name("records".to_owned()).spawn(work).is_ok();
+        if !*is_catching_up {
+            *is_catching_up = thread::Builder::new().name("records".to_owned()).spawn(work).is_ok();
+        }
     }
 
     fn flush_fallback(&self) -> io::Result<()> {

@@ -21,7 +21,9 @@ use super::state_files::SAVE_RETRY_INTERVAL;
 const CLEAN_STOP: &str = "clean-stop";
 
 pub struct StatusStore {
+    /// The agent's own files: the assignments and [`CLEAN_STOP`].
     own: StateFiles,
+    /// One status file per task.
     tasks: StateFiles,
     has_lost_assignments: bool,
     /// Whether the previous agent stopped cleanly and left its tasks running.
@@ -156,6 +158,7 @@ impl StatusStore {
     fn save(&self) -> io::Result<()> {
         let mut unsaved = self.unsaved.lock();
         let mut saved = Ok(());
+        // Keeps the last error in `saved`. Whatever fails stays in `unsaved` for the next attempt.
         let mut fails =
             |result: io::Result<()>| result.map_err(|error| saved = Err(error)).is_err();
         if unsaved.assignments {

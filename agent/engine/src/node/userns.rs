@@ -35,6 +35,7 @@ impl UsernsPolicy {
         Self::on_host(setting, Path::new("/etc"), can_log_in)
     }
 
+    /// Implements [`Self::from_setting`] for the user databases in the directory `etc`.
     fn on_host(
         setting: Option<&str>,
         etc: &Path,
@@ -84,14 +85,14 @@ impl UsernsPolicy {
             return Ok(None);
         }
 
-        let clash = [
+        let incompatible = [
             ("--privileged", spec.privileged),
             ("--network host", spec.network_mode == "host"),
             ("--pid host", spec.pid_mode == "host"),
             ("--ipc host", spec.ipc_mode == "host"),
             ("--uts host", spec.uts_mode == "host"),
         ];
-        match clash.iter().find(|(_, wanted)| *wanted) {
+        match incompatible.iter().find(|(_, wanted)| *wanted) {
             Some((option, _)) => Err(anyhow!(
                 "{option} cannot be used in a user namespace, whose root has no privileges on \
                  the host; add --userns host"
@@ -104,17 +105,17 @@ impl UsernsPolicy {
 /// Selects a block of IDs: the first if `is_first`, and otherwise one derived from a hash of the
 /// container ID.
 pub(crate) fn select_block(range: IdRange, container: &str, is_first: bool) -> IdRange {
-    let others = (range.count / BLOCK_SIZE).saturating_sub(1);
-    if others == 0 {
+    let other_blocks = (range.count / BLOCK_SIZE).saturating_sub(1);
+    if other_blocks == 0 {
         return range;
     }
     let hash = shoal_proto::stable_hash(container);
-    let number = if is_first { 0 } else { 1 + (hash % u64::from(others)) as u32 };
-    let first = number * BLOCK_SIZE;
-    IdRange { uid: range.uid + first, gid: range.gid + first, count: BLOCK_SIZE }
+    let number = if is_first { 0 } else { 1 + (hash % u64::from(other_blocks)) as u32 };
+    let offset = number * BLOCK_SIZE;
+    IdRange { uid: range.uid + offset, gid: range.gid + offset, count: BLOCK_SIZE }
 }
 
-fn numbers(first: &str, count: &str) -> Option<(u32, u32)> {
+fn parse_first_and_count(first: &str, count: &str) -> Option<(u32, u32)> {
     let (first, count) = (first.parse::<u32>().ok()?, count.parse::<u32>().ok()?);
     first.checked_add(count)?;
     Some((first, count))
@@ -137,7 +138,7 @@ fn subordinate(user: &str, etc: &Path) -> anyhow::Result<IdRange> {
 fn parse_subid(line: &str) -> Option<(&str, (u32, u32))> {
     let (owner, range) = line.split_once(':')?;
     let (first, count) = range.split_once(':')?;
-    Some((owner, numbers(first.trim(), count.trim())?))
+    Some((owner, parse_first_and_count(first.trim(), count.trim())?))
 }
 
 /// Returns a user who can log in and whose UID or subordinate IDs (newuidmap(1)) overlap `range`.
@@ -161,12 +162,12 @@ fn overlapping_user(
 
     files.into_iter().find_map(|(file, read, begin)| {
         let text = crate::host::read_lossy(etc.join(file));
-        let has_some = |&(owner, (first, count)): &(&str, (u32, u32))| {
+        let is_overlapping_login = |&(owner, (first, count)): &(&str, (u32, u32))| {
             let overlaps = u64::from(first) < u64::from(begin) + u64::from(range.count)
                 && u64::from(begin) < u64::from(first) + u64::from(count);
             overlaps && can_log_in(owner)
         };
-        text.lines().filter_map(read).find(has_some).map(|(owner, _)| owner.to_owned())
+        text.lines().filter_map(read).find(is_overlapping_login).map(|(owner, _)| owner.to_owned())
     })
 }
 
@@ -176,7 +177,7 @@ fn parse_range(text: &str, etc: &Path) -> anyhow::Result<IdRange> {
         return Ok(DEFAULT_RANGE);
     }
     match text.split_once(':') {
-        Some((first, count)) => numbers(first, count)
+        Some((first, count)) => parse_first_and_count(first, count)
             .map(|(first, count)| IdRange { uid: first, gid: first, count })
             .ok_or_else(|| anyhow!("{text:?} is not of the form FIRST:COUNT")),
         None => subordinate(text, etc),

@@ -81,7 +81,8 @@ fn context(
     })
 }
 
-fn request(
+/// Converts `spec` to the builder's request. Also returns the contexts that the client must upload.
+fn builder_request(
     node: &Node,
     mut spec: BuildSpec,
     peer: Option<i32>,
@@ -89,6 +90,7 @@ fn request(
 ) -> Result<(build::BuildRequest, PendingUploads), OpError> {
     let uploads = PendingUploads::default();
     let mut contexts = BTreeMap::new();
+    // The main context has the empty name.
     let main = spec.context.take().map(|context| (String::new(), context));
     for (name, source) in main.into_iter().chain(std::mem::take(&mut spec.additional_contexts)) {
         let source = context(&name, source, peer, node, &uploads, spec.on_demand)?;
@@ -120,7 +122,7 @@ impl BuildOps {
         let name = spec.dockerfile_name.clone();
         let dockerfile = spec.dockerfile.clone();
         let (ssh_sender, mut ssh_requests) = mpsc::channel(1);
-        let (mut request, uploads) = self::request(&self.node, spec, process, &ssh_sender)?;
+        let (mut request, uploads) = builder_request(&self.node, spec, process, &ssh_sender)?;
 
         let builder = self.node.builder.clone();
         let stop = self.stop.clone();
@@ -185,7 +187,7 @@ impl BuildOps {
         let all = all || !kind.is_empty();
         // `system prune` frees all of the node's caches with this call.
         let is_unfiltered = until.is_none() && keep_bytes == 0 && kind.is_empty();
-        let copies = if is_unfiltered { self.node.local_copies.prune().await } else { 0 };
+        let freed_copy_bytes = if is_unfiltered { self.node.local_copies.prune().await } else { 0 };
 
         let default_cutoff = || SystemTime::now().checked_sub(CACHE_RETENTION).filter(|_| !all);
         let until = until.as_ref().map(system_time).or_else(default_cutoff);
@@ -199,7 +201,7 @@ impl BuildOps {
             _ => return Err(OpError::Invalid(format!("unknown kind of build cache {kind:?}"))),
         };
         let (removed, freed_bytes) = pruned.map_err(|error| OpError::Failed(error.to_string()))?;
-        Ok(PruneBuildCacheResponse { removed, freed_bytes: freed_bytes + copies })
+        Ok(PruneBuildCacheResponse { removed, freed_bytes: freed_bytes + freed_copy_bytes })
     }
 }
 

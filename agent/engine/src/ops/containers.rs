@@ -88,7 +88,7 @@ impl ContainerOps {
 
     async fn set_paused(&self, name: &str, paused: bool) -> Result<ContainerResponse, OpError> {
         let target = self.target(name)?;
-        // A backup would undo this pause when it ends its own.
+        // Wait for a backup's pause to end, because its end would also undo this pause.
         stays_paused(&self.node().runtime, target.id()).await;
         match target {
             Target::Standalone(container) => {
@@ -175,7 +175,8 @@ impl ContainerOps {
                 return task_lifecycle::run(self.node(), &task, TaskCommand::Start).await;
             }
         };
-        // The start repeats a refusal and records it in the container's state.
+        // Ignore a refused mount here. The start fails on it too, and records the error in the
+        // container's state.
         let warnings = self.check_mounts(&container).unwrap_or_default();
         let unchanged = container.is_up();
         if container.state().status() == v1::ContainerStatus::Paused {
@@ -245,17 +246,21 @@ impl ContainerOps {
     ) -> Result<ContainerResponse, OpError> {
         let number = parse_signal(&request.signal)?.unwrap_or(nix::sys::signal::SIGKILL as i32);
         let target = self.target(&request.container)?;
+        let is_for_exec_process = request.exec > 0;
+        if is_for_exec_process {
+            self.execs.signal(target.id(), request.exec, number)?;
+            return done(target.id());
+        }
+
         match &target {
-            _ if request.exec > 0 => self.execs.signal(target.id(), request.exec, number)?,
             Target::Standalone(container) => {
                 self.standalone.kill(container, number).await?;
-                return self.persist_and_reply(container).await;
+                self.persist_and_reply(container).await
             }
             Target::Task(task) => {
-                return task_lifecycle::run(self.node(), task, TaskCommand::Kill(number)).await;
+                task_lifecycle::run(self.node(), task, TaskCommand::Kill(number)).await
             }
         }
-        done(target.id())
     }
 
     pub(crate) async fn pause_container(
@@ -388,7 +393,8 @@ impl ContainerOps {
         request: v1::ResizeContainerRequest,
     ) -> Result<v1::ResizeContainerResponse, OpError> {
         let target = self.target(&request.container)?;
-        let (_reader, mut writer) = self.node().runtime.attach(target.id(), false).await?;
+        let with_input = false;
+        let (_reader, mut writer) = self.node().runtime.attach(target.id(), with_input).await?;
         let size = request.size.unwrap_or_default();
         let resize = streams::size(size);
         writer.send(&resize).await.map_err(|_| OpError::NotRunning)?;

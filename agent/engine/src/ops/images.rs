@@ -57,6 +57,7 @@ async fn record_event(node: &Node, action: &str, image: &str, name: &str) {
     node.events.add_image(action, (id, name), found.as_ref().map(|found| &found.config));
 }
 
+/// Returns the requested platform, or the host's if none is given.
 fn platform(platform: Option<v1::Platform>) -> Platform {
     match platform {
         Some(wanted) if !wanted.architecture.is_empty() => Platform::from(&wanted),
@@ -160,6 +161,9 @@ impl ImageOps {
         let v1::ResolveImageRequest { reference, registry_auth, deployed_local_digest, reader } =
             request;
         let reference = Reference::from_str(&reference)?;
+        // The service runs an image that was built or loaded in the cluster. Keep its digest,
+        // rather than look up the same name on Docker Hub, unless this node has built or pulled the
+        // tag.
         if !deployed_local_digest.is_empty()
             && reference.registry() == DOCKER_HUB
             && !self.images.has_own_tag(&reference)
@@ -169,7 +173,7 @@ impl ImageOps {
             return Ok(v1::ResolveImageResponse { digest, cached: true, origin });
         }
 
-        let has_login = registry_auth.is_some();
+        let has_client_auth = registry_auth.is_some();
         let credentials = self.node.registry_auth(registry_auth).for_reader(reader);
         let found = self.images.pin(&reference, &credentials).await?;
         // Report a denial during the deploy. The task's node makes the check that counts.
@@ -180,11 +184,15 @@ impl ImageOps {
         let digest = found.digest.to_string();
         let cached = found.is_cached;
         let pinned = reference.with_digest(found.digest);
-        let shared = self.node.registry_auth(None);
+        let node_credentials = self.node.registry_auth(None);
 
+        // An image is private if only the client's credentials can read it.
         let origin = if found.is_local {
             ImageOrigin::Local
-        } else if has_login && !cached && self.images.is_refused(&pinned, &shared).await {
+        } else if has_client_auth
+            && !cached
+            && self.images.is_refused(&pinned, &node_credentials).await
+        {
             ImageOrigin::Private
         } else {
             ImageOrigin::Registry
@@ -211,7 +219,7 @@ impl ImageOps {
             && let Ok(digest) = found.digest.parse()
         {
             let others = found.platforms.iter().map(Platform::from);
-            let platforms: Vec<_> = [platform(None)].into_iter().chain(others).collect();
+            let platforms: Vec<_> = [Platform::host()].into_iter().chain(others).collect();
             found.volumes =
                 self.images.declared_volumes(&reference, &digest, &platforms, &credentials).await?;
         }

@@ -18,7 +18,8 @@ use crate::standalone::StandaloneContainers;
 use crate::volume::{Volume, VolumeError};
 use crate::{Caller, task};
 
-/// Limits the comparisons of project files that hold a thread, also after their callers have left.
+/// Limits concurrent comparisons of project files. Each holds its permit until its thread finishes,
+/// even if the client has disconnected.
 static COMPARISONS: Semaphore = Semaphore::const_new(2);
 
 /// Operations on this node's volumes.
@@ -171,8 +172,8 @@ impl VolumeOps {
         let name = request.name.clone();
         let device = self.standalone.node().volumes.device(&name);
         self.blocking(move |standalone| {
-            let of = || Ok(users_of(&name, &users(standalone)?));
-            standalone.node().volumes.remove(&name, of)?;
+            let list_users = || Ok(users_of(&name, &users(standalone)?));
+            standalone.node().volumes.remove(&name, list_users)?;
             record_event(standalone, "destroy", &name);
             standalone.node().volumes.sync(&name)
         })
@@ -242,13 +243,14 @@ fn users_of(volume: &str, users: &[VolumeUser]) -> Vec<String> {
 /// Returns all containers and tasks on the node that may reference volumes.
 fn users(standalone: &StandaloneContainers) -> Result<Vec<VolumeUser>, VolumeError> {
     let node = standalone.node();
-    let mut owned = node.volumes.by_user()?;
-    let mut anonymous = |container: &str| owned.remove(container).unwrap_or_default();
+    let mut anonymous_by_user = node.volumes.by_user()?;
+    let mut take_anonymous =
+        |container: &str| anonymous_by_user.remove(container).unwrap_or_default();
     let mut users = Vec::new();
 
     for entry in standalone.all() {
         let spec = entry.record().config.unwrap_or_default().spec.unwrap_or_default();
-        users.push(VolumeUser::new(entry.name(), anonymous(&entry.id), &spec));
+        users.push(VolumeUser::new(entry.name(), take_anonymous(&entry.id), &spec));
     }
 
     let leaving: Vec<Task> = node.leaving().values().cloned().collect();
@@ -259,14 +261,18 @@ fn users(standalone: &StandaloneContainers) -> Result<Vec<VolumeUser>, VolumeErr
         if is_terminal && !node.images.has_snapshot(&task.id) {
             // An update or rollback reuses anonymous volumes even if the writable layer is gone.
             if !task.storage_superseded {
-                users.push(VolumeUser::new(name, anonymous(&task.id), &ContainerSpec::default()));
+                users.push(VolumeUser::new(
+                    name,
+                    take_anonymous(&task.id),
+                    &ContainerSpec::default(),
+                ));
             }
             continue;
         }
         // A task with an invalid template never gets a container.
         let _ = task::expand_templates(node, &mut task);
         let spec = task.spec.unwrap_or_default().container.unwrap_or_default();
-        users.push(VolumeUser::new(name, anonymous(&task.id), &spec));
+        users.push(VolumeUser::new(name, take_anonymous(&task.id), &spec));
     }
     Ok(users)
 }

@@ -43,6 +43,7 @@ impl StandaloneContainers {
                 )));
             }
             Some(index) => all[index] = wanted,
+            // A stopped container's primary network returns to the first position.
             None if !before.attached && wanted.network == config.primary_network => {
                 all.insert(0, wanted);
             }
@@ -74,18 +75,19 @@ impl StandaloneContainers {
     /// repeated.
     pub(crate) async fn disconnect(
         &self,
-        standalone: &Arc<StandaloneContainer>,
+        container: &Arc<StandaloneContainer>,
         name: &str,
     ) -> Result<(), StandaloneError> {
-        let _busy = standalone.lock_lifecycle().await;
+        let _busy = container.lock_lifecycle().await;
         if NamespaceMode::parse(name).replaces_networks() {
-            return check_mode_unchanged(standalone, name);
+            return check_mode_unchanged(container, name);
         }
 
-        let record = standalone.record();
-        let mut after = self.without_network(standalone, &record, name)?;
+        let record = container.record();
+        let mut after = self.without_network(container, &record, name)?;
 
-        // Remove no interface unless a manager is reachable.
+        // Remove no interface unless a manager is reachable. Requesting the current attachments
+        // again serves only as that test.
         if record.attached
             && let Err(error @ StandaloneError::Failed(_)) =
                 self.allocate_attachments(&record).await
@@ -93,12 +95,12 @@ impl StandaloneContainers {
             return Err(error);
         }
 
-        after.networks = self.release_attachments(standalone, &after).await?;
-        self.change(standalone, |record| copy_networks(record, &after));
+        after.networks = self.release_attachments(container, &after).await?;
+        self.change(container, |record| copy_networks(record, &after));
         self.emit_network_events("disconnect", &record, Some(&after));
         // The container is disconnected even if this fails.
-        if let Err(error) = self.rewire(standalone, &record).await {
-            tracing::warn!(container.id = standalone.id, %error, "cannot update the container's routes; it may have no default route");
+        if let Err(error) = self.rewire(container, &record).await {
+            tracing::warn!(container.id = container.id, %error, "cannot update the container's routes; it may have no default route");
         }
         Ok(())
     }
@@ -106,7 +108,7 @@ impl StandaloneContainers {
     /// Returns the container's `record` without its connection to the network `name`.
     fn without_network(
         &self,
-        standalone: &StandaloneContainer,
+        container: &StandaloneContainer,
         record: &ContainerRecord,
         name: &str,
     ) -> Result<ContainerRecord, StandaloneError> {
@@ -114,25 +116,26 @@ impl StandaloneContainers {
         let mut all = networks(&config);
         let requested =
             ContainerNetwork { network: name.to_owned(), ..ContainerNetwork::default() };
-        let by_id = cluster_networks(&config).into_iter().zip(&record.networks).find(
+        // `name` may be the network's ID or current name, which the configuration need not use.
+        let configured_name = cluster_networks(&config).into_iter().zip(&record.networks).find(
             |(network, allocated)| {
                 allocated.network_id == name
                     || self.name_of(&allocated.network_id).as_deref() == Some(name)
                     || network.network == name
             },
         );
-        let by_id = by_id.map(|(network, _)| network.network);
+        let configured_name = configured_name.map(|(network, _)| network.network);
 
-        let before = all.len();
+        let count_before = all.len();
         all.retain(|network| {
-            !is_same(network, &requested) && by_id.as_ref() != Some(&network.network)
+            !is_same(network, &requested) && configured_name.as_ref() != Some(&network.network)
         });
-        if all.len() == before {
+        if all.len() == count_before {
             // Clients match on both of Docker's wordings.
             let article = if record.attached { "" } else { "the " };
             return Err(StandaloneError::Conflict(format!(
                 "container {} is not connected to {article}network {name}",
-                standalone.name()
+                container.name()
             )));
         }
 
@@ -158,13 +161,14 @@ impl StandaloneContainers {
         container: &StandaloneContainer,
         record: &ContainerRecord,
     ) -> Result<Vec<NetworkAttachment>, StandaloneError> {
-        let has_own = record.config.iter().flat_map(networks).any(|network| is_local(&network));
+        let keeps_local_network =
+            record.config.iter().flat_map(networks).any(|network| is_local(&network));
         let stays = |id: &str| match id == shoal_network::Network::LOCAL_ID {
-            true => has_own,
+            true => keeps_local_network,
             false => record.networks.iter().any(|allocated| allocated.network_id == id),
         };
-        let cut = self.node().network.retain_interfaces(&record.id, stays).await;
-        cut.map_err(|error| StandaloneError::Failed(error.to_string()))?;
+        let removed = self.node().network.retain_interfaces(&record.id, stays).await;
+        removed.map_err(|error| StandaloneError::Failed(error.to_string()))?;
         self.reserve_attachments(&ContainerRecord {
             networks: container.record().networks,
             ..record.clone()
@@ -180,6 +184,7 @@ impl StandaloneContainers {
         let cluster = self.node().cluster.borrow();
         let named =
             cluster.network_objects.iter().filter(|network| network.name() == wanted.network);
+        // Prefer a local network to a cluster network of the same name.
         named.max_by_key(|network| network.is_local()).map(|network| network.id.clone())
     }
 
@@ -216,24 +221,28 @@ impl StandaloneContainers {
                 continue;
             }
 
-            let has_lost = move |record: &ContainerRecord| {
+            let has_lost_network = move |record: &ContainerRecord| {
                 record.attached
                     && record.networks.iter().any(|allocated| gone.contains(&allocated.network_id))
             };
-            for entry in self.all().into_iter().filter(|entry| has_lost(&entry.record())) {
+            for container in
+                self.all().into_iter().filter(|container| has_lost_network(&container.record()))
+            {
                 let standalone = self.clone();
                 let before = before.clone();
-                let has_lost = has_lost.clone();
+                let has_lost_network = has_lost_network.clone();
                 // Use one task per container, because a start may hang.
                 shoal_spawn::task(async move {
-                    let _busy = entry.lock_lifecycle().await;
-                    let record = entry.record();
-                    let had = active(standalone.attachments_among(&record, &before));
-                    let has = active(standalone.current_attachments(&record));
-                    if has_lost(&record)
-                        && let Err(error) = standalone.reattach(&entry, &had, &has).await
+                    let _busy = container.lock_lifecycle().await;
+                    let record = container.record();
+                    let old_attachments = active(standalone.attachments_among(&record, &before));
+                    let new_attachments = active(standalone.current_attachments(&record));
+                    if has_lost_network(&record)
+                        && let Err(error) = standalone
+                            .reattach(&container, &old_attachments, &new_attachments)
+                            .await
                     {
-                        tracing::warn!(container.id = entry.id, %error, "cannot update the container's routes after a network was removed");
+                        tracing::warn!(container.id = container.id, %error, "cannot update the container's routes after a network was removed");
                     }
                 });
             }
@@ -260,13 +269,13 @@ impl StandaloneContainers {
             container::attach(self.node(), &container.id, &spec, &netns.path(), &requests).await;
         attached.map_err(|error| failed(&error))?;
 
-        let of = |attachments: &[Attachment]| {
+        let sandbox_with = |attachments: &[Attachment]| {
             let networks =
                 attachments.iter().map(|attachment| (&attachment.network, attachment.address));
             container::Sandbox::new(container::hostname(&container.id, &spec), networks)
         };
-        let before = of(before);
-        let now = of(attachments);
+        let before = sandbox_with(before);
+        let now = sandbox_with(attachments);
         let node = self.node().clone();
         let id = container.id.clone();
         let renew = move || container::update_etc_files(&node, &id, &spec, &before, &now);

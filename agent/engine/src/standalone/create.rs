@@ -18,24 +18,26 @@ use crate::host::random_bits;
 use crate::{Caller, container};
 
 impl StandaloneContainers {
+    /// Creates a container with its writable layer and volumes, pulling its image if necessary.
     pub(crate) async fn create(
         &self,
         request: CreateContainerRequest,
         caller: &Caller,
     ) -> Result<Arc<StandaloneContainer>, StandaloneError> {
         let mut config = request.config.unwrap_or_default();
-        // Clients send back the hostname that they inspected.
+        // A client that recreates a container sends back the hostname that `inspect` showed. Do not
+        // take an inherited hostname for an explicit one.
         if self.inherited_hostname(config.spec()).as_ref() == Some(&config.spec().hostname) {
             config.spec.get_or_insert_default().hostname.clear();
         }
         let spec = config.spec.clone().unwrap_or_default();
 
         let image = tokio::select! {
-            image = self.image(&config, &request.pull, request.platform, request.registry_auth) => image?,
+            image = self.resolve_or_pull_image(&config, &request.pull, request.platform, request.registry_auth) => image?,
             // A pull can be slow, so do not create the container after the client has disconnected.
             () = caller.disconnected() => return Err(StandaloneError::Failed("create canceled: the client disconnected".to_owned())),
         };
-        self.validate(&mut config, &spec, &image)?;
+        self.validate_and_normalize(&mut config, &spec, &image)?;
 
         let bits = random_bits().map_err(|error| StandaloneError::Failed(error.to_string()))?;
         // Use the task ID format, since both identify containers.
@@ -46,13 +48,18 @@ impl StandaloneContainers {
 
         let mut record = new_record(&id, config, &image);
         record.networks = self.reserve_attachments(&record).await?;
-        // Mark it for removal until its volumes exist, so that a restarted agent cleans it up.
-        if !container::effective_mounts(&spec, &image.config).is_ok_and(|all| all.is_empty()) {
+        let may_have_volumes = match container::effective_mounts(&spec, &image.config) {
+            Ok(mounts) => !mounts.is_empty(),
+            Err(_) => true,
+        };
+        if may_have_volumes {
+            // Mark it for removal until its volumes exist, so that a restarted agent cleans it up.
             record.set_removal(Removal::WithVolumes);
         }
         let snapshot = self.save_new(&record, &image).await?;
 
-        let container = StandaloneContainer::new(record, true);
+        let is_new = true;
+        let container = StandaloneContainer::new(record, is_new);
         self.history().set_image_labels(&id, &image.config);
         // Only operations on this container wait while its volumes are populated.
         let busy = container.busy.lock().await;
@@ -62,7 +69,9 @@ impl StandaloneContainers {
         let created = self.create_volumes(&container, &spec, &image, &snapshot).await;
         drop(busy);
         if let Err(error) = created {
-            self.remove(&container, false, true).await?;
+            let force = false;
+            let with_volumes = true;
+            self.remove(&container, force, with_volumes).await?;
             return Err(StandaloneError::Failed(error.to_string()));
         }
 
@@ -76,7 +85,7 @@ impl StandaloneContainers {
 
     /// Checks `config` and brings it into its stored form. `spec` is its spec as the client sent
     /// it.
-    fn validate(
+    fn validate_and_normalize(
         &self,
         config: &mut ContainerConfig,
         spec: &ContainerSpec,
@@ -86,15 +95,21 @@ impl StandaloneContainers {
         container::check(self.node(), spec, &image.config)
             .map_err(|error| StandaloneError::Invalid(error.to_string()))?;
 
-        let kept = config.spec.get_or_insert_default();
-        self.pin_namespaces(kept);
-        self.namespaces(kept)?;
+        let stored_spec = config.spec.get_or_insert_default();
+        self.pin_namespaces(stored_spec);
+        self.check_namespaces(stored_spec)?;
         self.check_payloads(spec)?;
 
         network_attachment::check(config)?;
         network::check_ports(config)?;
         shoal_proto::net::port::canonicalize(&mut config.ports);
         Ok(())
+    }
+
+    /// Checks that the namespaces that `spec` requests can be resolved. Each start resolves them
+    /// again.
+    fn check_namespaces(&self, spec: &ContainerSpec) -> Result<(), StandaloneError> {
+        self.namespaces(spec).map(drop)
     }
 
     /// Returns the `requested` name if it is valid and free, or generates a name from `bits` if it
@@ -170,27 +185,34 @@ impl StandaloneContainers {
         self.all().iter().any(|container| container.name() == name)
     }
 
-    async fn image(
+    /// Returns the container's image, which it pulls if the policy in `pull` requires that. An
+    /// empty policy means `missing`.
+    async fn resolve_or_pull_image(
         &self,
         config: &ContainerConfig,
         pull: &str,
         platform: Option<v1::Platform>,
-        login: Option<RegistryAuth>,
+        auth: Option<RegistryAuth>,
     ) -> Result<Image, StandaloneError> {
         let invalid = |error: &dyn std::fmt::Display| StandaloneError::Invalid(error.to_string());
         let images = &self.node().images;
         let name = config.spec.as_ref().map_or("", |spec| &spec.image);
-        let wanted = platform.as_ref().map(Platform::from);
+        let wanted_platform = platform.as_ref().map(Platform::from);
 
-        let variant = wanted.as_ref().and_then(|wanted| images.variant_of(name, wanted));
-        let local = match config.service_id.is_empty() {
-            true => images.resolve(variant.as_ref().map_or(name, |id| id.as_str())).await,
-            false => container::image_mounts::resolve_local(self.node(), name).await,
+        let variant = wanted_platform
+            .as_ref()
+            .and_then(|wanted_platform| images.variant_of(name, wanted_platform));
+        let is_modeled_on_service = !config.service_id.is_empty();
+        let local = if is_modeled_on_service {
+            // Resolve the name as the service's tasks do: `db` is a name, never an ID prefix.
+            container::image_mounts::resolve_local(self.node(), name).await
+        } else {
+            images.resolve(variant.as_ref().map_or(name, |id| id.as_str())).await
         };
         let local = local.map_err(|error| invalid(&error))?;
         // Ignore a local image for another platform.
-        let local = local.filter(|image| match &wanted {
-            Some(wanted) => wanted.rank(&image.platform).is_some(),
+        let local = local.filter(|image| match &wanted_platform {
+            Some(wanted_platform) => wanted_platform.rank(&image.platform).is_some(),
             None => !container::image_mounts::is_platform_mismatch(
                 name,
                 &image.manifest_digest,
@@ -203,14 +225,14 @@ impl StandaloneContainers {
             ("" | "missing" | "never", Some(image)) => Ok(image),
             ("never", None) => Err(StandaloneError::ImageNotFound {
                 name: name.to_owned(),
-                message: match &wanted {
+                message: match &wanted_platform {
                     None => format!("no such image: {name}"),
-                    Some(wanted) => format!("no such image for {wanted}: {name}"),
+                    Some(wanted_platform) => format!("no such image for {wanted_platform}: {name}"),
                 },
             }),
             ("" | "missing", None) | ("always", _) => {
-                let platform = wanted.unwrap_or_else(Platform::host);
-                let credentials = self.node().registry_auth(login);
+                let platform = wanted_platform.unwrap_or_else(Platform::host);
+                let credentials = self.node().registry_auth(auth);
                 let pulled = images.pull(&reference()?, &platform, &credentials, |_| {}).await;
                 pulled.map_err(|error| StandaloneError::Failed(error.to_string()))
             }
@@ -294,6 +316,7 @@ pub(super) fn check(config: &ContainerConfig) -> Result<(), StandaloneError> {
     Ok(())
 }
 
+/// Returns the JSON image configuration `config` with `check` added in Docker's format.
 fn with_health_check(config: &str, check: &shoal_image::HealthCheck) -> String {
     let Ok(mut value) = serde_json::from_str::<serde_json::Value>(config) else {
         return config.to_owned();

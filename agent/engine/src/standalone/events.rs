@@ -60,11 +60,9 @@ impl StandaloneContainers {
                 ("propagation", mount.propagation.as_str()),
                 ("read/write", if mount.read_only { "false" } else { "true" }),
             ];
-            self.history().add_volume(
-                action,
-                &name,
-                if action == "mount" { &all[..] } else { &all[..1] },
-            );
+            // An unmount names only the container.
+            let attributes = if action == "mount" { &all[..] } else { &all[..1] };
+            self.history().add_volume(action, &name, attributes);
         }
     }
 
@@ -108,8 +106,10 @@ impl StandaloneContainers {
     }
 }
 
+/// An event's action and attributes.
 type Change = (String, Vec<(&'static str, String)>);
 
+/// Returns the events for the transition between two states.
 fn changes(before: &ContainerStateInfo, after: &ContainerStateInfo) -> Vec<Change> {
     use ContainerStatus::{Exited, Paused, Restarting, Running};
     let plain = |action: &str| (action.to_owned(), Vec::new());

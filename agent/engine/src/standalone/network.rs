@@ -38,9 +38,9 @@ pub(crate) fn port_warning(config: &ContainerConfig) -> Option<String> {
 }
 
 pub(super) fn check_ports(config: &ContainerConfig) -> Result<(), StandaloneError> {
-    let wanted = !config.ports.is_empty() || config.publish_all;
+    let publishes_ports = !config.ports.is_empty() || config.publish_all;
     let mode = config.spec.as_ref().map_or("", |spec| &spec.network_mode);
-    if wanted && NamespaceMode::parse(mode).container().is_some() {
+    if publishes_ports && NamespaceMode::parse(mode).container().is_some() {
         return Err(StandaloneError::Invalid(format!(
             "ports cannot be published with --network {mode}; publish them on the other container"
         )));
@@ -92,7 +92,7 @@ pub(super) fn port_holder(container: &StandaloneContainer) -> net::PortHolder {
 impl StandaloneContainers {
     /// Resolves the namespaces that a spec requests.
     pub(crate) fn namespaces(&self, spec: &ContainerSpec) -> Result<Namespaces, StandaloneError> {
-        let namespaces = container::namespaces(spec, |name| self.pinned(name))?;
+        let namespaces = container::namespaces(spec, |name| self.resolve_pinned(name))?;
         if let Namespace::Container(id) = &namespaces.ipc
             && let Some(other) = self.find_exact(id)
         {
@@ -121,6 +121,7 @@ impl StandaloneContainers {
             let Some(name) = NamespaceMode::parse(mode).container() else { continue };
             *mode = match self.target(name) {
                 Ok(super::Target::Task(task)) if !is_id_of(&task.id, name) => {
+                    // Keep the slot only if the name has it, as in `web.2` or `web-2`.
                     let slot = Some(format!(".{}", task.slot))
                         .filter(|slot| name.replace('-', ".").ends_with(slot));
                     let name = format!("{}{}", task.service_name, slot.unwrap_or_default());
@@ -148,7 +149,7 @@ impl StandaloneContainers {
 
     /// Resolves a pinned reference to a container ID. Short service names are rejected because they
     /// could match any stack.
-    fn pinned(&self, name: &str) -> Result<String, StandaloneError> {
+    fn resolve_pinned(&self, name: &str) -> Result<String, StandaloneError> {
         if let Some(container) = self.find_exact(name) {
             return Ok(container.id.clone());
         }
@@ -171,7 +172,7 @@ impl StandaloneContainers {
         let config = record.config.unwrap_or_default();
         let is_attached = is_attached(&config);
         let mut wanted = if is_attached { config.ports } else { Vec::new() };
-        let mut before = if has_run { wanted.clone() } else { Vec::new() };
+        let mut previous_ports = if has_run { wanted.clone() } else { Vec::new() };
 
         if config.publish_all && is_attached {
             let exposed = exposed(&record.image_config, &config.exposed, &wanted);
@@ -186,11 +187,12 @@ impl StandaloneContainers {
             wanted.extend(exposed);
         }
         self.set_default_host_ip(&mut wanted, &record.networks);
-        self.set_default_host_ip(&mut before, &record.networks);
+        self.set_default_host_ip(&mut previous_ports, &record.networks);
 
         let node = self.node();
         let holder = port_holder(container);
-        let ports = node.ports.allocate(node, &container.id, &holder, &wanted, &before).await;
+        let ports =
+            node.ports.allocate(node, &container.id, &holder, &wanted, &previous_ports).await;
         let ports = ports.map_err(|error| {
             StandaloneError::Failed(match self.with_container_name(error) {
                 // Docker clients retry with another port on this phrase.
@@ -247,9 +249,11 @@ impl StandaloneContainers {
     /// Applies the network state. Must succeed before a container is attached, or it would not be
     /// isolated.
     pub(crate) async fn require_network(&self) -> Result<(), StandaloneError> {
-        let report = self.node().fabric.set_local(|| self.local()).await.map_err(|error| {
-            StandaloneError::Failed(format!("cannot configure the node's network: {error}"))
-        })?;
+        let report = self.node().fabric.set_local(|| self.desired_local_network()).await.map_err(
+            |error| {
+                StandaloneError::Failed(format!("cannot configure the node's network: {error}"))
+            },
+        )?;
         for error in report.ports {
             tracing::warn!(%error, "cannot open a published port");
         }
@@ -257,7 +261,7 @@ impl StandaloneContainers {
     }
 
     /// Returns the desired network state of all running standalone and build containers.
-    fn local(&self) -> LocalNetwork {
+    fn desired_local_network(&self) -> LocalNetwork {
         let mut local = LocalNetwork::default();
         for container in self.all() {
             let record = container.record();
@@ -349,16 +353,16 @@ impl StandaloneContainers {
 
 /// Returns the ports exposed by the image or the container that are not yet published, without host
 /// ports.
-fn exposed(image_config: &str, own: &[PortSpec], published: &[PortSpec]) -> Vec<PortSpec> {
+fn exposed(image_config: &str, of_container: &[PortSpec], published: &[PortSpec]) -> Vec<PortSpec> {
     let value: serde_json::Value = serde_json::from_str(image_config).unwrap_or_default();
     let ports = value["config"]["ExposedPorts"].as_object();
-    unpublished_ports(ports.into_iter().flat_map(|ports| ports.keys()), own, published)
+    unpublished_ports(ports.into_iter().flat_map(|ports| ports.keys()), of_container, published)
 }
 
-/// Returns the image's exposed ports and `own`, except for duplicates and published ports.
+/// Returns the image's exposed ports and `of_container`, except for duplicates and published ports.
 pub(crate) fn unpublished_ports<'a>(
     of_image: impl Iterator<Item = &'a String>,
-    own: &[PortSpec],
+    of_container: &[PortSpec],
     published: &[PortSpec],
 ) -> Vec<PortSpec> {
     let specs = BTreeSet::from_iter(of_image).into_iter().filter_map(|text| {
@@ -382,7 +386,7 @@ pub(crate) fn unpublished_ports<'a>(
         })
     };
     let mut seen = BTreeSet::new();
-    let unpublished = specs.chain(own.iter().cloned()).filter(|spec| !is_published(spec));
+    let unpublished = specs.chain(of_container.iter().cloned()).filter(|spec| !is_published(spec));
     unpublished.filter(|spec| seen.insert((spec.target_port, spec.protocol))).collect()
 }
 

@@ -62,10 +62,10 @@ pub(super) fn cluster_networks(config: &ContainerConfig) -> Vec<ContainerNetwork
 
 /// Returns the alias and the target name of each link on a network.
 pub(super) fn links(network: &ContainerNetwork) -> impl Iterator<Item = (String, String)> {
-    let last = |path: &str| path.rsplit('/').next().unwrap_or_default().to_owned();
+    let last_component = |path: &str| path.rsplit('/').next().unwrap_or_default().to_owned();
     network.links.iter().map(move |link| {
         let (name, alias) = link.split_once(':').unwrap_or((link.as_str(), link.as_str()));
-        (last(alias), last(name))
+        (last_component(alias), last_component(name))
     })
 }
 
@@ -151,8 +151,8 @@ fn check_addresses(requested: &ContainerNetwork) -> Result<(), StandaloneError> 
 /// Returns whether `text` is a valid DNS name: at most 63 characters per label and 253 in total
 /// (RFC 1035, section 2.3.4). `_` is also allowed.
 fn is_dns_name(text: &str) -> bool {
-    let good = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
-    let label = |label: &str| (1..=63).contains(&label.len()) && label.chars().all(good);
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
+    let label = |label: &str| (1..=63).contains(&label.len()) && label.chars().all(is_allowed);
     text.len() <= 253 && text.split('.').all(label)
 }
 
@@ -175,6 +175,7 @@ pub(super) fn request(record: &ContainerRecord, running: bool) -> SetContainerNe
     }
 }
 
+/// Returns the DNS names of a container: its name, its short ID and its hostname.
 pub(super) fn names(id: &str, name: &str, hostname: String) -> Vec<String> {
     let short = container::short_id(id);
     let mut names = vec![name.to_owned(), short.clone()];
@@ -266,12 +267,12 @@ impl StandaloneContainers {
         standalone: &StandaloneContainer,
     ) -> Result<(), StandaloneError> {
         let record = standalone.record();
-        let known = {
+        let are_known_to_managers = {
             let cluster = self.node().cluster.borrow();
             let container = cluster.containers.get(&standalone.id);
             container.is_some_and(|known| known.networks == record.networks)
         };
-        if known && !record.networks.is_empty() {
+        if are_known_to_managers && !record.networks.is_empty() {
             return Ok(());
         }
         let networks = self.claim_attachments(&record).await?;
@@ -295,9 +296,13 @@ impl StandaloneContainers {
                 let Some(Attachment { network, address, .. }) = found else {
                     return is_reported || is_local(wanted);
                 };
-                let is_own = |ipv6: Ipv6Addr| network.ipv6_for(*address) == Some(ipv6);
-                network.subnet6.is_none()
-                    || (is_reported && wanted.address6.parse().ok().is_none_or(is_own))
+                if network.subnet6.is_none() {
+                    return true;
+                }
+
+                let requested: Option<Ipv6Addr> = wanted.address6.parse().ok();
+                let is_leased = |ipv6: Ipv6Addr| network.ipv6_for(*address) == Some(ipv6);
+                is_reported && requested.is_none_or(is_leased)
             })
         });
 
@@ -360,7 +365,7 @@ impl StandaloneContainers {
             )
             .collect();
 
-        let own = lock(&container.record).address.parse::<Ipv4Addr>().ok();
+        let current = lock(&container.record).address.parse::<Ipv4Addr>().ok();
         let is_short_lived = lock(&container.record).config().auto_remove;
         let fabric = &self.node().fabric;
         let subnet = fabric.network().subnet;
@@ -388,8 +393,9 @@ impl StandaloneContainers {
                 }
                 wanted
             }
-            Err(_) => match own {
-                Some(own) => own,
+            // No address was requested.
+            Err(_) => match current {
+                Some(current) => current,
                 None => fabric.free_address(&used, is_short_lived).ok_or_else(|| {
                     StandaloneError::Failed(format!(
                         "no free addresses in the default bridge network {subnet}"
@@ -410,16 +416,16 @@ impl StandaloneContainers {
         let node = self.node();
         // Use the overlay MTU, so that containers do not depend on path MTU discovery.
         let mtu = match node.address() {
-            Some(own) => Some(
+            Some(node_address) => Some(
                 node.network
-                    .overlay_mtu(own)
+                    .overlay_mtu(node_address)
                     .await
                     .map_err(|error| StandaloneError::Failed(error.to_string()))?,
             ),
             None => None,
         };
 
-        let own = &node.fabric.network().id;
+        let local_network_id = &node.fabric.network().id;
         let cluster = node.cluster.borrow();
         let mtu_of = |network: &net::Network| {
             task::mtu(cluster.mtus.get(&network.id).copied(), mtu.filter(|_| network.lan.is_none()))
@@ -427,7 +433,7 @@ impl StandaloneContainers {
         let interface = |attachment: &Attachment| net::AttachRequest {
             network: attachment.network.clone(),
             address: attachment.address,
-            mtu: mtu_of(&attachment.network).filter(|_| attachment.network.id != *own),
+            mtu: mtu_of(&attachment.network).filter(|_| attachment.network.id != *local_network_id),
             settings: net::InterfaceSettings {
                 mac: attachment.mac,
                 ..task::settings(attachment.interface.clone())
@@ -451,6 +457,7 @@ impl StandaloneContainers {
         known: &BTreeMap<String, net::Network>,
     ) -> Vec<(ContainerNetwork, Option<Attachment>)> {
         let config = record.config();
+        // The record has one allocation per cluster network, in the configured order.
         let mut allocated = record.networks.iter();
         let attachment =
             |requested: &ContainerNetwork, network: net::Network, address| Attachment {

@@ -27,8 +27,12 @@ impl StandaloneContainers {
     ) -> Result<(), StandaloneError> {
         // A request to keep the volumes wins, even if `--rm` performs the removal first.
         let mark = |record: &mut ContainerRecord| {
-            let stay = !volumes || record.removal() == Removal::WithoutVolumes;
-            record.set_removal(if stay { Removal::WithoutVolumes } else { Removal::WithVolumes });
+            let keeps_volumes = !volumes || record.removal() == Removal::WithoutVolumes;
+            record.set_removal(if keeps_volumes {
+                Removal::WithoutVolumes
+            } else {
+                Removal::WithVolumes
+            });
         };
         if force && container.is_transitioning() {
             // Prevent any further start.
@@ -47,7 +51,8 @@ impl StandaloneContainers {
         }
 
         // Mark the record first and delete it last, so that a restarted agent can finish the
-        // removal. It removes an exited `--rm` container in any case.
+        // removal. That agent removes an exited `--rm` container in any case, so its mark need not
+        // be saved.
         let record = container.record();
         let has_exited = !container.may_run() && container.state().finished_at.is_some();
         match record.config().auto_remove && has_exited && volumes {
@@ -123,7 +128,9 @@ impl StandaloneContainers {
     /// Removes an exited `--rm` container, unless it has been started again.
     pub(crate) async fn auto_remove(&self, standalone: &Arc<StandaloneContainer>) {
         let should_remove = standalone.record().config.is_some_and(|config| config.auto_remove);
-        if should_remove && let Err(error) = self.remove(standalone, false, true).await {
+        let force = false;
+        let with_volumes = true;
+        if should_remove && let Err(error) = self.remove(standalone, force, with_volumes).await {
             tracing::warn!(container.id = standalone.id, %error, "cannot remove the container");
         }
     }
@@ -147,10 +154,10 @@ impl StandaloneContainers {
     /// Waits until the exit is recorded and, with `--rm`, the container is removed, so that clients
     /// then see the final state.
     pub(crate) async fn wait_finalized(&self, container: &Arc<StandaloneContainer>) {
-        let removed = container.record().config.is_some_and(|config| config.auto_remove);
+        let is_auto_removed = container.record().config.is_some_and(|config| config.auto_remove);
         container
             .wait_until(|state| {
-                self.is_removed(container) || (!removed && state.finished_at.is_some())
+                self.is_removed(container) || (!is_auto_removed && state.finished_at.is_some())
             })
             .await;
         self.persist(container).await;

@@ -137,6 +137,7 @@ impl StandaloneContainers {
                 record.stopping = None;
             }
         });
+        // It is still `None` if a kill has canceled the request.
         let was_stopped = was_stopped.ok_or_else(killed)?;
 
         let started = self.start_once(container, attach, None).await;
@@ -179,11 +180,14 @@ impl StandaloneContainers {
                 state.finished_at = now();
                 let will_restart =
                     run.is_some_and(|run| supervisor::should_restart(record, &state, run));
-                state.set_status(match state.started_at {
-                    _ if will_restart => ContainerStatus::Restarting,
-                    Some(_) => ContainerStatus::Exited,
-                    None => ContainerStatus::Created,
-                });
+                let status = if will_restart {
+                    ContainerStatus::Restarting
+                } else if state.started_at.is_some() {
+                    ContainerStatus::Exited
+                } else {
+                    ContainerStatus::Created
+                };
+                state.set_status(status);
                 record.state = Some(state);
                 record.restarting = false;
             });
@@ -192,6 +196,7 @@ impl StandaloneContainers {
         started
     }
 
+    /// Sets up and starts the container. After a failure, the caller releases its resources.
     async fn try_start(
         &self,
         container: &Arc<StandaloneContainer>,
@@ -205,7 +210,8 @@ impl StandaloneContainers {
             .map_err(|error| format!("invalid image configuration for the container: {error}"))?;
 
         // Clean up after a run that a crash interrupted.
-        if !container.is_new.swap(false, Ordering::Relaxed) {
+        let is_first_attempt = container.is_new.swap(false, Ordering::Relaxed);
+        if !is_first_attempt {
             self.release(container).await;
         }
 
@@ -263,6 +269,8 @@ impl StandaloneContainers {
         config: &ContainerConfig,
     ) -> Result<(), StartFailed> {
         let node = self.node();
+        // A container that has run before and has a restart policy waits for a failed mount to be
+        // repaired.
         let waits_for_repair = container.state().started_at.is_some()
             && config.restart.is_some_and(|policy| policy.condition() != ContainerRestart::No);
         let run = container.run();
@@ -334,6 +342,7 @@ impl StandaloneContainers {
         use ContainerStatus::{Paused, Restarting, Running};
         let record = container.record();
         let state = container.state();
+        // `restarting` marks any start in progress, not only a restart.
         if !record.restarting || matches!(state.status(), Running | Paused) {
             return;
         }

@@ -135,6 +135,8 @@ impl StandaloneContainers {
         self.kill_for(container, container.requests.next(), number).await
     }
 
+    /// Sends the signal `number`. If it stops the container, start requests before `request` are
+    /// canceled.
     async fn kill_for(
         &self,
         container: &StandaloneContainer,
@@ -201,6 +203,7 @@ impl StandaloneContainers {
             let is_between_runs = match record.state.as_ref().map(ContainerStateInfo::status) {
                 Some(ContainerStatus::Running | ContainerStatus::Paused) => false,
                 Some(ContainerStatus::Restarting) => true,
+                // A start is in progress, which only a stopping signal interrupts.
                 _ if is_stop && record.restarting => true,
                 _ => return,
             };
@@ -212,7 +215,9 @@ impl StandaloneContainers {
                 run.set_exit_action(ExitAction::Stop);
                 record.stopped_by_user = true;
                 // Also keep a restarted agent from completing a pending restart.
-                record.restarting &= is_between_runs;
+                if !is_between_runs {
+                    record.restarting = false;
+                }
             }
             if is_kill || is_between_runs {
                 record.stopping = Some(pending(Some(Duration::ZERO), None));

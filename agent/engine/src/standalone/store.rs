@@ -27,6 +27,8 @@ impl Store {
         Self { newest, durable }
     }
 
+    /// Reads all records. If a power failure has destroyed the latest record, uses the durable
+    /// copy.
     pub(super) fn load(&self) -> io::Result<Loaded> {
         let mut loaded = Loaded::default();
         let mut names = self.newest.names()?;
@@ -108,7 +110,8 @@ fn read(records: &StateFiles, name: &str) -> Option<ContainerRecord> {
 /// collection or its next start completes the cleanup.
 fn recovered(mut record: ContainerRecord) -> ContainerRecord {
     if let Some(exit) = record.exit_state.take() {
-        (record.state, record.attached) = (Some(exit), false);
+        record.state = Some(exit);
+        record.attached = false;
         record.address.clear();
         record.ports.clear();
     }
@@ -132,14 +135,19 @@ fn final_exit(record: &ContainerRecord) -> Option<ContainerStateInfo> {
 /// Converts a record to a stopped container. The exit status is unknown unless a final exit was
 /// recorded.
 fn as_lost(mut record: ContainerRecord) -> ContainerRecord {
-    let (created_at, end) = (record.created_at, final_exit(&record));
-    (record.attached, record.restarting, record.stopping, record.exit_state) =
-        (false, false, None, None);
+    let created_at = record.created_at;
+    let end = final_exit(&record);
+
+    record.attached = false;
+    record.restarting = false;
+    record.stopping = None;
+    record.exit_state = None;
     record.address.clear();
     record.ports.clear();
     if end.is_some() {
         return ContainerRecord { state: end, ..record };
     }
+
     let state = record.state.insert(ContainerStateInfo::default());
     state.set_status(ContainerStatus::Exited);
     state.exit_code = UNKNOWN_EXIT_CODE;

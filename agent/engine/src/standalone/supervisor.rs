@@ -51,7 +51,8 @@ enum PendingOperation {
     Start,
 }
 
-fn unfinished(record: &ContainerRecord, is_up: bool) -> Option<PendingOperation> {
+/// Returns the operation that `record` shows as interrupted, if any.
+fn pending_operation(record: &ContainerRecord, is_up: bool) -> Option<PendingOperation> {
     let config = record.config.clone().unwrap_or_default();
     let state = record.state.clone().unwrap_or_default();
     let policy = config.restart.unwrap_or_default().condition();
@@ -69,6 +70,7 @@ fn unfinished(record: &ContainerRecord, is_up: bool) -> Option<PendingOperation>
     } else if config.auto_remove && state.finished_at.is_some() {
         Some(PendingOperation::AutoRemove)
     } else {
+        // With the policy `always`, even a container that the user has stopped starts again.
         let is_stopped = record.stopped_by_user && policy != ContainerRestart::Always;
         let is_wanted = !is_stopped && should_restart(record, &state, &Run::default());
         (is_wanted && state.started_at.is_some()).then_some(PendingOperation::Start)
@@ -85,15 +87,15 @@ impl StandaloneContainers {
             let mut adopted: JoinSet<Arc<StandaloneContainer>> =
                 all.map(|container| self.clone().adopt(container, reattach_deadline)).collect();
 
-            let mut known = Vec::new();
-            let in_time = async {
+            let mut recovered = Vec::new();
+            let collect_recovered = async {
                 while let Some(container) = adopted.join_next().await {
-                    known.extend(container);
+                    recovered.extend(container);
                 }
             };
             // The remaining containers are resumed in the background.
-            let _ = tokio::time::timeout(RECOVERY_TIMEOUT, in_time).await;
-            self.finish_pending(known).await;
+            let _ = tokio::time::timeout(RECOVERY_TIMEOUT, collect_recovered).await;
+            self.finish_pending(recovered).await;
 
             if !adopted.is_empty() {
                 let this = self.clone();
@@ -109,45 +111,45 @@ impl StandaloneContainers {
     /// Recovers a container's state and supervises it if it is up.
     async fn adopt(
         self,
-        standalone: Arc<StandaloneContainer>,
+        container: Arc<StandaloneContainer>,
         reattach_deadline: Instant,
     ) -> Arc<StandaloneContainer> {
         {
             // Block other operations until the state is known.
-            let _busy = standalone.busy.lock().await;
-            self.recover_run(&standalone).await;
-            if !standalone.is_up() {
-                return standalone.clone();
+            let _busy = container.busy.lock().await;
+            self.recover_run(&container).await;
+            if !container.is_up() {
+                return container.clone();
             }
 
             // No need to query the shim: if the container has exited, its ports are released right
             // away.
-            if self.node().runtime.exists(&standalone.id) {
-                self.reclaim_ports(&standalone).await;
+            if self.node().runtime.exists(&container.id) {
+                self.reclaim_ports(&container).await;
             }
 
-            if standalone.record().stopped_by_user {
-                standalone.run().set_exit_action(ExitAction::Stop);
+            if container.record().stopped_by_user {
+                container.run().set_exit_action(ExitAction::Stop);
             }
             shoal_spawn::task(supervise(
                 self.clone(),
-                standalone.clone(),
-                standalone.run(),
+                container.clone(),
+                container.run(),
                 Some(reattach_deadline),
             ));
         }
-        standalone
+        container
     }
 
     /// Claims the host ports of a running container again.
-    async fn reclaim_ports(&self, standalone: &StandaloneContainer) {
+    async fn reclaim_ports(&self, container: &StandaloneContainer) {
         let ports: Vec<_> =
-            standalone.record().ports.iter().filter_map(crate::node::host_port).collect();
-        let holder = super::network::port_holder(standalone);
-        let claimed = self.node().network.claim_ports(&standalone.id, &holder, &ports).await;
+            container.record().ports.iter().filter_map(crate::node::host_port).collect();
+        let holder = super::network::port_holder(container);
+        let claimed = self.node().network.claim_ports(&container.id, &holder, &ports).await;
         if let Err(error) = claimed {
             tracing::warn!(
-                container.id = standalone.id,
+                container.id = container.id,
                 %error,
                 fix = "free the ports and restart the container",
                 "cannot reopen the container's published ports"
@@ -156,10 +158,10 @@ impl StandaloneContainers {
     }
 
     /// Applies the network state, then finishes the containers' interrupted operations.
-    async fn finish_pending(&self, known: impl IntoIterator<Item = Arc<StandaloneContainer>>) {
+    async fn finish_pending(&self, containers: impl IntoIterator<Item = Arc<StandaloneContainer>>) {
         self.apply_network().await;
-        for container in known {
-            if let Some(unfinished) = unfinished(&container.record(), container.is_up()) {
+        for container in containers {
+            if let Some(unfinished) = pending_operation(&container.record(), container.is_up()) {
                 shoal_spawn::task(finish(self.clone(), container, unfinished));
             }
         }
@@ -185,42 +187,49 @@ impl StandaloneContainers {
     }
 }
 
+/// Completes an operation that a previous agent began, and logs a failure.
 async fn finish(
     standalone: StandaloneContainers,
-    entry: Arc<StandaloneContainer>,
+    container: Arc<StandaloneContainer>,
     unfinished: PendingOperation,
 ) {
-    let request = entry.record().stopping.unwrap_or_default();
+    let request = container.record().stopping.unwrap_or_default();
     let grace = request.grace.as_ref().map(std_duration);
     let signal = request.signal;
 
     let done = match unfinished {
         PendingOperation::Removal { volumes } => {
-            standalone.remove(&entry, true, volumes).await.map_err(|error| error.to_string())
+            let force = true;
+            standalone.remove(&container, force, volumes).await.map_err(|error| error.to_string())
         }
         PendingOperation::AutoRemove => {
             tokio::time::sleep(REATTACH_GRACE_PERIOD).await;
-            standalone.remove(&entry, false, true).await.map_err(|error| error.to_string())
+            let force = false;
+            let with_volumes = true;
+            standalone
+                .remove(&container, force, with_volumes)
+                .await
+                .map_err(|error| error.to_string())
         }
         PendingOperation::Restart => {
-            standalone.restart(&entry, grace, signal).await.map_err(|failure| failure.message)
+            standalone.restart(&container, grace, signal).await.map_err(|failure| failure.message)
         }
         PendingOperation::Stop => {
-            standalone.stop(&entry, grace, signal).await.map_err(|error| error.to_string())
+            standalone.stop(&container, grace, signal).await.map_err(|error| error.to_string())
         }
         PendingOperation::Start => {
-            standalone.start(&entry, None).await.map(drop).map_err(|failure| failure.message)
+            standalone.start(&container, None).await.map(drop).map_err(|failure| failure.message)
         }
     };
 
     if let Err(error) = done {
         tracing::warn!(
-            container.id = entry.id,
+            container.id = container.id,
             error,
             "cannot finish an interrupted container operation"
         );
     }
-    standalone.persist(&entry).await;
+    standalone.persist(&container).await;
 }
 
 /// Supervises a container. `reattach_deadline` is the time by which clients have reattached after
@@ -249,6 +258,7 @@ async fn supervise(
         }
     }
 
+    // After `restart`, the new run has its own supervisor, which does the rest.
     let is_over = run.exit_action() != ExitAction::Replace;
     if is_over && container.record().removal() == Removal::None {
         standalone.persist(&container).await;
@@ -269,8 +279,8 @@ async fn restart_after_backoff(
     run: &Arc<Run>,
     wait: &mut Duration,
 ) -> bool {
-    let mut runs = false;
-    while is_between_runs(container) && !runs {
+    let mut is_running = false;
+    while is_between_runs(container) && !is_running {
         // As for any start, prevent concurrent changes to networks and limits.
         let ready = async {
             tokio::time::sleep(*wait).await;
@@ -282,8 +292,9 @@ async fn restart_after_backoff(
             settings = ready => Some(settings),
         };
 
+        let is_stop_requested = settings.is_none();
         // The restart policy may have changed.
-        if settings.is_none() || !should_restart(&container.record(), &container.state(), run) {
+        if is_stop_requested || !should_restart(&container.record(), &container.state(), run) {
             // A previous agent may have left a partial start.
             standalone.release(container).await;
             standalone.change_state(container, |state| state.set_status(ContainerStatus::Exited));
@@ -293,9 +304,9 @@ async fn restart_after_backoff(
 
         *wait = (*wait * 2).min(MAX_RESTART_DELAY);
         standalone.change_state(container, |state| state.restart_count += 1);
-        runs = standalone.start_once(container, None, Some(run)).await.is_ok();
+        is_running = standalone.start_once(container, None, Some(run)).await.is_ok();
     }
-    runs
+    is_running
 }
 
 fn is_between_runs(container: &StandaloneContainer) -> bool {
@@ -390,8 +401,9 @@ fn watch_health(
 
     let watch = async move {
         let (verdicts, mut inbox) = mpsc::channel(1);
-        let runs = health::run(standalone.node().clone(), container.id.clone(), check, verdicts);
-        let listens = async {
+        let run_checks =
+            health::run(standalone.node().clone(), container.id.clone(), check, verdicts);
+        let record_verdicts = async {
             while let Some(verdict) = inbox.recv().await {
                 standalone.change_state(&container, |state| match verdict {
                     health::HealthUpdate::Healthy => {
@@ -409,7 +421,7 @@ fn watch_health(
                 });
             }
         };
-        tokio::join!(runs, listens);
+        tokio::join!(run_checks, record_verdicts);
     };
     Some(shoal_spawn::task(watch.instrument(span)))
 }
@@ -438,7 +450,7 @@ mod tests {
                 stopped_by_user,
                 ..ContainerRecord::default()
             };
-            matches!(unfinished(&record, false), Some(PendingOperation::Start))
+            matches!(pending_operation(&record, false), Some(PendingOperation::Start))
         };
         assert!(starts(Always, 0, false) && starts(Always, 0, true));
         assert!(starts(UnlessStopped, 0, false) && !starts(UnlessStopped, 0, true));

@@ -17,14 +17,14 @@ impl StandaloneContainers {
         let mut config = container.record().config.unwrap_or_default();
         let restart = request.restart.or(config.restart);
         config.restart = restart;
-        let is_limited = request.limits.is_some();
+        let changes_limits = request.limits.is_some();
         let spec = config.spec.get_or_insert_default();
         if let Some(new) = request.limits {
             spec.limits = Some(merged(spec.limits.take().unwrap_or_default(), new));
         }
         let limits = spec.limits.clone();
         create::check(&config)?;
-        if is_limited && let Some(limits) = &limits {
+        if changes_limits && let Some(limits) = &limits {
             self.apply_limits(container, limits).await?;
         }
         self.change(container, |record| {
@@ -75,25 +75,27 @@ fn is_set<T: Default + PartialEq>(value: &T) -> bool {
 
 /// Copies the listed fields that are set to a non-default value.
 macro_rules! take {
-    ($own:ident <- $new:ident: $($field:ident),*) => {$(
+    ($current:ident <- $new:ident: $($field:ident),*) => {$(
         if is_set(&$new.$field) {
-            $own.$field = $new.$field;
+            $current.$field = $new.$field;
         }
     )*};
 }
 
 /// Returns the current limits overridden by those set in `new`.
-fn merged(mut own: ContainerLimits, new: ContainerLimits) -> ContainerLimits {
+fn merged(mut current: ContainerLimits, new: ContainerLimits) -> ContainerLimits {
     // Keep the effective swap limit, unless the new memory limit exceeds it.
-    let swap = match own.memory_swap_bytes {
-        0 => own.memory_bytes.saturating_mul(2),
+    let swap = match current.memory_swap_bytes {
+        0 => current.memory_bytes.saturating_mul(2),
         set => set,
     };
     if new.memory_bytes != 0 {
-        own.memory_swap_bytes = if (0..new.memory_bytes).contains(&swap) { 0 } else { swap };
+        // A negative swap limit means unlimited, and 0 selects the default.
+        let is_exceeded = (0..new.memory_bytes).contains(&swap);
+        current.memory_swap_bytes = if is_exceeded { 0 } else { swap };
     }
     take!(
-        own <- new:
+        current <- new:
         memory_bytes,
         memory_swap_bytes,
         memory_reservation_bytes,
@@ -107,9 +109,9 @@ fn merged(mut own: ContainerLimits, new: ContainerLimits) -> ContainerLimits {
         pids
     );
     if let Some(new) = new.block_io {
-        let own = own.block_io.get_or_insert_default();
+        let current = current.block_io.get_or_insert_default();
         take!(
-            own <- new:
+            current <- new:
             weight,
             read_bytes,
             write_bytes,
@@ -118,7 +120,7 @@ fn merged(mut own: ContainerLimits, new: ContainerLimits) -> ContainerLimits {
             device_weights
         );
     }
-    own
+    current
 }
 
 #[cfg(test)]

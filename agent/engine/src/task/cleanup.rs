@@ -49,14 +49,14 @@ pub(crate) async fn release(node: &Node, task: &str) {
 
 /// Deletes a container and its interfaces, ports and mounts. Keeps the writable layer and the log.
 pub(crate) async fn release_run(node: &Node, task: &str) {
-    let owned = node.clone();
+    let thread_node = node.clone();
     let id = task.to_owned();
     let delete = run_blocking(task, "container", move || {
-        let deleted = owned.runtime.delete(&id);
-        owned.volumes.release(&id);
-        let discard = || discard_dir(&owned.files_dir(&id));
-        log_failure(&id, "files", reclaim::dir(&owned.etc_dir(&id), discard));
-        log_failure(&id, "secrets", remove_dir(&owned.payloads.task_dir(&id)));
+        let deleted = thread_node.runtime.delete(&id);
+        thread_node.volumes.release(&id);
+        let discard = || discard_dir(&thread_node.files_dir(&id));
+        log_failure(&id, "files", reclaim::dir(&thread_node.etc_dir(&id), discard));
+        log_failure(&id, "secrets", remove_dir(&thread_node.payloads.task_dir(&id)));
         deleted
     });
     let ((), detached) = tokio::join!(delete, node.network.detach(task));
@@ -71,7 +71,8 @@ pub(crate) async fn release_run(node: &Node, task: &str) {
 pub(super) async fn purge(node: &Node, task: &str) {
     // Remove the layer first, because running copies use its absence to detect missing files.
     log_failure(task, "writable layer", remove_layer(node, task).await);
-    purge_files(node, task, true).await;
+    let with_volumes = true;
+    purge_files(node, task, with_volumes).await;
     node.ports.release(task);
     log_failure(task, "start marker", super::start_marker::remove(node, task));
     log_failure(task, "status", node.statuses.remove(task));
@@ -143,10 +144,10 @@ pub fn collect_garbage<'a>(
 
         match node.images.snapshots().await {
             Ok(snapshots) => {
-                let (pinned, own): (Vec<_>, Vec<_>) = snapshots
+                let (pinned, writable_layers): (Vec<_>, Vec<_>) = snapshots
                     .into_iter()
                     .partition(|snapshot| image_mounts::snapshot_owner(snapshot).is_some());
-                found.extend(own);
+                found.extend(writable_layers);
                 release_image_mounts(node, &pinned, running).await;
             }
             Err(error) => tracing::warn!(%error, "cannot list the writable layers"),
@@ -156,9 +157,9 @@ pub fn collect_garbage<'a>(
             release(node, id).await;
         }
 
-        let volumes = node.clone();
+        let thread_node = node.clone();
         let running = running.clone();
-        let released = span::spawn_blocking(move || volumes.volumes.release_others(&running));
+        let released = span::spawn_blocking(move || thread_node.volumes.release_others(&running));
         log_failure("", "volume mounts", released.await);
 
         for id in node.statuses.tasks().iter().filter(|id| !known.contains(*id)) {
@@ -198,9 +199,10 @@ async fn release_image_mounts(node: &Node, pinned: &[String], running: &BTreeSet
 /// assigned tasks.
 async fn collect_logs(node: &Node, known: &BTreeSet<String>) {
     // A leftover log does not show whether volume removal was requested, so keep the volumes.
+    let with_volumes = false;
     let is_leftover = |id: &String| !known.contains(id) && !node.task_logs.is_retained(id);
     for id in names_in(&node.data_dir.join("logs")).filter(is_leftover) {
-        purge_files(node, &id, false).await;
+        purge_files(node, &id, with_volumes).await;
     }
 
     // Logs from Shoal 0.1 have no record, and a power failure can destroy a record.

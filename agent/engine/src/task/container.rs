@@ -29,6 +29,8 @@ use crate::span;
 /// of the agent that has the image.
 const IMAGE_SOURCE_TIMEOUT: Duration = Duration::from_secs(20);
 const IMAGE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Exit code of a task whose co-located container is gone: that of a process killed by SIGKILL.
+const KILLED_EXIT_CODE: i32 = 137;
 
 pub(super) fn rejected(error: impl ToString) -> TaskError {
     TaskError::Rejected(error.to_string())
@@ -41,10 +43,10 @@ pub(super) async fn claim_ports(
     ports: &[PortSpec],
 ) -> Result<(), NetworkError> {
     let assigned = node.statuses.assignments();
-    let own = node.id.to_string();
+    let node_id = node.id.to_string();
     let ports: Vec<_> = ports
         .iter()
-        .filter(|port_spec| assigned.may_open(&own, port_spec))
+        .filter(|port_spec| assigned.may_open(&node_id, port_spec))
         .filter_map(port)
         .collect();
     node.network.claim_ports(&task.id, &assignments::port_holder(task), &ports).await
@@ -75,9 +77,9 @@ fn container_spec(task: &Task) -> ContainerSpec {
 
 /// Returns a local task's effective container spec, with templates expanded.
 pub(crate) fn effective_spec(node: &Node, task: &Task) -> anyhow::Result<ContainerSpec> {
-    let mut filled_in = task.clone();
-    template::expand_templates(node, &mut filled_in)?;
-    Ok(container_spec(&filled_in))
+    let mut expanded = task.clone();
+    template::expand_templates(node, &mut expanded)?;
+    Ok(container_spec(&expanded))
 }
 
 /// Pulls the task's images and binds its explicitly numbered ports.
@@ -88,7 +90,7 @@ pub(super) async fn prepare(node: &Node, task: &Task) -> Result<Image, TaskError
         return Err(TaskError::Rejected(message));
     }
 
-    let image = image(node, task).await?;
+    let image = resolve_or_pull_image(node, task).await?;
     for name in container::image_mounts::mounted(&container_spec(task)) {
         container::image_mounts::ensure(node, name, &credentials(node, task, name)).await?;
     }
@@ -109,13 +111,13 @@ pub(super) fn check_mounts(node: &Node, task: &Task, image: &Image) -> Result<St
 }
 
 /// Returns the service's platform that best matches this node, or `None` to use the node's default.
-fn platform(spec: &TaskSpec, own: &Platform) -> Option<Platform> {
+fn platform(spec: &TaskSpec, node_platform: &Platform) -> Option<Platform> {
     let requested = spec.placement.iter().flat_map(|placement| &placement.platforms);
     let requested =
         requested.filter(|candidate| !candidate.architecture.is_empty()).map(Platform::from);
     requested
-        .filter(|candidate| own.runs(candidate))
-        .min_by_key(|candidate| own.rank(candidate).unwrap_or(u8::MAX))
+        .filter(|candidate| node_platform.runs(candidate))
+        .min_by_key(|candidate| node_platform.rank(candidate).unwrap_or(u8::MAX))
 }
 
 /// Returns the credentials with which the task reads the image `name`.
@@ -124,7 +126,7 @@ pub(super) fn credentials(node: &Node, task: &Task, name: &str) -> RegistryCrede
 }
 
 /// Resolves or pulls the task's image according to its pull policy.
-async fn image(node: &Node, task: &Task) -> Result<Image, TaskError> {
+async fn resolve_or_pull_image(node: &Node, task: &Task) -> Result<Image, TaskError> {
     // Reuse the image of an earlier attempt with the same spec, even if the tag has moved, because
     // its writable layer is reused.
     let earlier = task
@@ -147,6 +149,7 @@ async fn image(node: &Node, task: &Task) -> Result<Image, TaskError> {
 
         let reference = Reference::from_str(&task.spec().container().image).ok();
         let cause = error.downcast_ref::<ImageError>().zip(reference);
+        // Retry for a while if another node may have the image but cannot be reached.
         let may_recover = cause.is_some_and(|(cause, image)| cause.is_cluster_outage(&image))
             && node.peers.borrow().len() > 1
             && first_failure.get_or_insert_with(Instant::now).elapsed() < IMAGE_SOURCE_TIMEOUT;
@@ -175,7 +178,7 @@ pub(crate) async fn image_with(
         platform.as_ref().is_none_or(|wanted| wanted.rank(&image.platform).is_some())
     };
     let local = local.filter(matches_platform);
-    let is_new = local.is_none();
+    let was_missing = local.is_none();
 
     let reference = || Reference::from_str(&name);
     let credentials =
@@ -185,6 +188,7 @@ pub(crate) async fn image_with(
             anyhow::bail!("image {name} is not on this node, and the pull policy is never");
         }
         (_, Some(image)) => {
+            // Even with `always`, an image that was pulled less than `max_age` ago is used.
             let is_usable = pull != PullPolicy::Always || {
                 let age = node.images.pulled_at(&reference()?).and_then(|at| at.elapsed().ok());
                 max_age.zip(age).is_some_and(|(max_age, age)| age < max_age)
@@ -201,7 +205,7 @@ pub(crate) async fn image_with(
     let reference = reference()?;
     let image = node.images.pull(&reference, &platform, &credentials, |_| {}).await?;
     // Do not retag an existing image, whose tag may have moved to a newer one.
-    if is_new && !task.untrusted_tag {
+    if was_missing && !task.untrusted_tag {
         node.images.adopt_tag(&reference).await?;
     }
     Ok(image)
@@ -228,7 +232,11 @@ pub(super) async fn pick_ports(node: &Node, task: &Task) -> Result<Vec<PortSpec>
     let unnumbered: Vec<PortSpec> =
         task.ports.iter().filter(|port| port.is_node_assigned()).cloned().collect();
     let holder = assignments::port_holder(task);
-    node.ports.allocate(node, &task.id, &holder, &unnumbered, &[]).await.map_err(rejected)
+    let previous_ports: &[PortSpec] = &[];
+    node.ports
+        .allocate(node, &task.id, &holder, &unnumbered, previous_ports)
+        .await
+        .map_err(rejected)
 }
 
 /// Creates and starts the task's container. Returns its PID.
@@ -239,11 +247,11 @@ pub(super) async fn start(
     image: Image,
     desired: &watch::Receiver<TaskState>,
 ) -> Result<u32, TaskError> {
-    let mut filled_in = task.clone();
-    template::expand_templates(node, &mut filled_in)?;
-    let task = &filled_in;
+    let mut expanded = task.clone();
+    template::expand_templates(node, &mut expanded)?;
+    let task = &expanded;
     if let Some(service) = volumes_from::missing_service(node, task) {
-        return Err(TaskError::Failed(missing_companion(service), 137));
+        return Err(TaskError::Failed(missing_companion(service), KILLED_EXIT_CODE));
     }
 
     let interfaces = prepare_network(node, task, networks).await?;
@@ -292,7 +300,7 @@ async fn prepare_network(
 ) -> Result<Vec<AttachRequest>, TaskError> {
     // Use the overlay MTU, so that containers do not depend on path MTU discovery.
     let mtu = match node.address() {
-        Some(own) => Some(node.network.overlay_mtu(own).await.map_err(rejected)?),
+        Some(node_address) => Some(node.network.overlay_mtu(node_address).await.map_err(rejected)?),
         None => None,
     };
     let interfaces = interfaces(task, networks, mtu)?;
@@ -347,7 +355,8 @@ async fn prepare_storage(
         snapshot.set_initialized().map_err(rejected)?;
     }
 
-    // Only now is it known that no missing source stands for a file of the image.
+    // Bind sources come last, because `create_volumes` first rejects a missing source whose target
+    // is a file in the image.
     volume_claims::fulfill(node, task, spec, MountType::Bind, desired).await
 }
 
@@ -367,7 +376,7 @@ async fn check_namespace_owners(
         // this task's spec is valid.
         let state = container::state(&node.runtime, &companion.task_id).await;
         if !matches!(state, Ok(ContainerState::Running { .. })) {
-            return Err(TaskError::Failed(missing_companion(&companion.service), 137));
+            return Err(TaskError::Failed(missing_companion(&companion.service), KILLED_EXIT_CODE));
         }
     }
     Ok(())
@@ -402,6 +411,7 @@ async fn confirm_start(
     }
 }
 
+/// Returns whether the desired state asks for the task to stop. States are in lifecycle order.
 fn is_unwanted(desired: &TaskState) -> bool {
     *desired > TaskState::Running
 }
@@ -457,7 +467,7 @@ pub(crate) fn labels(
 ) -> BTreeMap<String, String> {
     let stack = labels.get(STACK_LABEL).cloned().unwrap_or_default();
     let in_stack = task.service_name.strip_prefix(&stack).and_then(|rest| rest.strip_prefix('_'));
-    let own = [
+    let swarm = [
         ("com.docker.swarm.node.id", task.node_id.clone()),
         ("com.docker.swarm.service.id", task.service_id.clone()),
         ("com.docker.swarm.service.name", task.service_name.clone()),
@@ -476,8 +486,8 @@ pub(crate) fn labels(
         ]
     });
 
-    let own = own.into_iter().chain(compose);
-    labels.extend(own.map(|(name, value)| (name.to_owned(), value)));
+    let added = swarm.into_iter().chain(compose);
+    labels.extend(added.map(|(name, value)| (name.to_owned(), value)));
     labels
 }
 

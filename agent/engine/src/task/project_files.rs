@@ -50,7 +50,9 @@ pub(super) fn write(tree: &FileTree, at: &Path, range: Option<IdRange>) -> io::R
         let path = entry_path(at, entry)?;
         set_owner(&path, entry, range)?;
         let modified = entry.modified_at.as_ref().map(system_time);
-        modified.map_or(Ok(()), |at| File::open(&path)?.set_modified(at))?;
+        if let Some(time) = modified {
+            File::open(&path)?.set_modified(time)?;
+        }
         fs::set_permissions(&path, Permissions::from_mode(entry.mode & 0o7777))?;
     }
     Ok(())
@@ -62,7 +64,12 @@ fn check_structure(tree: &FileTree) -> io::Result<()> {
     for entry in &tree.entries {
         let path = Path::new(OsStr::from_bytes(&entry.path));
         let is_link = matches!(entry.content, Some(Content::Link(_)));
-        if !path.parent().map_or(!is_link, |parent| dirs.contains(parent)) {
+        let is_valid = match path.parent() {
+            Some(parent) => dirs.contains(parent),
+            // The root of the tree.
+            None => !is_link,
+        };
+        if !is_valid {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
                 "an entry has no parent directory",

@@ -29,17 +29,22 @@ const MAX_LISTENERS: usize = 4096;
 const MAX_OTHER_PORTS: usize = 4;
 /// Maximum number of different TLS settings that are tested per port.
 const MAX_TLS_CHECKS: usize = 32;
+/// The result of a TLS check that has found no problem.
+const TLS_WORKS: i32 = 0;
+/// `TCP_LISTEN`, as proc_net_tcp(5) prints it.
 const LISTEN_STATE: &str = "0A";
 
 /// Publishes the routes of the local tasks to their [`PortWatcher`]s.
 pub(super) fn assign(node: &Node, assigned: &Assigned) {
-    let own = node.id.to_string();
+    let node_id = node.id.to_string();
     let routed = assigned.tasks().filter_map(|task| {
         let service = assigned.frontends.get(&task.service_id)?;
-        service.routes.iter().find_map(HttpRoute::target_port)?;
+        if service.routes.iter().all(|route| route.target_port().is_none()) {
+            return None;
+        }
         let endpoint = assigned.endpoints.get(&task.id);
         let address =
-            endpoint.and_then(|endpoint| assigned.routed_address(service, endpoint, &own));
+            endpoint.and_then(|endpoint| assigned.routed_address(service, endpoint, &node_id));
         let is_on_host = endpoint.is_some_and(|endpoint| endpoint.host_network);
         Some((task.id.clone(), RoutedTask { service: Arc::clone(service), address, is_on_host }))
     });
@@ -155,10 +160,10 @@ async fn check_tls(task: &RoutedTask, port: u16, known: &[RoutedPort]) -> BTreeM
         if route.target_port() != Some(port) || !has_ca || probes.len() == MAX_TLS_CHECKS {
             continue;
         }
-        let works = known.is_some_and(|known| known.tls_checks.get(&key) == Some(&0));
+        let works = known.is_some_and(|known| known.tls_checks.get(&key) == Some(&TLS_WORKS));
         probes.insert(key.clone(), async move {
             let probe = shoal_ingress::probe_tls(route, files, (address, port).into());
-            (key, if works { 0 } else { probe.await.map_or(0, i32::from) })
+            (key, if works { TLS_WORKS } else { probe.await.map_or(TLS_WORKS, i32::from) })
         });
     }
     join_all(probes.into_values()).await.into_iter().collect()
@@ -182,6 +187,7 @@ fn parse(line: &str) -> Option<SocketAddr> {
     let words = u128::from_str_radix(address, 16).ok()?;
     let word = |shift: u32| u128::from(u32::from_be((words >> shift) as u32)) << shift;
     let address = match address.len() {
+        // An IPv4 address has eight hex digits.
         8 => Ipv4Addr::from_bits(word(0) as u32).into(),
         _ => Ipv6Addr::from_bits(word(96) | word(64) | word(32) | word(0)).to_canonical(),
     };

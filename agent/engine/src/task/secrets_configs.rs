@@ -48,8 +48,8 @@ pub(crate) async fn user(
         return (0, 0);
     }
 
-    let own = image.config().as_ref().and_then(|image| image.user().clone());
-    let user = Some(container.user.clone()).filter(|user| !user.is_empty()).or(own);
+    let image_user = image.config().as_ref().and_then(|image| image.user().clone());
+    let user = Some(container.user.clone()).filter(|user| !user.is_empty()).or(image_user);
     let runtime = node.runtime.clone();
     let rootfs = rootfs(snapshot.clone());
     let found = blocking(move || runtime.resolve_user(&rootfs, &user.unwrap_or_default())).await;
@@ -89,7 +89,8 @@ pub(crate) fn inject(
         let data = data(node, task, used, source)?;
         if !used.env.is_empty() {
             let entry = format!("{}={}", used.env, text_of(used, data)?);
-            // The spec's environment is saved with the container. A template may include secrets.
+            // The spec's environment is saved with the container, so secrets go to a file on the
+            // tmpfs instead. So do templates, which may include secrets.
             let spec = source(used)?.spec.unwrap_or_default();
             match spec.kind() == PayloadKind::Secret || spec.is_template {
                 true => secret_env.extend([entry.as_str(), "\0"]),
@@ -157,6 +158,7 @@ fn write_project_files(
 /// Converts payload data to an environment variable value.
 fn text_of(used: &PayloadReference, data: Vec<u8>) -> anyhow::Result<String> {
     let reason = match String::from_utf8(data) {
+        // Two more bytes for `=` and the terminator.
         Ok(text) if used.env.len() + text.len() + 2 > MAX_VARIABLE_LEN => "it exceeds 128 KiB",
         Ok(text) if !text.contains('\0') => return Ok(text),
         _ => "it is not valid text",

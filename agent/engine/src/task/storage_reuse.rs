@@ -50,15 +50,17 @@ pub(super) async fn take_over(
 
     // A task without a lineage may have been interrupted while taking over the storage.
     let is_source = |status: &TaskStatus| {
-        status.state().is_terminal() && [lineage, Some(NO_LINEAGE)].contains(&Some(status.lineage))
+        let may_have_storage = Some(status.lineage) == lineage || status.lineage == NO_LINEAGE;
+        status.state().is_terminal() && may_have_storage
     };
     let finished: Vec<&Predecessor> = local
         .iter()
         .filter(|(_, status)| is_source(status))
         .map(|(predecessor, _)| *predecessor)
         .collect();
-    let mut others = local.iter().filter(|(_, status)| status.lineage != NO_LINEAGE);
-    let concurrent = others.find(|_| lineage.is_none()).map(|(predecessor, _)| *predecessor);
+    // If no lineage is free, share the anonymous volumes of a predecessor that still uses them.
+    let mut with_lineage = local.iter().filter(|(_, status)| status.lineage != NO_LINEAGE);
+    let concurrent = with_lineage.find(|_| lineage.is_none()).map(|(predecessor, _)| *predecessor);
     let sources = concurrent.iter().chain(&finished).map(|predecessor| predecessor.task_id.clone());
 
     for older in interim_task(node, task).into_iter().chain(sources) {
@@ -73,16 +75,20 @@ pub(super) async fn take_over(
 
     take_over_layer(node, task, image, &finished).await?;
 
-    let own = task.meta.map_or(NO_LINEAGE, |meta| meta.created_version);
+    let new_lineage = task.meta.map_or(NO_LINEAGE, |meta| meta.created_version);
     let were_volumes_used = local.iter().any(|(_, status)| !status.anonymous_volumes.is_empty());
-    Ok(Inheritance { lineage: lineage.unwrap_or(own), anonymous_volumes, were_volumes_used })
+    Ok(Inheritance {
+        lineage: lineage.unwrap_or(new_lineage),
+        anonymous_volumes,
+        were_volumes_used,
+    })
 }
 
 /// Returns the first lineage of the `local` predecessors that no task still uses.
 fn free_lineage(local: &[(&Predecessor, TaskStatus)]) -> Option<u64> {
     let is_free = |lineage: &u64| {
-        let mut own = local.iter().filter(|(_, status)| status.lineage == *lineage);
-        own.all(|(predecessor, status)| match status.state() {
+        let mut members = local.iter().filter(|(_, status)| status.lineage == *lineage);
+        members.all(|(predecessor, status)| match status.state() {
             // The task was shut down to be replaced.
             TaskState::Shutdown => true,
             state => state.is_terminal() && !predecessor.start_first,

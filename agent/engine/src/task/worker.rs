@@ -95,8 +95,8 @@ pub(super) async fn run(
 
     volume_files::restore_after(&node, &worker.task).await;
     worker.finish(outcome).await;
-    // Make the final status durable, because no manager may be reachable. Otherwise, the managers
-    // have already removed or replaced the task.
+    // Make the final status durable, because no manager may be reachable. A task that leaves no
+    // data needs no sync: the managers have already removed or replaced it.
     if worker.leaves_data {
         container::sync_in_background(node, id);
     }
@@ -116,6 +116,7 @@ struct Worker {
 }
 
 impl Worker {
+    /// Updates the task's status, then logs, saves and publishes it.
     fn report(&mut self, state: TaskState, message: impl Into<String>) {
         self.report_activity(state, TaskActivity::None, message);
     }
@@ -169,10 +170,12 @@ impl Worker {
         );
     }
 
+    /// Saves the status and queues it for the managers.
     fn publish(&self) {
         self.save();
 
-        // The managers act on the desired state, on a started command and on a starting job.
+        // The managers act when a task reaches its desired state, starts its command or is a job.
+        // Any other status only shows progress.
         let status = self.status.clone();
         let awaited = TaskState::Running.min(*self.desired.borrow());
         let is_progress =
@@ -183,6 +186,7 @@ impl Worker {
         }
     }
 
+    /// Saves the status, and emits the container events for what has changed.
     fn save(&self) {
         let before = self.node.statuses.status(&self.task.id).unwrap_or_default();
         // Without a saved status, a restarted agent would run the task again.
@@ -196,6 +200,7 @@ impl Worker {
         self.task.spec().container().clone()
     }
 
+    /// Waits until the desired state asks for the task to stop.
     async fn until_shutdown(desired: &mut watch::Receiver<TaskState>) {
         // If the sender is gone, no shutdown can be requested.
         if desired.wait_for(|state| *state > TaskState::Running).await.is_err() {
@@ -203,6 +208,7 @@ impl Worker {
         }
     }
 
+    /// Launches or resumes the task, and runs it again after each manual stop and start.
     async fn execute(&mut self) -> Result<StopReason, TaskError> {
         let mut end = match self.may_have_run().await {
             true => self.resume().await?,

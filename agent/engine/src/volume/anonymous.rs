@@ -17,6 +17,8 @@ use super::{VolumeError, Volumes};
 pub(super) const TARGET: &str = "target.json";
 /// Directory with one marker file per container that uses the volume, running or not.
 const USERS: &str = "users";
+/// Marker content: the container created or inherited the volume, and mounts it.
+const OWNER: &str = "";
 /// Marker content: the container mounted the volume by name, so removing it keeps the volume.
 const GUEST: &str = "guest";
 /// Marker content: the container inherited the volume and passes it on, but does not mount it.
@@ -50,6 +52,7 @@ impl Volumes {
         self.inherited(&name).unwrap_or(name)
     }
 
+    /// Returns the volume that was inherited in place of the volume `instead_of`, if any.
     fn inherited(&self, instead_of: &str) -> Option<String> {
         let name = fs::read_link(self.dir.join(format!("{INHERITED}{instead_of}"))).ok()?;
         name.into_os_string().into_string().ok()
@@ -59,11 +62,14 @@ impl Volumes {
     fn by_owner(&self) -> Result<BTreeMap<String, Vec<String>>, VolumeError> {
         let mut all: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for entry in self.entries()? {
-            let (own, name) = match entry.strip_prefix(INHERITED) {
-                Some(own) => (own, self.inherited(own).filter(|name| self.dir(name).exists())),
+            let (default_name, name) = match entry.strip_prefix(INHERITED) {
+                Some(default_name) => (
+                    default_name,
+                    self.inherited(default_name).filter(|name| self.dir(name).exists()),
+                ),
                 None => (entry.as_str(), Some(entry.clone())),
             };
-            if let Some((owner, name)) = Self::owner(own).zip(name) {
+            if let Some((owner, name)) = Self::owner(default_name).zip(name) {
                 all.entry(owner.to_owned()).or_default().push(name);
             }
         }
@@ -105,15 +111,17 @@ impl Volumes {
     pub(crate) fn hand_over(&self, from: &str, to: &str) -> io::Result<()> {
         let _changing = self.changing();
         for name in self.owned_by(from)? {
-            let own = format!("{to}{}", &name[name.len() - TARGET_HASH_LEN - 1..]);
-            if name == own {
+            // The name that `to` would give its own volume at the same target.
+            let target_hash = &name[name.len() - TARGET_HASH_LEN..];
+            let default_name = format!("{to}-{target_hash}");
+            if name == default_name {
                 // A restore brought back the task that created the volume. Its marker was deleted
                 // when it was removed.
-                self.write_user(&name, to, "")?;
-            } else if self.inherited(&own).is_none() && !self.dir(&own).exists() {
+                self.write_user(&name, to, OWNER)?;
+            } else if self.inherited(&default_name).is_none() && !self.dir(&default_name).exists() {
                 // Write the marker first, so that the symlink never points to a removable volume.
-                self.write_user(&name, to, "")?;
-                symlink(&name, self.dir.join(format!("{INHERITED}{own}")))?;
+                self.write_user(&name, to, OWNER)?;
+                symlink(&name, self.dir.join(format!("{INHERITED}{default_name}")))?;
                 sync_entry(&self.dir(&name))?;
             }
         }
@@ -136,22 +144,22 @@ impl Volumes {
     ) -> io::Result<()> {
         let _changing = self.changing();
         let offered = Self::slot_volume(service, slot, target);
-        let own = self.dir(&self.anonymous_at(task, target));
+        let task_volume_dir = self.dir(&self.anonymous_at(task, target));
         // A volume that a user has created under this name has no target.
-        if !self.dir(&offered).join(TARGET).exists() || own.exists() {
+        if !self.dir(&offered).join(TARGET).exists() || task_volume_dir.exists() {
             return Ok(());
         }
-        fs::rename(self.dir(&offered), &own)?;
+        fs::rename(self.dir(&offered), &task_volume_dir)?;
         self.report(&offered);
-        sync_entry(&own)
+        sync_entry(&task_volume_dir)
     }
 
     /// Marks the anonymous volumes that a container owns but does not mount.
     pub(crate) fn mark_unmounted(&self, container: &str, mounted: &[String]) -> io::Result<()> {
         let _changing = self.changing();
-        let mut aside =
+        let mut unmounted =
             self.owned_by(container)?.into_iter().filter(|name| !mounted.contains(name));
-        aside.try_for_each(|name| self.write_user(&name, container, UNMOUNTED))
+        unmounted.try_for_each(|name| self.write_user(&name, container, UNMOUNTED))
     }
 
     /// Hands a container's anonymous volumes to its successors. Those that none inherits are kept
@@ -159,15 +167,15 @@ impl Volumes {
     pub(crate) fn preserve(&self, container: &str, successors: &[String]) -> io::Result<()> {
         successors.iter().try_for_each(|successor| self.hand_over(container, successor))?;
         let _changing = self.changing();
-        let mut left = self.owned_by(container)?;
+        let mut not_inherited = self.owned_by(container)?;
         for successor in successors {
             let inherited = self.owned_by(successor)?;
             // Only the marker protects a volume from removal.
-            left.retain(|name| {
+            not_inherited.retain(|name| {
                 !inherited.contains(name) || self.read_marker(name, successor).is_none()
             });
         }
-        left.iter().try_for_each(|name| {
+        not_inherited.iter().try_for_each(|name| {
             let mark = self.dir(name).join(KEPT);
             fs::write(&mark, "").and_then(|()| sync_entry(&mark))
         })
@@ -180,9 +188,10 @@ impl Volumes {
             return Ok(());
         }
         let _changing = self.changing();
-        self.write_user(name, container, if is_by_name(mount) { GUEST } else { "" })
+        self.write_user(name, container, if is_by_name(mount) { GUEST } else { OWNER })
     }
 
+    /// Writes the marker file that records how `container` uses the volume.
     fn write_user(&self, name: &str, container: &str, marker: &str) -> io::Result<()> {
         let users = self.dir.join(name).join(USERS);
         // Do not create parent directories: the volume may just have been removed with its last
@@ -200,8 +209,8 @@ impl Volumes {
         let partial = users.with_extension("new");
         fs::write(&partial, marker)?;
         let location = users.join(container);
-        // No sync is needed, because the volume's name already implies this.
-        if marker.is_empty() && Self::owner(name) == Some(container) {
+        // No sync is needed if the volume's name already says that this container owns it.
+        if marker == OWNER && Self::owner(name) == Some(container) {
             return fs::rename(partial, location);
         }
         sync(fs::File::open(&partial)?)?;
@@ -218,35 +227,40 @@ impl Volumes {
         users.filter_map(|user| user.ok()?.file_name().into_string().ok()).collect()
     }
 
-    /// Drops a removed container's references. With `removes`, also deletes its anonymous volumes
-    /// that no other container uses, as in Docker.
+    /// Drops a removed container's references. With `with_volumes`, also deletes its anonymous
+    /// volumes that no other container uses, as in Docker.
     ///
     /// # Errors
     ///
     /// Returns the first failure, after attempting the remaining volumes.
-    pub(crate) fn remove_user(&self, container: &str, removes: bool) -> Result<(), VolumeError> {
-        let links = format!("{INHERITED}{container}-");
+    pub(crate) fn remove_user(
+        &self,
+        container: &str,
+        with_volumes: bool,
+    ) -> Result<(), VolumeError> {
+        let symlink_prefix = format!("{INHERITED}{container}-");
         let entries = self.entries()?;
-        let mut left = Ok(());
-        for link in entries.iter().filter(|entry| entry.starts_with(&links)) {
-            left = left.and(fs::remove_file(self.dir.join(link)).map_err(self.failed(link)));
+        let mut result = Ok(());
+        for link in entries.iter().filter(|entry| entry.starts_with(&symlink_prefix)) {
+            result = result.and(fs::remove_file(self.dir.join(link)).map_err(self.failed(link)));
         }
 
         for name in entries.iter().filter(|name| is_anonymous(name)) {
             let marker = self.dir.join(name).join(USERS).join(container);
-            let was_no_guest =
+            let had_owner_marker =
                 self.read_marker(name, container).is_some_and(|marker| marker != GUEST);
-            let was_owner = fs::remove_file(&marker).is_ok() && was_no_guest
-                || Self::owner(name) == Some(container);
-            if !was_owner || !removes || self.dir(name).join(KEPT).exists() {
+            let was_marker_removed = fs::remove_file(&marker).is_ok();
+            let was_creator = Self::owner(name) == Some(container);
+            let was_owner = (was_marker_removed && had_owner_marker) || was_creator;
+            if !was_owner || !with_volumes || self.dir(name).join(KEPT).exists() {
                 continue;
             }
             match self.remove(name, || Ok(self.users(name))) {
                 Err(VolumeError::InUse { .. } | VolumeError::Missing(_)) => {}
-                removed => left = left.and(removed),
+                removed => result = result.and(removed),
             }
         }
-        left
+        result
     }
 }
 

@@ -65,6 +65,7 @@ impl Identity {
     }
 }
 
+/// Returns whether `name` is a host path rather than a volume name.
 pub(super) fn is_path(name: &str) -> bool {
     name.starts_with('/')
 }
@@ -73,10 +74,15 @@ impl Volumes {
     /// Rescans the copies on this node and subscribes to changes.
     pub fn inventory(&self) -> watch::Receiver<BTreeMap<String, VolumeCopy>> {
         // Rescan, because a volume may have been deleted manually.
+        self.refresh_inventory();
+        self.last_inventory()
+    }
+
+    /// Rescans the copies on this node, and logs a failure.
+    pub(crate) fn refresh_inventory(&self) {
         if let Err(error) = self.rescan() {
             tracing::warn!(%error, "cannot list the volumes");
         }
-        self.last_inventory()
     }
 
     /// Subscribes to the copies on this node without accessing the disk.
@@ -84,6 +90,7 @@ impl Volumes {
         self.inventory.subscribe()
     }
 
+    /// Updates the inventory entry of every name that is on the disk or in the inventory.
     pub(super) fn rescan(&self) -> io::Result<()> {
         let mut names = entries(&self.dir)?;
         names.retain(|name| !is_hidden(name));
@@ -119,6 +126,7 @@ impl Volumes {
             return Some(VolumeCopy {
                 copy_id,
                 stale,
+                // For a volume, as opposed to a host path, a detached file is a tombstone.
                 removed: !is_path(name),
                 ..VolumeCopy::default()
             });
@@ -205,28 +213,29 @@ impl Volumes {
             return Ok(());
         }
         self.set_identity(&Identity { stale: true, ..self.identity(name) })?;
-        let aside = self.stale_name(name);
+        let stale_name = self.stale_name(name);
         let renamed = detach(&self.dir(name).join(super::DATA_DIR))
-            .and_then(|()| fs::rename(self.dir(name), self.dir(&aside)));
+            .and_then(|()| fs::rename(self.dir(name), self.dir(&stale_name)));
         renamed.map_err(self.failed(name))?;
-        self.report(&aside);
+        self.report(&stale_name);
         Ok(())
     }
 
+    /// Returns the first name of the form `NAME.stale-N` that no volume has.
     pub(super) fn stale_name(&self, name: &str) -> String {
         let mut names = (1..u32::MAX).map(|number| format!("{}.stale-{number}", file_name(name)));
-        names.find(|aside| !self.dir(aside).exists()).unwrap_or_default()
+        names.find(|stale_name| !self.dir(stale_name).exists()).unwrap_or_default()
     }
 
     /// Turns the volume directory `dir` into a stale copy of `name`. Returns the copy's name.
     pub(super) fn add_stale(&self, name: &str, dir: &Path) -> io::Result<String> {
         let _changing = self.changing();
-        let aside = self.stale_name(name);
+        let stale_name = self.stale_name(name);
         Identity { stale: true, ..self.identity(name) }.write(&dir.join(IDENTITY))?;
-        fs::rename(dir, self.dir(&aside))?;
-        sync_entry(&self.dir(&aside))?;
-        self.report(&aside);
-        Ok(aside)
+        fs::rename(dir, self.dir(&stale_name))?;
+        sync_entry(&self.dir(&stale_name))?;
+        self.report(&stale_name);
+        Ok(stale_name)
     }
 
     /// Makes the volume directory `staged` the copy `copy_id` of a volume, unless it already is.

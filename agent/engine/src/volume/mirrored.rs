@@ -105,7 +105,8 @@ impl Volumes {
     }
 
     pub(super) fn has_owner(&self, id: &str) -> bool {
-        !matches!(self.device_dir(id).join(OWNER_FILE).try_exists(), Ok(false))
+        // If in doubt, assume an owner, which keeps the device from being deleted.
+        self.device_dir(id).join(OWNER_FILE).try_exists().unwrap_or(true)
     }
 
     fn set_owner(&self, record: &ClusterVolume, mirror: &VolumeMirror) -> io::Result<()> {
@@ -134,13 +135,15 @@ impl Volumes {
 
     /// Returns whether the data of a stopped device is usable.
     pub(super) fn is_consistent(&self, id: &str) -> bool {
-        Drbd::new(&self.device_dir(id), id, || Ok(())).is_consistent()
+        let kill_no_users = || Ok(());
+        Drbd::new(&self.device_dir(id), id, kill_no_users).is_consistent()
     }
 
-    /// Describes a device for the inventory. The epoch of a current copy changes too often.
+    /// Describes a device for the inventory. Only a stale copy includes its epoch, because
+    /// that of a current copy changes too often.
     pub(super) fn describe_device(&self, id: String, is_stale: bool) -> VolumeMirror {
         let (size_bytes, epoch) =
-            self.device_owner(&id).map_or((0, 0), |own| (own.size_bytes, own.epoch));
+            self.device_owner(&id).map_or((0, 0), |owner| (owner.size_bytes, owner.epoch));
         let epoch = if is_stale { epoch } else { 0 };
         VolumeMirror { id, size_bytes, epoch, ..VolumeMirror::default() }
     }
@@ -161,8 +164,10 @@ impl Volumes {
         let local = self.dir(name).join(LABELS);
         let shared = self.content_dir(name).join(LABELS);
         let (file, text) = match (fs::read(&local).ok(), fs::read(&shared).ok()) {
-            (Some(own), other) if other.as_ref() != Some(&own) => (shared, own),
-            (None, Some(other)) => (local, other),
+            (Some(of_volume), of_device) if of_device.as_ref() != Some(&of_volume) => {
+                (shared, of_volume)
+            }
+            (None, Some(of_device)) => (local, of_device),
             _ => return Ok(()),
         };
         if self.path(name).exists() {

@@ -35,7 +35,7 @@ impl MountArgs {
     /// Builds the arguments for a volume source. Resolves the server's hostname, which the kernel
     /// cannot do.
     pub(super) fn from_source(source: &Source) -> io::Result<Self> {
-        let is_shared = source.kind == Kind::Shared;
+        let is_network_share = source.kind == Kind::Shared;
         let mut flags = MsFlags::empty();
         let mut options = Vec::new();
         let mut server = None;
@@ -43,8 +43,8 @@ impl MountArgs {
             match (flag(option), option.split_once('=')) {
                 (Some((flag, true)), _) => flags |= flag,
                 (Some((flag, false)), _) => flags -= flag,
-                (None, Some((name @ ("addr" | "ip"), host))) if is_shared => {
-                    let address = address(host)?;
+                (None, Some((name @ ("addr" | "ip"), host))) if is_network_share => {
+                    let address = resolve_host(host)?;
                     options.push(format!("{name}={address}"));
                     server = Some(address);
                 }
@@ -53,7 +53,7 @@ impl MountArgs {
         }
         if let Some(host) = source.server() {
             let name = if source.file_system.starts_with("nfs") { "addr" } else { "ip" };
-            let address = address(host)?;
+            let address = resolve_host(host)?;
             options.push(format!("{name}={address}"));
             server = Some(address);
         }
@@ -98,8 +98,9 @@ impl MountArgs {
         Err(io::Error::new(error.kind(), format!("cannot connect to {server}{hint}: {error}")))
     }
 
+    /// Explains a mount(2) error in terms of the volume's options.
     fn reason(&self, errno: Errno) -> String {
-        let is_shared = matches!(&*self.file_system, "nfs" | "nfs4" | "cifs" | "smb3");
+        let is_network_share = matches!(&*self.file_system, "nfs" | "nfs4" | "cifs" | "smb3");
         match errno {
             Errno::EINVAL => match self.refused_option() {
                 Some(name) => {
@@ -110,10 +111,10 @@ impl MountArgs {
                 }
                 None => errno.desc().to_owned(),
             },
-            Errno::ENOENT if is_shared => {
+            Errno::ENOENT if is_network_share => {
                 "the server does not export this path to this node".to_owned()
             }
-            Errno::EACCES | Errno::EPERM if is_shared => {
+            Errno::EACCES | Errno::EPERM if is_network_share => {
                 "the server denied access to this node, or rejected the user or password in \"o\""
                     .to_owned()
             }
@@ -126,6 +127,7 @@ impl MountArgs {
     fn refused_option(&self) -> Option<&str> {
         let system = fsopen(self.file_system.as_str(), FsOpenFlags::FSOPEN_CLOEXEC).ok()?;
         let is_refused = |option: &&String| match option.split_once('=') {
+            // fsconfig(2) rejects any value of this length, so it cannot test the option.
             Some((_, value)) if value.len() > MAX_FSCONFIG_VALUE_LEN => false,
             Some((name, value)) => fsconfig_set_string(&system, name, value).is_err(),
             None => fsconfig_set_flag(&system, option.as_str()).is_err(),
@@ -135,7 +137,7 @@ impl MountArgs {
 }
 
 /// Resolves a hostname, preferring IPv4 as Docker does.
-fn address(host: &str) -> io::Result<IpAddr> {
+fn resolve_host(host: &str) -> io::Result<IpAddr> {
     let found = (host, 0)
         .to_socket_addrs()
         .map_err(|error| io::Error::new(error.kind(), format!("cannot resolve {host}: {error}")))?;
@@ -146,24 +148,26 @@ fn address(host: &str) -> io::Result<IpAddr> {
 
 /// Returns the first TCP port that the client connects to, or `None` if it does not use TCP.
 fn port(source: &Source) -> Option<u16> {
-    let begins = |text: &str| source.options.iter().any(|option| option.starts_with(text));
-    let value = |name: &str| {
+    let has_option_with_prefix =
+        |text: &str| source.options.iter().any(|option| option.starts_with(text));
+    let last_value = |name: &str| {
         let mut options = source.options.iter().rev();
         options.find_map(|option| option.strip_prefix(name)?.strip_prefix('='))
     };
-    if ["udp", "rdma", "proto=udp", "proto=rdma"].into_iter().any(begins) {
+    if ["udp", "rdma", "proto=udp", "proto=rdma"].into_iter().any(has_option_with_prefix) {
         return None;
     }
     // The kernel defaults to NFS version 3.
-    let version = value("nfsvers").or_else(|| value("vers"));
-    let is_v4 = version.is_some_and(|version| version.starts_with('4')) || begins("v4");
+    let version = last_value("nfsvers").or_else(|| last_value("vers"));
+    let is_v4 =
+        version.is_some_and(|version| version.starts_with('4')) || has_option_with_prefix("v4");
     let default_port = match source.file_system.as_str() {
         "cifs" | "smb3" => SMB,
         "nfs" if !is_v4 => RPCBIND,
         "nfs" | "nfs4" => NFS,
         _ => return None,
     };
-    match value("port") {
+    match last_value("port") {
         Some(port) => port.parse().ok(),
         None => Some(default_port),
     }

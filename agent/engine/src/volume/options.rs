@@ -37,19 +37,23 @@ impl Volumes {
     /// determined.
     pub(crate) fn is_host_visible(&self, name: &str) -> bool {
         let Ok(source) = self.source(name) else { return true };
-        if source.is_private() || source.is_host_backed() {
-            return source.is_host_backed();
+        if source.is_host_backed() {
+            return true;
         }
-        let (Ok(host), Ok(all)) = (MountTable::read(), self.dir.canonicalize()) else {
+        if source.is_private() {
+            return false;
+        }
+        let (Ok(host), Ok(volumes_dir)) = (MountTable::read(), self.dir.canonicalize()) else {
             return true;
         };
         // Ignore other volumes on the same disk and aliases of the agent's own directory.
         let is_volume = |mount_point: &PathBuf| {
             // The mounts of volume operations are one level deeper.
             let mut dirs = mount_point.ancestors().skip(2).take(2);
-            mount_point.ends_with(DATA_DIR) && dirs.any(|dir| is_same(dir, &all))
+            mount_point.ends_with(DATA_DIR) && dirs.any(|dir| is_same_file(dir, &volumes_dir))
         };
-        !host.aliases(&all.join(name).join(DATA_DIR)).iter().all(is_volume)
+        let aliases = host.aliases(&volumes_dir.join(name).join(DATA_DIR));
+        aliases.iter().any(|alias| !is_volume(alias))
     }
 
     /// Returns whether the volume was created by hand as a network filesystem or a tmpfs. Options
@@ -57,7 +61,7 @@ impl Volumes {
     pub(super) fn is_portable(&self, name: &str) -> bool {
         let recorded = self.recorded(name).unwrap_or_default();
         !recorded.declared
-            && volume::source(&recorded.options).is_ok_and(|own| own.kind.is_portable())
+            && volume::source(&recorded.options).is_ok_and(|source| source.kind.is_portable())
     }
 
     /// Returns the host path of a volume's data.
@@ -73,7 +77,7 @@ impl Volumes {
         }
     }
 
-    /// Returns the host directories with the data of a volume that is not [bound](Self::bound): its
+    /// Returns the host directories with the data of a volume that is not a bind volume: its
     /// data directory and any overlay upper directory.
     pub(crate) fn dirs_of(&self, name: &str) -> Vec<PathBuf> {
         let options = self.source(name).map(|source| source.options).unwrap_or_default();
@@ -148,11 +152,13 @@ impl Volumes {
                 false => Err(VolumeError::OptionsDiffer(name.to_owned())),
             };
         }
-        self.record(name, options, true)?;
+        let is_declared_by_mount = true;
+        self.store_options(name, options, is_declared_by_mount)?;
         Ok((new, true))
     }
 
-    pub(super) fn record(
+    /// Writes the volume's options file. See [`StoredOptions`] for `declared`.
+    pub(super) fn store_options(
         &self,
         name: &str,
         options: &BTreeMap<String, String>,
@@ -161,6 +167,7 @@ impl Volumes {
         self.write(name, OPTIONS, &StoredOptions { options: options.clone(), declared })
     }
 
+    /// Reads the volume's options file. A volume without the file has no options.
     pub(super) fn recorded(&self, name: &str) -> Result<StoredOptions, VolumeError> {
         let text = match fs::read(self.dir(name).join(OPTIONS)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -184,7 +191,7 @@ pub(super) fn parse(name: &str, options: &BTreeMap<String, String>) -> Result<So
     volume::source(options).map_err(wrong)
 }
 
-fn is_same(first: &Path, other: &Path) -> bool {
+fn is_same_file(first: &Path, other: &Path) -> bool {
     let identity = |path: &Path| path.metadata().ok().map(|found| (found.dev(), found.ino()));
     identity(first).is_some_and(|found| Some(found) == identity(other))
 }

@@ -49,6 +49,7 @@ struct Choice {
     overwrite: bool,
 }
 
+/// The delivery state of one file.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct Record {
@@ -74,7 +75,9 @@ impl Record {
         let wanted = file.map(Version::of);
         let choice = self.choice.as_ref().filter(|choice| choice.version == wanted);
         let overwrite = choice.map(|choice| choice.overwrite).or(self.interrupted.then_some(true));
-        if !overwrite.unwrap_or(self.base != wanted) {
+        // A choice or an interrupted write decides. Otherwise only a new version is delivered.
+        let needs_delivery = overwrite.unwrap_or(self.base != wanted);
+        if !needs_delivery {
             return Ok(None);
         }
 
@@ -85,21 +88,27 @@ impl Record {
             }
             None => found == Found::Missing,
         };
-        Ok(Some(match file {
-            _ if matches(&wanted) && !self.changes_mode(file) => return Ok(None),
-            Some(file) if file.content.is_none() => FileAction::TooLarge,
-            _ if overwrite.is_some() => FileAction::Overwrite,
-            _ if self.is_protected(file)
-                || matches!(found, Found::File { has_journal: true, .. }) =>
-            {
-                FileAction::Conflict
-            }
-            _ if !matches(&self.base) && !matches(&wanted) => FileAction::Conflict,
-            Some(_) => FileAction::Write,
-            None => FileAction::Delete,
-        }))
+        if matches(&wanted) && !self.changes_mode(file) {
+            return Ok(None);
+        }
+
+        let has_journal = matches!(found, Found::File { has_journal: true, .. });
+        let was_changed_in_volume = !matches(&self.base) && !matches(&wanted);
+        let action = if file.is_some_and(|file| file.content.is_none()) {
+            FileAction::TooLarge
+        } else if overwrite.is_some() {
+            FileAction::Overwrite
+        } else if self.is_protected(file) || has_journal || was_changed_in_volume {
+            FileAction::Conflict
+        } else if file.is_some() {
+            FileAction::Write
+        } else {
+            FileAction::Delete
+        };
+        Ok(Some(action))
     }
 
+    /// Returns whether the base was adopted, and no deploy has approved replacing it with `file`.
     fn is_protected(&self, file: Option<&VolumeFile>) -> bool {
         self.adopted
             && self
@@ -123,6 +132,7 @@ impl Record {
         self.set_base(file);
     }
 
+    /// Returns whether `file` differs from the base in its executable bit.
     fn changes_mode(&self, file: Option<&VolumeFile>) -> bool {
         self.base
             .as_ref()
@@ -174,6 +184,8 @@ impl<'a> Merge<'a> {
         Ok(all)
     }
 
+    /// Applies the request's choices to the records, and returns the action for each file. Saves
+    /// the records only if the request says so.
     fn compare(mut self) -> io::Result<BTreeMap<String, FileAction>> {
         let choices = self.request.choices.clone().unwrap_or_default();
         if choices.keep.len() + choices.overwrite.len() > MAX_CHOICES {
@@ -190,11 +202,12 @@ impl<'a> Merge<'a> {
             let record = self.records.entry(path.clone()).or_default();
             let examine = || disk::examine(&self.root, &path, &mut budget);
             let chosen = choices.overwrites(&name);
+            let is_deploy = self.request.choices.is_some();
 
             // A deploy that was rejected must not lend its permission to overwrite to a later deploy.
-            record.choice.take_if(|old| old.overwrite && self.request.choices.is_some());
+            record.choice.take_if(|old| old.overwrite && is_deploy);
             let version = file.map(Version::of);
-            if self.request.choices.is_some() && record.adopted && record.base != version {
+            if is_deploy && record.adopted && record.base != version {
                 record.approved = Some(Choice { version: version.clone(), overwrite: false });
             }
             if let Some(overwrite) = chosen.filter(|overwrite| *overwrite || record.base != version)
@@ -215,6 +228,8 @@ impl<'a> Merge<'a> {
         Ok(actions)
     }
 
+    /// Writes and deletes the files that have no conflict. Records the intent first, so that an
+    /// interrupted write is repeated.
     fn deliver(mut self) -> io::Result<()> {
         let mut changes = Vec::new();
         let mut budget = MAX_HASHED_BYTES;
@@ -234,7 +249,7 @@ impl<'a> Merge<'a> {
         }
 
         self.save()?;
-        // A deleted file can make room for a directory.
+        // Delete first, because a directory may replace a deleted file.
         changes.sort_by_key(|(_, file)| file.is_some());
         let written = changes.into_iter().try_for_each(|(path, file)| {
             let record = self.records.entry(path.clone()).or_default();
@@ -265,7 +280,12 @@ impl<'a> Merge<'a> {
 }
 
 impl Volumes {
-    fn merge<'a>(&self, request: &'a CompareVolumeFilesRequest) -> Result<Merge<'a>, VolumeError> {
+    /// Locks a volume and reads its records. Fails if Shoal does not store its data, or if its
+    /// device is unusable.
+    fn open_merge<'a>(
+        &self,
+        request: &'a CompareVolumeFilesRequest,
+    ) -> Result<Merge<'a>, VolumeError> {
         let name = &request.name;
         if !self.find(name)?.options.is_empty() {
             return Err(VolumeError::HasOptions(name.clone()));
@@ -281,7 +301,7 @@ impl Volumes {
         &self,
         request: &CompareVolumeFilesRequest,
     ) -> Result<BTreeMap<String, FileAction>, VolumeError> {
-        self.merge(request)?.compare().map_err(self.failed(&request.name))
+        self.open_merge(request)?.compare().map_err(self.failed(&request.name))
     }
 
     /// Applies the project's changes to a volume, except for those that conflict with a task's.
@@ -290,7 +310,7 @@ impl Volumes {
         request: &CompareVolumeFilesRequest,
     ) -> Result<(), VolumeError> {
         self.check_not_held(&request.name)?;
-        self.merge(request)?.deliver().map_err(self.failed(&request.name))
+        self.open_merge(request)?.deliver().map_err(self.failed(&request.name))
     }
 
     /// Returns the encoded record of a volume's project files, which is empty if it has none.

@@ -66,11 +66,12 @@ impl Volumes {
         (record.copy_id == copy_id && record.state() != VolumeState::Removed).then_some(record)
     }
 
-    /// Applies the records sent to the node `own`: marks stale copies, adopts volumes, and drops the
-    /// tombstones that the managers have seen. Failures are retried with the next assignments.
-    pub(crate) fn apply_records(&self, own: &str, records: &Records) {
+    /// Applies the records sent to the node `node_id`: marks stale copies, adopts volumes, and
+    /// drops the tombstones that the managers have seen. Failures are retried with the next
+    /// assignments.
+    pub(crate) fn apply_records(&self, node_id: &str, records: &Records) {
         for record in records.values() {
-            if let Err(error) = self.apply_record(own, record) {
+            if let Err(error) = self.apply_record(node_id, record) {
                 tracing::warn!(volume = record.name, %error, "cannot update the volume's identity");
             }
         }
@@ -85,19 +86,23 @@ impl Volumes {
         }
     }
 
-    fn apply_record(&self, own: &str, record: &ClusterVolume) -> Result<(), VolumeError> {
+    fn apply_record(&self, node_id: &str, record: &ClusterVolume) -> Result<(), VolumeError> {
         let name = &record.name;
         // `settle_devices` gives the identity to a device.
-        if record.node_id == own && record.mirror.iter().any(|mirror| self.has_owner(&mirror.id)) {
+        if record.node_id == node_id
+            && record.mirror.iter().any(|mirror| self.has_owner(&mirror.id))
+        {
             return Ok(());
         }
         // Host paths are adopted when a task starts, because accessing them may block.
-        if record.node_id == own && record.state() == VolumeState::Adopting && self.has_volume(name)
+        if record.node_id == node_id
+            && record.state() == VolumeState::Adopting
+            && self.has_volume(name)
         {
             return self.provide(record);
         }
 
-        for stale in record.stale_copies.iter().filter(|stale| stale.node_id == own) {
+        for stale in record.stale_copies.iter().filter(|stale| stale.node_id == node_id) {
             let _changing = self.changing();
             let identity = self.identity(name);
             let exists = is_path(name) || self.has_volume(name);
@@ -125,8 +130,8 @@ impl Volumes {
         let identity = self.has_volume(name).then(|| self.identity(name));
         match identity {
             None => Err(CopyError::Missing(name.to_owned()).into()),
-            Some(own) if own.stale || own.copy_id != copy_id => {
-                Err(CopyError::Different(own.name).into())
+            Some(found) if found.stale || found.copy_id != copy_id => {
+                Err(CopyError::Different(found.name).into())
             }
             Some(_) => Ok(()),
         }
@@ -173,31 +178,33 @@ impl Volumes {
         let name = record.name.clone();
         let state = record.state();
         let Ok(path) = fs::canonicalize(&name) else { return Err(CopyError::Missing(name).into()) };
-        let own = self.identity(&name);
-        let is_same = own.copy_id == record.copy_id;
-        let is_stale = is_same && own.stale;
+        let identity = self.identity(&name);
+        let is_same = identity.copy_id == record.copy_id;
+        let is_stale = is_same && identity.stale;
 
-        let error = match own.check_mounted(&path) {
-            _ if is_stale || copy_id::supersedes(&own.copy_id, &record.copy_id) => {
-                CopyError::Different(name)
-            }
-            // A deploy gives a missing project path a new record, even if its disk is only unmounted.
-            Err(unmounted) if is_same || state == VolumeState::New => unmounted,
-            _ if is_same => return Ok(()),
-            _ if own.stale && state == VolumeState::New && !is_empty(&path) => {
-                CopyError::Different(name)
-            }
-            _ if state == VolumeState::Reset && !is_empty(&path) => CopyError::NotEmpty(name),
-            _ => {
-                let mount_point = mount_point_of(&path);
-                let _changing = self.changing();
-                return self.set_identity(&Identity {
-                    mount_point,
-                    ..Identity::new(&name, &record.copy_id)
-                });
-            }
-        };
-        Err(error.into())
+        let mounted = identity.check_mounted(&path);
+        if is_stale || copy_id::supersedes(&identity.copy_id, &record.copy_id) {
+            return Err(CopyError::Different(name).into());
+        }
+        // A deploy gives a missing project path a new record, even if its disk is only unmounted.
+        if is_same || state == VolumeState::New {
+            mounted?;
+        }
+        if is_same {
+            return Ok(());
+        }
+
+        // The path is about to get the record's identity, which old data must not inherit.
+        if identity.stale && state == VolumeState::New && !is_empty(&path) {
+            return Err(CopyError::Different(name).into());
+        }
+        if state == VolumeState::Reset && !is_empty(&path) {
+            return Err(CopyError::NotEmpty(name).into());
+        }
+
+        let mount_point = mount_point_of(&path);
+        let _changing = self.changing();
+        self.set_identity(&Identity { mount_point, ..Identity::new(&name, &record.copy_id) })
     }
 }
 

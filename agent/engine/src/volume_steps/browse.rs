@@ -100,10 +100,13 @@ fn open(root: &Path, path: &Path) -> io::Result<(File, u64)> {
     Ok((file, size))
 }
 
+/// Returns the page of a directory that follows the name `after`. Keeps only one page of names in
+/// memory.
 fn list(root: &Path, path: &Path, after: &[u8]) -> io::Result<ListVolumeDirectoryResponse> {
     let root = SafeDir::from_path(root)?;
     let dir = SafeDir::from(root.resolve(path, OFlags::RDONLY | OFlags::DIRECTORY, CONFINED)?);
-    let (mut names, mut has_more) = (BTreeSet::new(), false);
+    let mut names = BTreeSet::new();
+    let mut has_more = false;
     for entry in Dir::read_from(&dir)? {
         let name = entry?.file_name().to_bytes().to_vec();
         if name.as_slice() > after && !matches!(name.as_slice(), b"." | b"..") {
@@ -118,6 +121,7 @@ fn list(root: &Path, path: &Path, after: &[u8]) -> io::Result<ListVolumeDirector
     let mut entries = Vec::new();
     for name in names {
         match describe(&root, (&dir, path), OsStr::from_bytes(&name)) {
+            // The entry was deleted after the scan.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             entry => entries.push(entry?),
         }
@@ -131,7 +135,8 @@ fn describe(
     (dir, path): (&SafeDir, &Path),
     name: &OsStr,
 ) -> io::Result<VolumeEntry> {
-    let (mut stat, mut link_target) = (dir.lstat(name)?, Vec::new());
+    let mut stat = dir.lstat(name)?;
+    let mut link_target = Vec::new();
     if kind(&stat) == FileType::Symlink {
         // The symlink may have been replaced in the meantime.
         link_target = dir.read_link(name).unwrap_or_default().into_os_string().into_vec();

@@ -129,13 +129,16 @@ pub(super) fn approach(
             pair.elapsed = pair.sync.approach(&SafeDir::from_path(&pair.source)?, &check)?;
         }
         let elapsed: Duration = pairs.iter().map(|pair| pair.elapsed).sum();
-        if elapsed < SHORT_PASS.min(limits.max_pause) || elapsed > previous / 2 {
+        let is_short_enough = elapsed < SHORT_PASS.min(limits.max_pause);
+        let has_stopped_gaining = elapsed > previous / 2;
+        if is_short_enough || has_stopped_gaining {
             return Ok(elapsed.min(previous));
         }
         previous = elapsed;
     }
 }
 
+/// Evicts local copies until the data directory has `needed` spare bytes.
 fn make_room(job: &Job, needed: u64) -> Result<(), CaptureError> {
     loop {
         let spare = spare_bytes(&job.node().data_dir)?;
@@ -217,7 +220,9 @@ pub(super) fn complete_paused(
     let mut spent = Duration::ZERO;
 
     for _ in 0..MAX_PAUSES {
-        if wait_for_stops(job, deadline, limits)? {
+        let has_waited = wait_for_stops(job, deadline, limits)?;
+        if has_waited {
+            // Copy what was written during the wait, to keep the pause short.
             approach(job, pairs, limits)?;
         }
         let _turn = TURN.try_lock_for(TURN_TIMEOUT).ok_or(CaptureError::Busy)?;
@@ -227,10 +232,12 @@ pub(super) fn complete_paused(
         let running = before.iter().filter(|(_, is_running)| **is_running);
         let running: Vec<String> = running.map(|(id, _)| id.clone()).collect();
 
+        // Backdated by the earlier pauses, which share the limit. `None` if nothing runs.
         let since = Instant::now().checked_sub(spent).filter(|_| !running.is_empty());
         let remaining = limits.max_pause.saturating_sub(spent);
         let is_consistent = match since.map(|_| runtime.pause_for(&running, remaining)).transpose()
         {
+            // A container started or stopped meanwhile, which may be why the pause failed.
             Err(_) if writers(job) != before => false,
             paused => {
                 let _pause = paused?;

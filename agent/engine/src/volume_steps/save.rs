@@ -77,12 +77,12 @@ impl Contents {
             }
             Err(error) => error,
         };
-        let largest = match error {
+        let culprit = match error {
             CaptureError::Space { .. } => (0..pairs.len()).max_by_key(|at| pairs[*at].needed_bytes),
             CaptureError::Estimate { .. } => (0..pairs.len()).max_by_key(|at| pairs[*at].elapsed),
             _ => None,
         };
-        match largest {
+        match culprit {
             Some(at) => self.discard(names.swap_remove(at), &error),
             None => names.into_iter().for_each(|name| self.discard(name, &error)),
         }
@@ -94,6 +94,7 @@ impl Contents {
 pub(super) async fn back_up(job: &Job) -> Result<String, StepError> {
     let operation = &job.operation;
     let contents = match (operation.kind(), operation.phase()) {
+        // A plain backup has a single step. It copies the volume only if it may pause the users.
         (Kind::Backup, _) if policy(job, job.volume())?.pause => {
             update_copies(job, None, |job, pairs, limits| {
                 approach(job, pairs, limits)?;
@@ -106,8 +107,11 @@ pub(super) async fn back_up(job: &Job) -> Result<String, StepError> {
         (_, VolumePhase::Online) if operation.jobs.is_empty() => {
             return check_repositories(job).await.map(|()| String::new());
         }
+        // Such an operation also takes no local copies.
         _ if operation.jobs.is_empty() => Contents::default(),
+        // The last step uploads the copies that the earlier steps have made.
         _ if operation.captured => take_over(job).await?,
+        // While the services still run, copy most of the data.
         (_, VolumePhase::Online) => {
             check_repositories(job).await?;
             let contents = update_copies(job, None, approach).await?;
@@ -116,6 +120,7 @@ pub(super) async fn back_up(job: &Job) -> Result<String, StepError> {
             }
             contents
         }
+        // While the services are stopped, copy the rest.
         _ => {
             let completed = update_copies(job, Some(take_over(job).await?), |_, pairs, limits| {
                 capture::complete(pairs, limits, Some(Instant::now())).map(|()| Duration::ZERO)
@@ -141,6 +146,7 @@ async fn hand_over(job: &Job, contents: Contents) -> Result<String, StepError> {
     Ok(String::new())
 }
 
+/// Takes the contents that the previous step has left. They are lost if the agent has restarted.
 async fn take_over(job: &Job) -> Result<Contents, StepError> {
     job.state.contents.lock().await.take().ok_or(StepError::Restarted)
 }
@@ -183,7 +189,12 @@ async fn update_copies(
 ) -> Result<Contents, StepError> {
     capture::run(job, move |job, limits| {
         let mut contents = earlier.unwrap_or_else(|| Contents::with_copies(job));
-        while !contents.copies.is_empty() && !contents.try_update(job, limits, update) {}
+        // Each failure discards at least one copy, so this ends.
+        while !contents.copies.is_empty() {
+            if contents.try_update(job, limits, update) {
+                break;
+            }
+        }
         Ok(contents)
     })
     .await

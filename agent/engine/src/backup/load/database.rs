@@ -155,6 +155,7 @@ impl Database {
         let field = |name| status.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
         let has_signal = |name| {
             let mask = field(name).and_then(|text| u64::from_str_radix(text, 16).ok());
+            // Signal N is bit N - 1. An unreadable mask may contain any signal.
             mask.is_none_or(|mask| mask.rotate_right((signal - 1).unsigned_abs()) & 1 == 1)
         };
         has_signal("SigCgt:")
@@ -174,7 +175,8 @@ impl Drop for Database {
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move {
                 task::release(&node, &id).await;
-                task::purge_files(&node, &id, true).await;
+                let with_volumes = true;
+                task::purge_files(&node, &id, with_volumes).await;
                 drop(scratch);
             });
         }

@@ -31,7 +31,7 @@ impl Supervisor {
     ) -> io::Result<DeviceState> {
         // The managers do not know a staged device as a mirror yet.
         if !record.id.is_empty() {
-            self.report(&record.name, report.clone());
+            self.publish_report(&record.name, report.clone());
         }
 
         let error = report.error.clone();
@@ -44,8 +44,8 @@ impl Supervisor {
             return Ok(DeviceState { error, ..unmounted });
         }
 
-        let is_read = self.node.volumes.devices.keep_for_readers(&self.id);
-        let is_mounted = is_read && self.read()?.is_mounted;
+        let has_readers = self.node.volumes.devices.keep_for_readers(&self.id);
+        let is_mounted = has_readers && self.mount_for_reading()?.is_mounted;
         Ok(DeviceState { is_mounted, is_offline: true, ..unmounted })
     }
 

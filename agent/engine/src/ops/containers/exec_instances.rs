@@ -30,6 +30,7 @@ const OUTPUT_CAPACITY: usize = 64;
 const START_FAILED: i32 = 126;
 
 impl ContainerOps {
+    /// Looks up the container of an exec, and checks that the exec can run there.
     async fn exec_target(&self, exec: &v1::ExecHeader) -> Result<Target, OpError> {
         let target = self.target(&exec.container)?;
         if target.pid(self.node()) == 0 {
@@ -115,6 +116,7 @@ impl Session {
         let (pid, code, last) = match started {
             Ok((process, reader, writer)) => {
                 *self.instance.state() = State::Running { pid: process.pid() };
+                // An empty event tells the client that the process has started.
                 self.send(None).await;
                 let code = tokio::select! {
                     code = self.relay_output(reader) => code,
@@ -177,7 +179,9 @@ impl Session {
                     Some(Err(_)) | None => ConsoleInput::Close,
                 },
             };
-            is_open &= input != ConsoleInput::Close;
+            if input == ConsoleInput::Close {
+                is_open = false;
+            }
             // Fails only after the process has exited.
             let _ = writer.send(&input).await;
         }

@@ -27,6 +27,11 @@ use crate::{Caller, container, task};
 const CHUNK: usize = 64 << 10;
 /// Size of a tar header block in bytes.
 const BLOCK: usize = 512;
+/// Offset of the entry type in a tar header (tar(5)).
+const TYPE_OFFSET: usize = 156;
+const DIRECTORY_TYPE: u8 = b'5';
+/// Types of the headers that describe the next entry: PAX, GNU long name and GNU long link name.
+const EXTENSION_TYPES: &[u8] = b"xLK";
 /// Maximum size in bytes of the first entry's headers. Its extended attributes can take 1 MiB.
 const MAX_HEADER_BYTES: usize = 2 << 20;
 
@@ -59,6 +64,8 @@ impl Drop for VolumeGuard {
     }
 }
 
+/// Starts the process that packs or unpacks `archive`. For a stopped container, also returns the
+/// guard that keeps its volumes mounted.
 async fn start(
     node: &Node,
     target: &Target,
@@ -75,16 +82,17 @@ async fn start(
         if !matches!(state, Ok(ContainerState::Running { .. })) {
             let (spec, image) = described()?;
             check_volumes(node, target.id(), &spec)?;
-            let own = rootfs.clone();
+            let layers = rootfs.clone();
+            let is_new = false;
             let holder = &guard.insert(VolumeGuard::new(node)).holder;
-            container::prepare_volumes(node, target.id(), holder, &spec, &image, own, false)
+            container::prepare_volumes(node, target.id(), holder, &spec, &image, layers, is_new)
                 .await?;
         }
 
-        let own = rootfs.clone();
+        let layers = rootfs.clone();
         let has_volumes = guard.is_some();
         let mut has_exited = false;
-        let stopped = || {
+        let files_if_stopped = || {
             // The container just exited and its network volumes were unmounted. Retry, or the copy
             // would go to the bare mount point.
             if !has_volumes {
@@ -92,11 +100,12 @@ async fn start(
                 return Err("the container has exited".to_owned());
             }
             let (spec, image) = described().map_err(|error| error.to_string())?;
-            container::stopped_files(node, target.id(), &spec, &image, own)
+            container::stopped_files(node, target.id(), &spec, &image, layers)
                 .map_err(|error| error.to_string())
         };
 
-        let started = node.runtime.archive(target.id(), &rootfs, stopped, archive, &origins).await;
+        let started =
+            node.runtime.archive(target.id(), &rootfs, files_if_stopped, archive, &origins).await;
         if !has_exited {
             return Ok((started?, guard));
         }
@@ -111,9 +120,12 @@ fn describe(
     archive: &Archive,
     image: Option<&Image>,
 ) -> anyhow::Result<(ContainerSpec, ImageConfiguration)> {
+    // An export does not include mounts.
+    if *archive == Archive::Export {
+        return Ok(Default::default());
+    }
+
     match target {
-        // An export does not include mounts.
-        _ if *archive == Archive::Export => Ok(Default::default()),
         Target::Standalone(container) => {
             let record = container.record();
             let image = serde_json::from_str(&record.image_config);
@@ -239,19 +251,19 @@ pub(super) async fn copy_from(
     }))
 }
 
-/// Reads through the first entry's header, including any preceding long-name and PAX headers. In
-/// tar(5), the octal size is at offset 124 and the type at 156.
+/// Reads through the first entry's header, including any preceding long-name and PAX headers.
 async fn first_headers(archive: &mut (impl AsyncRead + Unpin)) -> std::io::Result<Vec<u8>> {
     let mut read = Vec::new();
     let mut length = BLOCK;
     while length <= MAX_HEADER_BYTES {
-        let had = read.len();
+        let already_read = read.len();
         read.resize(length, 0);
-        archive.read_exact(&mut read[had..]).await?;
+        archive.read_exact(&mut read[already_read..]).await?;
         let header = &read[length - BLOCK..];
-        if !b"xLK".contains(&header[156]) {
+        if !EXTENSION_TYPES.contains(&header[TYPE_OFFSET]) {
             return Ok(read);
         }
+        // Read the extension's padded data and the header after it.
         length += usize::try_from(size(header)).unwrap_or(MAX_HEADER_BYTES).next_multiple_of(BLOCK)
             + BLOCK;
     }
@@ -262,19 +274,20 @@ fn field(header: &[u8], from: usize, length: usize) -> String {
     String::from_utf8_lossy(&header[from..from + length]).trim_matches(['\0', ' ']).to_owned()
 }
 
+/// Returns the entry's size, which tar(5) stores as 12 octal bytes at offset 124.
 fn size(header: &[u8]) -> u64 {
     u64::from_str_radix(&field(header, 124, 12), 8).unwrap_or(0)
 }
 
 fn info(header: &[u8], path: &str) -> PathInfo {
-    let contents = path.ends_with("/.");
+    let copies_contents = path.ends_with("/.");
     PathInfo {
-        name: if contents {
+        name: if copies_contents {
             ".".to_owned()
         } else {
             field(header, 0, 100).trim_end_matches('/').to_owned()
         },
-        is_dir: contents || header[156] == b'5',
+        is_dir: copies_contents || header[TYPE_OFFSET] == DIRECTORY_TYPE,
         size: size(header),
     }
 }
@@ -295,7 +308,7 @@ pub(super) async fn copy_to(
         owner: Some(header.owner).filter(|owner| !owner.is_empty()),
         must_be_dir: header.must_be_dir,
     };
-    // A pause does not stop the process that unpacks the archive.
+    // Wait for a backup's pause to end, because it would not stop the process that unpacks.
     stays_paused(&api.node().runtime, target.id()).await;
     let (mut process, _guard) = start(api.node(), &target, &archive).await?;
 
@@ -305,7 +318,7 @@ pub(super) async fn copy_to(
     let input = input.into_owned_fd().map_err(|error| OpError::Internal(error.to_string()))?;
     let handle = tokio::runtime::Handle::current();
     let source = UploadReader { parts, handle, current: Bytes::new() };
-    let passed = shoal_spawn::blocking(move || decompress_into(source, input.into()));
+    let upload = shoal_spawn::blocking(move || decompress_into(source, input.into()));
 
     // A process that exits early reports the reason. If a start or removal aborted it, do not wait
     // for the stalled upload.
@@ -313,7 +326,7 @@ pub(super) async fn copy_to(
     if let Err(error @ ArchiveError::Aborted) = ended {
         return Err(error.into());
     }
-    passed.await??;
+    upload.await??;
     ended?;
     api.standalone.emit_target_event(&target, "extract-to-dir", &[]);
     Ok(target.id().to_owned())

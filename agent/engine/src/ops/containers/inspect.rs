@@ -24,7 +24,7 @@ use crate::{Caller, container, task};
 pub(super) fn list(standalone: &StandaloneContainers, all: bool) -> Vec<ContainerSummary> {
     let mut images: BTreeMap<String, ImageConfiguration> = BTreeMap::new();
     let listed = standalone.all().into_iter().filter(|container| all || container.is_up());
-    let own = listed.map(|container| {
+    let of_standalone = listed.map(|container| {
         let record = container.record();
         let parse = || serde_json::from_str(&record.image_config).unwrap_or_default();
         summary(standalone, &record, images.entry(record.image_id.clone()).or_insert_with(parse))
@@ -32,7 +32,7 @@ pub(super) fn list(standalone: &StandaloneContainers, all: bool) -> Vec<Containe
 
     let tasks = task::all(standalone.node()).into_iter();
     let tasks = tasks.filter_map(|task| task_summary(standalone.node(), &task));
-    let mut shown: Vec<ContainerSummary> = own.chain(tasks).collect();
+    let mut shown: Vec<ContainerSummary> = of_standalone.chain(tasks).collect();
 
     shown.retain(|container| all || is_up(container));
     shown.sort_by_key(|container| {
@@ -97,11 +97,15 @@ pub(super) fn replace_stale_image_names(node: &Node, shown: &mut [ContainerSumma
 fn add_task_image(summary: &mut ContainerSummary, task: &Task, image: Option<&Image>) {
     let spec = task.spec.as_ref().and_then(|spec| spec.container.as_ref());
     let (Some(spec), Some(image)) = (spec, image) else { return };
-    let own = image.config.config().clone().unwrap_or_default();
+    let image_config = image.config.config().clone().unwrap_or_default();
 
     summary.image_id = image.id.to_string();
-    summary.command = container::command(spec, own.entrypoint().as_deref(), own.cmd().as_deref());
-    summary.labels = with_image_labels(&own, &summary.labels);
+    summary.command = container::command(
+        spec,
+        image_config.entrypoint().as_deref(),
+        image_config.cmd().as_deref(),
+    );
+    summary.labels = with_image_labels(&image_config, &summary.labels);
 
     if is_up(summary) {
         // Ports of the routing mesh are exposed by the container, but published by its service.
@@ -111,7 +115,7 @@ fn add_task_image(summary: &mut ContainerSummary, task: &Task, image: Option<&Im
             ..PortSpec::default()
         });
         let labeled = labeled_ports(spec);
-        let declared = own.exposed_ports().iter().flatten().chain(&labeled);
+        let declared = image_config.exposed_ports().iter().flatten().chain(&labeled);
         let exposed = unpublished_ports(declared, &Vec::from_iter(targets), &summary.ports);
         summary.ports.extend(exposed);
     }
@@ -151,7 +155,7 @@ fn summary(
 ) -> ContainerSummary {
     let config = record.config.clone().unwrap_or_default();
     let spec = config.spec.unwrap_or_default();
-    let own = image.config().clone().unwrap_or_default();
+    let image_defaults = image.config().clone().unwrap_or_default();
     let has_run = record.state.as_ref().is_some_and(|state| state.started_at.is_some());
 
     let attachments = standalone.current_attachments(record).into_iter();
@@ -173,13 +177,17 @@ fn summary(
         name: config.name,
         image: spec.image.clone(),
         command: match record.args.is_empty() {
-            true => container::command(&spec, own.entrypoint().as_deref(), own.cmd().as_deref()),
+            true => container::command(
+                &spec,
+                image_defaults.entrypoint().as_deref(),
+                image_defaults.cmd().as_deref(),
+            ),
             false => record.args.clone(),
         },
         created_at: record.created_at,
         state: record.state.clone(),
-        ports: shown_ports(record, &own),
-        labels: with_image_labels(&own, &spec.labels),
+        ports: shown_ports(record, &image_defaults),
+        labels: with_image_labels(&image_defaults, &spec.labels),
         image_id: record.image_id.clone(),
         mounts: mounts(standalone.node(), &record.id, &spec, image),
         networks: endpoints.iter().map(|endpoint| endpoint.name.clone()).collect(),
@@ -198,9 +206,13 @@ fn mode_endpoint(spec: &ContainerSpec) -> Option<ContainerNetworkInfo> {
     })
 }
 
-fn with_image_labels(image: &Config, own: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+/// Returns `labels` on top of the image's labels. An image cannot set ownership labels.
+fn with_image_labels(
+    image: &Config,
+    labels: &BTreeMap<String, String>,
+) -> BTreeMap<String, String> {
     let of_image = image.labels().iter().flatten().filter(|(name, _)| !is_ownership_label(name));
-    of_image.chain(own).map(|(name, value)| (name.clone(), value.clone())).collect()
+    of_image.chain(labels).map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
 /// Returns whether a task appears in container listings. It appears once it is starting, unless it
@@ -229,7 +241,7 @@ fn task_summary(node: &Node, task: &Task) -> Option<ContainerSummary> {
     }
 
     let spec = task.spec().container().clone();
-    let runs = status.pid != 0;
+    let is_running = status.pid != 0;
     let state = task_state(node, task, &status);
     let mut endpoints = task_endpoints(node, task);
     endpoints.extend(mode_endpoint(&spec));
@@ -242,7 +254,7 @@ fn task_summary(node: &Node, task: &Task) -> Option<ContainerSummary> {
         command: [spec.command, spec.args].concat(),
         created_at: task.meta.as_ref().and_then(|meta| meta.created_at),
         state: Some(state),
-        ports: status.host_ports(&task.ports).filter(|_| runs).cloned().collect(),
+        ports: status.host_ports(&task.ports).filter(|_| is_running).cloned().collect(),
         labels: task::labels(task, spec.labels),
         task_id: task.id.clone(),
         mounts,
@@ -255,15 +267,15 @@ fn task_summary(node: &Node, task: &Task) -> Option<ContainerSummary> {
 
 /// Converts a task's status to the state of its container.
 fn task_state(node: &Node, task: &Task, status: &TaskStatus) -> ContainerStateInfo {
-    let runs = status.pid != 0;
+    let is_running = status.pid != 0;
     // Clients skip or refuse paused containers, so the brief pause of a backup is not shown.
-    let is_backup = || {
+    let is_paused_by_backup = || {
         container::backup_pause::is_pausing()
             && status.manual_state() != ManualState::Paused
             && !node.runtime.is_fenced(&task.id)
     };
-    let paused = runs && !is_backup() && node.runtime.is_paused(&task.id);
-    let container_status = match (runs, paused) {
+    let paused = is_running && !is_paused_by_backup() && node.runtime.is_paused(&task.id);
+    let container_status = match (is_running, paused) {
         (true, true) => ContainerStatus::Paused,
         (true, false) => ContainerStatus::Running,
         (false, _) if status.state() == TaskState::Starting => ContainerStatus::Created,
@@ -276,7 +288,7 @@ fn task_state(node: &Node, task: &Task, status: &TaskStatus) -> ContainerStateIn
         exit_code: status.exit_code.unwrap_or_default(),
         oom_killed: status.oom_killed,
         error: status.error.clone(),
-        started_at: status.since.filter(|_| runs),
+        started_at: status.since.filter(|_| is_running),
         finished_at: status.since.filter(|_| container_status == ContainerStatus::Exited),
         health: status.health,
         ..ContainerStateInfo::default()
@@ -290,11 +302,10 @@ pub(super) async fn add_size(node: &Node, summary: &mut ContainerSummary, caller
     }
     let Ok(Some((snapshot, image))) = node.images.snapshot(&summary.id).await else { return };
     let caller = caller.clone();
-    let own = move || directory_size::dir_size(&snapshot.upper, || !caller.is_disconnected());
-    let own = shoal_spawn::blocking(own);
-    let Ok(own) = own.await else { return };
-    summary.size_rw = Some(own);
-    summary.size_root_fs = image.map(|image| image.size + own);
+    let measure = move || directory_size::dir_size(&snapshot.upper, || !caller.is_disconnected());
+    let Ok(writable_bytes) = shoal_spawn::blocking(measure).await else { return };
+    summary.size_rw = Some(writable_bytes);
+    summary.size_root_fs = image.map(|image| image.size + writable_bytes);
 }
 
 pub(super) fn inspect_standalone(

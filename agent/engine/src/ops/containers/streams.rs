@@ -54,7 +54,7 @@ pub(super) async fn logs(
     let reader = shoal_spawn::blocking(move || LogReader::open(&path, query)).await?;
     let mut reader = reader.map_err(|error| OpError::LogRead { error })?;
 
-    let runs = {
+    let may_run = {
         let node = node.clone();
         let id = id.clone();
         move || match &target {
@@ -67,7 +67,7 @@ pub(super) async fn logs(
         loop {
             // Check before reading, so that output written just before the exit is not missed.
             let is_past = until.is_some_and(|until| until < SystemTime::now());
-            let finished = !request.follow || is_past || !runs();
+            let finished = !request.follow || is_past || !may_run();
             loop {
                 match reader.next_ready() {
                     Ok(Some(entry)) => yield Ok(log_entry(&node, &id, entry)),
@@ -199,6 +199,7 @@ pub(super) async fn attach(
     }
 
     let expects_start = header.start || header.await_start;
+    // Only a start yields a console. A container that already runs is attached below.
     let console = match (&target, header.start) {
         (Target::Standalone(container), true) => {
             match api.standalone.start(container, Some(header.stdin)).await {
@@ -227,10 +228,7 @@ pub(super) async fn attach(
 
     let (reader, writer) = match console {
         Some(console) => console,
-        None => {
-            let attached = api.node().runtime.attach(target.id(), header.stdin).await;
-            attached?
-        }
+        None => api.node().runtime.attach(target.id(), header.stdin).await?,
     };
 
     let standalone = api.standalone.clone();
@@ -261,6 +259,8 @@ async fn attach_awaiting_start(
         Some(relay(None, reader, writer, input, on_exit))
     };
 
+    // Attach to a running container before replying. Otherwise reply now, and let the stream wait
+    // for the start.
     if standalone.require_running(container).is_ok() {
         return output.await.unwrap_or_else(|| Box::pin(tokio_stream::empty()));
     }
@@ -272,6 +272,7 @@ async fn attach_awaiting_start(
     })
 }
 
+/// Rejects an exec without a command, or in a container that stays paused.
 pub(super) async fn check_exec(
     node: &Node,
     target: &Target,
@@ -356,6 +357,7 @@ pub(super) async fn exec(
     let first = Part::Exec(entry.number);
     let standalone = api.standalone.clone();
     let on_exit = move |code: i32| async move {
+        // The process stays registered, and can be signaled, until it exits.
         drop(entry);
         standalone.emit_target_event(&target, "exec_die", &[("exitCode", code.to_string())]);
     };

@@ -92,8 +92,10 @@ pub(super) async fn run(node: &Node, task: &Task, command: TaskCommand) -> Respo
         },
         TaskCommand::Start if before.manual_state() == ManualState::Paused => Err(OpError::Paused),
         _ if is_in_place => run_in_place(node, task, command).await,
-        TaskCommand::Stop(options) => end_task(node, task, options, false).await,
-        TaskCommand::Restart(options) => end_task(node, task, options, true).await,
+        TaskCommand::Stop(options) | TaskCommand::Restart(options) => {
+            let is_restart = matches!(command, TaskCommand::Restart(_));
+            end_task(node, task, options, is_restart).await
+        }
         TaskCommand::Start | TaskCommand::Pause(_) => Err(managed(task)),
     }
 }
@@ -114,6 +116,7 @@ async fn end_task(node: &Node, task: &Task, options: StopOptions, restart: bool)
     Ok(response)
 }
 
+/// Passes a command to the worker of a task with Compose semantics, and waits for its effect.
 async fn run_in_place(node: &Node, task: &Task, command: TaskCommand) -> Response {
     if status(node, task).state() >= TaskState::Starting
         && let Ok(result) = node.task_commands.send(&task.id, command).await
@@ -139,7 +142,10 @@ async fn until_confirmed(node: &Node, task: &Task) {
         let state =
             node.statuses.assignments().endpoints.get(&task.id).map(|endpoint| endpoint.state());
         state.is_some_and(|state| {
-            (state == EndpointState::Starting) != (status(node, task).pid == 0)
+            // The endpoint of a task without a process is `Starting`.
+            let shows_process = state != EndpointState::Starting;
+            let has_process = status(node, task).pid != 0;
+            shows_process != has_process
         })
     };
     while is_outdated() && Instant::now() < deadline {
@@ -150,20 +156,20 @@ async fn until_confirmed(node: &Node, task: &Task) {
 /// Applies a command to a terminated task. Its status tells the next task in its slot whether to
 /// start, so that a stop also ends a crash loop.
 async fn run_after_exit(node: &Node, task: &Task, command: TaskCommand) -> Response {
-    let mut own = status(node, task);
-    let was_stopped = own.is_stopped_manually();
+    let mut saved = status(node, task);
+    let was_stopped = saved.is_stopped_manually();
     let is_start = match command {
         TaskCommand::Start | TaskCommand::Restart(_) => true,
         TaskCommand::Stop(_) | TaskCommand::Kill(_) => false,
         TaskCommand::Pause(_) => return Err(OpError::NotRunning),
     };
     // Save first: a successor reads the status after it has reported that it is starting.
-    own.set_manual_state(if is_start { ManualState::Unspecified } else { ManualState::Stopped });
-    node.statuses.save_status(&task.id, &own).map_err(anyhow::Error::from)?;
+    saved.set_manual_state(if is_start { ManualState::Unspecified } else { ManualState::Stopped });
+    node.statuses.save_status(&task.id, &saved).map_err(anyhow::Error::from)?;
 
     let next = task::live_successor(node, task);
     let is_retried =
-        own.state() != TaskState::Shutdown && task.desired_state() == TaskState::Shutdown;
+        saved.state() != TaskState::Shutdown && task.desired_state() == TaskState::Shutdown;
     let service = &task.service_name;
     let slot = task.slot;
 

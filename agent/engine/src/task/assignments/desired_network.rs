@@ -20,7 +20,7 @@ impl Assigned {
     pub(super) fn overlay(
         &self,
         routes: net::OrdMap<Ipv4Addr, Ipv4Addr>,
-        own: &str,
+        local_node: &str,
         address: Ipv4Addr,
         nodes: &BTreeMap<String, Ipv4Addr>,
     ) -> net::Overlay {
@@ -36,7 +36,8 @@ impl Assigned {
         let mut known: Vec<_> = self.peers.values().collect();
         known.sort_by_key(|peer| !peer.heartbeat_expired);
         let addresses = known.into_iter().filter_map(|peer| {
-            let node = if peer.node_id == own { address } else { *nodes.get(&peer.node_id)? };
+            let node =
+                if peer.node_id == local_node { address } else { *nodes.get(&peer.node_id)? };
             Some((node, peer.overlay_address.parse().ok()?))
         });
         let peers = peers.collect();
@@ -47,15 +48,16 @@ impl Assigned {
             peers,
             routes,
             addresses,
-            mirrors: self.mirror_ports(own),
+            mirrors: self.mirror_ports(local_node),
         }
     }
 
-    /// Returns the ports of the mirrors of the node `own`. They are closed without encryption.
-    fn mirror_ports(&self, own: &str) -> net::MirrorPorts {
+    /// Returns the ports of the mirrors of the node `local_node`. They are closed without
+    /// encryption.
+    fn mirror_ports(&self, local_node: &str) -> net::MirrorPorts {
         let ports = self.volumes.values().filter_map(|volume| {
             let standby = volume.mirror.as_ref()?.standby.as_ref()?;
-            let peer = match (volume.node_id == own, standby.node_id == own) {
+            let peer = match (volume.node_id == local_node, standby.node_id == local_node) {
                 (true, _) => &standby.node_id,
                 (_, true) => &volume.node_id,
                 _ => return None,
@@ -83,12 +85,12 @@ impl Assigned {
             let interface = attached.and_then(|attached| attached.interface.as_ref());
             interface.map_or(0, |interface| interface.gateway_priority)
         };
-        let fit = allocated
+        let candidates = allocated
             .iter()
             .map(|allocated| &allocated.network_id)
             .filter(|id| !is_unpublished(id));
         // Reverse, because `max_by_key` returns the last of equal elements.
-        fit.rev().max_by_key(|id| priority(id)).cloned()
+        candidates.rev().max_by_key(|id| priority(id)).cloned()
     }
 
     /// Returns a pseudo-service for a local task with host-mode ports, so that they forward only to
@@ -96,10 +98,11 @@ impl Assigned {
     pub(super) fn task_port_service(
         &self,
         task: &Task,
-        own: &str,
+        local_node: &str,
         allocated: Vec<PortSpec>,
     ) -> Option<net::Service> {
-        let endpoint = self.endpoints.get(&task.id).filter(|endpoint| endpoint.node_id == own)?;
+        let endpoint =
+            self.endpoints.get(&task.id).filter(|endpoint| endpoint.node_id == local_node)?;
         let service = self.frontends.get(&endpoint.service_id)?;
         let ports = [self.fixed_host_ports(task), allocated].concat();
         if ports.is_empty() || exposure(service, endpoint) == net::Exposure::None {
@@ -114,7 +117,7 @@ impl Assigned {
             short_name: name,
             ports: ports.iter().filter_map(port).collect(),
             port_holder: Some(port_holder(task)),
-            endpoints: vec![self.endpoint(service, endpoint, own)],
+            endpoints: vec![self.endpoint(service, endpoint, local_node)],
             ..net::Service::default()
         })
     }
@@ -129,11 +132,16 @@ impl Assigned {
         ports.iter().filter(|port| port.is_fixed_host_port()).cloned().collect()
     }
 
-    fn endpoint(&self, service: &ServiceFrontend, endpoint: &Endpoint, own: &str) -> net::Endpoint {
+    fn endpoint(
+        &self,
+        service: &ServiceFrontend,
+        endpoint: &Endpoint,
+        local_node: &str,
+    ) -> net::Endpoint {
         net::Endpoint {
             task: endpoint.task_id.clone(),
             slot: endpoint.slot,
-            local: endpoint.node_id == own,
+            local: endpoint.node_id == local_node,
             addresses: endpoint
                 .networks
                 .iter()
@@ -153,18 +161,22 @@ impl Assigned {
         &self,
         service: &ServiceFrontend,
         endpoints: &[&Endpoint],
-        own: &str,
+        local_node: &str,
     ) -> net::Service {
         let endpoints = &with_dns_names(endpoints);
         let known = |id: &String| self.networks.contains_key(id);
         let vips = service.vips.iter().filter(|vip| !vip.stable && known(&vip.network_id));
         let attached = service.networks.iter().filter(|attached| known(&attached.network_id));
         let ingress = service.ports.iter().filter(|port| port.mode() == PublishMode::Ingress);
-        let (edge_ports, ports) = ingress.filter_map(port).partition(|_| self.is_private(own));
+        // On a private node all of them are edge ports, and on any other node none.
+        let (edge_ports, ports) =
+            ingress.filter_map(port).partition(|_| self.is_private(local_node));
 
-        let select = |ready: bool| {
+        let with_readiness = |ready: bool| {
             let selected = endpoints.iter().filter(|endpoint| is_ready(endpoint) == ready);
-            selected.map(|endpoint| self.endpoint(service, endpoint, own)).collect::<Vec<_>>()
+            selected
+                .map(|endpoint| self.endpoint(service, endpoint, local_node))
+                .collect::<Vec<_>>()
         };
 
         net::Service {
@@ -180,8 +192,8 @@ impl Assigned {
             ports,
             edge_ports,
             port_holder: None,
-            endpoints: select(true),
-            unready: select(false),
+            endpoints: with_readiness(true),
+            unready: with_readiness(false),
             container_addresses: stable_address::named(service, endpoints),
             former_addresses: stable_address::vacant(service, endpoints),
             sticky: service.sticky,

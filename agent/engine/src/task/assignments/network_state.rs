@@ -192,25 +192,26 @@ impl NetworkState {
         let all: Vec<&Endpoint> = all.map(Arc::as_ref).collect();
         let superseded = stable_address::superseded(all.iter().copied());
 
-        let mut part = Contribution::default();
-        let mut placed = Vec::new();
+        let mut contribution = Contribution::default();
+        let mut current = Vec::new();
         for &endpoint in &all {
             let Endpoint { task_id, node_id, networks, .. } = endpoint;
-            part.add_attachments(networks);
+            contribution.add_attachments(networks);
             if superseded.contains(task_id.as_str()) {
-                part.superseded.push(task_id.clone());
+                contribution.superseded.push(task_id.clone());
             } else {
-                part.routes.extend(self.routes(node_id, networks, endpoint.state));
-                placed.push(endpoint);
+                contribution.routes.extend(self.routes(node_id, networks, endpoint.state));
+                current.push(endpoint);
             }
         }
 
         if let Some(frontend) = frontend {
-            part.networks.extend(frontend.vips.iter().map(|vip| vip.network_id.clone()));
-            part.networks
+            contribution.networks.extend(frontend.vips.iter().map(|vip| vip.network_id.clone()));
+            contribution
+                .networks
                 .extend(frontend.networks.iter().map(|attachment| attachment.network_id.clone()));
         }
-        let service = frontend.map(|frontend| assigned.service(frontend, &placed, &self.own));
+        let service = frontend.map(|frontend| assigned.service(frontend, &current, &self.own));
         set_entry(&mut self.services, id, service.map(Arc::new));
 
         let routed = frontend
@@ -218,21 +219,21 @@ impl NetworkState {
         // This node may not know the service that holds the address of a shared namespace.
         for endpoint in all.iter().filter(|_| routed.is_some()) {
             let shared = endpoint.shared_network.as_slice();
-            part.add_attachments(shared);
-            part.routes.extend(self.routes(&endpoint.node_id, shared, endpoint.state));
+            contribution.add_attachments(shared);
+            contribution.routes.extend(self.routes(&endpoint.node_id, shared, endpoint.state));
             if endpoint.host_network {
-                part.networks.insert(HOST_NETWORK.to_owned());
+                contribution.networks.insert(HOST_NETWORK.to_owned());
             }
         }
 
-        part.http_backends = routed
+        contribution.http_backends = routed
             .map(|frontend| assigned.http_backends(frontend, &all, &self.own))
             .unwrap_or_default();
         self.ingress.set_service(
             id,
             routed.map(|frontend| assigned.routed_service(frontend, &all, &self.own)),
         );
-        (frontend.is_some() || !all.is_empty()).then_some(part)
+        (frontend.is_some() || !all.is_empty()).then_some(contribution)
     }
 
     /// Recomputes a standalone container. Returns `None` if it is gone.
@@ -248,10 +249,12 @@ impl NetworkState {
         set_entry(&mut self.remote_containers, id, remote.map(remote_container).map(Arc::new));
 
         let container = container?;
-        let mut part = Contribution::default();
-        part.add_attachments(&container.networks);
-        part.routes.extend(self.routes(&container.node_id, &container.networks, i32::MAX));
-        Some(part)
+        // The priority of a task's route is its endpoint state. A container outranks them all.
+        let priority = i32::MAX;
+        let mut contribution = Contribution::default();
+        contribution.add_attachments(&container.networks);
+        contribution.routes.extend(self.routes(&container.node_id, &container.networks, priority));
+        Some(contribution)
     }
 
     /// Returns the routes to a container on `node`. There are none unless that node is a peer.

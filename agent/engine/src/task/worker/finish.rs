@@ -13,6 +13,7 @@ use crate::node::shorten;
 use crate::task::{cleanup, startup, storage_reuse, volume_claims};
 
 impl Worker {
+    /// Returns whether the container was killed because its fencing lease expired.
     fn is_fenced_off(&self, exit: ExitStatus) -> bool {
         let killed = exit.signal == Some(Signal::SIGKILL as i32) && !exit.oom_killed;
         self.is_fenced() && killed && self.node.lease.is_expired()
@@ -123,7 +124,8 @@ impl Worker {
             Ok(StopReason::Exited(_)) if was_restarted => {
                 (TaskState::Shutdown, "restarted manually", String::new())
             }
-            // A failover ignores the restart policy. A reboot that is quicker must do so too.
+            // A failover replaces the task whatever its restart policy. The same must happen if the
+            // host reboots before the failover begins.
             Ok(StopReason::Exited(None))
                 if self.node.statuses.assignments().is_tied_to_mirror(&self.task) =>
             {

@@ -46,9 +46,9 @@ impl Worker {
     /// whenever its standby leaves, which must not fail a task that is starting.
     pub(super) fn was_mirror_unavailable(&self, began: Instant) -> bool {
         let node = &self.node;
-        let own = node.id.to_string();
+        let node_id = node.id.to_string();
         container::effective_spec(node, &self.task).is_ok_and(|spec| {
-            spec.mounts.iter().any(|mount| node.volumes.was_refused(&own, &mount.source, began))
+            spec.mounts.iter().any(|mount| node.volumes.was_refused(&node_id, &mount.source, began))
         })
     }
 
@@ -111,7 +111,8 @@ impl Worker {
         let node = &self.node;
         let id = &self.task.id;
         if self.status.state() == TaskState::Starting {
-            // The container may be the only proof that the command has not run.
+            // The container is removed below, and may be the only proof that the command has not
+            // run. The marker takes over that role.
             start_marker::create(node, id);
         }
         if self.status.state() >= TaskState::Ready || node.runtime.exists(id) {
@@ -150,7 +151,7 @@ impl Worker {
         self.node.events.set_image_labels(&self.task.id, &image.config);
 
         Box::pin(self.until_mounted()).await?;
-        // An update stops the old task as soon as this task is ready.
+        // Check now, because an update stops the old task as soon as this task is ready.
         self.status.mount_warning = container::check_mounts(&self.node, &self.task, &image)?;
         volume_files::warn(&self.node, &self.task, &mut self.status.mount_warning).await;
         Ok(image)
@@ -169,7 +170,8 @@ impl Worker {
         };
         let wait = async {
             // No other node can use a mirror, even if the task also has shared storage.
-            mirrored_volumes::wait(&node, &spec, true, &mut report).await?;
+            let waits_for_mirror_repair = true;
+            mirrored_volumes::wait(&node, &spec, waits_for_mirror_repair, &mut report).await?;
             host_mounts::wait(&node, &spec, waits_for_repair, report).await
         };
 

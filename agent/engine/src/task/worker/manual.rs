@@ -2,6 +2,8 @@
 //!
 //! The task stays in the running state, so it keeps its ID, addresses, storage and log. Its saved
 //! [`ManualState`] is the authority, and no command needs a manager.
+//!
+//! The reply to a request is `Ok(true)` if it had an effect, and `Ok(false)` if it changed nothing.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -44,6 +46,7 @@ impl Commands {
         Self { queue, deferred, starter: None, was_signaled: false, has_restarted: false }
     }
 
+    /// Waits for a new request, ignoring deferred ones. Never returns once the queue is closed.
     async fn receive(&mut self) -> TaskRequest {
         match self.queue.recv().await {
             Some(request) => request,
@@ -123,7 +126,7 @@ impl Worker {
     }
 
     async fn pause(&mut self, paused: bool) -> anyhow::Result<bool> {
-        // A pause by a backup or a commit is theirs to end.
+        // Unpause only what the user has paused. A backup or a commit ends its own pause.
         let is_frozen = self.node.runtime.is_paused(&self.task.id)
             && !self.node.runtime.is_fenced(&self.task.id);
         let is_unchanged = match paused {
@@ -148,6 +151,7 @@ impl Worker {
         Ok(true)
     }
 
+    /// Stops the container for a stop, restart or kill. A restart gets its reply after the start.
     async fn stop_on_request(&mut self, request: TaskRequest) -> StopReason {
         let is_restart = matches!(request.command, TaskCommand::Restart(_));
         if let Some(earlier) = self.commands.starter.take() {
@@ -320,6 +324,8 @@ impl Worker {
         end
     }
 
+    /// Makes one start attempt. Returns the stop reason if it is stopped during its post-start
+    /// hooks.
     async fn start_again(&mut self, was_stopped: bool) -> Result<Option<StopReason>, TaskError> {
         let node = &self.node;
         let task = &self.task;
@@ -328,10 +334,12 @@ impl Worker {
         let prepare = async {
             let report = |path: &str| tracing::info!(path, "waiting for a mount");
             // A timeout would turn a restart during a long pause into a failed task.
-            mirrored_volumes::wait(node, &spec, !was_stopped, report)
+            let waits_for_mirror_repair = !was_stopped;
+            mirrored_volumes::wait(node, &spec, waits_for_mirror_repair, report)
                 .await
                 .map_err(container::rejected)?;
-            host_mounts::wait(node, &spec, false, report).await?;
+            let waits_for_repair = false;
+            host_mounts::wait(node, &spec, waits_for_repair, report).await?;
             container::prepare(node, task).await
         };
         let image = tokio::select! {
@@ -352,16 +360,17 @@ impl Worker {
     /// namespaces of its previous process.
     pub(super) fn complete_start(&mut self) {
         for other in crate::task::all(&self.node) {
-            let is_inside =
+            let shares_namespaces =
                 other.colocated_tasks.iter().any(|colocated| colocated.task_id == self.task.id)
                     && other.spec().namespace_services().contains(&self.task.service_name.as_str());
             let status = self.node.statuses.status(&other.id).unwrap_or_default();
-            if !is_inside || status.pid == 0 || status.is_stopped_manually() {
+            if !shares_namespaces || status.pid == 0 || status.is_stopped_manually() {
                 continue;
             }
 
             let node = self.node.clone();
             if is_controlled_in_place(&other) {
+                // The command is queued at once. Its reply is not awaited.
                 drop(node.task_commands.send(&other.id, TaskCommand::Restart((None, None))));
             } else {
                 shoal_spawn::task(async move {

@@ -72,6 +72,7 @@ impl Worker {
             self.prepare_shutdown().await;
         }
         match end {
+            // The exit follows a `kill` with the stop signal, so it counts as a manual stop.
             StopReason::Exited(_) if self.commands.was_signaled => {
                 self.status.set_manual_state(ManualState::Stopped);
                 return Ok(Box::pin(self.record_stop()).await);

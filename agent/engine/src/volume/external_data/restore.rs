@@ -79,6 +79,7 @@ impl Volumes {
             fs::write(self.operation_dir(operation).join(OWNER), node.to_string())?;
 
             let work = format!("{RESTORE_DIR_PREFIX}{operation}-{:x}", stable_hash(name));
+            // Reuse the directories of an earlier attempt for the same target, if possible.
             let swap = match Journal::read(&staged)?.map(|journal| journal.swap) {
                 Some(swap) if swap.target == target && swap.start_over().is_ok() => swap,
                 _ => self.discard_external(&staged).and_then(|()| Swap::create(target, &work))?,
@@ -129,17 +130,21 @@ impl Volumes {
     fn nested_paths(&self, name: &str) -> Vec<PathBuf> {
         let Some(outer) = self.host_path(name) else { return Vec::new() };
         let all = self.recorded_paths();
+        // The restore stops the services that use `name`.
         let is_stopped = |service: &str| {
-            let own = all.iter().filter(|(_, record)| record.name == name);
-            own.flat_map(|(_, record)| &record.users)
+            let restored = all.iter().filter(|(_, record)| record.name == name);
+            restored
+                .flat_map(|(_, record)| &record.users)
                 .any(|user| !user.former && user.service == service)
         };
         let separate = all.iter().filter(|(path, record)| {
-            let has_backup = record.backup.as_ref().is_some_and(|own| own.succeeded_at.is_some());
+            let has_backup =
+                record.backup.as_ref().is_some_and(|backup| backup.succeeded_at.is_some());
             let mut users = record.users.iter().filter(|user| !user.former);
-            *path != outer
-                && (record.operation.as_ref().is_some_and(|operation| operation.is_running())
-                    || users.any(|user| has_backup || !is_stopped(&user.service)))
+            let is_in_operation =
+                record.operation.as_ref().is_some_and(|operation| operation.is_running());
+            let is_still_needed = users.any(|user| has_backup || !is_stopped(&user.service));
+            *path != outer && (is_in_operation || is_still_needed)
         });
         separate.filter_map(|(path, _)| Some(path.strip_prefix(&outer).ok()?.to_owned())).collect()
     }
@@ -173,7 +178,8 @@ impl Volumes {
             journal.write(staged).map_err(at(staged))?;
         }
 
-        // The services must not find leftovers. The end of the operation tries again.
+        // Delete the leftovers before the services start. If this fails, the end of the operation
+        // tries again.
         let _ = self.discard_external(staged);
         if !self.record_of(copy_id).as_ref().is_some_and(is_backup_only) {
             let mount_point =
@@ -189,7 +195,7 @@ impl Volumes {
     fn vacate(&self, name: &str, swap: &Swap, nested: &[PathBuf]) -> io::Result<()> {
         let outer = self.host_path(name).unwrap_or_default();
         for (path, record) in self.recorded_paths() {
-            if record.operation.is_some_and(|own| own.phase() == VolumePhase::Committed)
+            if record.operation.is_some_and(|operation| operation.phase() == VolumePhase::Committed)
                 && let Some(inner) = nested.iter().find(|inner| outer.join(inner) == path)
             {
                 swap.omit(inner)?;
@@ -203,8 +209,8 @@ impl Volumes {
         let dir = staged.join("replaced");
         let data = dir.join(DATA_DIR);
         fs::create_dir_all(&dir)?;
-        let left = swap.move_replaced(&data)?;
-        if let Some(path) = &left {
+        let left_in_place = swap.move_replaced(&data)?;
+        if let Some(path) = &left_in_place {
             tracing::info!(volume = name, path = %path.display(), "keeping the replaced data");
             if self.host_path(name).is_some() {
                 fs::create_dir_all(&data)?;
@@ -220,10 +226,12 @@ impl Volumes {
         }
 
         let stale = self.add_stale(name, &dir)?;
-        if let Some(path) = left.as_deref().and_then(Path::to_str) {
+        if let Some(path) = left_in_place.as_deref().and_then(Path::to_str) {
             let options = [("type", "none"), ("o", "bind"), ("device", path)];
             let options = options.map(|(key, value)| (key.to_owned(), value.to_owned()));
-            self.record(&stale, &options.into(), false).map_err(io::Error::other)?;
+            let is_declared_by_mount = false;
+            self.store_options(&stale, &options.into(), is_declared_by_mount)
+                .map_err(io::Error::other)?;
             self.report(&stale);
         }
         Ok(())

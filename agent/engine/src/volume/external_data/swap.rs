@@ -32,11 +32,14 @@ impl Swap {
     /// Creates the work directory `name` next to `target` or, if files cannot be renamed from there,
     /// inside it.
     pub(super) fn create(target: &Path, name: &str) -> io::Result<Self> {
-        let (parent_path, own) = split(target);
+        let (parent_path, target_name) = split(target);
         TracedPath { resolved: parent_path.to_owned(), links: Vec::new(), is_magic: false }
             .create_dirs()?;
-        let (parent, mut work) = (open(parent_path)?, parent_path.join(name));
-        if file_type(&parent, own)? == Some(FileType::Directory) {
+        let parent = open(parent_path)?;
+        let mut work = parent_path.join(name);
+
+        if file_type(&parent, target_name)? == Some(FileType::Directory) {
+            // Create it inside the target and try to move it out, which tests the renames.
             let dir = open(target)?;
             subdir(&dir, name.as_ref())?;
             if renameat(&dir, name, &parent, name).is_err() {
@@ -77,9 +80,12 @@ impl Swap {
 
     /// Moves the present data away, except for the `nested` paths.
     pub(super) fn vacate(&self, nested: &[PathBuf]) -> io::Result<()> {
+        // Move nothing unless the new data is still there.
         self.new_data()?;
+
         let (parent, name) = split(&self.target);
-        let (parent, replaced) = (open(parent)?, subdir(&open(&self.work)?, REPLACED.as_ref())?);
+        let parent = open(parent)?;
+        let replaced = subdir(&open(&self.work)?, REPLACED.as_ref())?;
         match file_type(&parent, name)? {
             Some(FileType::Directory) => move_out(&open(&self.target)?, &replaced, nested)?,
             Some(_) => renameat(&parent, name, &replaced, SINGLE_FILE)?,
@@ -91,13 +97,16 @@ impl Swap {
     /// Moves the new data in, except for the `nested` paths that exist.
     pub(super) fn fill(&self, nested: &[PathBuf]) -> io::Result<()> {
         let (parent, name) = split(&self.target);
-        let (parent, new) = (open(parent)?, self.new_data()?);
+        let parent = open(parent)?;
+        let new = self.new_data()?;
         match (file_type(&parent, name)?, file_type(&new, SINGLE_FILE.as_ref())?) {
+            // The new data is a single file, which becomes the target.
             (None | Some(FileType::RegularFile), Some(FileType::RegularFile))
                 if names(&new)?.len() == 1 =>
             {
                 renameat(&new, SINGLE_FILE, &parent, name)?;
             }
+            // An earlier attempt has already moved that file.
             (Some(FileType::RegularFile), None) if names(&new)?.is_empty() => {}
             _ => move_in(&new, &subdir(&parent, name)?, nested)?,
         }
@@ -107,6 +116,7 @@ impl Swap {
     /// Renames the replaced data, if there is any, to `to`. Returns its path if it must stay.
     pub(super) fn move_replaced(&self, to: &Path) -> io::Result<Option<PathBuf>> {
         let work = open(&self.work)?;
+        // Removing the directory succeeds only if it is empty.
         if matches!(unlinkat(&work, REPLACED, AtFlags::REMOVEDIR), Ok(()) | Err(Errno::NOENT)) {
             return Ok(None);
         }
@@ -124,6 +134,8 @@ impl Swap {
     }
 }
 
+/// Moves the entries of `from` to `to`, except for the `nested` paths and the directories above
+/// them.
 fn move_out(from: &SafeDir, to: &SafeDir, nested: &[PathBuf]) -> io::Result<()> {
     for name in names(from)? {
         let inner = below(nested, &name);
@@ -136,6 +148,7 @@ fn move_out(from: &SafeDir, to: &SafeDir, nested: &[PathBuf]) -> io::Result<()> 
     copy_metadata(from, to)
 }
 
+/// Moves the entries of `from` to `to`, except for the `nested` paths that `to` already has.
 fn move_in(from: &SafeDir, to: &SafeDir, nested: &[PathBuf]) -> io::Result<()> {
     for name in names(from)? {
         let inner = below(nested, &name);
@@ -187,6 +200,7 @@ fn open(path: &Path) -> io::Result<SafeDir> {
     SafeDir::from_path(&fd_path(&found)?)
 }
 
+/// Opens a subdirectory, which it creates if necessary.
 fn subdir(dir: &SafeDir, name: &OsStr) -> io::Result<SafeDir> {
     match mkdirat(dir, name, Mode::RWXU) {
         Ok(()) | Err(Errno::EXIST) => dir.open_dir_nofollow(name.as_ref()),

@@ -65,7 +65,7 @@ impl ReadGuard {
     pub(crate) async fn revoked(&mut self) {
         let id = &self.id;
         // The sender lives as long as the node.
-        let _ = self.states.wait_for(|all| all.get(id).is_none_or(|own| !own.is_mounted)).await;
+        let _ = self.states.wait_for(|all| all.get(id).is_none_or(|state| !state.is_mounted)).await;
     }
 }
 
@@ -73,10 +73,11 @@ impl Devices {
     /// Refuses new users of a device, and tells its readers to stop.
     pub(crate) fn revoke(&self, id: &str) {
         self.states.modify_if(|all| {
-            all.get_mut(id).is_some_and(|own| std::mem::take(&mut own.is_mounted))
+            all.get_mut(id).is_some_and(|state| std::mem::take(&mut state.is_mounted))
         });
     }
 
+    /// Returns whether a device has readers, and drops the entries of devices that have none.
     pub(super) fn is_read(&self, id: &str) -> bool {
         let mut readers = self.readers.lock();
         readers.retain(|_, reference| reference.strong_count() > 0);
@@ -94,6 +95,7 @@ impl Devices {
         is_read
     }
 
+    /// Registers a reader, which counts until the returned reference is dropped.
     fn add_reader(&self, id: &str) -> Arc<()> {
         let mut readers = self.readers.lock();
         let reference = readers.get(id).and_then(Weak::upgrade).unwrap_or_default();
@@ -114,6 +116,7 @@ impl Devices {
     }
 }
 
+/// Returns the error for a volume whose device cannot be used in `state`.
 fn unusable(name: &str, state: &DeviceState) -> VolumeError {
     if state.is_suspended {
         return VolumeError::Suspended(name.to_owned());
@@ -140,24 +143,25 @@ impl Volumes {
         }
     }
 
-    /// Returns the ID of a volume's device if the node `own` is its primary.
-    fn primary_device(&self, own: &str, name: &str) -> Option<String> {
+    /// Returns the ID of a volume's device if the node `node_id` is its primary.
+    fn primary_device(&self, node_id: &str, name: &str) -> Option<String> {
         let records = self.records.borrow();
         let record =
-            records.values().find(|record| record.name == name && record.node_id == own)?;
+            records.values().find(|record| record.name == name && record.node_id == node_id)?;
         Some(live_mirror(record)?.id.clone())
     }
 
-    /// Returns whether the node `own` is a volume's primary, and its device has refused a user at or
-    /// after `since`. The device may already be usable again.
-    pub(crate) fn was_refused(&self, own: &str, name: &str, since: Instant) -> bool {
-        let Some(id) = self.primary_device(own, name) else { return false };
+    /// Returns whether the node `node_id` is a volume's primary, and its device has refused a user
+    /// at or after `since`. The device may already be usable again.
+    pub(crate) fn was_refused(&self, node_id: &str, name: &str, since: Instant) -> bool {
+        let Some(id) = self.primary_device(node_id, name) else { return false };
         self.devices.refusals.lock().get(&id).is_some_and(|at| *at >= since)
     }
 
-    /// Returns the reason to wait if the node `own` is a volume's primary, but cannot use it yet.
-    pub(crate) fn pending_device(&self, own: &str, name: &str) -> Option<VolumeError> {
-        let state = self.devices.state(&self.primary_device(own, name)?);
+    /// Returns the reason to wait if the node `node_id` is a volume's primary, but cannot use it
+    /// yet.
+    pub(crate) fn pending_device(&self, node_id: &str, name: &str) -> Option<VolumeError> {
+        let state = self.devices.state(&self.primary_device(node_id, name)?);
         (!state.is_writable()).then(|| unusable(name, &state))
     }
 

@@ -27,16 +27,16 @@ pub(crate) enum Goal {
 }
 
 impl Volumes {
-    /// Applies the roles of the node `own` to its volumes, and returns the goals by device ID.
+    /// Applies the roles of the node `node_id` to its volumes, and returns the goals by device ID.
     ///
     /// `steps` is `None` until a manager has sent assignments. Saved records may be incomplete, so
     /// devices without a role are left alone until then.
     pub(crate) fn settle_devices(
         &self,
-        own: &str,
+        node_id: &str,
         steps: Option<&BTreeMap<String, VolumeStep>>,
     ) -> BTreeMap<String, Goal> {
-        let mut goals = steps.map(|steps| staged(own, steps)).unwrap_or_default();
+        let mut goals = steps.map(|steps| staged(node_id, steps)).unwrap_or_default();
         let mut records: Vec<ClusterVolume> = Vec::new();
         records.extend(
             self.records.borrow().values().filter(|record| record.mirror.is_some()).cloned(),
@@ -47,8 +47,9 @@ impl Volumes {
             else {
                 continue;
             };
-            let is_standby = mirror.standby.as_ref().is_some_and(|standby| standby.node_id == own);
-            if !is_standby && record.node_id != own {
+            let is_standby =
+                mirror.standby.as_ref().is_some_and(|standby| standby.node_id == node_id);
+            if !is_standby && record.node_id != node_id {
                 continue;
             }
 
@@ -64,9 +65,9 @@ impl Volumes {
             }
         }
 
-        let mut others = entries(&self.dir.join(DEVICES_DIR)).unwrap_or_default();
-        others.retain(|id| steps.is_some() && !goals.contains_key(id));
-        for id in others {
+        let mut without_role = entries(&self.dir.join(DEVICES_DIR)).unwrap_or_default();
+        without_role.retain(|id| steps.is_some() && !goals.contains_key(id));
+        for id in without_role {
             let goal = self.retire(&id).unwrap_or_else(|error| {
                 tracing::warn!(mirror = id, %error, "cannot list the mirror as a stale volume");
                 Goal::Stop
@@ -84,13 +85,15 @@ impl Volumes {
         has_role: bool,
         is_standby: bool,
     ) {
-        let settled = match has_role {
-            false => self.disown(&mirror.id).map_err(self.failed(&record.name)),
-            true if mirror.restored || self.has_newer_copy(record, mirror) => Ok(()),
-            true if is_standby => {
-                self.become_standby(record, mirror).map_err(self.failed(&record.name))
-            }
-            true => self.become_primary(record, mirror),
+        let settled = if !has_role {
+            self.disown(&mirror.id).map_err(self.failed(&record.name))
+        } else if mirror.restored || self.has_newer_copy(record, mirror) {
+            // The record may be older than the data, so leave the files as they are.
+            Ok(())
+        } else if is_standby {
+            self.become_standby(record, mirror).map_err(self.failed(&record.name))
+        } else {
+            self.become_primary(record, mirror)
         };
         // A full disk must not keep the device from following its record.
         if let Err(error) = settled {
@@ -103,9 +106,11 @@ impl Volumes {
         supersedes(&self.identity(&record.name).copy_id, &record.copy_id)
             || self
                 .device_owner(&mirror.id)
-                .is_some_and(|own| supersedes(&own.copy_id, &record.copy_id))
+                .is_some_and(|owner| supersedes(&owner.copy_id, &record.copy_id))
     }
 
+    /// Records the device's owner, and deletes the volumes that refer to the device. A standby has
+    /// none.
     fn become_standby(&self, record: &ClusterVolume, mirror: &VolumeMirror) -> io::Result<()> {
         // On a full disk, an outdated owner protects the data just as well.
         let recorded = self.set_owner(record, mirror);
@@ -115,6 +120,7 @@ impl Volumes {
         recorded
     }
 
+    /// Makes the device the volume of `record`, and records its owner.
     fn become_primary(
         &self,
         record: &ClusterVolume,
@@ -123,9 +129,9 @@ impl Volumes {
         let name = &record.name;
         let is_linked = self.device(name).as_ref() == Some(&mirror.id);
         // The first task gives a new device its volume, and an operation installs a staged device.
-        if matches!(record.state(), VolumeState::New | VolumeState::Reset)
-            || !(is_linked || self.has_owner(&mirror.id))
-        {
+        let is_new = matches!(record.state(), VolumeState::New | VolumeState::Reset);
+        let is_installed = || is_linked || self.has_owner(&mirror.id);
+        if is_new || !is_installed() {
             return Ok(());
         }
         reserve::spend(&self.device_dir(&mirror.id), || self.take_name(record, mirror))?;
@@ -202,16 +208,16 @@ impl Volumes {
     }
 }
 
-/// Returns the goals of the devices on which the node `own` stages copies. Until the commit, each
-/// runs like the device of a new volume.
-fn staged(own: &str, steps: &BTreeMap<String, VolumeStep>) -> BTreeMap<String, Goal> {
+/// Returns the goals of the devices on which the node `local_node` stages copies. Until the commit,
+/// each runs like the device of a new volume.
+fn staged(local_node: &str, steps: &BTreeMap<String, VolumeStep>) -> BTreeMap<String, Goal> {
     let operations = steps.values().filter_map(|step| step.operation.as_ref());
     let operations = operations.filter(|operation| {
-        operation.target_node_id == own && operation.phase() < VolumePhase::Committed
+        operation.target_node_id == local_node && operation.phase() < VolumePhase::Committed
     });
     let mirrors = operations.flat_map(|operation| operation.mirrors.values());
     let goal = |mirror: &VolumeMirror| {
-        let node_id = own.to_owned();
+        let node_id = local_node.to_owned();
         let id = mirror.id.clone();
         let mirror = Some(mirror.clone());
         (id, Goal::Run(Box::new(ClusterVolume { node_id, mirror, ..ClusterVolume::default() })))
