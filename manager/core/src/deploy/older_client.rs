@@ -1,19 +1,21 @@
-//! Keeps a client of protocol version 9 from erasing the fields of a spec that it does not know.
+//! Keeps a client of an older protocol version from erasing the fields of a spec that it does not
+//! know.
 
 use shoal_proto::RELEASE_0_1_PROTOCOL;
 use shoal_proto::spec::selinux;
 use shoal_proto::v1::{ContainerSpec, ServiceSpec};
 
 /// Restores the fields that a client of `protocol` lost when it read `old` and sent it as `new`.
+///
+/// Each protocol version that adds fields gets its own block, which applies to all older clients.
 pub fn restore_unknown_fields(protocol: u32, old: &ServiceSpec, new: &mut ServiceSpec) {
-    if protocol > RELEASE_0_1_PROTOCOL {
-        return;
-    }
-
-    restore_route_options(old, new);
-    new.image_update.clone_from(&old.image_update);
-    if let Some(container) = new.task.as_mut().and_then(|task| task.container.as_mut()) {
-        restore_mount_options(old.task().container(), container);
+    // Fields of protocol version 10.
+    if protocol <= RELEASE_0_1_PROTOCOL {
+        restore_route_options(old, new);
+        new.image_update.clone_from(&old.image_update);
+        if let Some(container) = new.task.as_mut().and_then(|task| task.container.as_mut()) {
+            restore_mount_options(old.task().container(), container);
+        }
     }
 }
 
