@@ -141,18 +141,24 @@ pub(crate) fn require_encryption(
     spec: &NetworkSpec,
     changes: &mut Changes,
 ) -> Result<(), NetworkError> {
-    let rule = match store.cluster() {
-        _ if !spec.encrypted => return Ok(()),
-        _ if spec.lan.is_some() => FieldError::EncryptedLan,
-        Some(cluster) if encryption::is_on(store) => {
-            if store.network_by_name(&spec.name).is_none_or(|old| !old.spec.encrypted) {
-                changes.expect(&Object::Cluster(Arc::clone(cluster)));
-            }
-            return Ok(());
-        }
-        _ => FieldError::Encryption(EncryptionError::Off),
+    if !spec.encrypted {
+        return Ok(());
+    }
+
+    let invalid = |rule| NetworkError::Field { name: spec.name.clone(), rule };
+    if spec.lan.is_some() {
+        return Err(invalid(FieldError::EncryptedLan));
+    }
+    let Some(cluster) = store.cluster().filter(|_| encryption::is_on(store)) else {
+        return Err(invalid(FieldError::Encryption(EncryptionError::Off)));
     };
-    Err(NetworkError::Field { name: spec.name.clone(), rule })
+
+    let was_encrypted = store.network_by_name(&spec.name).is_some_and(|old| old.spec.encrypted);
+    if !was_encrypted {
+        // Conflict with a concurrent change that turns encryption off.
+        changes.expect(&Object::Cluster(Arc::clone(cluster)));
+    }
+    Ok(())
 }
 
 /// Validates the spec of a new network, whose name no cluster network may have.
@@ -193,6 +199,7 @@ pub(crate) fn create_all(
 ) -> Result<(), NetworkError> {
     // Allocate explicit subnets first, so that automatic allocation avoids them.
     networks.sort_by_key(|network| network.spec.subnet.is_empty());
+    // A scratch copy in which each allocation sees the subnets of the earlier ones.
     let mut view = store.clone();
     for network in networks {
         let allocation = allocator::choose_subnets(&view, &network.spec);
@@ -280,13 +287,13 @@ pub fn remove(
 /// Returns the stack of `network` if that stack has no other network, service, secret or config.
 #[must_use]
 pub fn emptied_stack<'a>(store: &'a Store, network: &Network) -> Option<&'a Arc<Stack>> {
-    let has_more = store.users(Key::Stack(network.stack?)).any(|member| match member {
+    let has_other_members = store.users(Key::Stack(network.stack?)).any(|member| match member {
         Key::Service(_) => true,
         Key::Network(id) => id != network.id,
         Key::Payload(id) => store.payload(id).is_some_and(|payload| !is_implicit(payload.kind())),
         _ => false,
     });
-    store.stack(network.stack?).filter(|_| !has_more)
+    store.stack(network.stack?).filter(|_| !has_other_members)
 }
 
 /// Checks that an operator may remove the network.
@@ -310,23 +317,23 @@ fn check_removable(store: &Store, network: &Network) -> Result<(), NetworkError>
 /// Records the removal of the unused networks that match `request`, and returns their names.
 pub fn prune(store: &Store, request: &PruneNetworksRequest, changes: &mut Changes) -> Vec<String> {
     // Keep stack networks for rollbacks, and the default network for future services.
-    let is_free = |network: &&Arc<Network>| {
+    let is_prunable = |network: &&Arc<Network>| {
         network.stack.is_none()
             && network.spec.name != allocator::DEFAULT_NETWORK
             && check_removable(store, network).is_ok()
     };
     let is_selected = |network: &&Arc<Network>| matches_filters(request, network);
-    let gone: Vec<_> = store.cluster_networks().filter(is_selected).filter(is_free).collect();
+    let pruned: Vec<_> = store.cluster_networks().filter(is_selected).filter(is_prunable).collect();
 
     revision::delete_referencing(
         store,
-        &gone.iter().map(|network| Key::Network(network.id)).collect(),
+        &pruned.iter().map(|network| Key::Network(network.id)).collect(),
         changes,
     );
-    for network in &gone {
+    for network in &pruned {
         changes.delete(&Object::Network(Arc::clone(network)));
     }
-    gone.into_iter().map(|network| network.spec.name.clone()).collect()
+    pruned.into_iter().map(|network| network.spec.name.clone()).collect()
 }
 
 /// Returns whether the network matches the request's filters.

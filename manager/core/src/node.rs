@@ -188,6 +188,7 @@ pub fn update(
     }
     new.spec.stands_in_for.retain(|former| !update.remove_stand_ins.contains(&former.name));
 
+    // Fails if no edge node would remain.
     edge::check_change(store, node, Some(&new), changes)?;
     if new != *node {
         changes.update(context, new);
@@ -215,6 +216,7 @@ pub fn remove(
         edge::check_change(store, node, None, changes)?;
     }
     remove_entry(store, node, force, context, changes)?;
+    // Create records for the node's unrecorded data, so that tasks wait for it.
     unrecorded::records(store, node).into_iter().for_each(|record| changes.put(context, record));
     Ok(())
 }
@@ -268,10 +270,11 @@ pub(crate) fn release_tasks(
     for task in store.node_tasks(node.id) {
         // Keep finished tasks, so that the restart policy decides whether they run again.
         let has_ended = matches!(task.state(), TaskState::Complete | TaskState::Failed);
-        match has_ended && task.desired < TaskState::Shutdown {
-            true => changes
-                .update(context, Task { node: None, storage_superseded: true, ..(**task).clone() }),
-            false => changes.delete(&Object::Task(task.clone())),
+        if has_ended && task.desired < TaskState::Shutdown {
+            let detached = Task { node: None, storage_superseded: true, ..(**task).clone() };
+            changes.update(context, detached);
+        } else {
+            changes.delete(&Object::Task(task.clone()));
         }
     }
 }
@@ -288,7 +291,8 @@ pub fn serialize_role_change(store: &Store, context: &Context<'_>, changes: &mut
 #[must_use]
 pub fn raft_id(bits: u128) -> NonZeroU64 {
     // ID 1 is reserved for the cluster's first manager.
-    NonZeroU64::MIN.saturating_add((bits as u64 & (u64::MAX >> 1)).max(1))
+    let low_63_bits = bits as u64 & (u64::MAX >> 1);
+    NonZeroU64::MIN.saturating_add(low_63_bits.max(1))
 }
 
 /// Returns the longest validity that an existing node certificate may have, including certificates
@@ -361,11 +365,13 @@ fn check_quorum_without(store: &Store, node: &Node) -> Result<(), NodeError> {
     }
 
     let needed = left / 2 + 1;
-    match (left, reachable) {
-        (0, _) => Err(NodeError::LastManager { name }),
-        _ if reachable < needed => Err(NodeError::Quorum { name, left, reachable, needed }),
-        _ => Ok(()),
+    if left == 0 {
+        return Err(NodeError::LastManager { name });
     }
+    if reachable < needed {
+        return Err(NodeError::Quorum { name, left, reachable, needed });
+    }
+    Ok(())
 }
 
 #[cfg(test)]

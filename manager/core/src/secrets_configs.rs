@@ -133,10 +133,11 @@ pub fn check(spec: &PayloadSpec, data: &[u8]) -> Result<(), PayloadError> {
         PayloadKind::Manifest | PayloadKind::Tag => registry::is_name(kind, &name),
         _ => is_name(&name),
     };
-    match kind {
-        _ if is_valid => {}
-        PayloadKind::Login => return Err(PayloadError::Login { name }),
-        _ => return Err(PayloadError::Name { kind, name }),
+    if !is_valid {
+        return Err(match kind {
+            PayloadKind::Login => PayloadError::Login { name },
+            _ => PayloadError::Name { kind, name },
+        });
     }
 
     match data.len() {
@@ -228,8 +229,9 @@ pub fn update(
     }
     update.remove_labels.iter().for_each(|name| drop(spec.labels.remove(name)));
 
-    let data = update.data.as_deref().filter(|data| **data != *newest.data);
-    let Some(data) = data else {
+    let changed_data = update.data.as_deref().filter(|data| **data != *newest.data);
+    let Some(data) = changed_data else {
+        // Labels change in place, without a new version.
         if spec != *newest.spec {
             changes.update(context, Payload { spec: Arc::new(spec), ..(**newest).clone() });
         }
@@ -330,6 +332,7 @@ pub fn resolve(store: &Store, spec: &mut ServiceSpec) -> Result<(), PayloadError
     Ok(())
 }
 
+/// Returns the payload references of the service's container and routes.
 pub(crate) fn references_mut(
     spec: &mut ServiceSpec,
 ) -> impl Iterator<Item = &mut PayloadReference> {

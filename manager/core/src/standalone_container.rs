@@ -151,8 +151,9 @@ fn attach(
             return Err(AttachError::DuplicateNetwork { name: name.clone() });
         }
 
-        let mut held = old.into_iter().flat_map(|old| &old.networks);
-        let held = held.find(|held| held.network == network.id).filter(|held| {
+        // Keep the current address, unless the request names a different static address.
+        let mut current = old.into_iter().flat_map(|old| &old.networks);
+        let held = current.find(|held| held.network == network.id).filter(|held| {
             !allocator::static_matches(network, wanted, held.address.addr()).contains(&false)
         });
         let address = match held {

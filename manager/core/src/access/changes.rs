@@ -29,6 +29,7 @@ impl Policy<'_> {
         self.creator().map_or(Ok(()), |creator| creator.check_changes(changes))
     }
 
+    /// Checks the old and the new version of each changed object, and then the set as a whole.
     fn check_changes(&self, changes: &Changes) -> Result<(), Denied> {
         for key in changes.as_slice().iter().filter_map(Change::changed) {
             let old = self.store.object(key);
@@ -83,6 +84,8 @@ impl Policy<'_> {
         Ok(())
     }
 
+    /// Marks a service's image tag as untrusted if the user may not write that tag, and limits its
+    /// images. Labels a new payload outside a stack with the stack that its name belongs to.
     fn annotate(&self, object: &mut Object) {
         match object {
             Object::Service(service) => {
@@ -105,6 +108,7 @@ impl Policy<'_> {
         }
     }
 
+    /// Checks that the object belongs to the user. Kinds that are not listed need an admin.
     fn check_owner(&self, object: &Object) -> Result<(), Denied> {
         let denied = || Denied::Admin { subject: format!("changing {}", object.key()) };
         let check_parent = |key| self.check_owner(&self.object(key).ok_or_else(denied)?);

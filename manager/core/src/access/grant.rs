@@ -146,7 +146,8 @@ impl Grant {
         (!is_valid).then_some(expected)
     }
 
-    /// Returns whether this grant allows everything that `other` allows.
+    /// Returns whether this grant allows everything that the grant `other` allows. To authorize the
+    /// use of one resource, call [`Self::covers`].
     pub(super) fn includes(&self, other: &Self) -> bool {
         use GrantKind::{Capability, Port, QuotaMirror, QuotaObjects, QuotaSize, QuotaTasks};
         match other.kind {
@@ -161,11 +162,15 @@ impl Grant {
         }
     }
 
+    /// Returns whether this grant authorizes the use of the resource `value`, such as a host path
+    /// or a volume name. This is the authorization check; [`Self::includes`] compares two grants.
+    ///
+    /// Ports and quotas are not patterns: check them with [`Self::ports`] and [`Self::quota`].
     pub(super) fn covers(&self, kind: GrantKind, value: &str) -> bool {
         use GrantKind::{Backup, Bind, Capability, Domain, Host, Log, Subnet};
         match self.kind {
             Host => matches!(kind, Host | Bind | Capability | Subnet),
-            own if own != kind => false,
+            granted if granted != kind => false,
             Capability => matches(&capability_name(&self.pattern), value),
             Domain => matches(&self.pattern.to_ascii_lowercase(), value),
             // A wildcard must not match a path that leaves its directory.
@@ -187,19 +192,24 @@ impl FromStr for Grant {
     fn from_str(text: &str) -> Result<Self, GrantError> {
         let (name, pattern) = text.split_once('=').unwrap_or((text, ""));
         let kind = KINDS.iter().find(|(_, known)| *known == name).map(|(kind, _)| *kind);
-        let kind = kind.filter(|kind| (*kind == GrantKind::Host) == pattern.is_empty());
-        match kind.filter(|_| !text.ends_with('=') && !text.contains(char::is_control)) {
-            None => Err(GrantError::Syntax(text.to_owned())),
-            Some(GrantKind::Bind) if !pattern.starts_with('/') || pattern.contains('*') => {
-                Err(GrantError::Path(text.to_owned()))
-            }
-            Some(kind) => {
-                let grant = Self { kind, pattern: pattern.to_owned() };
-                match grant.expected_value() {
-                    Some(expected) => Err(GrantError::Value { text: text.to_owned(), expected }),
-                    None => Ok(grant),
-                }
-            }
+        let Some(kind) = kind else { return Err(GrantError::Syntax(text.to_owned())) };
+
+        let has_stray_pattern = kind == GrantKind::Host && !pattern.is_empty();
+        let lacks_pattern = kind != GrantKind::Host && pattern.is_empty();
+        let is_malformed = text.ends_with('=') || text.contains(char::is_control);
+        if has_stray_pattern || lacks_pattern || is_malformed {
+            return Err(GrantError::Syntax(text.to_owned()));
+        }
+
+        let is_exact_path = pattern.starts_with('/') && !pattern.contains('*');
+        if kind == GrantKind::Bind && !is_exact_path {
+            return Err(GrantError::Path(text.to_owned()));
+        }
+
+        let grant = Self { kind, pattern: pattern.to_owned() };
+        match grant.expected_value() {
+            Some(expected) => Err(GrantError::Value { text: text.to_owned(), expected }),
+            None => Ok(grant),
         }
     }
 }

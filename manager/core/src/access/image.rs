@@ -53,6 +53,7 @@ impl Policy<'_> {
         let is_pinned = |image: &str| image.contains('@') && service.spec.image_update.is_none();
 
         // The user can make an update fail, which may restore an earlier revision.
+        // That applies only to the user's own services.
         let revisions = self.store.revisions(service.id).take_while(|_| is_own);
         revisions.flat_map(|revision| &revision.spec.task).chain(&service.spec.task).any(|task| {
             let may_choose = |image: &str| {
@@ -73,12 +74,15 @@ impl Policy<'_> {
             return creator.rival_stack(repository);
         }
 
-        let own = self.stack_named_in(repository)?;
+        let own_stack = self.stack_named_in(repository)?;
         let path = local_path(repository)?;
-        if path.strip_suffix('/') != Some(own.as_str()) || self.access.stacks.contains(&own) {
+        if path.strip_suffix('/') != Some(own_stack.as_str())
+            || self.access.stacks.contains(&own_stack)
+        {
             return None;
         }
-        let mut shorter = own.rmatch_indices(STACK_SEPARATORS).map(|(end, _)| &own[..end]);
+        let mut shorter =
+            own_stack.rmatch_indices(STACK_SEPARATORS).map(|(end, _)| &own_stack[..end]);
         let stack = shorter.find(|name| self.store.stack_by_name(name).is_some())?;
         (!self.manages(stack)).then(|| stack.to_owned())
     }
@@ -100,6 +104,8 @@ impl Policy<'_> {
             && self.check_image_use(&spec.task().container().image).is_ok()
     }
 
+    /// Returns the repositories of the images that were built for other users' stacks, unless the
+    /// user has a grant for them.
     pub(super) fn denied_repositories(&self) -> BTreeSet<String> {
         let is_built_for_stack = |service: &Service, repository: &str| {
             let is_local = service.spec.task.as_ref()?.image_origin() == ImageOrigin::Local
@@ -177,6 +183,6 @@ fn is_http(url: &str) -> bool {
 /// Returns the images that a task runs or mounts.
 pub(super) fn images(task: &TaskSpec) -> impl Iterator<Item = &str> {
     let mounted = mounts::of_task(task).filter(|mount| mount.r#type() == MountType::Image);
-    let own = task.container.iter().map(|container| container.image.as_str());
-    own.chain(mounted.map(|mount| mount.source.as_str()))
+    let run_image = task.container.iter().map(|container| container.image.as_str());
+    run_image.chain(mounted.map(|mount| mount.source.as_str()))
 }

@@ -30,11 +30,13 @@ impl Policy<'_> {
         }
     }
 
+    /// Returns the user's complete reader: the stored part, and what follows from the current
+    /// stacks.
     pub(super) fn image_reader(&self) -> ImageReader {
         let mut reader = self.stored_reader();
 
         let stacks = self.store.stacks().map(|stack| stack.spec.name.clone());
-        let (own, other_stacks): (Vec<_>, _) = stacks.partition(|name| self.manages(name));
+        let (own_stacks, other_stacks): (Vec<_>, _) = stacks.partition(|name| self.manages(name));
         reader.other_stacks = other_stacks;
         // Until a source's stack exists, its creator's pattern does not reach `STACK-*` either.
         for name in &self.access.stacks {
@@ -46,8 +48,8 @@ impl Policy<'_> {
         let mut denied = Vec::from_iter(self.denied_repositories());
         denied.retain(|repository| self.stack_named_in(repository).is_some());
         add_missing(&mut reader.other_repositories, &denied);
-        add_missing(&mut reader.other_repositories, &self.contested_repositories(&own));
-        add_missing(&mut reader.stacks, &own);
+        add_missing(&mut reader.other_repositories, &self.contested_repositories(&own_stacks));
+        add_missing(&mut reader.stacks, &own_stacks);
         reader
     }
 
@@ -71,6 +73,7 @@ impl Policy<'_> {
     pub(super) fn image_owners(&self, tags: &[String]) -> Vec<ImageOwner> {
         let mut repositories: BTreeSet<_> =
             tags.iter().map(|tag| image_name::repository(tag)).collect();
+        // An untagged image gets owners under the empty repository name.
         repositories.extend(tags.is_empty().then(String::new));
         let mut owners = Vec::new();
         for repository in repositories {
@@ -112,6 +115,7 @@ impl Policy<'_> {
         }
     }
 
+    /// Overwrites the reader `field` of the encoded request with the user's reader.
     fn set<M: Message + Default>(
         &self,
         message: &mut Vec<u8>,
@@ -137,17 +141,20 @@ impl Policy<'_> {
         let mut limits = old.map(|old| old.image_limits.clone()).unwrap_or_default();
         limits.retain(|limit| known.contains(limit.image.as_str()));
 
-        let own = self.stored_reader();
+        let user_reader = self.stored_reader();
         for image in service.spec.task.iter().flat_map(images) {
             if let Some(limit) = limits.iter_mut().find(|limit| limit.image == image) {
                 let reader = limit.reader.get_or_insert_default();
-                add_missing(&mut reader.stacks, &own.stacks);
-                add_missing(&mut reader.grants, &own.grants);
-                add_missing(&mut reader.other_repositories, &own.other_repositories);
+                add_missing(&mut reader.stacks, &user_reader.stacks);
+                add_missing(&mut reader.grants, &user_reader.grants);
+                add_missing(&mut reader.other_repositories, &user_reader.other_repositories);
                 reader.other_repositories.retain(|name| self.rival_stack(name).is_some());
-                reader.user.clone_from(&own.user);
+                reader.user.clone_from(&user_reader.user);
             } else if !known.contains(image) {
-                limits.push(ImageLimit { image: image.to_owned(), reader: Some(own.clone()) });
+                limits.push(ImageLimit {
+                    image: image.to_owned(),
+                    reader: Some(user_reader.clone()),
+                });
             }
         }
         Arc::make_mut(service).image_limits = limits;

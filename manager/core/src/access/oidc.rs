@@ -123,23 +123,23 @@ pub fn configure(
     }
 
     // Subjects, claims and the secret are specific to the client.
-    let same_client = new.filter(|new| {
+    let with_same_client = new.filter(|new| {
         old.is_some_and(|old| old.issuer == new.issuer && old.client_id == new.client_id)
     });
     let mut cluster = Cluster::clone(store.cluster().ok_or(OidcError::Changed)?);
-    let kept = cluster.state.oidc.take().filter(|_| same_client.is_some());
-    let kept = kept.unwrap_or_else(|| StoredOidcProvider {
+    let secrets = cluster.state.oidc.take().filter(|_| with_same_client.is_some());
+    let secrets = secrets.unwrap_or_else(|| StoredOidcProvider {
         flow_key: [context.bits().to_le_bytes(), context.bits().to_le_bytes()].concat(),
         ..StoredOidcProvider::default()
     });
     cluster.state.oidc = new.map(|new| StoredOidcProvider {
         provider: Some(new.clone()),
-        client_secret: request.client_secret.clone().unwrap_or(kept.client_secret),
-        flow_key: kept.flow_key,
+        client_secret: request.client_secret.clone().unwrap_or(secrets.client_secret),
+        flow_key: secrets.flow_key,
     });
     changes.update(context, cluster);
 
-    Ok(update_users(store, same_client, context, changes))
+    Ok(update_users(store, with_same_client, context, changes))
 }
 
 /// Applies the rules of `provider` to its users. Without a provider, removes all of them.
@@ -172,6 +172,7 @@ fn reevaluate(provider: &OidcProvider, user: &Token) -> Option<Token> {
     let mut user = Token { access, ..user.clone() };
     for session in &mut user.sessions {
         let limit = system_time(&session.created_at?) + session_lifetime(provider);
+        // A shorter lifetime applies to existing sessions, but a longer one does not extend them.
         session.expires_at = Some(timestamp(limit.min(system_time(&session.expires_at?))));
     }
     Some(user)
@@ -228,9 +229,10 @@ pub fn log_in(
 /// Turns the provider's name for a user into a valid name. Users can often choose that name, so it
 /// never selects an existing record.
 fn unused_name(store: &Store, wanted: &str) -> String {
-    let valid = |c: char| if c.is_ascii_alphanumeric() || "@_.".contains(c) { c } else { '-' };
+    let to_valid_char =
+        |c: char| if c.is_ascii_alphanumeric() || "@_.".contains(c) { c } else { '-' };
     let start = wanted.trim_start_matches(|c: char| !c.is_ascii_alphanumeric());
-    let base: String = start.chars().map(valid).take(MAX_NAME_CHARS).collect();
+    let base: String = start.chars().map(to_valid_char).take(MAX_NAME_CHARS).collect();
     let base = if base.is_empty() { "user" } else { base.as_str() };
 
     let mut name = base.to_owned();

@@ -38,6 +38,16 @@ struct Usage {
 }
 
 impl Usage {
+    /// Adds `amounts` that are part of the desired state.
+    fn add_current(&mut self, amounts: [u64; 3]) {
+        self.add(true, amounts);
+    }
+
+    /// Adds `amounts` that are stored only for rollbacks.
+    fn add_history(&mut self, amounts: [u64; 3]) {
+        self.add(false, amounts);
+    }
+
     fn add(&mut self, is_current: bool, amounts: [u64; 3]) {
         for (index, amount) in amounts.into_iter().enumerate() {
             self.total[index] = self.total[index].saturating_add(amount);
@@ -49,18 +59,18 @@ impl Usage {
 
     fn add_stack(&mut self, store: &Store, stack: &Stack) {
         let reserved = stack.reserved.hosts.len() + stack.reserved.ports.len();
-        self.add(true, stored(stack.spec.encoded_len(), 1 + reserved));
+        self.add_current(stored(stack.spec.encoded_len(), 1 + reserved));
         // Nodes receive the maintenance pages with each service that has routes.
         let pages: usize = stack.maintenance.iter().map(|entry| entry.encoded_len()).sum();
         let routed = store.stack_services(stack.id).filter(|service| !service.routes().is_empty());
-        self.add(true, stored(pages * routed.count().max(1), 0));
+        self.add_current(stored(pages * routed.count().max(1), 0));
 
         for revision in store.stack_revisions(stack.id) {
             let source = revision.source.as_ref().map_or(0, |source| source.encoded_len());
-            self.add(false, stored(revision.snapshot.encoded_len() + source, 0));
+            self.add_history(stored(revision.snapshot.encoded_len() + source, 0));
         }
         for network in store.stack_networks(stack.id) {
-            self.add(true, stored(network.spec.encoded_len(), 1));
+            self.add_current(stored(network.spec.encoded_len(), 1));
         }
         for service in store.stack_services(stack.id) {
             self.add_service(store, service);
@@ -81,10 +91,10 @@ impl Usage {
         for route in service.routes() {
             let used = route.basic_auth.iter().chain(ca_references(route));
             let files = used.filter_map(|used| store.payload(used.payload_id.parse().ok()?));
-            self.add(true, stored(files.map(|file| file.data.len()).sum(), 0));
+            self.add_current(stored(files.map(|file| file.data.len()).sum(), 0));
         }
         for revision in store.revisions(service.id) {
-            self.add(false, stored(revision.spec.encoded_len(), 0));
+            self.add_history(stored(revision.spec.encoded_len(), 0));
         }
 
         // Each task is stored with a copy of the spec, and may get its own volume records.
@@ -100,6 +110,7 @@ impl Usage {
     }
 }
 
+/// Returns the amounts for `bytes` and `objects`, without tasks.
 fn stored(bytes: usize, objects: usize) -> [u64; 3] {
     [bytes as u64, objects as u64, 0]
 }
@@ -136,8 +147,8 @@ impl Policy<'_> {
         Ok(())
     }
 
-    /// Checks that a call that writes to the cluster registry finds room. The registry stores its
-    /// manifests and tags in the cluster state, but not on behalf of the user.
+    /// Checks that a call that writes to the cluster registry is within the quota. The registry
+    /// stores its manifests and tags in the cluster state, but not on behalf of the user.
     pub(super) fn check_registry_quota(
         &self,
         method: &str,
@@ -160,12 +171,13 @@ impl Policy<'_> {
         if !writes {
             return Ok(());
         }
-        let (kind, default) = LIMITS[0];
-        let total = self.usage().total[0];
+        let [(kind, default), ..] = LIMITS;
+        let [total, ..] = self.usage().total;
         let limit = self.limit(kind, default);
         if total > limit { Err(exceeded(kind, total, limit).into()) } else { Ok(()) }
     }
 
+    /// Returns the highest limit that the user's grants set, or else `default`.
     fn limit(&self, kind: GrantKind, default: u64) -> u64 {
         let grants = self.grants().filter(|grant| grant.kind == kind);
         grants.filter_map(|grant| grant.quota()).max().unwrap_or(default)
@@ -179,14 +191,14 @@ impl Policy<'_> {
         }
         for source in store.git_sources().filter(|source| self.manages(&source.status.stack)) {
             let bytes = source.spec.encoded_len() + source.secrets.encoded_len();
-            usage.add(true, stored(bytes + GIT_STATUS_BYTES, 1));
+            usage.add_current(stored(bytes + GIT_STATUS_BYTES, 1));
         }
 
         for payload in store.payloads() {
             let bytes = payload.spec.encoded_len() + payload.data.len();
             match payload.kind() {
                 PayloadKind::Manifest | PayloadKind::Tag if self.may_push(payload) => {
-                    usage.add(true, stored(bytes, 0));
+                    usage.add_current(stored(bytes, 0));
                 }
                 PayloadKind::Secret | PayloadKind::Config | PayloadKind::Files
                     if self.owns_payload(payload) =>
@@ -202,7 +214,7 @@ impl Policy<'_> {
             if self.counts_volume(volume, &grants) {
                 let job = volume.operation.as_ref().and_then(|operation| operation.backup.as_ref());
                 let job = job.map_or(0, |job| job.encoded_len());
-                usage.add(true, stored(volume.name.len() + job, 1));
+                usage.add_current(stored(volume.name.len() + job, 1));
             }
         }
         usage
@@ -235,6 +247,7 @@ fn is_current(store: &Store, payload: &Payload) -> bool {
     }
 }
 
+/// Returns the denial, which suggests a grant of at least twice the limit.
 fn exceeded(kind: GrantKind, total: u64, limit: u64) -> Denied {
     let enough = total.max(limit.saturating_mul(2));
     let (amount, limit, pattern) = match kind {

@@ -67,6 +67,7 @@ static RULES: LazyLock<BTreeMap<String, Redaction>> = LazyLock::new(|| {
         }
     }
 
+    // Walk outward from the marked fields, so that each enclosing message descends into them.
     let mut rules: BTreeMap<String, Redaction> = BTreeMap::new();
     while let Some((field, action)) = queue.pop() {
         let message = field.parent_message();
@@ -173,6 +174,7 @@ impl Policy<'_> {
                 Some(Action::MaskVariable) => mask_after(value, b'='),
                 Some(Action::MaskExec) if value.starts_with(b"exec_") => mask_after(value, b' '),
                 Some(Action::MaskEntry) => {
+                    // In a map entry, field 1 is the key and field 2 is the value.
                     let key = split_fields(value)?.into_iter().find(|field| field.number == 1);
                     let mut entry = key.map(|key| key.encoded.to_vec()).unwrap_or_default();
                     encoding::bytes::encode(2, &MASK.to_vec(), &mut entry);

@@ -129,15 +129,16 @@ impl Policy<'_> {
             | "ApplyImageUpdate" => {
                 self.require_service(lookup::service(self.store, &target(message)?)?)?;
             }
-            // This checks the last name. The change set is checked for the others.
+            // `target` returns only the last name. `authorize_changes` checks the other services.
             "SetServiceRunState" => {
                 self.require_service(lookup::service(self.store, &target(message)?)?)?;
             }
             "Logs" => *message = self.pin_logs(Message::decode(&message[..])?)?.encode_to_vec(),
-            // The change set is checked.
+            // `authorize_changes` checks what these calls write.
             "CreateSecret" | "CreateConfig" | "RemoveSecret" | "RemoveConfig"
             | "SetMaintenance" => {}
-            // An update without changes would confirm a guess of the data.
+            // An update with the current data writes nothing, so it would confirm a guess of the
+            // data.
             "UpdateSecret" | "UpdateConfig" => {
                 let is_secret = method == "UpdateSecret";
                 let kind = if is_secret { PayloadKind::Secret } else { PayloadKind::Config };
@@ -170,13 +171,17 @@ impl Policy<'_> {
             return Ok(pinned);
         }
 
-        let task = match lookup::service(self.store, &request.service) {
-            _ if !request.task.is_empty() => lookup::task(self.store, &request.task)?,
-            Err(error) => lookup::task(self.store, &request.service).map_err(|_| error)?,
-            Ok(service) => {
-                self.require_service(service)?;
-                return Ok(v1::LogsRequest { service: service.id.to_string(), ..pinned });
+        let task = if request.task.is_empty() {
+            match lookup::service(self.store, &request.service) {
+                Ok(service) => {
+                    self.require_service(service)?;
+                    return Ok(v1::LogsRequest { service: service.id.to_string(), ..pinned });
+                }
+                // As in Docker, accept a task in place of a service.
+                Err(error) => lookup::task(self.store, &request.service).map_err(|_| error)?,
             }
+        } else {
+            lookup::task(self.store, &request.task)?
         };
         self.require_task(task)?;
         Ok(v1::LogsRequest { task: task.id.to_string(), ..pinned })
@@ -189,6 +194,8 @@ impl Policy<'_> {
         method: &str,
         message: &mut Vec<u8>,
     ) -> Result<bool, RequestError> {
+        // `has_header`: the container's name is in a nested header message.
+        // `enters`: the call needs the same permissions as creating the container's task.
         let (has_header, enters) = match method {
             "InspectContainer" | "ContainerLogs" | "WaitContainer" | "RestartContainer"
             | "StopContainer" | "StartContainer" => (false, false),
@@ -209,7 +216,7 @@ impl Policy<'_> {
             checked.map_err(|denied| denied.within("entering a task of", &service.spec.name))?;
         }
 
-        // The last value of a field wins.
+        // Appending overrides the name, because protobuf keeps the last value of a field.
         let id = Target { name: task.id.to_string() };
         message.extend(match has_header {
             true => NestedTarget { inner: Some(id) }.encode_to_vec(),
@@ -283,7 +290,7 @@ impl Policy<'_> {
     /// Checks a call that concerns volumes or their backups. Returns `false` for other methods.
     fn authorize_volume_call(&self, method: &str, message: &[u8]) -> Result<bool, RequestError> {
         match method {
-            // The change set is checked.
+            // `authorize_changes` checks what these calls write.
             "StartVolumeImport"
             | "CancelVolumeOperation"
             | "ResetVolume"

@@ -81,6 +81,7 @@ impl Policy<'_> {
         Ok(())
     }
 
+    /// Returns a service as it will be after the pending changes.
     fn service_by_name(&self, name: &str) -> Option<&Arc<Service>> {
         let pending = self.pending.values().find_map(|object| match object {
             Object::Service(service) if service.spec.name == name => Some(service),
@@ -89,6 +90,7 @@ impl Policy<'_> {
         pending.or_else(|| self.store.service_by_name(name))
     }
 
+    /// Checks what the task itself can reach: its networks, privileges, payloads and mounts.
     fn check_sandbox(&self, service: &Service, task: &TaskSpec) -> Result<(), Denied> {
         self.check_fields(task)?;
         for attached in &task.networks {

@@ -18,6 +18,7 @@ use crate::volume::mounts;
 use crate::volume_operation::backup::policy;
 
 impl Policy<'_> {
+    /// Checks that the user may give `service` this mount.
     pub(super) fn check_mount(&self, service: &Service, mount: &Mount) -> Result<(), Denied> {
         self.check_volume_options(mount.volume.as_ref())?;
         self.check_untracked_mount(service, mount)?;
@@ -39,6 +40,7 @@ impl Policy<'_> {
         }
     }
 
+    /// Checks a volume that a stack declares, and its backup policy.
     pub(super) fn check_declared_volume(&self, volume: &StackVolume) -> Result<(), Denied> {
         self.check_volume_options(volume.options.as_ref())?;
         // This template is checked for each service that mounts the volume.
@@ -71,12 +73,17 @@ impl Policy<'_> {
         }
         for volume in old {
             let Some(backup) = &volume.backup else { continue };
-            // A host path has an entry only for its policy.
-            let kept = new.volumes.iter().find(|other| other.name == volume.name);
-            if kept.map_or(volume.is_path(), |kept| kept.backup.is_none()) {
+            // A host path is declared only for its policy, so it stays in use without an entry.
+            let loses_policy = match new.volumes.iter().find(|other| other.name == volume.name) {
+                Some(declared) => declared.backup.is_none(),
+                None => volume.is_path(),
+            };
+            if loses_policy {
                 let subject = format!("removing x-shoal-backup from {}", volume.name);
                 match &backup.repository {
-                    Some(own) => self.require_grant(GrantKind::Backup, &own.location, &subject)?,
+                    Some(repository) => {
+                        self.require_grant(GrantKind::Backup, &repository.location, &subject)?
+                    }
                     None => self.require_cluster_backups(&subject)?,
                 }
             }
@@ -90,19 +97,19 @@ impl Policy<'_> {
         let is_untracked = |other: &Mount| {
             other.source == mount.source && (other.disposable || other.shared_storage)
         };
-        if !is_untracked(mount)
-            || policy::cluster_policy(store).is_none()
-            || store
-                .service(service.id)
-                .is_some_and(|old| mounts::of_service(old).any(is_untracked))
-        {
+        if !is_untracked(mount) || policy::cluster_policy(store).is_none() {
+            return Ok(());
+        }
+        let was_untracked =
+            store.service(service.id).is_some_and(|old| mounts::of_service(old).any(is_untracked));
+        if was_untracked {
             return Ok(());
         }
 
-        let own = store
+        let of_service = store
             .service_volumes(&service.spec.name)
             .filter(|volume| volume.source == mount.source);
-        let mut records = own.chain(store.volumes_named(&mount.source));
+        let mut records = of_service.chain(store.volumes_named(&mount.source));
         match records.find(|volume| {
             (mount.disposable || !volume.storage.shared)
                 && policy::effective(store, volume, None).is_ok()
@@ -139,9 +146,10 @@ impl Policy<'_> {
     pub(super) fn check_backup_source(&self, source: &BackupSource) -> Result<(), Denied> {
         if let Ok(volume) = lookup::volume(self.store, &source.volume) {
             self.check_volume(&volume.name)?;
-            let own = policy::declared_for(self.store, volume)
-                .and_then(|(_, own)| own.repository.as_ref());
-            if source.repository.as_ref().or(own).is_none() {
+            let declared_repository = policy::declared_for(self.store, volume)
+                .and_then(|(_, declared)| declared.repository.as_ref());
+            let uses_cluster_policy = source.repository.is_none() && declared_repository.is_none();
+            if uses_cluster_policy {
                 self.check_backup_node(&source.node)?;
                 self.check_backup_node(&source.default_node)?;
             }
@@ -201,6 +209,7 @@ impl Policy<'_> {
         loads.peek().is_some() && loads.all(|load| is_own(&load.service))
     }
 
+    /// Checks that the user may use the repository's location and its secrets.
     pub(super) fn check_repository(
         &self,
         repository: Option<&BackupRepository>,
@@ -215,6 +224,7 @@ impl Policy<'_> {
             };
             match self.store.newest_payload(PayloadKind::Secret, name) {
                 Some(secret) => self.check_payload_use(secret)?,
+                // The same change set creates the secret, and that write is checked by itself.
                 None if self.pending.values().any(is_written) => {}
                 None => self.require_shared(GrantKind::Secret, name)?,
             }
@@ -222,6 +232,7 @@ impl Policy<'_> {
         Ok(())
     }
 
+    /// Requires the `host` grant for a volume that is neither a plain directory nor in memory.
     fn check_volume_options(&self, options: Option<&VolumeOptions>) -> Result<(), Denied> {
         match options.map(|options| volume::source(&options.options).map(|source| source.kind)) {
             None | Some(Ok(Kind::Dir | Kind::Memory)) => Ok(()),
@@ -232,6 +243,7 @@ impl Policy<'_> {
     /// Checks that the user may read and write the named volume. For a template, checks every
     /// volume that it might expand to.
     pub(super) fn check_volume(&self, name: &str) -> Result<(), Denied> {
+        // A grant for the name suffices. Without it, the volume must belong to the user's stacks.
         let Err(foreign) = self.require_shared(GrantKind::Volume, name) else { return Ok(()) };
         let pattern = NamePattern::new(name);
 
@@ -281,10 +293,13 @@ impl Policy<'_> {
             for (other, copy) in
                 copies.filter(|(other, copy)| pattern.covers(other) && !copy.removed)
             {
-                let is_own = match copy.stack.as_str() {
-                    _ if is_declared && !pattern.is_template => true,
-                    "" => self.owns_unlabeled(other),
-                    stack => self.manages(stack),
+                // A declaration of the exact name takes precedence over the label.
+                let is_own = if is_declared && !pattern.is_template {
+                    true
+                } else if copy.stack.is_empty() {
+                    self.owns_unlabeled(other)
+                } else {
+                    self.manages(&copy.stack)
                 };
                 if !is_own {
                     return Err(foreign.clone());

@@ -103,6 +103,7 @@ impl Overrides<'_> {
         self.notes.insert(format!("{kind} {name}: {text}"));
     }
 
+    /// Gives the clone its own overlay networks, also in place of external networks.
     fn networks(&mut self, stack: &mut StackSpec) {
         for declared in &mut stack.networks {
             let Some(old) = &mut declared.spec else { continue };
@@ -110,7 +111,8 @@ impl Overrides<'_> {
                 continue;
             }
 
-            if std::mem::take(&mut declared.external) {
+            if declared.external {
+                declared.external = false;
                 let name = format!("{}_external-{}", self.names.clone, old.name);
                 self.note("network", &name, format!("replaces the external network {}", old.name));
                 let internal = self
@@ -178,12 +180,12 @@ impl Overrides<'_> {
             declared.spec.iter().any(|spec| used.contains(&(spec.kind, declared.key.clone())))
         });
 
-        let own = stack
+        let owned_specs = stack
             .payloads
             .iter_mut()
             .filter(|declared| !declared.external)
             .flat_map(|declared| &mut declared.spec);
-        for spec in own.filter(|spec| spec.kind() != PayloadKind::Files) {
+        for spec in owned_specs.filter(|spec| spec.kind() != PayloadKind::Files) {
             spec.name = self.names.own(&spec.name);
         }
     }

@@ -80,7 +80,7 @@ fn checked_size(store: &Store, stack: &str, volume: &StackVolume) -> Result<u64,
         Err(MirrorProblem::Foreign(owner))
     } else if volume.name.contains("{{") {
         Err(MirrorProblem::Template)
-    } else if volume.options.as_ref().is_some_and(|own| !own.options.is_empty())
+    } else if volume.options.as_ref().is_some_and(|driver| !driver.options.is_empty())
         || store.copies(&volume.name).any(|(_, copy)| copy.external_storage)
     {
         Err(MirrorProblem::Conflict("driver_opts"))
@@ -92,9 +92,9 @@ fn checked_size(store: &Store, stack: &str, volume: &StackVolume) -> Result<u64,
 /// Returns another stack that declares the volume `name` as its own. A volume belongs to the stack
 /// that it is named after, or else to the stack that already mirrors it.
 fn other_owner(store: &Store, stack: &str, name: &str) -> Option<String> {
-    let own = store.stack_by_name(stack).map(|own| own.id);
+    let stack_id = store.stack_by_name(stack).map(|stack| stack.id);
     let has_claim = has_stack_prefix(name, stack)
-        || store.declared_mirrors(name).any(|(_, id)| Some(id) == own);
+        || store.declared_mirrors(name).any(|(_, id)| Some(id) == stack_id);
     let mut others = store.stacks().map(|other| &other.spec).filter(|other| other.name != stack);
     let owner = others.find(|other| {
         (!has_claim || has_stack_prefix(name, &other.name))
@@ -115,27 +115,29 @@ pub fn apply_mirrors(
     changes: &mut Changes,
 ) -> Result<(), DeployError> {
     let Some(stack) = changes.stack_mut().cloned() else { return Ok(()) };
-    let owned = || stack.spec.volumes.iter().filter(|volume| !volume.external);
+    let owned_volumes = || stack.spec.volumes.iter().filter(|volume| !volume.external);
 
     let mut conversions = Vec::new();
     for old in store.volumes().filter(|old| !old.per_node && !old.storage.backup_only) {
-        let declared = owned().filter(|volume| volume.name == old.source);
-        let Some(own) = declared.map(|volume| volume.mirror_bytes).max() else { continue };
+        let declared = owned_volumes().filter(|volume| volume.name == old.source);
+        let Some(declared_bytes) = declared.map(|volume| volume.mirror_bytes).max() else {
+            continue;
+        };
         let others = store.declared_mirrors(&old.source).filter(|(_, id)| *id != stack.id);
-        let bytes = others.map(|(bytes, _)| bytes).fold(own, u64::max);
+        let bytes = others.map(|(bytes, _)| bytes).fold(declared_bytes, u64::max);
         let has_no_mirror = old.mirror_bytes == 0 && old.mirror.is_none();
         let is_mirrored_by_others = bytes > 0;
-        if own == 0 && (is_mirrored_by_others || has_no_mirror) {
+        if declared_bytes == 0 && (is_mirrored_by_others || has_no_mirror) {
             continue;
         }
         check_change(old, bytes).map_err(|why| why.of(&old.name))?;
 
         let mut new = changes.take_volume(old.id).unwrap_or_else(|| (**old).clone());
         new.mirror_bytes = bytes;
-        if old
+        let is_converting = old
             .running_operation()
-            .is_some_and(|operation| operation.kind() == VolumeOperationKind::Convert)
-        {
+            .is_some_and(|operation| operation.kind() == VolumeOperationKind::Convert);
+        if is_converting {
             summary.converted_volumes.push(new.name.clone());
         } else if volume_operation::needs_conversion(store, &new) {
             announce_conversion(&new, summary);
@@ -151,7 +153,7 @@ pub fn apply_mirrors(
         }
     }
 
-    let mirrored = owned().filter(|volume| volume.mirror_bytes > 0);
+    let mirrored = owned_volumes().filter(|volume| volume.mirror_bytes > 0);
     summary.warnings.extend(mirrored.filter_map(|volume| new_volume_warning(store, &volume.name)));
 
     if let Some(name) = conversions.first().map(|first| first.name.clone()) {
@@ -161,6 +163,7 @@ pub fn apply_mirrors(
     Ok(())
 }
 
+/// Checks that the mirror of `old` can change to the size `bytes` now. A size of 0 removes it.
 fn check_change(old: &Volume, bytes: u64) -> Result<(), MirrorProblem> {
     if bytes == old.mirror_bytes {
         return Ok(());
@@ -176,7 +179,8 @@ fn check_change(old: &Volume, bytes: u64) -> Result<(), MirrorProblem> {
     }
 
     let size = old.mirror.as_ref().map_or(0, |mirror| mirror.size_bytes);
-    match (1..size).contains(&bytes) && !old.is_unwritten() {
+    let shrinks = (1..size).contains(&bytes);
+    match shrinks && !old.is_unwritten() {
         true => Err(MirrorProblem::Shrink { bytes: size }),
         false => Ok(()),
     }
@@ -202,7 +206,8 @@ fn announce_state(store: &Store, old: &Volume, new: &Volume, summary: &mut Deplo
         summary.removed_mirrors.extend(new.mirror.as_ref().map(|_| new.name.clone()));
         return;
     }
-    if new.mirror.is_some() && (1..new.mirror_bytes).contains(&old.mirror_bytes) {
+    let grows = (1..new.mirror_bytes).contains(&old.mirror_bytes);
+    if new.mirror.is_some() && grows {
         summary.notes.push(format!("growing {new} to {}", ByteSize(new.mirror_bytes)));
     }
 

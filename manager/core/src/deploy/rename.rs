@@ -53,9 +53,13 @@ pub(super) fn detect_renames<'a>(
 }
 
 fn similarity(old: &Service, new: &ServiceSpec) -> Option<Similarity> {
-    let (task, next) = (old.spec.task.as_ref()?, new.task.as_ref()?);
-    let (own, other) = (task.container.as_ref()?, next.container.as_ref()?);
-    if !validate::has_same_mode(old, new) || repository(&own.image) != repository(&other.image) {
+    let old_task = old.spec.task.as_ref()?;
+    let new_task = new.task.as_ref()?;
+    let old_container = old_task.container.as_ref()?;
+    let new_container = new_task.container.as_ref()?;
+    if !validate::has_same_mode(old, new)
+        || repository(&old_container.image) != repository(&new_container.image)
+    {
         return None;
     }
 
@@ -65,14 +69,14 @@ fn similarity(old: &Service, new: &ServiceSpec) -> Option<Similarity> {
         new.ports.iter().any(|other| other.published_port != 0 && ports.contains(&port(other)));
     let name = container_name(&old.spec);
     let keeps_name = name.is_some() && name == container_name(new);
-    let writable: BTreeSet<_> = writable_sources(own).collect();
+    let writable: BTreeSet<_> = writable_sources(old_container).collect();
 
-    if without_aliases(task) == without_aliases(next) {
+    if without_aliases(old_task) == without_aliases(new_task) {
         Some(Similarity::Task)
     } else if keeps_port || keeps_name {
         Some(Similarity::Claim)
     } else {
-        self::writable_sources(other)
+        writable_sources(new_container)
             .any(|source| writable.contains(source))
             .then_some(Similarity::Files)
     }

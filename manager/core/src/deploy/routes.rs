@@ -123,7 +123,7 @@ pub(super) fn check(store: &Store, changes: &Changes) -> Result<(), DeployError>
     let mut after = store.clone();
     if let Err(conflict) = after.apply(store.version() + 1, changes.as_slice().to_vec()) {
         // The commit reports conflicts that are not about routes.
-        return explain(store, &written, conflict).map_or(Ok(()), Err);
+        return explain_route_conflict(store, &written, conflict).map_or(Ok(()), Err);
     }
 
     check_ports(&after, &written)?;
@@ -154,7 +154,12 @@ fn error(service: &Service, index: usize, problem: RouteProblem) -> DeployError 
     DeployError::Route { service: service.spec.name.clone(), index, route, problem: problem.into() }
 }
 
-fn explain(store: &Store, written: &[&Service], conflict: Conflict) -> Option<DeployError> {
+/// Converts a conflict over a host or path into an error. Returns `None` for other conflicts.
+fn explain_route_conflict(
+    store: &Store,
+    written: &[&Service],
+    conflict: Conflict,
+) -> Option<DeployError> {
     let Conflict::Taken { claim, holder: Key::Service(holder), by: Key::Service(by) } = conflict
     else {
         return None;
@@ -176,6 +181,8 @@ fn explain(store: &Store, written: &[&Service], conflict: Conflict) -> Option<De
     Some(error(service, index, problem))
 }
 
+/// Fails if a service publishes a port of the ingress, and a `written` service either is that
+/// service or has routes.
 fn check_ports(store: &Store, written: &[&Service]) -> Result<(), DeployError> {
     let Some((port, holder)) = ingress::port_conflict(store, &ingress::settings(store)) else {
         return Ok(());
@@ -188,12 +195,19 @@ fn check_ports(store: &Store, written: &[&Service]) -> Result<(), DeployError> {
     routed.map_or(Ok(()), |service| Err(error(service, 0, RouteProblem::PortTaken { port, owner })))
 }
 
-/// Checks one route. `parsed` has the files that were checked before, and whether as a CA.
+/// The format in which a route reads a secret or config.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum FileFormat {
+    Ca,
+    Passwords,
+}
+
+/// Checks one route. `parsed` has the files that were checked before, which are not parsed again.
 fn check_route(
     store: &Store,
     service: &Service,
     route: &HttpRoute,
-    parsed: &mut BTreeSet<(shoal_proto::PayloadId, bool)>,
+    parsed: &mut BTreeSet<(shoal_proto::PayloadId, FileFormat)>,
 ) -> Result<(), RouteProblem> {
     if let Some(port) = route.target_port() {
         if !backends::is_routable(store, service) {
@@ -212,13 +226,13 @@ fn check_route(
         let secret = secret.ok_or_else(|| RouteProblem::MissingSecret(used.name.clone()))?;
 
         if backends::ca_references(route).any(|ca| ca == used)
-            && parsed.insert((secret.id, true))
+            && parsed.insert((secret.id, FileFormat::Ca))
             && backends::certificates(&secret.data).is_empty()
         {
             return Err(RouteProblem::CaFile(used.name.clone()));
         }
         if route.basic_auth.as_ref() == Some(used)
-            && parsed.insert((secret.id, false))
+            && parsed.insert((secret.id, FileFormat::Passwords))
             && !is_password_file(&secret.data)
         {
             return Err(RouteProblem::PasswordFile(used.name.clone()));

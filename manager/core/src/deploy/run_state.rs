@@ -108,6 +108,7 @@ pub fn keep_stopped(store: &Store, summary: &mut DeploySummary, changes: &mut Ch
         {
             let new = std::sync::Arc::make_mut(new);
             new.run = old.run;
+            // The service no longer counts as updated if only its run state would have changed.
             summary.updated.retain(|name| *name != new.spec.name || new.spec != old.spec);
             summary.notes.push(format!("service {} stays stopped", new.spec.name));
         }
@@ -155,10 +156,10 @@ fn check_restart(store: &Store, service: &Service) -> Result<(), RunStateError> 
         return Err(RunStateError::UnfinishedUpdate(name));
     }
     let live = store.service_tasks(service.id).filter(|task| task.is_live());
-    let closed = live.filter_map(|task| store.node(task.node?)).find(|node| {
+    let unschedulable = live.filter_map(|task| store.node(task.node?)).find(|node| {
         node.spec.availability() == NodeAvailability::Pause || node.condition().is_some()
     });
-    match closed {
+    match unschedulable {
         Some(node) => Err(RunStateError::UnschedulableNode(name, node.spec.name.clone())),
         None => Ok(()),
     }

@@ -69,7 +69,7 @@ pub fn create_service(
 ) -> Result<ServiceId, DeployError> {
     canonicalize(&mut spec.ports);
     validate::service(&spec, context.now)?;
-    validate::follower(None, &spec)?;
+    validate::image_update_policy(None, &spec)?;
     if let Some(other) = store.service_by_name(&spec.name) {
         let name = spec.name;
         return Err(match other.removing {
@@ -112,7 +112,8 @@ pub fn update_service(
 
     canonicalize(&mut spec.ports);
     validate::service(&spec, context.now)?;
-    validate::follower(service.stack.and_then(|id| store.stack(id)).map(Arc::as_ref), &spec)?;
+    let stack = service.stack.and_then(|id| store.stack(id)).map(Arc::as_ref);
+    validate::image_update_policy(stack, &spec)?;
     validate::immutable_fields(service, &spec)?;
 
     resolve_names(store, &mut spec, context, changes)?;
@@ -122,9 +123,10 @@ pub fn update_service(
     if new.service.spec.mode != service.spec.mode {
         reopen_job(&mut new.service);
     }
-    match new.service.spec_version == service.spec_version {
-        true => new.service = revision::resumed(&new.service, context),
-        false => restart_dependents::restart_dependents(store, service, context, changes),
+    if new.service.spec_version == service.spec_version {
+        new.service = revision::resumed(&new.service, context);
+    } else {
+        restart_dependents::restart_dependents(store, service, context, changes);
     }
 
     new.put(store, context, changes);

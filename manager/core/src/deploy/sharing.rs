@@ -65,7 +65,7 @@ struct Writers<'a> {
 fn written(service: &ServiceSpec) -> Vec<(String, Writer<'_>)> {
     let mut all = Vec::new();
     for mount in mounts::of_task(service.task()).filter(|mount| !mount.read_only) {
-        let backing = mount.volume.as_ref().and_then(|own| volume::source(&own.options).ok());
+        let backing = mount.volume.as_ref().and_then(|driver| volume::source(&driver.options).ok());
         let is_data = mount.r#type() == MountType::Volume || mount.is_node_local();
         if is_data && !backing.as_ref().is_some_and(volume::Source::is_read_only) {
             let path = backing
@@ -155,15 +155,20 @@ fn check_data(
     writers: Writers<'_>,
 ) -> Result<Option<String>, DeployError> {
     let Writers { new, present } = writers;
-    let (own, mut others): (Vec<_>, Vec<_>) =
+    let (in_stack, mut others): (Vec<_>, Vec<_>) =
         present.into_iter().partition(|(owner, writer)| match owner {
             Some(owner) => owner.spec.name == stack.name,
             None => new.iter().any(|added| added.service.name == writer.service.name),
         });
 
     let is_path = name.starts_with('/');
-    // The stack whose data others share on purpose may be removed and deployed again.
-    if is_path || !own.is_empty() || stack.name.is_empty() || has_stack_prefix(&name, &stack.name) {
+    // Ignore the writers that share the data on purpose. Otherwise, the stack that owns it could
+    // not be removed and deployed again.
+    if is_path
+        || !in_stack.is_empty()
+        || stack.name.is_empty()
+        || has_stack_prefix(&name, &stack.name)
+    {
         others.retain(|(owner, writer)| {
             owner.is_some_and(|owner| !is_intended(&owner.spec, &name, *writer))
         });
@@ -181,11 +186,19 @@ fn check_data(
         let is_in_stack = owner.is_some_and(|owner| !owner.is_implicit());
         is_in_stack && (!is_path || new.iter().any(|added| added.duplicates(*other)))
     });
-    let remedy = match (own.is_empty(), is_declared(stack, &name)) {
-        (true, true) => return Err(DeployError::SharedVolume { name, services }),
-        (true, false) if is_accident => return Err(DeployError::SharedMount { name, services }),
-        (_, true) => "declare it \"external: true\" in all stacks but one",
-        (_, false) => "set \"x-shoal-replicas: shared\", or volume-replicas=shared in --mount",
+    let starts_writing = in_stack.is_empty();
+    let is_declared_volume = is_declared(stack, &name);
+    if starts_writing && is_declared_volume {
+        return Err(DeployError::SharedVolume { name, services });
+    }
+    if starts_writing && is_accident {
+        return Err(DeployError::SharedMount { name, services });
+    }
+
+    let remedy = if is_declared_volume {
+        "declare it \"external: true\" in all stacks but one"
+    } else {
+        "set \"x-shoal-replicas: shared\", or volume-replicas=shared in --mount"
     };
     Ok(Some(format!(
         "{} is also written by {}, which corrupts most databases; if that is intended, {remedy}",

@@ -60,7 +60,7 @@ pub fn deploy_stack(
     changes: &mut Changes,
 ) -> Result<DeploySummary, DeployError> {
     let overrides = normalize(store, &mut spec);
-    validate_spec(store, &mut spec, context.now)?;
+    validate_and_round_sizes(store, &mut spec, context.now)?;
     let spec = label::with_stack(spec);
 
     let current = store.stack_by_name(&spec.name).map(Arc::as_ref);
@@ -96,7 +96,11 @@ fn normalize(store: &Store, spec: &mut StackSpec) -> Vec<String> {
 }
 
 /// Checks the spec's settings, and rounds the sizes of its mirrors.
-fn validate_spec(store: &Store, spec: &mut StackSpec, now: SystemTime) -> Result<(), DeployError> {
+fn validate_and_round_sizes(
+    store: &Store,
+    spec: &mut StackSpec,
+    now: SystemTime,
+) -> Result<(), DeployError> {
     validate::stack(spec, now)?;
     backup::check_stack(store, spec, now)
         .map_err(|(name, error)| DeployError::Backup { name, error })?;

@@ -41,6 +41,7 @@ pub(super) fn invalid(object: &str, rule: impl Into<String>) -> SpecError {
     SpecError { object: object.to_owned(), rule: rule.into() }
 }
 
+/// Validates a stack's name, networks and services.
 pub(super) fn stack(spec: &StackSpec, now: SystemTime) -> Result<(), SpecError> {
     let object = format!("stack {:?}", spec.name);
     if !is_name(&spec.name) {
@@ -124,8 +125,8 @@ fn payload_keys(declared: &BTreeSet<(i32, &str)>, service: &ServiceSpec) -> Resu
 fn ports_of_services(spec: &StackSpec) -> Result<(), SpecError> {
     let mut published: Vec<(&str, &PortSpec)> = Vec::new();
     for service in spec.services.iter().filter_map(|declared| declared.spec.as_ref()) {
-        let fixed = service.ports.iter().filter(|port| port.published_port != 0);
-        for port in fixed.clone() {
+        let with_fixed_port = service.ports.iter().filter(|port| port.published_port != 0);
+        for port in with_fixed_port.clone() {
             let other = published.iter().find(|(_, other)| other.conflicts_with(port));
             if let Some((owner, other)) = other {
                 let number = port.published_port.max(other.published_port);
@@ -136,11 +137,12 @@ fn ports_of_services(spec: &StackSpec) -> Result<(), SpecError> {
                 return Err(invalid(&format!("service {}", service.name), rule));
             }
         }
-        published.extend(fixed.map(|port| (service.name.as_str(), port)));
+        published.extend(with_fixed_port.map(|port| (service.name.as_str(), port)));
     }
     Ok(())
 }
 
+/// Validates a service's spec, without regard to the cluster state.
 pub(super) fn service(spec: &ServiceSpec, now: SystemTime) -> Result<(), SpecError> {
     let object = format!("service {:?}", spec.name);
     if !is_name(&spec.name) {
@@ -185,7 +187,10 @@ pub(super) fn service(spec: &ServiceSpec, now: SystemTime) -> Result<(), SpecErr
 }
 
 /// Rejects an image update policy for a service whose updates cannot be revisions of a `stack`.
-pub(super) fn follower(stack: Option<&Stack>, spec: &ServiceSpec) -> Result<(), SpecError> {
+pub(super) fn image_update_policy(
+    stack: Option<&Stack>,
+    spec: &ServiceSpec,
+) -> Result<(), SpecError> {
     if spec.image_update.is_some() && stack.is_none_or(|stack| stack.revision == 0) {
         let rule = "image updates need a stack; deploy the service with \"ctl stack deploy\"";
         return Err(invalid(&format!("service {:?}", spec.name), rule));
@@ -266,8 +271,10 @@ fn namespaces(object: &str, container: &ContainerSpec) -> Result<(), SpecError> 
     ] {
         let is_shared =
             ["pid", "ipc"].contains(&name) && NamespaceMode::parse(mode).service().is_some();
-        let is_known = is_shared || ["", "private", "host"].contains(&mode.as_str());
-        if !is_known && (name, mode.as_str()) != ("ipc", "shareable") {
+        let is_shareable_ipc = name == "ipc" && mode.as_str() == "shareable";
+        let is_supported =
+            is_shared || is_shareable_ipc || ["", "private", "host"].contains(&mode.as_str());
+        if !is_supported {
             let rule = format!(
                 "{name} mode {mode:?} is not supported for services, whose tasks may run on any \
                  node; valid values: private, host or, for pid and ipc, service:NAME"
@@ -295,6 +302,7 @@ pub(super) fn completions(service: &str, completions: u64) -> Result<(), SpecErr
     replicas(service, completions)
 }
 
+/// Validates each port, and checks that none is published twice on the same host address.
 fn ports(object: &str, ports: &[PortSpec]) -> Result<(), SpecError> {
     let mut numbered = Vec::new();
     for port in ports {
@@ -305,6 +313,7 @@ fn ports(object: &str, ports: &[PortSpec]) -> Result<(), SpecError> {
         }
     }
 
+    // After sorting, a duplicate shows up between neighbors.
     numbered.sort_by_key(|(host_ip, port)| (*host_ip, port.protocol, port.published_port));
     for ((previous_ip, previous), (host_ip, port)) in numbered.iter().zip(numbered.iter().skip(1)) {
         if previous_ip == host_ip && previous.shares_number(port) {
@@ -382,13 +391,14 @@ fn payloads(object: &str, spec: &ServiceSpec) -> Result<(), SpecError> {
             return Err(invalid(object, rule));
         }
 
-        let target = match used.env.as_str() {
-            "" if used.target.is_empty() => format!("{kind} {name}"),
-            "" if kind == shoal_proto::v1::PayloadKind::Secret && !used.target.starts_with('/') => {
-                format!("/run/secrets/{}", used.target)
-            }
-            "" => used.target.clone(),
-            variable => format!("variable {variable}"),
+        let target = if !used.env.is_empty() {
+            format!("variable {}", used.env)
+        } else if used.target.is_empty() {
+            format!("{kind} {name}")
+        } else if kind == shoal_proto::v1::PayloadKind::Secret && !used.target.starts_with('/') {
+            format!("/run/secrets/{}", used.target)
+        } else {
+            used.target.clone()
         };
         if !seen.insert(target.clone()) {
             return Err(invalid(

@@ -58,7 +58,7 @@ pub fn check_writers(
             check.warnings.extend(check_single_service(store, &service, pending_stack.as_ref())?);
         }
         for mount in mounts::of_service(&service).filter(|mount| mount.is_node_local()) {
-            check.local_mount(&service, mount, context)?;
+            check.check_local_mount(&service, mount, context)?;
         }
     }
 
@@ -145,27 +145,27 @@ fn earlier_paths<'a>(
 
 impl Check<'_> {
     /// Checks a mount whose data is on one node.
-    fn local_mount(
+    fn check_local_mount(
         &mut self,
         service: &Service,
         mount: &Mount,
         context: &mut Context<'_>,
     ) -> Result<(), DeployError> {
         let Some(name) = mounts::source(service, mount, FIRST_SLOT) else { return Ok(()) };
-        self.project_path(service, mount, &name)?;
-        self.storage_change(service, mount);
+        self.check_project_path(service, mount, &name)?;
+        self.warn_of_storage_change(service, mount);
 
         let mut copies = self.store.copies(&name).peekable();
         let is_portable = copies.peek().is_some() && copies.all(|(_, copy)| copy.portable);
         if !mount.read_only && !is_portable {
-            let choice = self.choose(service, mount, &name, context)?;
-            self.start_first(service, &name, choice);
+            let choice = self.choose_replicas(service, mount, &name, context)?;
+            self.warn_of_start_first(service, &name, choice);
         }
         Ok(())
     }
 
     /// Determines and records how the service's replicas use a writable mount.
-    fn choose(
+    fn choose_replicas(
         &mut self,
         service: &Service,
         mount: &Mount,
@@ -180,9 +180,10 @@ impl Check<'_> {
         let replicas = concurrency(service);
         let is_path = mount.r#type() == MountType::Bind;
         let flag = if is_path { Unspecified } else { self.options.replicas };
+        let is_single_node = self.store.nodes().nth(1).is_none();
         let choice = match (mounts::replicas(self.store, service, mount), flag) {
             (choice, _) if replicas <= 1 => choice,
-            (Unspecified, Unspecified) if is_path || self.store.nodes().nth(1).is_none() => Shared,
+            (Unspecified, Unspecified) if is_path || is_single_node => Shared,
             (Unspecified, Unspecified) => {
                 return Err(DeployError::ReplicasUndecided {
                     service: service.spec.name.clone(),
@@ -191,11 +192,13 @@ impl Check<'_> {
                 });
             }
             (Unspecified, choice) | (choice, Unspecified) => choice,
+            // The mount's own setting overrides the flag. A recorded choice must agree with it.
             (choice, flag) if choice == flag || choice == mount.replicas() => choice,
             _ => return Err(DeployError::ReplicasDecided { volume: name.to_owned() }),
         };
 
-        if replicas > 1 && choice == Shared && mount.replicas() != Shared && flag != Shared {
+        let is_sharing_requested = mount.replicas() == Shared || flag == Shared;
+        if replicas > 1 && choice == Shared && !is_sharing_requested {
             self.shared.push(format!(
                 "{replicas} replicas of {} share {}",
                 service.spec.name,
@@ -226,7 +229,8 @@ impl Check<'_> {
         Ok(choice)
     }
 
-    fn start_first(&mut self, service: &Service, name: &str, choice: VolumeReplicas) {
+    /// Warns if the old and the new task of a slot would both write to the data during an update.
+    fn warn_of_start_first(&mut self, service: &Service, name: &str, choice: VolumeReplicas) {
         let mut configs = service.spec.update.iter().chain(&service.spec.rollback);
         let overlaps = configs.any(|config| config.order() == UpdateOrder::StartFirst)
             && !service.spec.task.as_ref().is_some_and(|task| task.fenced);
@@ -241,7 +245,7 @@ impl Check<'_> {
     }
 
     /// Warns if a volume replaces a project path on a node, or the reverse.
-    fn storage_change(&mut self, service: &Service, mount: &Mount) {
+    fn warn_of_storage_change(&mut self, service: &Service, mount: &Mount) {
         let Some(before) = self.store.service(service.id) else { return };
         let replaced = mounts::of_service(before).find(|old| {
             old.target == mount.target && old.r#type != mount.r#type && old.node_id != mount.node_id
@@ -258,7 +262,7 @@ impl Check<'_> {
 
     /// Checks that a project path is on the node where the service has used it before, and warns if
     /// it replaces another path on that node.
-    fn project_path(
+    fn check_project_path(
         &mut self,
         service: &Service,
         mount: &Mount,
@@ -293,20 +297,15 @@ impl Check<'_> {
         for old in remote {
             let path = old.name.clone();
             let node = old.node_name.clone();
-            match (mount.read_only, self.options.relocate_paths) {
-                (false, false) => {
-                    return Err(DeployError::DataOnOtherNode {
-                        service: service.clone(),
-                        path,
-                        node,
-                    });
+            if !mount.read_only {
+                if !self.options.relocate_paths {
+                    let service = service.clone();
+                    return Err(DeployError::DataOnOtherNode { service, path, node });
                 }
-                (false, true) => {
-                    self.warnings
-                        .push(format!("service {service} leaves its data in {path} on {node}"));
-                }
-                (true, _) => {}
+                self.warnings
+                    .push(format!("service {service} leaves its data in {path} on {node}"));
             }
+
             let record = self.records.entry(old.unique_name()).or_insert_with(|| (**old).clone());
             record.users.retain(|user| user.service != *service);
         }

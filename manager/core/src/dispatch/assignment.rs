@@ -99,7 +99,7 @@ impl Assignments {
     /// nodes must stop routing to them before this node is notified.
     #[must_use]
     pub fn newly_stopping(&self, old: &Self) -> BTreeSet<TaskId> {
-        let leaves = |(id, task): &(&TaskId, &Arc<Task>)| {
+        let is_newly_stopping = |(id, task): &(&TaskId, &Arc<Task>)| {
             let before = old.local.tasks.get(*id);
             before.is_some_and(|before| before.desired <= TaskState::Running)
                 && task.desired > TaskState::Running
@@ -107,7 +107,7 @@ impl Assignments {
                 && (!task.networks.is_empty()
                     || crate::rules::ingress::backends::shares_namespace(&task.spec))
         };
-        self.local.tasks.iter().filter(leaves).map(|(id, _)| *id).collect()
+        self.local.tasks.iter().filter(is_newly_stopping).map(|(id, _)| *id).collect()
     }
 
     /// Reverts `tasks` to their state in `old`, delaying their updates.
@@ -158,14 +158,14 @@ impl Assignments {
 
     /// Returns the catalog entries added or changed since `old`, and appends removals to `changes`.
     fn shared_since(&self, old: &Self, changes: &mut Vec<Change>) -> Vec<Bytes> {
-        let none = Entries::default();
-        let followed = self.topics.iter().enumerate().map(|(index, (topic, now))| {
-            (*topic, old.topic_entries(*topic, index).unwrap_or(&none), now)
+        let no_entries = Entries::default();
+        let subscribed = self.topics.iter().enumerate().map(|(index, (topic, now))| {
+            (*topic, old.topic_entries(*topic, index).unwrap_or(&no_entries), now)
         });
-        let left = old.topics.iter().enumerate().filter_map(|(index, (topic, before))| {
-            self.topic_entries(*topic, index).is_none().then_some((*topic, before, &none))
+        let unsubscribed = old.topics.iter().enumerate().filter_map(|(index, (topic, before))| {
+            self.topic_entries(*topic, index).is_none().then_some((*topic, before, &no_entries))
         });
-        let topics = followed.chain(left);
+        let topics = subscribed.chain(unsubscribed);
         // Most topics are unchanged.
         let topics = topics.filter(|(_, before, now)| !before.ptr_eq(now));
 
@@ -177,15 +177,17 @@ impl Assignments {
         changed.sort_by_key(|(key, _, _)| *key);
         changed.dedup_by_key(|(key, _, _)| *key);
 
-        let published = old.topic_entries(Topic::Published, 0).unwrap_or(&none);
+        let published = old.topic_entries(Topic::Published, 0).unwrap_or(&no_entries);
         let mut shared = Vec::new();
         for (key, topic, entry) in changed {
-            // The node may have the entry through another topic. Searching all of its networks for
-            // each new entry would cost more than to repeat the few that two networks share.
+            // Skip an entry that the node already has through another topic. For a new or changed
+            // entry, only `Topic::Published` is searched: searching all of the node's networks
+            // would cost more than resending the few entries that two networks share.
             let is_known = |now: &Entry| match entry {
                 Some(_) => matches!(topic, Topic::Network(_)) && published.get(key) == Some(now),
                 None => old.has(key, now),
             };
+            // An entry that has left one topic is removed only if no other topic has it.
             match entry.or_else(|| self.entry(key)) {
                 Some(entry) if is_known(entry) => {}
                 Some(entry) => shared.push(entry.0.clone()),
@@ -197,9 +199,9 @@ impl Assignments {
 
     /// Looks up the entries for `topic`, trying index `index` first.
     fn topic_entries(&self, topic: Topic, index: usize) -> Option<&Entries> {
-        let is_it = |(local, _): &&(Topic, Entries)| *local == topic;
-        let there = self.topics.get(index).filter(is_it);
-        there.or_else(|| self.topics.iter().find(is_it)).map(|(_, entries)| entries)
+        let is_topic = |(other, _): &&(Topic, Entries)| *other == topic;
+        let at_index = self.topics.get(index).filter(is_topic);
+        at_index.or_else(|| self.topics.iter().find(is_topic)).map(|(_, entries)| entries)
     }
 
     fn entry(&self, key: Key) -> Option<&Entry> {
@@ -259,6 +261,7 @@ impl LocalAssignments {
     }
 }
 
+/// Returns the change that removes the catalog entry `key` from a node.
 fn removal(key: Key) -> Option<Change> {
     Some(match key {
         Key::Node(id) => Change::RemovePeer(id.to_string()),

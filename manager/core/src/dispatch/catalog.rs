@@ -160,7 +160,7 @@ impl Catalog {
         for event in events {
             touched.insert(event.key());
             add_dependents(store, event, &mut touched);
-            update.observe_local(event);
+            update.mark_changed_nodes(event);
         }
         update.run(touched)
     }
@@ -258,8 +258,10 @@ impl<'a> Update<'a> {
 
     /// Rebuilds the entries for the `touched` objects and for the objects that depend on them.
     fn run(mut self, mut touched: BTreeSet<Key>) -> AffectedNodes {
+        // Starting or ceasing to limit the edge nodes can change any node's subscriptions.
         let is_limited = edge::is_limited(self.store);
-        if is_limited != self.catalog.edge_nodes.is_some() {
+        let was_limited = self.catalog.edge_nodes.is_some();
+        if is_limited != was_limited {
             self.catalog.edge_nodes = is_limited.then(OrdSet::new);
             self.catalog.node_versions =
                 NodeVersions { initial: self.store.version(), ..NodeVersions::default() };
@@ -269,14 +271,14 @@ impl<'a> Update<'a> {
 
         while let Some(key) = touched.pop_first() {
             match key {
-                Key::Node(id) => self.node(id),
-                Key::Cluster(_) => self.http_ingress(key, Topic::Peers),
-                Key::Certificate(_) => self.http_ingress(key, Topic::Published),
-                Key::Network(id) => self.network(id, &mut touched),
-                Key::Service(id) => self.service(id, &mut touched),
-                Key::Task(id) => self.task(id, &mut touched),
-                Key::Container(_) => self.container(key),
-                Key::Payload(id) => self.payload(id),
+                Key::Node(id) => self.update_node(id),
+                Key::Cluster(_) => self.update_http_ingress(key, Topic::Peers),
+                Key::Certificate(_) => self.update_http_ingress(key, Topic::Published),
+                Key::Network(id) => self.update_network(id, &mut touched),
+                Key::Service(id) => self.update_service(id, &mut touched),
+                Key::Task(id) => self.update_task(id, &mut touched),
+                Key::Container(_) => self.update_container(key),
+                Key::Payload(id) => self.update_payload(id),
                 _ => {}
             }
         }
@@ -312,7 +314,7 @@ impl<'a> Update<'a> {
 
     /// Marks the nodes whose tasks, payloads or volumes are changed by `event`. Plain status
     /// reports are not echoed back.
-    fn observe_local(&mut self, event: &Event) {
+    fn mark_changed_nodes(&mut self, event: &Event) {
         if let Event::Put { old: Some(Object::Service(old)), new: Object::Service(new) } = event
             && old.registry_auth != new.registry_auth
         {
@@ -351,12 +353,13 @@ impl<'a> Update<'a> {
         }
     }
 
-    fn node(&mut self, id: NodeId) {
+    /// Publishes the node as a peer once it has an address, and records whether it is an edge node.
+    fn update_node(&mut self, id: NodeId) {
         let is_edge = self.store.node(id).is_some_and(|node| edge::includes(self.store, node));
         if let Some(nodes) = &mut self.catalog.edge_nodes
             && nodes.contains(&id) != is_edge
         {
-            insert_if(is_edge, nodes, id);
+            set_membership(is_edge, nodes, id);
             self.mark_node_changed(id);
         }
         let node = self.store.node(id).filter(|node| !node.status.address.is_empty());
@@ -364,14 +367,18 @@ impl<'a> Update<'a> {
         self.publish(Key::Node(id), change, BTreeSet::from([Topic::Peers]).into());
     }
 
-    fn network(&mut self, id: NetworkId, touched: &mut BTreeSet<Key>) {
+    /// Publishes the network to its nodes, and to the edge nodes if it has a published service.
+    fn update_network(&mut self, id: NetworkId, touched: &mut BTreeSet<Key>) {
         let key = Key::Network(id);
         let is_published = self.catalog.published.contains_key(&id);
         let was_published = self.catalog.is_in_topic(key, Topic::Published);
         if was_published != is_published {
-            let on_it = self.catalog.topics.get(&Topic::Network(id));
+            // The topics of standalone containers follow those of their networks. Keys sort by
+            // kind, so the range starts at the network's first container.
+            let network_entries = self.catalog.topics.get(&Topic::Network(id));
             let first = Key::Container(ContainerId::from_bits(0));
-            touched.extend(on_it.into_iter().flat_map(|entries| entries.keys_from(first)));
+            touched
+                .extend(network_entries.into_iter().flat_map(|entries| entries.keys_from(first)));
         }
 
         // A node knows its local networks even while they have no containers.
@@ -384,7 +391,9 @@ impl<'a> Update<'a> {
         self.publish(key, change, topics(is_published, [id]).into());
     }
 
-    fn service(&mut self, id: ServiceId, touched: &mut BTreeSet<Key>) {
+    /// Publishes the service's frontend on its networks, and to the edge nodes if it has routing
+    /// mesh ports or HTTP routes.
+    fn update_service(&mut self, id: ServiceId, touched: &mut BTreeSet<Key>) {
         let key = Key::Service(id);
         let service = self.store.service(id);
         let is_published = service.is_some_and(|service| self.store.is_published(service));
@@ -397,6 +406,7 @@ impl<'a> Update<'a> {
 
         let topics = topics(is_published, attached.iter().copied());
         let before = self.catalog.entry_topics.get(&key).cloned().unwrap_or_default();
+        // The topics of the service's tasks and networks derive from those of the service.
         if topics != *before {
             touched.extend(self.store.service_tasks(id).map(|task| Key::Task(task.id)));
             let networks = before.union(&topics).filter_map(|topic| match topic {
@@ -405,7 +415,7 @@ impl<'a> Update<'a> {
             });
             for network in networks {
                 let services = self.catalog.published.entry(network).or_default();
-                insert_if(is_published && attached.contains(&network), services, id);
+                set_membership(is_published && attached.contains(&network), services, id);
                 if services.is_empty() {
                     self.catalog.published.remove(&network);
                 }
@@ -418,7 +428,8 @@ impl<'a> Update<'a> {
         self.publish(key, change, topics.into());
     }
 
-    fn task(&mut self, id: TaskId, touched: &mut BTreeSet<Key>) {
+    /// Publishes the task's endpoint under the topics of its service.
+    fn update_task(&mut self, id: TaskId, touched: &mut BTreeSet<Key>) {
         let key = Key::Task(id);
         let task = self.store.task(id).filter(|task| is_placed(task));
         let holder = task.and_then(|task| {
@@ -445,9 +456,10 @@ impl<'a> Update<'a> {
 
         let serving = self.catalog.serving.entry(service).or_default();
         let had_reachable = !serving.reachable.is_empty();
-        insert_if(is_reachable, &mut serving.reachable, id);
-        insert_if(is_lost, &mut serving.lost, id);
+        set_membership(is_reachable, &mut serving.reachable, id);
+        set_membership(is_lost, &mut serving.lost, id);
         let has_reachable = !serving.reachable.is_empty();
+        // Lost tasks receive connections only while the service has no reachable task.
         if had_reachable != has_reachable {
             touched.extend(serving.lost.iter().filter(|lost| **lost != id).copied().map(Key::Task));
         }
@@ -456,18 +468,22 @@ impl<'a> Update<'a> {
         }
 
         let is_last_resort = is_lost && !has_reachable;
-        let accepts = is_reachable || is_last_resort;
+        let accepts_connections = is_reachable || is_last_resort;
 
         let topics =
             self.catalog.entry_topics.get(&Key::Service(service)).cloned().unwrap_or_default();
         self.publish(
             key,
-            task.map(|task| Change::Endpoint(discovery::endpoint(self.store, task, accepts))),
+            task.map(|task| {
+                Change::Endpoint(discovery::endpoint(self.store, task, accepts_connections))
+            }),
             topics,
         );
     }
 
-    fn container(&mut self, key: Key) {
+    /// Publishes a standalone container on its networks, and to the edge nodes if one of these
+    /// networks has a published service.
+    fn update_container(&mut self, key: Key) {
         let container = match self.store.object(key) {
             Some(Object::Container(container)) => Some(container),
             _ => None,
@@ -491,7 +507,7 @@ impl<'a> Update<'a> {
 
     /// Publishes cluster-wide registry credentials. Other payloads only go to nodes whose tasks use
     /// them.
-    fn payload(&mut self, id: PayloadId) {
+    fn update_payload(&mut self, id: PayloadId) {
         let login = self.store.payload(id).filter(|payload| payload.kind() == PayloadKind::Login);
         let topics: BTreeSet<Topic> = login.map(|_| Topic::RegistryAuths).into_iter().collect();
         let change = login.map(|login| Change::Payload((&**login).into()));
@@ -499,7 +515,7 @@ impl<'a> Update<'a> {
     }
 
     /// Publishes the settings or a certificate of the HTTP ingress.
-    fn http_ingress(&mut self, key: Key, topic: Topic) {
+    fn update_http_ingress(&mut self, key: Key, topic: Topic) {
         let change = self.store.object(key).as_ref().and_then(discovery::http_ingress);
         let topics: BTreeSet<Topic> = change.iter().map(|_| topic).collect();
         self.publish(key, change, topics.into());
@@ -512,10 +528,10 @@ impl<'a> Update<'a> {
             return before;
         }
         if let Some(holder) = &before {
-            holder.networks.iter().for_each(|network| self.leave(holder.node, *network));
+            holder.networks.iter().for_each(|network| self.remove_holder_on(holder.node, *network));
         }
         if let Some(holder) = &holder {
-            holder.networks.iter().for_each(|network| self.enter(holder.node, *network));
+            holder.networks.iter().for_each(|network| self.add_holder_on(holder.node, *network));
         }
         match holder {
             Some(holder) => drop(self.catalog.holders.insert(key, holder)),
@@ -524,7 +540,8 @@ impl<'a> Update<'a> {
         before
     }
 
-    fn enter(&mut self, node: NodeId, network: NetworkId) {
+    /// Counts another holder of `node` on `network`. The first subscribes the node to the network.
+    fn add_holder_on(&mut self, node: NodeId, network: NetworkId) {
         let count = self.catalog.node_networks.entry(node).or_default().entry(network).or_default();
         *count += 1;
         if *count == 1 {
@@ -533,7 +550,8 @@ impl<'a> Update<'a> {
         }
     }
 
-    fn leave(&mut self, node: NodeId, network: NetworkId) {
+    /// Counts one holder less. The last unsubscribes `node` from `network`.
+    fn remove_holder_on(&mut self, node: NodeId, network: NetworkId) {
         let Some(node_networks) = self.catalog.node_networks.get_mut(&node) else { return };
         if let Some(count) = node_networks.get_mut(&network).filter(|count| **count > 1) {
             *count -= 1;
@@ -579,8 +597,9 @@ impl<'a> Update<'a> {
     }
 }
 
-fn insert_if<T: Ord + Clone>(is_in: bool, set: &mut OrdSet<T>, value: T) {
-    match is_in {
+/// Inserts `value` into `set` if `is_member`, and removes it otherwise.
+fn set_membership<T: Ord + Clone>(is_member: bool, set: &mut OrdSet<T>, value: T) {
+    match is_member {
         true => drop(set.insert(value)),
         false => drop(set.remove(&value)),
     }
@@ -612,13 +631,14 @@ fn moved_service(store: &Store, holder: &Holder) -> Option<Key> {
     (has_moved && store.is_published(service)).then_some(Key::Service(service.id))
 }
 
+/// Returns whether the event adds or deletes a node, marks it down or brings it back.
 fn liveness_changed(event: &Event) -> bool {
-    let silent = |object: Option<&Object>| match object {
+    let down_state = |object: Option<&Object>| match object {
         Some(Object::Node(node)) => Some(is_down(node)),
         _ => None,
     };
     match event {
-        Event::Put { old, new } => silent(old.as_ref()) != silent(Some(new)),
+        Event::Put { old, new } => down_state(old.as_ref()) != down_state(Some(new)),
         Event::Deleted(_) => true,
     }
 }

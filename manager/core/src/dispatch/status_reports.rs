@@ -66,7 +66,7 @@ impl<T> NodeQueue<T> {
     /// Returns the nodes that may write now, least recently served first.
     fn due(&self, now: Instant) -> Vec<NodeId> {
         let nodes = self.waiting.keys().map(|node| (self.limiter.available_at(node), *node));
-        let mut due: Vec<_> = nodes.filter(|(opens, _)| *opens <= now).collect();
+        let mut due: Vec<_> = nodes.filter(|(available_at, _)| *available_at <= now).collect();
         due.sort_unstable();
         due.into_iter().map(|(_, node)| node).collect()
     }
@@ -97,9 +97,9 @@ impl Reports {
             let reported =
                 status.and_then(|status| status_validation::sanitize_status(task, status, clock));
             let Some(reported) = reported else { continue };
-            let own = self.tasks.waiting.entry(node).or_default();
-            if own.get(&task.id).is_none_or(|known| is_update(known, &reported)) {
-                own.insert(task.id, reported);
+            let queued = self.tasks.waiting.entry(node).or_default();
+            if queued.get(&task.id).is_none_or(|known| is_update(known, &reported)) {
+                queued.insert(task.id, reported);
             }
         }
     }
@@ -134,8 +134,8 @@ impl Reports {
     /// Returns when the next batch may be ready, or `None` if the queue is empty.
     #[must_use]
     pub fn next_due(&self) -> Option<Instant> {
-        let turns = [self.tasks.next_due(), self.inventories.next_due()];
-        turns.into_iter().flatten().min()
+        let due_times = [self.tasks.next_due(), self.inventories.next_due()];
+        due_times.into_iter().flatten().min()
     }
 
     fn write_tasks(
@@ -146,7 +146,8 @@ impl Reports {
         now: Instant,
         batch: &mut Batch,
     ) {
-        let (count, bytes) = (batch.changes.len(), batch.bytes);
+        let len_before = batch.changes.len();
+        let bytes_before = batch.bytes;
         while batch.has_capacity()
             && let Some((id, status)) = tasks.pop_first()
         {
@@ -155,8 +156,12 @@ impl Reports {
                 batch.changes.push(Change::Report { task: id, status });
             }
         }
-        if batch.changes.len() > count {
-            self.tasks.limiter.spend(node, WRITE_COST + log_write_cost(batch.bytes - bytes), now);
+        if batch.changes.len() > len_before {
+            self.tasks.limiter.spend(
+                node,
+                WRITE_COST + log_write_cost(batch.bytes - bytes_before),
+                now,
+            );
         }
         if !tasks.is_empty() {
             self.tasks.waiting.insert(node, tasks);

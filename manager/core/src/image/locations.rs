@@ -90,12 +90,14 @@ pub struct SessionToken(u64);
 #[derive(Debug, Default)]
 pub struct ImageLocations {
     nodes: BTreeMap<NodeId, Member>,
+    /// The nodes that have each manifest or index.
     images: BTreeMap<ContentKey, BTreeSet<NodeId>>,
+    /// The download queue of each blob, by position.
     queues: BTreeMap<ContentKey, BTreeMap<u64, QueueEntry>>,
     /// Completed downloads as (time, blob, queue position), oldest first.
     done: VecDeque<(Instant, ContentKey, u64)>,
     /// Last number assigned to a session or queue entry. Numbers are never reused.
-    last: u64,
+    last_number: u64,
 }
 
 #[derive(Debug)]
@@ -123,8 +125,8 @@ impl ImageLocations {
     /// Registers a new session for `node`, which is reachable at `address` (HOST:PORT).
     pub fn begin_session(&mut self, node: NodeId, address: &str) -> SessionToken {
         self.remove_node(node);
-        self.last += 1;
-        let session = SessionToken(self.last);
+        self.last_number += 1;
+        let session = SessionToken(self.last_number);
         let host = address.parse::<SocketAddr>().ok().map(|address| address.ip().to_canonical());
         let member = Member {
             session,
@@ -207,16 +209,17 @@ impl ImageLocations {
 
         let host = self.nodes.get(&node).and_then(|member| member.host);
         let mut found: Vec<_> = self.candidates(query, position, random).into_iter().collect();
-        // Prefer an idle distant node to a busy nearby node.
-        let weigh = |(node, is_whole): &(NodeId, bool)| {
+        // Lower ranks come first, and `None` excludes a node. The load is compared first, in steps
+        // of `MAX_SOURCES` uploads, so an idle distant node beats a busy nearby node.
+        let rank = |(node, is_complete): &(NodeId, bool)| {
             let member = self.nodes.get(node).filter(|_| !query.avoid.contains(node))?;
             let is_far =
                 !member.host.zip(host).is_some_and(|(source, other)| is_near(source, other));
-            Some((member.active_uploads / MAX_SOURCES, is_far, !is_whole, member.active_uploads))
+            Some((member.active_uploads / MAX_SOURCES, is_far, !is_complete, member.active_uploads))
         };
-        found.retain(|found| found.0 != node && weigh(found).is_some());
+        found.retain(|candidate| candidate.0 != node && rank(candidate).is_some());
         // Break ties randomly.
-        found.sort_by_key(|found| (weigh(found), found.0.bits() ^ random));
+        found.sort_by_key(|candidate| (rank(candidate), candidate.0.bits() ^ random));
         found.truncate(MAX_SOURCES);
 
         let from: Vec<NodeId> = found.into_iter().map(|(node, _)| node).collect();
@@ -227,10 +230,10 @@ impl ImageLocations {
                 sources.push(Source { node: *node, address: member.address.clone() });
             }
         }
-        if let Some(own) =
+        if let Some(entry) =
             self.queues.get_mut(&query.blob).and_then(|queue| queue.get_mut(&position))
         {
-            own.from = from;
+            entry.from = from;
         }
         sources
     }
@@ -239,20 +242,21 @@ impl ImageLocations {
     /// whether the node has the complete blob.
     fn candidates(&self, query: &BlobQuery, position: u64, random: u128) -> BTreeMap<NodeId, bool> {
         let mut found = BTreeMap::new();
+        // Each sample starts at a random point and wraps around, which spreads the load.
         let begin = NodeId::from_bits(random);
         for image in [Some(query.blob), query.manifest].into_iter().flatten() {
             let Some(holders) = self.images.get(&image) else { continue };
-            let some = holders.range(begin..).chain(holders.range(..begin)).take(MAX_CANDIDATES);
-            found.extend(some.map(|node| (*node, true)));
+            let sample = holders.range(begin..).chain(holders.range(..begin)).take(MAX_CANDIDATES);
+            found.extend(sample.map(|node| (*node, true)));
         }
 
         let Some(queue) = self.queues.get(&query.blob) else { return found };
         let first = queue.first_key_value().map_or(position, |(first, _)| *first);
         let begin = first + u64::try_from(random % u128::from(position - first + 1)).unwrap_or(0);
-        let before = queue.range(begin..position).chain(queue.range(..begin)).take(MAX_CANDIDATES);
+        let ahead = queue.range(begin..position).chain(queue.range(..begin)).take(MAX_CANDIDATES);
         let behind =
             queue.range(position..).take(MAX_CANDIDATES).filter(|(_, other)| other.complete);
-        for (_, other) in before.chain(behind) {
+        for (_, other) in ahead.chain(behind) {
             *found.entry(other.node).or_default() |= other.complete;
         }
         found
@@ -262,9 +266,9 @@ impl ImageLocations {
     fn enqueue(&mut self, node: NodeId, blob: ContentKey) -> Option<u64> {
         let member = self.nodes.get(&node)?;
         if let Some(position) = member.positions.get(&blob).copied() {
-            let own = self.queues.get_mut(&blob).and_then(|queue| queue.get_mut(&position));
-            if let Some(own) = own.filter(|own| !own.complete) {
-                let from = std::mem::take(&mut own.from);
+            let entry = self.queues.get_mut(&blob).and_then(|queue| queue.get_mut(&position));
+            if let Some(entry) = entry.filter(|entry| !entry.complete) {
+                let from = std::mem::take(&mut entry.from);
                 self.release_sources(&from);
                 return Some(position);
             }
@@ -273,14 +277,16 @@ impl ImageLocations {
         } else if member.positions.len() >= MAX_BLOBS {
             let oldest = member.positions.iter().min_by_key(|(_, position)| **position);
             let oldest = oldest.map(|(blob, _)| *blob);
-            oldest.into_iter().for_each(|blob| self.cancel(node, blob));
+            if let Some(oldest) = oldest {
+                self.cancel(node, oldest);
+            }
         }
 
-        self.last += 1;
-        let position = QueueEntry { node, complete: false, from: Vec::new() };
-        self.queues.entry(blob).or_default().insert(self.last, position);
-        self.nodes.get_mut(&node)?.positions.insert(blob, self.last);
-        Some(self.last)
+        self.last_number += 1;
+        let entry = QueueEntry { node, complete: false, from: Vec::new() };
+        self.queues.entry(blob).or_default().insert(self.last_number, entry);
+        self.nodes.get_mut(&node)?.positions.insert(blob, self.last_number);
+        Some(self.last_number)
     }
 
     /// Records that a node finished or abandoned a blob download.
@@ -292,14 +298,15 @@ impl ImageLocations {
         let position =
             self.nodes.get(&node).and_then(|member| member.positions.get(&blob)).copied();
         let Some(position) = position else { return };
-        let own = self.queues.get_mut(&blob).and_then(|queue| queue.get_mut(&position));
-        let Some(own) = own.filter(|own| !own.complete) else { return };
-        own.complete = true;
-        let from = std::mem::take(&mut own.from);
+        let entry = self.queues.get_mut(&blob).and_then(|queue| queue.get_mut(&position));
+        let Some(entry) = entry.filter(|entry| !entry.complete) else { return };
+        entry.complete = true;
+        let from = std::mem::take(&mut entry.from);
         self.release_sources(&from);
         self.done.push_back((now, blob, position));
     }
 
+    /// Removes the node from the blob's queue.
     fn cancel(&mut self, node: NodeId, blob: ContentKey) {
         let member = self.nodes.get_mut(&node);
         if let Some(position) = member.and_then(|member| member.positions.remove(&blob)) {
@@ -310,12 +317,12 @@ impl ImageLocations {
     /// Removes a queue entry and returns its node.
     fn dequeue(&mut self, blob: ContentKey, position: u64) -> Option<NodeId> {
         let queue = self.queues.get_mut(&blob)?;
-        let own = queue.remove(&position)?;
+        let entry = queue.remove(&position)?;
         if queue.is_empty() {
             self.queues.remove(&blob);
         }
-        self.release_sources(&own.from);
-        Some(own.node)
+        self.release_sources(&entry.from);
+        Some(entry.node)
     }
 
     fn release_sources(&mut self, sources: &[NodeId]) {
@@ -326,6 +333,7 @@ impl ImageLocations {
         }
     }
 
+    /// Removes the downloads that completed [`BLOB_SOURCE_TTL`] ago from their queues.
     fn expire(&mut self, now: Instant) {
         while let Some((since, blob, position)) = self.done.front().copied()
             && since + BLOB_SOURCE_TTL <= now

@@ -70,7 +70,8 @@ pub fn reclaim(
         if old.status.state() != NodeState::Down && !old.description.volumes_outdated {
             return Err(ReclaimError::Running(spec.name));
         }
-        remove_entry(store, old, true, context, changes)?;
+        let force = true;
+        remove_entry(store, old, force, context, changes)?;
     }
 
     let mut new = node.clone();
@@ -118,9 +119,11 @@ fn find_former(store: &Store, node: &Node, text: &str) -> Result<(NodeId, NodeSp
         is_match && *id != node.id && !is_reclaimed()
     });
 
-    let matters = |id: NodeId| store.node(id).is_some() || store.node_volumes(id).next().is_some();
-    if found.keys().any(|id| matters(*id)) {
-        found.retain(|id, _| matters(*id));
+    // Among several matches, prefer those that are still nodes or still have volumes.
+    let has_node_or_volumes =
+        |id: NodeId| store.node(id).is_some() || store.node_volumes(id).next().is_some();
+    if found.keys().any(|id| has_node_or_volumes(*id)) {
+        found.retain(|id, _| has_node_or_volumes(*id));
     }
     if found.len() > 1 {
         return Err(ReclaimError::Ambiguous(found.keys().map(NodeId::to_string).collect()));
@@ -128,6 +131,7 @@ fn find_former(store: &Store, node: &Node, text: &str) -> Result<(NodeId, NodeSp
     found.pop_first().ok_or_else(|| ReclaimError::NotFound(text.to_owned()))
 }
 
+/// Moves the volume records of the node `former` to `node`, and reports whose data it lacks.
 fn transfer_volumes(
     store: &Store,
     former: NodeId,

@@ -95,8 +95,8 @@ pub fn registered(
         node.status.changed_at = Some(timestamp(now));
     }
 
-    // These describe the attachments of the previous boot. A resync that began from such a report
-    // would fail, and use up the copy's seal.
+    // The mirror reports describe the previous boot. A resync that began from such a report would
+    // fail, and use up the copy's seal.
     if has_rebooted {
         node.status.mirrors.clear();
     }
@@ -164,8 +164,9 @@ fn host_addresses(store: &Store, reported: &[String]) -> Vec<String> {
         all.filter(move |address| address.is_ipv6() == is_ipv6).take(MAX_HOST_ADDRESSES)
     };
 
-    let mut addresses: Vec<String> =
-        of_family(false).chain(of_family(true)).map(|address| address.to_string()).collect();
+    let ipv4 = of_family(false);
+    let ipv6 = of_family(true);
+    let mut addresses: Vec<String> = ipv4.chain(ipv6).map(|address| address.to_string()).collect();
     addresses.retain(|address| !floating_address::contains(store, address));
     addresses
 }
@@ -174,7 +175,7 @@ fn host_addresses(store: &Store, reported: &[String]) -> Vec<String> {
 #[must_use]
 pub fn marked_ready(node: &Node, now: SystemTime) -> Node {
     let mut node = node.clone();
-    // The outdated status may also have brought back the previous boot's announcement.
+    // The outdated status may also have restored a shutdown announcement of the previous boot.
     if node.is_shutting_down() {
         node.status.unschedulable_reason = None;
     }
@@ -221,8 +222,8 @@ fn has_fenced_tasks(store: &Store, id: NodeId) -> bool {
 #[must_use]
 pub fn marked_down(node: &Node, now: SystemTime) -> Node {
     let mut node = node.clone();
-    let stayed = node.status.changed_at.as_ref().map(|at| since(at, now));
-    let was_stable = stayed.is_some_and(|stayed| stayed >= FLAP_RESET_PERIOD);
+    let ready_for = node.status.changed_at.as_ref().map(|at| since(at, now));
+    let was_stable = ready_for.is_some_and(|ready_for| ready_for >= FLAP_RESET_PERIOD);
 
     node.status.set_state(NodeState::Down);
     if node.is_shutting_down() {

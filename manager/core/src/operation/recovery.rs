@@ -131,8 +131,11 @@ pub fn start(store: &Store, plan: ClusterRecovery, context: &Context<'_>, change
 /// Erases the addresses of an isolated cluster's former nodes, so that no part of the cluster can
 /// contact them. A node that reconnects after a resume reports its address again.
 fn disconnect_former_nodes(store: &Store, recovery: &ClusterRecovery, changes: &mut Changes) {
-    let former = recovery.nodes.iter().filter_map(|former| store.node(former.id.parse().ok()?));
-    for node in former.filter(|_| recovery.is_isolated()) {
+    if !recovery.is_isolated() {
+        return;
+    }
+
+    for node in recovery.nodes.iter().filter_map(|former| store.node(former.id.parse().ok()?)) {
         let mut status = node.status.clone();
         status.set_state(NodeState::Down);
         status.message = "has not connected since the cluster was restored".to_owned();

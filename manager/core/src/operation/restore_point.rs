@@ -177,6 +177,8 @@ impl RestorePoint {
         })
     }
 
+    /// Adds a volume of the backup, unless it has never been backed up. Its snapshot is set only if
+    /// the backup guarantees that it is consistent and restorable.
     fn add_volume(&mut self, current: &Store, entry: &BackupRunVolume) -> Result<(), PointError> {
         let record = entry.volume_id.parse().ok().and_then(|id| self.store.volume(id));
         let record =
@@ -184,20 +186,20 @@ impl RestorePoint {
         let Some(volume) = record.map(|volume| &**volume) else { return Ok(()) };
 
         let mut policy = policy::for_restore(&self.store, &volume.name, Some(volume), None)?;
-        if let Some(own) =
+        if let Some(archived) =
             policy.repository.as_mut().filter(|repository| !repository.key_name.is_empty())
-            && let Some(moved) = policy::keyed_repository(current, &own.key_name)
+            && let Some(moved) = policy::keyed_repository(current, &archived.key_name)
         {
             // The repositories may have been copied to another location since the backup.
-            *own = moved;
+            *archived = moved;
         }
 
         // A load command may have been added or corrected since, when a restore needed it.
         let declared = policy::declared_for(current, volume).map(|(_, declared)| declared);
-        if let Some(now) = declared
-            .filter(|now| now.load.is_some() && (policy.load.is_none() || now.dump == policy.dump))
-        {
-            policy.load.clone_from(&now.load);
+        if let Some(declared) = declared.filter(|declared| {
+            declared.load.is_some() && (policy.load.is_none() || declared.dump == policy.dump)
+        }) {
+            policy.load.clone_from(&declared.load);
         }
 
         // Without a load command, only the repository tells whether the snapshot is restorable.
@@ -234,6 +236,7 @@ impl RestorePoint {
         let is_of_run =
             |snapshot: &VolumeSnapshot| !run_id.is_empty() && snapshot.run_id.starts_with(run_id);
         let is_selected_by_id = self.backup.is_none() && !id.is_empty();
+        // Either only the snapshots of the selected run qualify, or else all those up to `limit`.
         let is_exact = is_selected_by_id || snapshots.iter().any(is_of_run);
         let selected = self.backup.as_ref().filter(|_| !id.is_empty());
         let limit = at.or(selected.and_then(|backup| backup.created_at));
@@ -262,7 +265,8 @@ impl RestorePoint {
             let time = describe_time(chosen.created_at);
             self.warnings.push(format!("{volume} has its own snapshot, taken at {time}"));
         }
-        self.warnings.extend(chosen.inconsistent.then(|| inconsistent(volume, chosen, &snapshots)));
+        self.warnings
+            .extend(chosen.inconsistent.then(|| inconsistency_warning(volume, chosen, &snapshots)));
 
         if !chosen.dump {
             point.job.policy.get_or_insert_default().dump = None;
@@ -303,17 +307,21 @@ fn add_missing_tags(store: &Store, volume: &Volume, snapshots: &mut [VolumeSnaps
     for run in store.backup_runs().map(|record| &record.run) {
         if let Some(entry) = run.volumes.iter().find(|entry| entry.volume_id == id)
             && let Some(result) = &entry.result
-            && let Some(own) =
+            && let Some(untagged) =
                 snapshots.iter_mut().find(|snapshot| snapshot.is_untagged(&result.snapshot_id))
         {
-            own.run_id.clone_from(&run.id);
-            own.inconsistent = !result.inconsistency.is_empty();
+            untagged.run_id.clone_from(&run.id);
+            untagged.inconsistent = !result.inconsistency.is_empty();
         }
     }
 }
 
 /// Warns of the inconsistent snapshot `chosen`, and names the last consistent snapshot before it.
-fn inconsistent(volume: &Volume, chosen: &VolumeSnapshot, all: &[VolumeSnapshot]) -> String {
+fn inconsistency_warning(
+    volume: &Volume,
+    chosen: &VolumeSnapshot,
+    all: &[VolumeSnapshot],
+) -> String {
     let earlier = all.iter().take_while(|snapshot| snapshot.id != chosen.id);
     let last = earlier
         .filter(|snapshot| !snapshot.inconsistent && snapshot.instance == chosen.instance)

@@ -130,8 +130,9 @@ pub fn create(
     };
 
     let names = CloneNames { original: &original.revision.snapshot.name, clone: &request.name };
+    let prune = false;
     let mut deployed =
-        deploy_stack(store, spec::renamed(&original, names)?, false, context, changes)?;
+        deploy_stack(store, spec::renamed(&original, names)?, prune, context, changes)?;
     for old in original.services() {
         deployed.warnings.extend(finish_service(&original, old, request, names, context, changes));
     }

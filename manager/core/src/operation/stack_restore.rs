@@ -82,6 +82,8 @@ pub fn reconcile(store: &Store, context: &mut Context<'_>) -> Changes {
     changes
 }
 
+/// Returns the changes for a restore's next step: stopping the stack once the downloads are
+/// complete, and committing once its tasks have stopped.
 fn advance(
     store: &Store,
     restore: &Restore,
@@ -97,7 +99,7 @@ fn advance(
 
     let name = &restore.status.stack;
     if restore.status.state() == StackRestoreState::Downloading {
-        // Stop nothing for a revision that can no longer be deployed.
+        // A dry run, so that nothing is stopped for a revision that can no longer be deployed.
         commit::deploy(store, &restore.status, plan, context)?;
         let mut next = restore.clone();
         next.status.set_state(StackRestoreState::Stopping);
@@ -128,22 +130,21 @@ fn check_undisturbed(
     if plan.epoch != epoch(store) {
         return Err(OperationError::ClusterRestored.into());
     }
-    if !status
+    let has_all_operations = status
         .volumes
         .iter()
-        .all(|volume| batch.operations().any(|operation| operation.id == volume.operation_id))
-    {
+        .all(|volume| batch.operations().any(|operation| operation.id == volume.operation_id));
+    if !has_all_operations {
         return Err(OperationError::Canceled.into());
     }
 
     let is_started = status.state() == StackRestoreState::Stopping
         && services(store, &status.stack).any(|service| service.run.state() != RunState::Stopped);
-    match is_started
-        || version(store, &status.stack) != (plan.stack_id.clone(), plan.stack_revision)
-    {
-        true => Err(RestoreError::Superseded),
-        false => Ok(()),
+    let has_changed = version(store, &status.stack) != (plan.stack_id.clone(), plan.stack_revision);
+    if is_started || has_changed {
+        return Err(RestoreError::Superseded);
     }
+    Ok(())
 }
 
 /// Returns the changes that discard the downloaded data and start what the restore has stopped.

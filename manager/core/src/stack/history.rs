@@ -76,12 +76,18 @@ pub fn record(
     let is_changed = !diff::is_empty(&before, &after);
     let is_undoable = is_changed && !before.services.is_empty();
     let is_incomplete = old.is_some_and(|old| is_incomplete(store, old));
-    let verdict =
-        cause.after_failure.then_some(FAILED_ORIGIN).or(is_incomplete.then_some(INCOMPLETE_ORIGIN));
+    // The new origin of the latest revision, if that revision did not succeed.
+    let verdict = if cause.after_failure {
+        Some(FAILED_ORIGIN)
+    } else {
+        is_incomplete.then_some(INCOMPLETE_ORIGIN)
+    };
 
-    // Without this revision, undoing the deploy would also undo earlier updates of single services.
     let mut number = old.map_or(0, |old| old.revision);
     let mut added = Vec::new();
+
+    // Save the updates of single services since the latest revision as a revision of their own.
+    // Otherwise, undoing the deploy would also undo them.
     if let Some(old) = old.filter(|_| is_undoable)
         && has_unrecorded_changes(last, &before, &after)
     {
@@ -92,10 +98,13 @@ pub fn record(
         added.push(revision(old, number, recorded, &before, cause));
     }
 
-    let undo = match is_incomplete {
-        _ if !is_undoable => None,
-        true => completed(store, stack).nth(1).map(|revision| revision.id.number),
-        false => Some(number),
+    let undo = if !is_undoable {
+        None
+    } else if is_incomplete {
+        // Skip the latest revision, which is not yet marked as incomplete in `store`.
+        completed(store, stack).nth(1).map(|revision| revision.id.number)
+    } else {
+        Some(number)
     };
 
     let repeated = last.filter(|last| {
@@ -301,6 +310,8 @@ pub(crate) fn applied(store: &Store, changes: &Changes) -> Result<Store, Conflic
     Ok(next)
 }
 
+/// Builds the revision `number` with the snapshot `after`. `before` serves only for its
+/// description.
 fn revision(
     stack: &Stack,
     number: u64,

@@ -18,6 +18,7 @@ const PROXY_VARIABLES: [&str; 3] =
     ["VIRTUAL_HOST=", "VIRTUAL_HOST_MULTIPORTS=", "LETSENCRYPT_HOST="];
 
 impl Overrides<'_> {
+    /// Applies the overrides to one service, and notes each of them.
     pub(super) fn service(&mut self, spec: &mut ServiceSpec, networks: &mut Vec<StackNetwork>) {
         let mut notes = self.unpublish(spec);
         if remove_proxy_settings(spec) {
@@ -45,12 +46,17 @@ impl Overrides<'_> {
 
     /// Points a reference to a service at the clone. Returns `false` for a service of a third stack.
     fn redirect(&self, service: &mut String, notes: &mut Vec<String>) -> bool {
-        let own = self.names.counterpart(service);
+        let Some(counterpart) = self.names.counterpart(service) else {
+            notes.push(format!("does not use service {service}"));
+            return false;
+        };
+
         let is_later_change = self.store.stack_by_name(self.names.clone).is_some();
-        if own.as_ref().is_none_or(|own| is_later_change && own != service) {
+        if is_later_change && counterpart != *service {
             notes.push(format!("does not use service {service}"));
         }
-        own.map(|own| *service = own).is_some()
+        *service = counterpart;
+        true
     }
 
     /// Returns whether a label of the service or its containers is set to the clone's name.
@@ -72,6 +78,7 @@ impl Overrides<'_> {
         notes.extend(removed.iter().map(|key| format!("does not use \"{key}\"")));
     }
 
+    /// Removes the ports and routes, except those that [`PUBLISH_LABEL`] keeps. Returns notes.
     fn unpublish(&self, spec: &mut ServiceSpec) -> Vec<String> {
         let store = self.store;
         let may_publish = self.has_label(spec, PUBLISH_LABEL);
@@ -97,6 +104,8 @@ impl Overrides<'_> {
         ports.chain(routes.map(|route| format!("does not serve {}", route.host))).collect()
     }
 
+    /// Points shared namespaces at the clone's services, and drops those of the host, of containers
+    /// and of third stacks.
     fn namespaces(
         &self,
         task: &mut TaskSpec,
@@ -160,6 +169,8 @@ impl Overrides<'_> {
         }
     }
 
+    /// Drops the priority, points affinities at the clone, and pins the service to its recorded
+    /// node.
     fn placement(&self, service: &str, task: &mut TaskSpec, notes: &mut Vec<String>) {
         if task.priority > 0 {
             notes.push(format!(
@@ -169,8 +180,8 @@ impl Overrides<'_> {
         }
 
         for affinity in task.placement.iter_mut().flat_map(|placement| &mut placement.affinities) {
-            if let Some(own) = self.names.counterpart(&affinity.service) {
-                affinity.service = own;
+            if let Some(counterpart) = self.names.counterpart(&affinity.service) {
+                affinity.service = counterpart;
             }
         }
 

@@ -41,15 +41,18 @@ fn has_sockets(mount: &Mount) -> bool {
     let path = Path::new(&mount.source);
     mount.docker_socket_role().is_some()
         || path.extension().is_some_and(|extension| extension == "sock" || extension == "socket")
-        || is_system_path(&mount.source) && SOCKET_DIRS.iter().any(|dir| path.starts_with(dir))
+        || (is_system_path(&mount.source) && SOCKET_DIRS.iter().any(|dir| path.starts_with(dir)))
 }
 
 /// Returns whether a volume's data is also reachable without the volume.
 fn has_outside_data(options: Option<&VolumeOptions>) -> bool {
-    options.is_some_and(|own| volume::source(&own.options).is_ok_and(|source| !source.is_private()))
+    options.is_some_and(|driver| {
+        volume::source(&driver.options).is_ok_and(|source| !source.is_private())
+    })
 }
 
 impl Overrides<'_> {
+    /// Overrides the bind mounts, then the volumes, and then points the mounts at those volumes.
     pub(super) fn storage(&mut self, stack: &mut StackSpec) {
         let mut used = Vec::new();
         for spec in stack.services.iter_mut().flat_map(|declared| &mut declared.spec) {
@@ -67,6 +70,7 @@ impl Overrides<'_> {
 
         // The declaration of a host path holds only its backup policy.
         stack.volumes.retain(|volume| !volume.name.starts_with('/'));
+        // Declare the mounted volumes that the stack does not declare yet.
         for (_, mount) in used.iter().filter(|(_, mount)| !mount.source.is_empty()) {
             if stack.volumes.iter().all(|volume| volume.name != mount.source) {
                 stack.volumes.push(StackVolume {
@@ -82,10 +86,10 @@ impl Overrides<'_> {
         for volume in &mut stack.volumes {
             let is_shared =
                 used.iter().any(|(_, mount)| mount.source == volume.name && mount.shared_storage);
-            let own = replaced
+            let replacement = replaced
                 .entry(volume.name.clone())
                 .or_insert_with(|| self.volume(volume, is_shared));
-            *volume = own.clone();
+            *volume = replacement.clone();
         }
 
         for (service, mount) in used {
@@ -101,16 +105,20 @@ impl Overrides<'_> {
         mount: &mut Mount,
         replaced: &BTreeMap<String, StackVolume>,
     ) {
-        let own = replaced.get(&mount.source);
-        if let Some(own) = own {
-            mount.source.clone_from(&own.name);
-            mount.external = own.external;
-            mount.volume =
-                mount.volume.take().or_else(|| own.options.clone()).filter(|_| !own.external);
+        let replacement = replaced.get(&mount.source);
+        if let Some(replacement) = replacement {
+            mount.source.clone_from(&replacement.name);
+            mount.external = replacement.external;
+            mount.volume = mount
+                .volume
+                .take()
+                .or_else(|| replacement.options.clone())
+                .filter(|_| !replacement.external);
         }
 
-        let is_foreign =
-            own.is_some_and(|own| own.external || has_outside_data(own.options.as_ref()));
+        let is_foreign = replacement.is_some_and(|replacement| {
+            replacement.external || has_outside_data(replacement.options.as_ref())
+        });
         if is_foreign || has_outside_data(mount.volume.as_ref()) {
             mount.no_copy = true;
             self.make_read_only(service, mount);
@@ -211,10 +219,14 @@ impl Overrides<'_> {
     fn make_read_only(&mut self, service: &str, mount: &mut Mount) {
         // A new label could lock the original out of its files.
         mount.relabel.clear();
-        if mount.recursive == "writable" {
-            (mount.read_only, mount.recursive) = (false, String::new());
+
+        let has_writable_submounts = mount.recursive == "writable";
+        if has_writable_submounts {
+            mount.recursive = String::new();
         }
-        if !std::mem::replace(&mut mount.read_only, true) {
+        let was_writable = !mount.read_only || has_writable_submounts;
+        mount.read_only = true;
+        if was_writable {
             self.note("service", service, format!("mounts {} read-only", describe(&mount.source)));
         }
         // As a user of the original's record, the clone would take part in its moves and backups.

@@ -182,6 +182,7 @@ impl StackPass<'_, '_, '_> {
         }
     }
 
+    /// Returns a copy of `service` with the run state `Started`.
     fn started(&self, service: &Service) -> Service {
         orchestrator::run_state::with_state(self.store, service, RunState::Started, self.context)
     }

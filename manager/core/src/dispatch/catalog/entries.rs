@@ -141,6 +141,7 @@ impl Entries {
         Box::new(changed.into_iter())
     }
 
+    /// Returns the entries that differ in `now`, by diffing the maps.
     fn compare<'a>(&'a self, now: &'a Self) -> impl Iterator<Item = (Key, Option<&'a Entry>)> + 'a {
         self.all.diff(&now.all).map(|difference| match difference {
             DiffItem::Add(key, entry) | DiffItem::Update { new: (key, entry), .. } => {

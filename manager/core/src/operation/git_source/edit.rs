@@ -60,9 +60,10 @@ pub fn set(
         None if request.spec.is_some() => blank(&request.stack, context),
         None => return Err(SourceError::Missing(request.stack.clone())),
     };
-    if request.expected_generation.is_some_and(|expected| expected != old.status.generation)
-        || needs_deploy_key(store, request, caller) != key.is_some()
-    {
+    let has_other_generation =
+        request.expected_generation.is_some_and(|expected| expected != old.status.generation);
+    // The caller has decided on an earlier state whether to generate a key.
+    if has_other_generation || needs_deploy_key(store, request, caller) != key.is_some() {
         return Err(SourceError::Stale(request.stack.clone()));
     }
     require_grants(store, &old, caller, "changing")?;
@@ -72,6 +73,7 @@ pub fn set(
     set_grants(store, &mut new, request, caller)?;
     set_secrets(&mut new, request, key)?;
 
+    // A new poll interval alone does not count as new settings.
     let spec = GitSourceSpec { poll_interval: old.spec.poll_interval, ..new.spec.clone() };
     let has_new_settings = (&spec, &new.secrets) != (&old.spec, &old.secrets);
     let has_new_grants = new.status.grants != old.status.grants;
@@ -107,6 +109,8 @@ fn blank(stack: &str, context: &mut Context<'_>) -> GitSource {
     }
 }
 
+/// Replaces the spec. Fails if the stored token would go to a destination that the caller may not
+/// choose. A caller who changes the URL becomes the source's owner.
 fn set_spec(
     source: &mut GitSource,
     request: &SetGitSourceRequest,
@@ -121,6 +125,7 @@ fn set_spec(
 
     if !source.secrets.token.is_empty() && request.token.is_none() {
         let is_safe = match caller.access {
+            // A deployer must keep the URL and the CA, and an admin only the server.
             Some(_) => (&old.url, &old.ca_pem) == (&new.url, &new.ca_pem),
             None => old.url.parse::<GitUrl>()?.has_same_server(&new.url.parse()?),
         };
@@ -136,6 +141,8 @@ fn set_spec(
     Ok(())
 }
 
+/// Adds and removes grants, which only admins may do. New grants are refused if deployers who could
+/// gain access by them may have edited the source, unless the request trusts those edits.
 fn set_grants(
     store: &Store,
     source: &mut GitSource,

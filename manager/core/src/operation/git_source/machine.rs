@@ -107,7 +107,8 @@ pub fn record_poll(
             status.unreachable_since = None;
         }
         Err(error) => {
-            // Errors often contain a duration, a port or a request ID.
+            // Ignore digits when comparing, because errors often contain a duration, a port or a
+            // request ID. Each poll would otherwise write to the store.
             let wording = |text: &str| text.replace(|c: char| c.is_ascii_hexdigit(), "");
             let error = printable(&error.to_string());
             if is_first || wording(&error) != wording(&status.poll_error) {
@@ -130,11 +131,13 @@ pub fn advance(store: &Store, source: &mut GitSource, job: Job<'_>, context: &Co
         Building => supervise(store, source, job, context),
         Deploying => {
             let rollout = stack.and_then(|stack| Some((stack, stack.rollout.as_ref()?)));
-            if rollout.is_some_and(|(stack, rollout)| {
+            let is_rolling_out = rollout.is_some_and(|(stack, rollout)| {
                 rollout.is_active() && awaits(source, stack, rollout)
-            }) {
+            });
+            if is_rolling_out {
                 return false;
             }
+            // The awaited rollout was replaced or removed before it recorded a result.
             enter(source, Canceled, context);
         }
         _ => {}
@@ -205,6 +208,7 @@ fn has_expired_owner(store: &Store, source: &GitSource, now: SystemTime) -> bool
 fn supervise(store: &Store, source: &mut GitSource, job: Job<'_>, context: &Context<'_>) {
     if obstacle(store, &source.status.stack).is_some() {
         let sync = enter(source, Pending, context);
+        // Waiting for the stack does not count as an attempt.
         sync.attempts = sync.attempts.saturating_sub(1);
         return;
     }

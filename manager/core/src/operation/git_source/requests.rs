@@ -39,7 +39,7 @@ pub(super) fn next_generation(
     validate::choices(&source.choices)
 }
 
-/// Ends a suspension. The caller then answers for a URL that a deployer has set.
+/// Ends a suspension. The caller becomes responsible for a URL that a deployer has set.
 pub(super) fn resume(
     store: &Store,
     source: &mut GitSource,
@@ -55,7 +55,8 @@ pub(super) fn resume(
     Ok(())
 }
 
-/// Makes the caller the user who answers for the URL. The settings of an earlier deployer remain.
+/// Makes the caller responsible for the URL. An earlier deployer is listed as an editor, because
+/// that deployer's settings remain.
 pub(super) fn set_owner_name(source: &mut GitSource, caller: Caller<'_>) {
     let earlier = std::mem::replace(&mut source.status.configured_by, caller.name.to_owned());
     if source.owner.is_some() && earlier != caller.name {

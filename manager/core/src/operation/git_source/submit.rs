@@ -109,6 +109,7 @@ pub fn await_approval(
     let after = history::applied(store, deploy)?;
     let found = consequences::of_deploy([store, &after], &source, request, summary, images);
     let sync = source.status.sync.clone().unwrap_or_default();
+    // An approval covers only the consequences that the reviewer has seen.
     let is_accepted = match sync.reviewed_by.is_empty() {
         true => found.is_empty() && !source.spec.require_approval,
         false => found.iter().all(|consequence| sync.consequences.contains(consequence)),
@@ -175,6 +176,7 @@ pub fn record(
         return Ok(());
     }
 
+    // The state may have changed since the sync was reviewed, so review it again.
     if await_approval(store, request, summary, None, context, changes)?.is_some() {
         return Err(SourceError::Stale(name.to_owned()));
     }

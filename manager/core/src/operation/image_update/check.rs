@@ -84,6 +84,7 @@ impl Check {
         let seen = services().map(|service| service.image_update.digest.as_str());
         let rejected = services().filter_map(|service| service.image_update.rejected.last());
         let others = distinct(seen.chain(rejected.map(|rejection| rejection.digest.as_str())));
+        // A digest counts as vetted only if every service runs it or has already seen it.
         let mut vetted = [running.as_slice(), others.as_slice()].concat();
         vetted.retain(|known| {
             services().all(|service| {
@@ -165,6 +166,7 @@ fn is_silenced(store: &Store, stack: &Stack, service: &Service, now: SystemTime)
     silence::applies(store, &stack.spec.name, &service.spec.name, AlertCondition::Unspecified, now)
 }
 
+/// Returns a copy of the service whose image update status reflects `outcome`.
 fn with_outcome(old: &Service, outcome: &CheckOutcome, now: SystemTime) -> Service {
     let mut new = old.clone();
     let status = &mut *new.image_update;
@@ -179,7 +181,9 @@ fn with_outcome(old: &Service, outcome: &CheckOutcome, now: SystemTime) -> Servi
 
     status.error.clear();
     if found.digest == running {
-        (status.digest, status.same_as, status.hazard) = Default::default();
+        status.digest.clear();
+        status.same_as.clear();
+        status.hazard.clear();
     } else if found.digest != status.digest {
         status.hazard = found.hazards.get(running).map(|text| one_line(text)).unwrap_or_default();
         let rejected = old.image_update.rejected.iter().map(|rejection| rejection.digest.as_str());

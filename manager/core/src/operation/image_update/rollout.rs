@@ -83,6 +83,7 @@ pub fn apply(
         Rejected => request.retry,
         state => state == Available,
     });
+    // Fails if the update must wait.
     hold::requested(store, stack, &group)?;
     Ok(Some(start(store, stack, &group, author, context, changes)?))
 }
@@ -105,7 +106,7 @@ pub(super) fn start(
     let cause = Cause { origin: ORIGIN, author, source: None, after_failure: false };
     let previous = record(store, stack, cause, context, changes)?;
 
-    let services = awaited(&updated, changes);
+    let services = awaited_services(&updated, changes);
     if let Some(stack) = changes.stack_mut() {
         stack.rollout = Some(StackRollout {
             number: stack.rollout.as_ref().map_or(0, |last| last.number) + 1,
@@ -114,7 +115,7 @@ pub(super) fn start(
             previous_revision: previous.unwrap_or(0),
             changed: true,
             author: author.cloned(),
-            options: Some(options(store, &updated)),
+            options: Some(rollout_options(store, &updated)),
             services,
             started_at: Some(context.stamp()),
             images,
@@ -168,15 +169,18 @@ pub(crate) fn undo(
         if new.spec_version != old.spec_version {
             mark_rollback(stack, new, context);
         }
-        // The rejection raises the alert.
+        // The rejected image raises the alert, so the service must not raise another.
         new.update.after_failure = false;
 
         let digest = change.image.rsplit('@').next().unwrap_or_default();
-        let is_manual = image_policy::rejection(old, digest)
+        let was_rolled_back_by_user = image_policy::rejection(old, digest)
             .is_some_and(|rejection| rejection.reason() == ImageRejection::RolledBack);
-        if is_interrupted && !is_manual {
+        if was_rolled_back_by_user {
+            continue;
+        }
+        if is_interrupted {
             new.image_update.rejected.retain(|rejection| rejection.digest != digest);
-        } else if !is_manual {
+        } else {
             image_policy::reject(new, digest, reason, &detail, context);
         }
     }
@@ -186,7 +190,7 @@ pub(crate) fn undo(
     let cause = Cause { origin: &origin, author, source: None, after_failure: true };
     record(store, stack, cause, context, &mut changes)?;
 
-    let services = awaited(&updated, &mut changes);
+    let services = awaited_services(&updated, &mut changes);
     if let Some(stack) = changes.stack_mut() {
         let state = StackRolloutState::RollingBack.into();
         let started_at = Some(context.stamp());
@@ -291,6 +295,7 @@ fn inherit_limit(store: &Store, old: &Service, new: &mut Service) {
         used.extend(container.mounts.iter().map(|mount| &mount.source).chain([&container.image]));
     }
 
+    // Drop the limits of images that no revision or task uses anymore.
     new.image_limits.retain(|limit| used.contains(&limit.image));
     let image = new.image().to_owned();
     new.image_limits.push(ImageLimit { image, ..inherited.clone() });
@@ -312,7 +317,9 @@ fn record(
     Ok(previous)
 }
 
-fn awaited(names: &[String], changes: &mut Changes) -> Vec<RolloutService> {
+/// Returns the pending versions of the services `names` that the rollout waits for. Stopped
+/// services are left out.
+fn awaited_services(names: &[String], changes: &mut Changes) -> Vec<RolloutService> {
     let services = names.iter().filter_map(|name| {
         let service = changes.service_mut(name).filter(|service| !service.is_stopped())?;
         Some(RolloutService {
@@ -325,7 +332,8 @@ fn awaited(names: &[String], changes: &mut Changes) -> Vec<RolloutService> {
     services.collect()
 }
 
-fn options(store: &Store, names: &[String]) -> RolloutOptions {
+/// Derives the monitor period and the timeout from the update settings of the services `names`.
+fn rollout_options(store: &Store, names: &[String]) -> RolloutOptions {
     let length = |duration: Option<_>| duration.as_ref().map(std_duration);
     let mut monitor = None;
     let mut timeout = BASE_TIMEOUT;

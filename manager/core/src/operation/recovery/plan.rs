@@ -61,7 +61,7 @@ pub fn plan(
     running: &BTreeSet<String>,
 ) -> Result<Option<ClusterRecovery>, RecoveryError> {
     let old = store.recovery().ok_or(RecoveryError::NotRestored)?;
-    check(store, old, request, running)?;
+    check_request(store, old, request, running)?;
 
     let mut new = ClusterRecovery { mode: request.mode, ..old.clone() };
     if old.mode == new.mode {
@@ -78,6 +78,7 @@ pub fn plan(
         let is_running_worker = running.contains(&former.id) && !former.manager;
         let is_kept =
             is_running_worker || request.keep_nodes.iter().any(|text| is_named(former, text));
+        // A node that stays in the cluster has no successor.
         former.successor_id = match is_kept {
             true => String::new(),
             false => {
@@ -112,16 +113,17 @@ fn is_named(former: &FormerNode, text: &str) -> bool {
     former.name == text || former.id == text
 }
 
-fn check(
+/// Checks that the cluster may go from the mode of `old` to the requested mode.
+fn check_request(
     store: &Store,
     old: &ClusterRecovery,
     request: &StartRecoveryRequest,
     running: &BTreeSet<String>,
 ) -> Result<(), RecoveryError> {
-    let keeps = request.keep_drill_data || !request.keep_nodes.is_empty();
+    let keeps_data_or_nodes = request.keep_drill_data || !request.keep_nodes.is_empty();
     match (old.mode(), request.mode()) {
         (_, Mode::Unspecified | Mode::Held | Mode::Unconfirmed) => return Err(RecoveryError::Mode),
-        (_, Mode::Drill) if keeps => return Err(RecoveryError::Mode),
+        (_, Mode::Drill) if keeps_data_or_nodes => return Err(RecoveryError::Mode),
         (from, to) if from == to => return Ok(()),
         (Mode::Resume, _) => return Err(RecoveryError::Resumed),
         _ if old.is_starting() => return Err(RecoveryError::Busy),
@@ -172,12 +174,12 @@ fn choose_successor<'a>(
     recovery: &ClusterRecovery,
     former: &FormerNode,
 ) -> Option<&'a Node> {
-    let own = store.nodes().map(|node| &**node).filter(|node| {
+    let new_nodes = store.nodes().map(|node| &**node).filter(|node| {
         node.is_connected()
             && node.spec.availability() == NodeAvailability::Active
             && recovery.node(&node.id.to_string()).is_none()
     });
-    own.min_by_key(|node| (joined_as(node) != former.name, node.meta.created_version))
+    new_nodes.min_by_key(|node| (joined_as(node) != former.name, node.meta.created_version))
 }
 
 /// Decides where a volume gets its data when the cluster leaves the mode `from`.
@@ -189,7 +191,8 @@ fn decide(
 ) -> Result<(State, &'static str), RecoveryError> {
     let Some(volume) = record(store, entry) else { return Ok((State::Unspecified, "")) };
     let is_resume = plan.mode() == Mode::Resume;
-    let is_here = volume.node.and_then(|id| store.node(id)).is_some_and(|node| node.is_connected());
+    let is_on_connected_node =
+        volume.node.and_then(|id| store.node(id)).is_some_and(|node| node.is_connected());
 
     if keep_drill_data
         && volume.may_be_shared()
@@ -201,10 +204,10 @@ fn decide(
     if is_resume && volume.storage.shared {
         return Ok((State::Unspecified, "left as it is on its shared storage"));
     }
-    if keep_drill_data && is_here && !volume.may_be_shared() {
+    if keep_drill_data && is_on_connected_node && !volume.may_be_shared() {
         return Ok((State::Unspecified, "keeps the data of the drill"));
     }
-    if is_resume && from == Mode::Held && is_here {
+    if is_resume && from == Mode::Held && is_on_connected_node {
         return Ok((State::Unspecified, "already recovered"));
     }
 

@@ -110,7 +110,8 @@ pub fn choose_snapshot(
 
     let inconsistency = describe_inconsistency(recovery, entry, usable, chosen);
     let omission = describe_omission(recovery, omitted);
-    let is_excluded = policy::declared_for(store, volume).is_some_and(|(_, declared)| declared.disabled);
+    let is_excluded =
+        policy::declared_for(store, volume).is_some_and(|(_, declared)| declared.disabled);
     let mut users = volume.services().filter_map(|name| store.service_by_name(name));
     let is_needed = users.any(|service| !super::is_cloned(store, service));
     let is_drill = recovery.mode() == RecoveryMode::Drill;
@@ -251,18 +252,20 @@ pub(super) fn revert(
     for entry in recovery.volumes.iter().filter(|entry| entry.state() != State::Unspecified) {
         let Some(old) = record(store, entry) else { continue };
         // An operation ends by itself when its node is down or it is from an earlier epoch.
-        let without_operation = old.clone_without_operation(store);
-        let Ok(mut new) = without_operation else { return false };
+        let Ok(mut new) = old.clone_without_operation(store) else { return false };
 
-        let keeps_volume = |node: &&Arc<Node>| old.per_node || (old.is_path() && node.is_connected());
+        let keeps_volume =
+            |node: &&Arc<Node>| old.per_node || (old.is_path() && node.is_connected());
         match (entry.state(), replacement_of_former_node(store, recovery, entry, old)) {
             (State::Empty, _) if old.is_unwritten() || old.storage.backup_only => continue,
-            (State::Empty, _) => match old.node.and_then(|id| store.node(id)).filter(keeps_volume) {
-                Some(node) => {
-                    new.relocate(node, old.next_copy_id(node, context), VolumeState::Reset)
+            (State::Empty, _) => {
+                match old.node.and_then(|id| store.node(id)).filter(keeps_volume) {
+                    Some(node) => {
+                        new.relocate(node, old.next_copy_id(node, context), VolumeState::Reset)
+                    }
+                    None => new.detach(VolumeState::Reset, context),
                 }
-                None => new.detach(VolumeState::Reset, context),
-            },
+            }
             (State::Kept, Some(node)) => {
                 new = original(recovery, entry, &new);
                 new.node = Some(node.id);
@@ -326,7 +329,8 @@ pub(super) fn restore(
     let awaits_file_restores = with_state(State::Pending)
         .chain(with_state(State::Restoring))
         .any(|(_, entry)| !loads_dump(entry));
-    let mut due = with_state(State::Pending).filter(|(_, entry)| !awaits_file_restores || !loads_dump(entry));
+    let mut due =
+        with_state(State::Pending).filter(|(_, entry)| !awaits_file_restores || !loads_dump(entry));
     // Records of the same name compete for one place on their successor.
     let next = due.find(|(_, entry)| {
         running < MAX_RESTORES

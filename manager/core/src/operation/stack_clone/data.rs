@@ -30,17 +30,20 @@ impl Original<'_> {
             (record.name == name || record.source == mount.source)
                 && record.services().any(|user| user == service.spec.name)
         });
-        // A service that has not run yet, such as a cron job, is not a user.
+        // A service that has not run yet, such as a cron job, is not a user, so look up by name.
         let unused = match self.store.host(&mount.node_id) {
             Some(node) => self.store.volume_on(&name, node.id),
             None => self.store.volume_by_name(&name),
         };
         let mut all: Vec<_> = used.collect();
-        all.extend(unused.filter(|_| all.is_empty()));
+        if all.is_empty() {
+            all.extend(unused);
+        }
         all.retain(|record| !record.storage.backup_only);
         all
     }
 
+    /// Returns the job that restores `record` from the backup, if the clone is from a backup.
     fn job(&self, record: &Volume) -> Option<&BackupJob> {
         self.backup?
             .volumes
@@ -54,7 +57,7 @@ impl Original<'_> {
         match self.backup {
             Some(_) => {
                 self.job(record).is_some()
-                    || !record.is_unwritten() && policy::has_policy(self.store, record)
+                    || (!record.is_unwritten() && policy::has_policy(self.store, record))
             }
             // The data of an import, or of another clone, may still be on its way.
             None => !record.is_unwritten() || record.operation.is_some(),
@@ -152,7 +155,8 @@ fn pairs(
     context: &mut Context<'_>,
 ) -> Result<Vec<Pair>, CloneError> {
     let mut pairs = BTreeMap::<String, Pair>::new();
-    let mut empty = BTreeMap::new();
+    // The original's source for each volume of the clone. Those with a copy are removed below.
+    let mut without_data = BTreeMap::new();
     for old in original.services() {
         let new = lookup::service(store, &names.own(&old.spec.name))?;
         let mut tasks = original.store.service_tasks(old.id);
@@ -164,7 +168,7 @@ fn pairs(
         }
 
         for (from, to) in matching_mounts(old, new) {
-            empty.insert(&to.source, &from.source);
+            without_data.insert(&to.source, &from.source);
             for record in
                 original.records(old, from).into_iter().filter(|record| original.has_data(record))
             {
@@ -181,9 +185,9 @@ fn pairs(
         }
     }
 
-    empty.retain(|name, _| pairs.values().all(|(_, copy)| copy.source != **name));
+    without_data.retain(|name, _| pairs.values().all(|(_, copy)| copy.source != **name));
     let holder = if original.backup.is_some() { "backup" } else { "cluster" };
-    warnings.extend(empty.iter().map(|(to, from)| {
+    warnings.extend(without_data.iter().map(|(to, from)| {
         format!("volume {to} starts empty, because the {holder} has no data of {}", describe(from))
     }));
     Ok(pairs.into_values().collect())

@@ -63,7 +63,7 @@ pub fn start(
     let mut fills = Vec::new();
     for saved in &point.volumes {
         let fill = fill_for(store, saved, node, context);
-        if !is_restored(store, &point.revision.snapshot, &fill, &mut status.warnings)? {
+        if !may_replace(store, &point.revision.snapshot, &fill, &mut status.warnings)? {
             continue;
         }
         let loader = checked_loader(&next, &fill, requester.access)?;
@@ -86,6 +86,7 @@ pub fn start(
     Ok(status)
 }
 
+/// Fails if the stack is being removed or restored.
 fn check_available(store: &Store, name: &str) -> Result<(), RestoreError> {
     if store.stack_by_name(name).is_some_and(|stack| stack.removing) {
         return Err(DeployError::Removing { name: name.to_owned() }.into());
@@ -238,12 +239,14 @@ fn fill_for(
     };
     let former =
         reachable_node(store, old).filter(|id| is_active(id) && (old.per_node || old.is_path()));
+    // Prefer the volume's current node, then the requested node, then its node in the backup.
     let node = reachable_node(store, &volume).or(fallback.filter(|_| !old.per_node)).or(former);
     Fill { volume, job: saved.job.clone(), node }
 }
 
 /// Returns whether the stack's restore may replace a volume. It never changes another stack's data.
-fn is_restored(
+/// Adds a warning if the volume is skipped, or if a service outside the stack also writes to it.
+fn may_replace(
     store: &Store,
     stack: &StackSpec,
     fill: &Fill,
@@ -259,7 +262,8 @@ fn is_restored(
     let id = store.stack_by_name(&stack.name).map(|stack| stack.id);
     let users = store.volume(volume.id).into_iter().flat_map(|current| current.services());
     let users = users.filter_map(|name| store.service_by_name(name));
-    let (own, others): (Vec<_>, Vec<_>) = users.partition(|user| id.is_some() && user.stack == id);
+    let (in_stack, others): (Vec<_>, Vec<_>) =
+        users.partition(|user| id.is_some() && user.stack == id);
     let writes = |service: &Service| {
         let mut mounts = mounts::of_service(service);
         mounts.any(|mount| !mount.read_only && mount.source == volume.source)
@@ -269,7 +273,7 @@ fn is_restored(
     let service = other.spec.name.clone();
     let is_owned =
         stack.volumes.iter().any(|declared| declared.name == volume.source && !declared.external);
-    if is_owned && own.is_empty() {
+    if is_owned && in_stack.is_empty() {
         return Err(RestoreError::Taken { volume: volume.to_string(), service });
     }
     warnings.push(match is_owned {

@@ -70,7 +70,7 @@ impl Supervisor {
     #[must_use]
     pub fn wake_at(&self) -> Option<Duration> {
         let timers = self.followed.values().filter_map(Followed::wake_at);
-        self.queue.first().map(|_| Duration::ZERO).or_else(|| timers.min())
+        if self.has_work() { Some(Duration::ZERO) } else { timers.min() }
     }
 
     /// Returns whether a commit has queued a stack.
@@ -102,7 +102,7 @@ impl Supervisor {
             let followed = known.unwrap_or_else(|| Followed::new(rollout, uptime));
             let status = self.followed.entry(id).or_insert(followed).poll(store, uptime, context);
             if status.state() != RolloutState::InProgress {
-                // The commit can fail.
+                // Examine the stack again, in case these changes fail to commit.
                 self.queue.insert(id);
                 return conclude(store, stack, rollout.clone(), &status, context);
             }
@@ -137,6 +137,7 @@ impl Followed {
     }
 }
 
+/// Returns the rollout's time limit. A limit of zero means none.
 fn timeout(rollout: &StackRollout) -> Option<Duration> {
     Some(std_duration(&rollout.options?.timeout?)).filter(|limit| !limit.is_zero())
 }
@@ -169,7 +170,8 @@ fn follow_updates(
             .revisions(service.id)
             .rfind(|revision| revision.spec_version == awaited.spec_version);
         let container = deployed.and_then(|revision| revision.spec.task().container.as_ref());
-        if container.is_none_or(|container| container.image != service.image()) {
+        let has_other_image = container.is_none_or(|container| container.image != service.image());
+        if has_other_image {
             rollout.set_state(StackRolloutState::Failed);
             rollout.reasons.push(format!(
                 "service {} was modified by another request during the rollout",
@@ -341,13 +343,15 @@ fn failed_job_hint(
     })?;
     let job = failed.name;
     let name = &stack.spec.name;
-    match (rollout.restored_revision, rollout.previous_revision) {
-        (0, 0) => None,
-        (0, _) => Some(format!(
+    let is_rollback = rollout.restored_revision != 0;
+    let can_roll_back = rollout.previous_revision != 0;
+    if is_rollback {
+        Some(format!("to roll back without running {job}, repeat the command with --skip-jobs"))
+    } else if can_roll_back {
+        Some(format!(
             "fix {job} and deploy again, or run \"ctl stack rollback {name} --skip-jobs\""
-        )),
-        _ => {
-            Some(format!("to roll back without running {job}, repeat the command with --skip-jobs"))
-        }
+        ))
+    } else {
+        None
     }
 }

@@ -87,6 +87,7 @@ impl Difference<'_> {
         };
 
         let (explicit, implied) = changed_paths(&old, &new);
+        // Show defaults and derived values only if nothing else explains the update.
         let changed = if explicit.is_empty() && self.old.is_some() { implied } else { explicit };
         let fields = changed.into_iter().map(|path| FieldDiff {
             path: path.clone(),
@@ -189,6 +190,7 @@ pub(super) fn between(
         value.len() >= MIN_MASKED_LEN && SENSITIVE_WORDS.iter().any(|word| name.contains(word))
     });
     let mut secrets: Vec<&str> = sensitive.map(|(_, value)| value.as_str()).collect();
+    // Mask the longest values first, because they may contain shorter values.
     secrets.sort_by_key(|secret| Reverse(secret.len()));
     secrets.truncate(MAX_MASKED_VALUES);
 
@@ -223,8 +225,10 @@ pub(super) fn describe(old: &StackSpec, new: &StackSpec) -> String {
                 }
             });
         let listed = names.by_ref().take(MAX_DESCRIBED).collect::<Vec<_>>().join(", ");
+        if listed.is_empty() {
+            return None;
+        }
         match names.count() {
-            _ if listed.is_empty() => None,
             0 => Some(format!("{verb} {listed}")),
             more => Some(format!("{verb} {listed} and {more} more")),
         }

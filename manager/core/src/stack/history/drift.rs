@@ -54,8 +54,11 @@ pub fn record_edits(
         match change {
             Change::Put { object: Object::Service(new), .. } => {
                 let old = store.service(new.id).map(|old| (&old.spec, old.removing));
+                let is_edited = old != Some((&new.spec, new.removing));
                 names.insert(new.spec.name.clone());
-                edited.extend(new.stack.filter(|_| old != Some((&new.spec, new.removing))));
+                if is_edited {
+                    edited.extend(new.stack);
+                }
             }
             Change::Put { object: Object::StackRevision(new), .. } => {
                 deployed.insert(new.id.stack);
@@ -82,7 +85,8 @@ pub fn record_edits(
             _ => snapshot::take(state, &last.snapshot.name),
         });
 
-        let mut new = edits_between(&before, &after, author, false);
+        let uploaded = false;
+        let mut new = edits_between(&before, &after, author, uploaded);
         new.retain(|edit| edit.kind == "service" && !is_secret_version(&edit.path));
         let entries = merge(in_effect(last.edits.entries.clone(), &before), new);
         set_edits(last, StackEdits { entries, ..last.edits }, context, changes);
@@ -123,15 +127,16 @@ pub fn record_deploy(
     } else if is_upload {
         // An upload that adopts or undoes a manual change is compared with the value before it.
         let user = cause.author.map(|author| author.user.clone()).unwrap_or_default();
-        let adopt = |edit| StackEdit { uploaded: true, user: user.clone(), ..edit };
-        let adopted = replaced.into_iter().map(adopt).collect();
-        let new = merge(adopted, edits_between(&before, &after, cause.author, true));
+        let as_uploaded = |edit| StackEdit { uploaded: true, user: user.clone(), ..edit };
+        let taken_over = replaced.into_iter().map(as_uploaded).collect();
+        let new = merge(taken_over, edits_between(&before, &after, cause.author, is_upload));
         entries = merge(entries, in_effect(new, &after));
     }
 
     let upload_only = old.upload_only && (is_upload || restored.is_some());
     let edits = StackEdits { entries: in_effect(entries, &after), upload_only };
 
+    // Store the edits with the latest revision, which is either in `changes` or already stored.
     let mut is_written = false;
     for object in changes.objects_mut() {
         let Object::StackRevision(revision) = object else { continue };
@@ -164,24 +169,25 @@ pub(super) fn warnings(
     is_rollback: bool,
     is_upload: bool,
 ) -> Vec<String> {
-    // An upload is an edited copy of the previous upload.
+    // An upload is an edited copy of the previous upload, so undoing those edits needs no warning.
     let knows_uploads = if is_rollback { edits.upload_only } else { is_upload };
-    let foreign = edits.entries.iter().filter(|edit| !(edit.uploaded && knows_uploads));
-    let foreign = in_effect(foreign.cloned().collect(), before);
-    if foreign.is_empty() {
+    let unexpected = edits.entries.iter().filter(|edit| !(edit.uploaded && knows_uploads));
+    let unexpected = in_effect(unexpected.cloned().collect(), before);
+    if unexpected.is_empty() {
         return Vec::new();
     }
 
     let mut undone = Vec::new();
     for change in edits_between(before, after, None, false) {
-        let own =
-            foreign.iter().filter(|edit| edit.name == change.name && edit.kind == change.kind);
-        let known = undone.len();
-        let hit = own.clone().filter(|edit| change.path.is_empty() || edit.path == change.path);
-        undone.extend(hit.cloned());
-        if undone.len() == known {
+        let of_object =
+            unexpected.iter().filter(|edit| edit.name == change.name && edit.kind == change.kind);
+        let len_before = undone.len();
+        let of_field =
+            of_object.clone().filter(|edit| change.path.is_empty() || edit.path == change.path);
+        undone.extend(of_field.cloned());
+        if undone.len() == len_before {
             // The user who created an object has set all of its other fields.
-            let created = own.filter(|edit| edit.path.is_empty());
+            let created = of_object.filter(|edit| edit.path.is_empty());
             undone.extend(
                 created.map(|edit| StackEdit { path: change.path.clone(), ..edit.clone() }),
             );
@@ -200,6 +206,7 @@ fn set_edits(old: &StackRevision, edits: StackEdits, context: &Context<'_>, chan
     }
 }
 
+/// Returns an edit for each field that differs, with a hash of its value in `before`.
 fn edits_between(
     before: &StackSpec,
     after: &StackSpec,
@@ -240,7 +247,9 @@ fn in_effect(mut edits: Vec<StackEdit>, snapshot: &StackSpec) -> Vec<StackEdit> 
     edits.retain(|edit| {
         let part = parts.iter().find(|(key, _)| key.1 == edit.name && key.0 == edit.kind);
         if edit.path.is_empty() {
-            return part.is_some() != edit.original.is_some();
+            // The edit has created or removed the whole object.
+            let existed = edit.original.is_some();
+            return part.is_some() != existed;
         }
         part.is_some_and(|(key, part)| {
             let fields = cache.entry(*key).or_insert_with(|| part.fields());

@@ -139,7 +139,7 @@ fn add_list(fields: &mut Fields, field: &str, path: &str, items: &[Value]) {
     for (index, item) in items.iter().enumerate() {
         let mut item = item.as_object().cloned().unwrap_or_default();
 
-        // Every field of the element repeats the key.
+        // The key's length is limited, because the path of each of the element's fields repeats it.
         let fits = |name: &&str| item.get(*name).is_some_and(|key| text(key).len() <= MAX_KEY_LEN);
         let name = ELEMENT_KEYS.into_iter().find(fits);
         let key = name.and_then(|name| item.remove(name));
@@ -149,13 +149,15 @@ fn add_list(fields: &mut Fields, field: &str, path: &str, items: &[Value]) {
             count => format!("{path}[{key}#{count}]"),
         };
 
-        let mut own = Fields::new();
-        add(&mut own, field, &path, &Value::Object(item));
-        let is_bare =
-            own.values().all(|field| matches!(field.class, Class::Default | Class::Derived));
+        let mut element_fields = Fields::new();
+        add(&mut element_fields, field, &path, &Value::Object(item));
+        // The element's own entry shows its existence if none of its fields does.
+        let is_bare = element_fields
+            .values()
+            .all(|field| matches!(field.class, Class::Default | Class::Derived));
         let class = if is_bare { Class::Plain } else { Class::Derived };
         fields.insert(path, Field::new("true", class));
-        fields.extend(own);
+        fields.extend(element_fields);
     }
 }
 

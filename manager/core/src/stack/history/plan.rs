@@ -132,8 +132,8 @@ fn add_conversion(store: &Store, name: &str, plan: &mut StackPlan) {
 /// Names the present users of the volumes that are new to the stack, but already have data.
 fn note_existing_volumes(store: &Store, [before, after]: [&StackSpec; 2], plan: &mut StackPlan) {
     for name in after.volumes.iter().map(|volume| &volume.name) {
-        if before.volumes.iter().any(|old| old.name == *name) || store.copies(name).next().is_none()
-        {
+        let was_declared = before.volumes.iter().any(|old| old.name == *name);
+        if was_declared || store.copies(name).next().is_none() {
             continue;
         }
         for change in
@@ -151,13 +151,13 @@ fn note_existing_volumes(store: &Store, [before, after]: [&StackSpec; 2], plan: 
     }
 }
 
-/// Lists the stopped services that start as changed. Their state is not part of a snapshot.
+/// Adds a change for each stopped service that the deploy starts. Snapshots lack the run state.
 fn add_starts(before: &Store, services: &[Arc<Service>], changes: &mut Vec<ObjectDiff>) {
     for service in services.iter().filter(|service| !service.is_stopped()) {
-        if !before
+        let was_stopped = before
             .service(service.id)
-            .is_some_and(|old| old.is_stopped() || !manual_stop::slots(before, old).is_empty())
-        {
+            .is_some_and(|old| old.is_stopped() || !manual_stop::slots(before, old).is_empty());
+        if !was_stopped {
             continue;
         }
 
@@ -191,23 +191,23 @@ fn simulate(
     allocator.enqueue_all(store);
 
     for _ in 0..MAX_ROUNDS {
-        step(store, |store, changes| settle(store, services, context, changes));
-        step(store, |store, changes| {
+        apply_step(store, |store, changes| act_as_agents(store, services, context, changes));
+        apply_step(store, |store, changes| {
             let services = services.iter().filter_map(|id| store.service(*id));
             for service in services.filter(|service| !service.removing) {
                 orchestrator::reconcile_service(store, service, &mut leader, context, changes);
             }
         });
-        step(store, |store, changes| settle(store, services, context, changes));
-        step(store, |store, changes| allocator.run(store, context, changes));
-        let has_progress = step(store, |store, changes| {
+        apply_step(store, |store, changes| act_as_agents(store, services, context, changes));
+        apply_step(store, |store, changes| allocator.run(store, context, changes));
+        let has_progress = apply_step(store, |store, changes| {
             Scheduler::new(store).run(store, context, changes);
         });
         if !has_progress {
             break;
         }
 
-        step(store, |store, changes| {
+        apply_step(store, |store, changes| {
             for task in store.tasks().filter(|task| task.preempted && task.holds_resources()) {
                 warnings.insert(format!("task {} would be {}", name_of(task), task.stop_reason));
                 changes.delete(&Object::Task(Arc::clone(task)));
@@ -218,7 +218,7 @@ fn simulate(
 }
 
 /// Applies the changes that `decide` records, and returns whether there were any.
-fn step(store: &mut Store, decide: impl FnOnce(&Store, &mut Changes)) -> bool {
+fn apply_step(store: &mut Store, decide: impl FnOnce(&Store, &mut Changes)) -> bool {
     let mut changes = Changes::default();
     decide(store, &mut changes);
     let version = store.version() + 1;
@@ -231,7 +231,7 @@ fn step(store: &mut Store, decide: impl FnOnce(&Store, &mut Changes)) -> bool {
 }
 
 /// Stands in for the agents: deletes the tasks that would stop, and starts the assigned tasks.
-fn settle(
+fn act_as_agents(
     store: &Store,
     services: &BTreeSet<ServiceId>,
     context: &Context<'_>,
@@ -240,7 +240,8 @@ fn settle(
     for service in services.iter().filter_map(|id| store.service(*id)) {
         for task in store.service_tasks(service.id) {
             let is_outdated = service.removing || task.spec_version != service.spec_version;
-            if is_outdated || task.desired > TaskState::Running && task.holds_resources() {
+            let is_stopping = task.desired > TaskState::Running && task.holds_resources();
+            if is_outdated || is_stopping {
                 changes.delete(&Object::Task(Arc::clone(task)));
             } else if task.state() == TaskState::Assigned {
                 let mut task = (**task).clone();

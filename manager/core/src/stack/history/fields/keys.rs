@@ -165,12 +165,13 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("parallelism", "1"),
 ];
 
-fn is(field: &str, name: &str) -> bool {
+/// Returns whether `name` makes up the last parts of the dotted location `field`.
+fn is_named(field: &str, name: &str) -> bool {
     field.strip_suffix(name).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
 }
 
 fn find(table: &[(&str, &'static str)], field: &str) -> Option<&'static str> {
-    table.iter().find(|(name, _)| is(field, name)).map(|(_, value)| *value)
+    table.iter().find(|(name, _)| is_named(field, name)).map(|(_, value)| *value)
 }
 
 /// Returns the compose key of `field`, unless it equals the field's name.
@@ -186,27 +187,29 @@ pub(super) fn compose_value(field: &str, text: String) -> String {
     match (text.as_str(), text.parse::<u64>()) {
         ("DEPENDENCY_CONDITION_HEALTHY", _) => "service_healthy".to_owned(),
         ("DEPENDENCY_CONDITION_COMPLETED", _) => "service_completed_successfully".to_owned(),
-        (_, Ok(nanos)) if is(field, "nano_cpus") => (nanos as f64 / 1e9).to_string(),
-        (_, Ok(mode)) if is(field, "payloads.mode") || is(field, "tmpfs_mode") => {
+        (_, Ok(nanos)) if is_named(field, "nano_cpus") => (nanos as f64 / 1e9).to_string(),
+        (_, Ok(mode)) if is_named(field, "payloads.mode") || is_named(field, "tmpfs_mode") => {
             format!("{mode:04o}")
         }
-        (_, Ok(bytes @ 1..)) if field.ends_with("_bytes") || is(field, "max_body") => {
+        (_, Ok(bytes @ 1..)) if field.ends_with("_bytes") || is_named(field, "max_body") => {
+            // Use the largest power of 1024 that divides the size, so that nothing is rounded.
             let unit = (bytes.trailing_zeros() / 10).min(3);
             format!("{}{}", bytes >> (10 * unit), ["", "K", "M", "G"][unit as usize])
         }
-        _ if is(field, "disable_icc") || is(field, "disable_masquerade") => {
+        _ if is_named(field, "disable_icc") || is_named(field, "disable_masquerade") => {
+            // The compose key has the opposite meaning.
             (text != "true").to_string()
         }
-        _ if is(field, "is_template") => "golang".to_owned(),
+        _ if is_named(field, "is_template") => "golang".to_owned(),
         _ => text,
     }
 }
 
 /// Returns when a diff shows the value `text` of `field`.
 pub(super) fn class(field: &str, text: &str) -> Class {
-    if is(field, "payload_id") {
+    if is_named(field, "payload_id") {
         Class::Secret
-    } else if DERIVED.iter().any(|name| is(field, name)) {
+    } else if DERIVED.iter().any(|name| is_named(field, name)) {
         Class::Derived
     } else if find(DEFAULTS, field) == Some(text) {
         Class::Default
