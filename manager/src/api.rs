@@ -113,7 +113,7 @@ struct Shared {
     deployer_queues: [Semaphore; DEPLOYER_QUEUES],
     /// Orders the writes to existing tokens. See [`Api::change_token`].
     token_writes: Semaphore,
-    /// Limits each user's writes to their own record, with the origin of the limiter's times.
+    /// The origin of the limiter's times, and the limiter for users' writes to their own record.
     self_service: (std::time::Instant, parking_lot::Mutex<Limiter<String>>),
 }
 
@@ -229,6 +229,7 @@ impl Api {
     ) -> Result<(T, Store), Status> {
         let _permit = match self.user.as_ref().filter(|user| !user.is_admin()) {
             Some(user) => {
+                // Users with the same stacks share a queue.
                 let hash = shoal_proto::stable_hash(user.access.stacks.join(","));
                 Some(self.shared.deployer_queues[hash as usize % DEPLOYER_QUEUES].acquire().await)
             }

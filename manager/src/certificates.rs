@@ -68,10 +68,11 @@ impl CertificateLoop {
         let (due, later): (Vec<_>, Vec<_>) =
             challenges::cleanups(store, now).into_iter().partition(|cleanup| cleanup.due_at <= now);
         for cleanup in due {
-            let similar = self.cleaning.values().filter(|name| **name == cleanup.provider).count();
+            let of_same_provider =
+                self.cleaning.values().filter(|name| **name == cleanup.provider).count();
             let is_busy = self.cleaning.contains_key(&cleanup.host)
                 || self.running.iter().any(|attempt| attempt.host == cleanup.host);
-            if similar < MAX_ATTEMPTS && !is_busy {
+            if of_same_provider < MAX_ATTEMPTS && !is_busy {
                 self.cleaning.insert(cleanup.host.clone(), cleanup.provider.clone());
                 self.jobs.start(clean_up(Arc::clone(&self.env), cleanup));
             }
@@ -112,7 +113,7 @@ impl Loop for CertificateLoop {
         let next_cleanup = self.start_cleanups(store, now.context.now);
         let plan = certificates::reconcile(store, &mut now.context, &mut changes);
         for attempt in plan.due {
-            // An order would use the original cluster's account and rate limits.
+            // A restored cluster must not order with its original's ACME account and rate limits.
             if store.is_isolated() && matches!(attempt.source, Source::Acme(_)) {
                 continue;
             }
@@ -242,7 +243,7 @@ impl Issuer {
                 });
                 let pem = KeyPairPem { chain, key };
                 if shoal_core::rules::ingress::dashboard::domains(&store)
-                    .any(|own| is_valid_for(&pem, &own.host))
+                    .any(|domain| is_valid_for(&pem, &domain.host))
                 {
                     return Err(IssueError::Secret(verify::VerifyError::CoversDashboard));
                 }

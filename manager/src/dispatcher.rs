@@ -82,7 +82,9 @@ struct Shared {
     peers: Peers,
     broker: Arc<LogBroker>,
     reports: Writer,
+    /// Rate limit for opening sessions and finding the leader.
     sessions: Throttle<NodeId>,
+    /// Rate limit for the nodes' other calls.
     calls: Throttle<NodeId>,
     liveness: Mutex<Liveness>,
     image_locations: Mutex<ImageLocations>,
@@ -129,6 +131,7 @@ impl Dispatcher {
         self.shared.image_locations.lock()
     }
 
+    /// Returns the monotonic time since the dispatcher was created.
     pub(crate) fn now(&self) -> Duration {
         self.shared.origin.elapsed()
     }
@@ -234,13 +237,13 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         let wanted = AttachmentRequest { node, id, names, networks, running };
 
         let store = self.shared.raft.store();
-        let (placed, _) =
+        let (attachments, _) =
             transaction::commit(&self.shared.raft, store, |store, context, changes| {
                 standalone_container::set_networks(store, &wanted, context, changes)
                     .map_err(attach_status)
             })
             .await?;
-        let networks = placed.iter().map(Into::into).collect();
+        let networks = attachments.iter().map(Into::into).collect();
         Ok(Response::new(SetContainerNetworksResponse { networks }))
     }
 
@@ -348,8 +351,9 @@ async fn read_hello(inbound: &mut Streaming<AgentMessage>) -> Result<Hello, Stat
 /// Returns the rate limit cost of a Hello. It is higher if the node's name or description changed,
 /// because that is written to the Raft log.
 fn hello_cost(hello: &Hello, store: &Store, node: NodeId) -> Duration {
-    let named = store.node(node).filter(|node| node.spec.name == hello.node_name);
-    match named.map(|node| &node.description) == hello.description.as_ref() {
+    let with_same_name = store.node(node).filter(|node| node.spec.name == hello.node_name);
+    let is_unchanged = with_same_name.map(|node| &node.description) == hello.description.as_ref();
+    match is_unchanged {
         true => SESSION_COST,
         false => SESSION_COST + log_write_cost(hello.encoded_len()).min(MAX_HELLO_COST),
     }
@@ -453,6 +457,7 @@ impl Dispatcher {
         .await
     }
 
+    /// Commits the changes that `decide` records.
     async fn change(
         &self,
         decide: impl Fn(&Store, &mut Context<'_>, &mut Changes) -> Result<(), Status>,

@@ -86,6 +86,8 @@ impl Gate {
         response
     }
 
+    /// Authorizes, audits and forwards a call. Sets `subject` to its target, for the audit of a
+    /// denial.
     async fn call(
         &self,
         user: &User,

@@ -64,7 +64,7 @@ impl NodeCa {
 
     /// Rate-limits the caller and returns its node ID if it is renewing. Returns `None` for a host
     /// that joins with a token.
-    async fn caller(
+    async fn throttle_caller(
         &self,
         identity: Result<NodeIdentity, Status>,
         address: Option<IpAddr>,
@@ -106,7 +106,7 @@ impl NodeCa {
     }
 
     /// Validates the join token and adds the new node to the store.
-    async fn admit(&self, request: &IssueCertificateRequest) -> Result<(Node, Store), Status> {
+    async fn add_node(&self, request: &IssueCertificateRequest) -> Result<(Node, Store), Status> {
         let IssueCertificateRequest { token, node_name: name, address, .. } = request;
         let token: JoinToken =
             token.parse().map_err(|error| Status::invalid_argument(format!("{error}")))?;
@@ -134,7 +134,7 @@ impl NodeCa {
 
             let mut spec = NodeSpec { name, ..NodeSpec::default() };
             spec.set_role(role);
-            let number = match role {
+            let member_id = match role {
                 NodeRole::Worker => None,
                 NodeRole::Manager => {
                     check_manager_limit(store)
@@ -144,7 +144,7 @@ impl NodeCa {
                 }
             };
 
-            let mut node = joined(id, spec, number, address);
+            let mut node = joined(id, spec, member_id, address);
             node.description.protocol = request.protocol;
             changes.create(context, node.clone());
             Ok(node)
@@ -185,8 +185,8 @@ fn secret_of(state: &mut ClusterState, role: NodeRole) -> &mut String {
 
 /// Returns the role that the token grants, or `None` if the token is invalid.
 fn role_of(state: &ClusterState, token: &JoinToken) -> Option<NodeRole> {
-    let is = |secret: &str| !secret.is_empty() && is_same_secret(secret, token.secret());
-    match (is(&state.worker_secret), is(&state.manager_secret)) {
+    let has_secret = |secret: &str| !secret.is_empty() && is_same_secret(secret, token.secret());
+    match (has_secret(&state.worker_secret), has_secret(&state.manager_secret)) {
         (true, _) => Some(NodeRole::Worker),
         (_, true) => Some(NodeRole::Manager),
         _ => None,
@@ -228,15 +228,15 @@ fn unique_name(store: &Store, name: &str, id: NodeId) -> Result<String, Status> 
 fn check_clock(request: &IssueCertificateRequest) -> Result<(), Status> {
     let Some(theirs) = request.now.as_ref().map(system_time) else { return Ok(()) };
     let ours = SystemTime::now();
-    let off = ours.duration_since(theirs).or_else(|_| theirs.duration_since(ours));
-    let off = off.unwrap_or_default();
-    if off <= CLOCK_SKEW {
+    let skew = ours.duration_since(theirs).or_else(|_| theirs.duration_since(ours));
+    let skew = skew.unwrap_or_default();
+    if skew <= CLOCK_SKEW {
         return Ok(());
     }
     Err(Status::failed_precondition(format!(
         "the clocks of this host and the manager are {} s apart, more than the {} s that \
          certificates allow; synchronize them, for example with NTP",
-        off.as_secs(),
+        skew.as_secs(),
         CLOCK_SKEW.as_secs()
     )))
 }
@@ -269,7 +269,7 @@ impl node_ca_server::NodeCa for NodeCa {
     ) -> Result<Response<IssueCertificateResponse>, Status> {
         let renews = request.get_ref().token.is_empty();
         let address = request.remote_addr().map(|address| address.ip());
-        let caller = self.caller(calling_node(&request), address, renews).await?;
+        let caller = self.throttle_caller(calling_node(&request), address, renews).await?;
         let forwarded = request.metadata().contains_key(FORWARDED_KEY);
         let request = request.into_inner();
         check_clock(&request)?;
@@ -280,7 +280,7 @@ impl node_ca_server::NodeCa for NodeCa {
                 let node = store.node(caller).ok_or_else(|| missing(&store, caller))?;
                 ((**node).clone(), store)
             }
-            None if self.raft.is_leader() => self.admit(&request).await?,
+            None if self.raft.is_leader() => self.add_node(&request).await?,
             // Prevent a forwarding loop between two managers that each consider the other the
             // leader.
             None if forwarded => return Err(no_leader(&self.raft)),

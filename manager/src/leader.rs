@@ -155,17 +155,18 @@ pub(crate) async fn hand_over(raft: &Raft) {
     if !raft.is_leader() {
         return;
     }
-    let own = raft.status().id;
+    let own_id = raft.status().id;
     let Ok(caught_up) = raft.caught_up().await else { return };
     let wanted = raft_membership::desired_members(&raft.store());
     let voters = raft.members().voters;
-    let fit = |id: &&u64| **id != own && caught_up.contains(id) && wanted.contains(id);
+    let is_eligible = |id: &&u64| **id != own_id && caught_up.contains(id) && wanted.contains(id);
     let store = raft.store();
     let is_stopping = |id: &&u64| {
         let mut stopping = store.nodes().filter(|node| node.has_announced_stop());
-        stopping.any(|node| node.raft_id.is_some_and(|own| own.get() == **id))
+        stopping.any(|node| node.raft_id.is_some_and(|raft_id| raft_id.get() == **id))
     };
-    let Some(successor) = voters.iter().filter(fit).min_by_key(is_stopping) else { return };
+    // Prefer a manager that has not announced a stop.
+    let Some(successor) = voters.iter().filter(is_eligible).min_by_key(is_stopping) else { return };
     raft.transfer_leadership(*successor);
     // If the transfer times out, the other managers hold an election instead.
     let _ = tokio::time::timeout(TRANSFER_TIMEOUT, raft.deposed()).await;
@@ -257,7 +258,8 @@ impl Environment for ManagerEnvironment {
 
     async fn check_backups(&self, name: &str) -> check::Outcome {
         let source = BackupSource { volume: name.to_owned(), ..BackupSource::default() };
-        crate::backup_checks::run(&self.credentials, &self.raft.store(), &source, false).await
+        let read_all = false;
+        crate::backup_checks::run(&self.credentials, &self.raft.store(), &source, read_all).await
     }
 
     async fn route_address(&self, call: &WebhookCall) -> Result<(), NotifyError> {

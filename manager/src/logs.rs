@@ -80,8 +80,10 @@ impl Default for LogBroker {
 #[derive(Default)]
 struct State {
     sessions: BTreeMap<NodeId, mpsc::Sender<ManagerMessage>>,
+    /// The open requests by ID.
     readers: BTreeMap<String, Reader>,
-    number: u64,
+    /// The ID of the latest request.
+    last_request_id: u64,
 }
 
 /// A log entry with its permit from the byte budget.
@@ -142,6 +144,7 @@ pub(crate) enum LogEvent {
     Lost(String, NodeId),
 }
 
+/// The broker's record of one open request.
 struct Reader {
     /// The node that the request was sent to.
     node: NodeId,
@@ -178,6 +181,7 @@ impl RequestGuard<'_> {
 impl Drop for RequestGuard<'_> {
     fn drop(&mut self) {
         let reader = self.broker.state().readers.remove(&self.id);
+        // A request that follows the log never completes, so any end of its stream is a loss.
         if let Some(reader) = reader.filter(|reader| reader.follows || !self.is_complete) {
             reader.notify_lost(&self.id);
         }
@@ -192,6 +196,7 @@ pub(crate) struct Subscription<'a> {
     broker: &'a LogBroker,
     lines: mpsc::Receiver<Line>,
     lost: mpsc::UnboundedReceiver<(String, NodeId)>,
+    /// Cloned for each request. `None` once [`Self::close`] has been called.
     senders: Option<Senders>,
     /// Outstanding request IDs and their nodes.
     open: BTreeMap<String, NodeId>,
@@ -223,7 +228,7 @@ impl LogBroker {
         if !service_ids.is_empty()
             && let Some(session) = self.state().sessions.get(&node)
         {
-            // The next heartbeat retries.
+            // If the session's queue is full, the next heartbeat retries.
             let message = Some(Message::DiscardLogs(DiscardLogs { service_ids }));
             let _ = session.try_send(ManagerMessage { message });
         }
@@ -242,11 +247,11 @@ impl LogBroker {
             state.sessions.remove(&node);
         }
         state.readers.retain(|id, reader| {
-            let is_over = reader.session.same_channel(sender);
-            if is_over {
+            let is_of_session = reader.session.same_channel(sender);
+            if is_of_session {
                 reader.notify_lost(id);
             }
-            !is_over
+            !is_of_session
         });
     }
 
@@ -289,8 +294,8 @@ impl Subscription<'_> {
         is_merged: bool,
     ) -> Option<String> {
         let mut state = self.broker.state();
-        state.number += 1;
-        let id = state.number.to_string();
+        state.last_request_id += 1;
+        let id = state.last_request_id.to_string();
         let options = request.options.unwrap_or_default();
         let only_removed = !request.service_ids.is_empty();
         let message = Message::LogSubscription(LogSubscription { id: id.clone(), ..request });

@@ -56,28 +56,28 @@ pub fn all(env: &Arc<dyn Environment>, extra_grace: Duration) -> Vec<BoxFuture<'
         };
     // A restored cluster must not act for its original, so a loop pauses until the cluster is
     // resumed. Only a loop that changes nothing outside the cluster may run always.
-    let run = |name, body: Box<dyn Loop>| start(name, body, Store::is_paused);
+    let unless_paused = |name, body: Box<dyn Loop>| start(name, body, Store::is_paused);
     let always = |name, body: Box<dyn Loop>| start(name, body, |_| false);
     let mut loops = vec![
         always("liveness", Box::new(liveness::LivenessLoop::new(env, extra_grace))),
-        run("addresses", Box::new(crate::floating_addresses::AddressLoop::new(env))),
+        unless_paused("addresses", Box::new(crate::floating_addresses::AddressLoop::new(env))),
         always("control", Box::new(control::ControlLoop::new(env.uptime()))),
         always("platforms", Box::new(platform_lookup::PlatformLoop::new(env))),
-        run("image_updates", Box::new(crate::image_updates::ImageUpdateLoop::new(env))),
+        unless_paused("image_updates", Box::new(crate::image_updates::ImageUpdateLoop::new(env))),
         always("restores", Box::<restores::RestoreLoop>::default()),
-        run("backups", Box::new(backup_runs::BackupRunLoop::new(env))),
+        unless_paused("backups", Box::new(backup_runs::BackupRunLoop::new(env))),
         always("recovery", Box::new(recovery::RecoveryLoop)),
         start("rollouts", Box::new(rollouts::RolloutLoop::new(env)), Store::holds_tasks),
         always("membership", Box::new(membership::MembershipLoop::new(env))),
         always("alerts", Box::new(alerts::AlertLoop::new(env, Evaluator::default()))),
-        run("backup_checks", Box::new(backup_checks::CheckLoop::new(env))),
-        run("notifications", Box::new(alerts::delivery::DeliveryLoop::new(env))),
+        unless_paused("backup_checks", Box::new(backup_checks::CheckLoop::new(env))),
+        unless_paused("notifications", Box::new(alerts::delivery::DeliveryLoop::new(env))),
         always("archive", Box::<alerts::archive::PruneLoop>::default()),
         always("certificates", Box::new(certificates::CertificateLoop::new(env))),
         always("ca_rotation", Box::<ca_rotation::RotationLoop>::default()),
         always("encryption", Box::<encryption::EncryptionLoop>::default()),
     ];
-    loops.extend(env.git().map(|git| run("git", Box::new(SyncLoop::new(env, git)))));
+    loops.extend(env.git().map(|git| unless_paused("git", Box::new(SyncLoop::new(env, git)))));
     loops
 }
 

@@ -128,8 +128,8 @@ impl Manager {
             config.credentials.clone(),
         );
 
-        let (sender, bootstrapped) = watch::channel(config.bootstrap.is_none());
-        let bootstrap = config.bootstrap.map(|bootstrap| (bootstrap, sender));
+        let (bootstrapped_sender, bootstrapped) = watch::channel(config.bootstrap.is_none());
+        let bootstrap = config.bootstrap.map(|bootstrap| (bootstrap, bootstrapped_sender));
         let watchdog = Watchdog::new(STALL_TIMEOUT);
         let leader = Leader {
             node: config.node,

@@ -102,6 +102,7 @@ fn parse_url(name: &'static str, text: &str, allows_http: bool) -> Result<Url, P
 /// Returns an HTTP client that trusts the host's root CAs and those in `ca_pem`.
 pub(crate) fn client(ca_pem: &str) -> Result<Client, ProviderError> {
     let roots = Certificate::from_pem_bundle(ca_pem.as_bytes()).ok();
+    // Text that contains no certificate is an error, unless it is blank.
     let roots = roots.filter(|roots| !roots.is_empty() || ca_pem.trim().is_empty());
     // A redirect could take the client secret elsewhere.
     let builder = Client::builder().timeout(REQUEST_TIMEOUT).redirect(Policy::none());
@@ -126,6 +127,7 @@ pub(crate) fn dashboard_origin(store: &Store) -> Result<String, Status> {
 /// Returns the name on the login button.
 pub(crate) fn display_name(settings: &OidcProvider) -> String {
     match settings.display_name.as_str() {
+        // The host in `https://HOST/PATH`.
         "" => settings.issuer.split('/').nth(2).unwrap_or_default().to_owned(),
         name => name.to_owned(),
     }
@@ -179,7 +181,8 @@ impl<'a> Provider<'a> {
         client: Client,
         settings: &'a OidcProvider,
     ) -> Result<Self, ProviderError> {
-        let mut url = parse_url("issuer", &settings.issuer, true)?;
+        let allows_http = true;
+        let mut url = parse_url("issuer", &settings.issuer, allows_http)?;
         // Providers often show the URL of the metadata. The error below then names the issuer.
         let base = url.path().trim_end_matches('/').trim_end_matches(DISCOVERY_PATH);
         let path = format!("{base}{DISCOVERY_PATH}");
@@ -202,11 +205,14 @@ impl<'a> Provider<'a> {
 
         let provider = Self { settings, client, metadata };
         for name in ["authorization_endpoint", "token_endpoint", "jwks_uri"] {
+            // Fails if the endpoint is missing or insecure.
             provider.endpoint(name)?;
         }
         Ok(provider)
     }
 
+    /// Returns the URL of an endpoint. Plain HTTP to a loopback address is accepted only if the
+    /// issuer uses it too.
     fn endpoint(&self, name: &'static str) -> Result<Url, ProviderError> {
         let allows_http = self.settings.issuer.starts_with("http:");
         parse_url(name, self.metadata[name].as_str().unwrap_or_default(), allows_http)
@@ -335,6 +341,7 @@ impl<'a> Provider<'a> {
             let [user, password] = [id, secret].map(|text| utf8_percent_encode(text, RESERVED));
             let request = self.client.post(url.clone()).basic_auth(user, Some(password));
             match fetch(&url, request.form(&form)).await {
+                // Try again below, with the secret in the body.
                 Err(ProviderError::Client) if offers("client_secret_post") != Some(false) => {}
                 result => return result,
             }

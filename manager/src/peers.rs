@@ -101,11 +101,11 @@ impl Peers {
     pub(crate) fn record_caller(&self, caller: NodeId, raft_id: u64, address: &str) {
         let Some(store) = self.raft().map(Raft::store) else { return };
         let node = store.nodes().find(|node| node.raft_id.is_some_and(|id| id.get() == raft_id));
-        let is_other = match node {
+        let is_spoofed = match node {
             Some(node) => node.id != caller,
             None => store.node(caller).is_some(),
         };
-        if is_other || status_validation::check_name("the address", address).is_err() {
+        if is_spoofed || status_validation::check_name("the address", address).is_err() {
             return tracing::warn!(node.id = %caller, raft.peer = raft_id, "ignoring an invalid or spoofed manager address");
         }
         let mut callers = self.shared.callers.lock();

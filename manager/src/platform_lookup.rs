@@ -94,8 +94,8 @@ pub(crate) async fn inspect(
     lookups.buffer_unordered(MAX_CONCURRENT_LOOKUPS).collect().await
 }
 
-/// Looks up the images that no deploy has: those from before the cluster became mixed, and those
-/// whose lookup failed. It has no timer while there are none.
+/// Looks up the images that no deploy has looked up: those from before the cluster became mixed,
+/// and those whose lookup failed. It has no timer while there are none.
 pub(crate) struct PlatformLoop {
     env: Arc<dyn Environment>,
     jobs: Jobs<(ServiceId, Vec<ImagePlatforms>)>,
@@ -117,6 +117,7 @@ impl PlatformLoop {
         }
     }
 
+    /// Returns the changes that store the results of the finished lookups.
     fn record(&self, store: &Store, now: &Now<'_>) -> Changes {
         let mut results: BTreeMap<ServiceId, Vec<ImagePlatforms>> = BTreeMap::new();
         for (id, found) in &self.jobs.finished {

@@ -320,7 +320,7 @@ pub struct Status {
 /// A handle on the raft thread.
 #[derive(Clone)]
 pub struct Raft {
-    orders: Sender<DriverMessage>,
+    to_driver: Sender<DriverMessage>,
     published: PublishedState,
     activity: LastActivity,
     /// Byte budget for incoming messages that the thread has not processed yet.
@@ -333,7 +333,7 @@ pub struct Raft {
 /// Maximum bytes of queued incoming messages: the largest snapshot plus headroom.
 const MAX_QUEUED_BYTES: usize = (1 << 30) + (64 << 20);
 
-/// Starts the Raft thread from the data in the configured directory, or as `config.begin`
+/// Starts the Raft thread from the data in the configured directory, or as `config.bootstrap_mode`
 /// specifies. Returns once all entries known to be committed are applied.
 ///
 /// # Errors
@@ -341,18 +341,18 @@ const MAX_QUEUED_BYTES: usize = (1 << 30) + (64 << 20);
 /// Returns an error if the directory is inaccessible, full, corrupt or written by an incompatible
 /// version.
 pub async fn start(config: RaftConfig, outbox: Outbox) -> Result<Raft, RaftError> {
-    let (orders, inbox) = channel();
+    let (to_driver, inbox) = channel();
     let (ready, started) = oneshot::channel();
     let tick = config.tick;
     let activity = LastActivity::default();
-    let own_pulse = activity.clone();
+    let driver_activity = activity.clone();
     std::thread::Builder::new()
         .name("raft".to_owned())
         .spawn(move || match Member::open(config, outbox, Box::new(random::bits)) {
             Ok((member, published)) => {
                 // If the caller was dropped, no handle remains and the driver exits.
                 let _ = ready.send(Ok(published));
-                Driver::new(tick, member, inbox, own_pulse).run();
+                Driver::new(tick, member, inbox, driver_activity).run();
             }
             Err(error) => drop(ready.send(Err(error))),
         })
@@ -361,7 +361,7 @@ pub async fn start(config: RaftConfig, outbox: Outbox) -> Result<Raft, RaftError
         Err(RaftError::Thread(std::io::Error::other("the thread exited during startup")))
     })?;
     Ok(Raft {
-        orders,
+        to_driver,
         published,
         activity,
         budget: Arc::new(Semaphore::new(MAX_QUEUED_BYTES)),
@@ -440,7 +440,7 @@ impl Raft {
         let size = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
         if let Ok(permit) = Arc::clone(&self.budget).try_acquire_many_owned(size) {
             // Ignore the error if Raft has stopped.
-            let _ = self.orders.send(DriverMessage::Step { bytes, permit });
+            let _ = self.to_driver.send(DriverMessage::Step { bytes, permit });
         }
     }
 
@@ -489,7 +489,7 @@ impl Raft {
     }
 
     fn send(&self, command: Command) -> Result<(), ProposeError> {
-        self.orders.send(DriverMessage::Do(command)).map_err(|_| ProposeError::Stopped)
+        self.to_driver.send(DriverMessage::Do(command)).map_err(|_| ProposeError::Stopped)
     }
 
     /// Returns the store as of the last locally applied entry.
@@ -587,7 +587,7 @@ impl Raft {
     /// file in the directory is open.
     pub async fn shutdown(&self) {
         let (reply, done) = oneshot::channel();
-        if self.orders.send(DriverMessage::Shutdown { reply }).is_ok() {
+        if self.to_driver.send(DriverMessage::Shutdown { reply }).is_ok() {
             // An error means that the thread has already exited.
             let _ = done.await;
         }

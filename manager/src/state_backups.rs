@@ -94,6 +94,7 @@ pub(crate) async fn save(
     let mut attempts = 1;
     loop {
         match try_save(credentials, store, contents::of(store, run)?).await {
+            // `FailedPrecondition` is final. Other errors are retried.
             Err(status) if status.code() != Code::FailedPrecondition && attempts < MAX_ATTEMPTS => {
             }
             saved => return saved.map_err(|status| RunError::Save(status.message().to_owned())),
@@ -103,6 +104,7 @@ pub(crate) async fn save(
     }
 }
 
+/// Looks up the images of unknown origin, and sends the encrypted state to this manager's node.
 async fn try_save(
     credentials: &Credentials,
     store: &Store,
@@ -205,27 +207,28 @@ async fn find_local<'a>(
     name: &str,
     node: Option<NodeId>,
 ) -> Result<Option<(&'a Node, String)>, String> {
-    let own = own_node(credentials, store).ok().map(|own| own.id);
-    let (nodes, absent) = nodes_to_ask(store, node, own);
+    let this_manager = own_node(credentials, store).ok().map(|manager| manager.id);
+    let (nodes, absent) = nodes_to_ask(store, node, this_manager);
 
-    let mut first = Vec::new();
+    let mut queries = Vec::new();
     for &asked in &nodes {
-        first.push(async move { (asked, find(credentials, asked, name).await) });
+        queries.push(async move { (asked, find(credentials, asked, name).await) });
     }
-    // The first answer is usually the only one that is needed.
-    let rest = stream::iter(first.split_off(first.len().min(1))).buffered(MAX_CONCURRENT_RESOLVES);
-    let mut answers = stream::iter(first).buffered(1).chain(rest);
+    // Query the first node alone, because its answer is usually the only one that is needed.
+    let later_queries = queries.split_off(queries.len().min(1));
+    let later_answers = stream::iter(later_queries).buffered(MAX_CONCURRENT_RESOLVES);
+    let mut answers = stream::iter(queries).buffered(1).chain(later_answers);
 
     // The first node that has an image from elsewhere, with its digest.
     let mut copy: Option<(&Node, String)> = None;
     let mut is_in_registry = false;
-    let mut silent = absent.first().map(|down| &down.spec.name);
+    let mut unreachable_name = absent.first().map(|down| &down.spec.name);
     while let Some((asked, found)) = answers.next().await {
         let runs_it = Some(asked.id) == node;
         match found {
             // Another node's image of this name may be a different one.
             Err(status) if copy.is_none() => return Err(status.message().to_owned()),
-            Err(_) => silent = Some(&asked.spec.name),
+            Err(_) => unreachable_name = Some(&asked.spec.name),
             Ok(Found::Nothing) => {}
             Ok(Found::Pulled { is_confirmed: true, .. }) if runs_it => return Ok(None),
             Ok(Found::Pulled { digest, is_confirmed }) => {
@@ -261,16 +264,18 @@ async fn find_local<'a>(
         return Err(reason.to_owned());
     }
 
-    let (Some(silent), Some(own), false) =
-        (silent, own.and_then(|own| store.node(own)), is_in_registry)
-    else {
+    if is_in_registry {
         return Ok(None);
-    };
-    match resolve(credentials, own, name).await {
+    }
+
+    // A node that did not answer may have created the image, unless a registry provides it.
+    let Some(unreachable_name) = unreachable_name else { return Ok(None) };
+    let Some(this_manager) = this_manager.and_then(|id| store.node(id)) else { return Ok(None) };
+    match resolve(credentials, this_manager, name).await {
         Ok(found) if !found.cached => Ok(None),
         _ => Err(format!(
-            "node {silent} is down and may have created it, and no registry provides it without a \
-             login; start or remove that node"
+            "node {unreachable_name} is down and may have created it, and no registry provides \
+             it without a login; start or remove that node"
         )),
     }
 }
@@ -365,6 +370,6 @@ async fn with_timeout<T>(
     node: &Node,
     call: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, Status> {
-    let late = |_| Status::unavailable(format!("node {} did not answer", node.spec.name));
-    tokio::time::timeout(RESOLVE_TIMEOUT, call).await.map_err(late)?
+    let timed_out = |_| Status::unavailable(format!("node {} did not answer", node.spec.name));
+    tokio::time::timeout(RESOLVE_TIMEOUT, call).await.map_err(timed_out)?
 }

@@ -158,6 +158,7 @@ fn check_role(raft: &Raft, id: NodeId) -> Result<(), Status> {
     })
 }
 
+/// Fails with `PermissionDenied` if the local store says that `id` was removed or demoted.
 fn check_stored_role(raft: &Raft, id: NodeId) -> Result<(), Status> {
     let store = raft.store();
     if store.cluster().is_none() {

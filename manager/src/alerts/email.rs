@@ -88,7 +88,8 @@ impl Server {
         };
         let [user, password] = [url.username(), url.password().unwrap_or_default()]
             .map(|part| percent_decode_str(part).decode_utf8_lossy().into_owned());
-        if user.is_empty() != password.is_empty() {
+        let has_partial_credentials = user.is_empty() != password.is_empty();
+        if has_partial_credentials {
             return Err(EmailError::Url);
         }
         if encryption == Encryption::None && !is_local && !password.is_empty() {

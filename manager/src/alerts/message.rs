@@ -51,10 +51,12 @@ pub(super) fn title(sender: &Sender, batch: &Batch) -> String {
     ];
     let counts = counts.iter().filter(|(count, _)| *count > 0);
     let parts: Vec<_> = counts.map(|(count, what)| format!("{count} {what}")).collect();
-    let news = match (parts.is_empty(), batch.omitted) {
-        (true, 0) => "test message".to_owned(),
-        (true, omitted) => format!("{omitted} omitted"),
-        (false, _) => parts.join(", "),
+    let news = if !parts.is_empty() {
+        parts.join(", ")
+    } else if batch.omitted == 0 {
+        "test message".to_owned()
+    } else {
+        format!("{} omitted", batch.omitted)
     };
     format!("Shoal {}: {news}", sender.name)
 }

@@ -37,6 +37,7 @@ impl Alerts for Api {
         let raft = &self.shared.raft;
         let store = match self.store_for(&request).await {
             Ok(store) => store,
+            // Without a leader, use the local state to report the lost quorum.
             Err(_) if raft.status().leader == 0 => raft.store(),
             Err(status) => return Err(status),
         };
@@ -206,6 +207,7 @@ fn status(store: &Store, unreachable: &BTreeSet<u64>) -> GetClusterStatusRespons
     alerts.sort_by_key(|alert| (Reverse(alert.severity), alert.meta.created_version));
 
     let is_ready = |node: &Arc<Node>| node.is_connected();
+    // `None` for a worker.
     let is_reachable =
         |node: &Arc<Node>| Some(!unreachable.contains(&node.raft_id?.get()) && is_ready(node));
     let started =

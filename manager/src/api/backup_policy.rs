@@ -68,7 +68,7 @@ impl BackupPolicies for Api {
             })
             .await?;
 
-        // From here on, an error would withhold the key.
+        // From here on, problems become warnings, because an error would withhold the recovery key.
         let mut response = v1::SetBackupPolicyResponse {
             coverage: Some(policy::coverage(&store)),
             ..Default::default()
@@ -124,7 +124,8 @@ impl BackupPolicies for Api {
 impl Api {
     async fn start_first_backup(&self) -> Result<(), Status> {
         let started = self.change(|store, context, changes| {
-            run::start(store, "", context, changes).map_err(refused)
+            let whole_cluster = "";
+            run::start(store, whole_cluster, context, changes).map_err(refused)
         });
         started.await.map(drop)
     }
@@ -196,7 +197,7 @@ fn find_key(
     let name = match lookup::volume(store, &request.volume) {
         Ok(volume)
             if policy::declared_for(store, volume)
-                .is_some_and(|(_, own)| own.repository.is_some()) =>
+                .is_some_and(|(_, declared)| declared.repository.is_some()) =>
         {
             return Err(refused(format!(
                 "{volume} has its own repository, which its password_secret opens"

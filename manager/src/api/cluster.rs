@@ -125,7 +125,7 @@ impl Api {
 
         let mut warnings = edge::port_warnings(&store, store.services());
         match self.verify_edge_nodes(&before, &store).await {
-            // A new unlock key must reach the operator.
+            // An error would withhold the new unlock key, so report the problem as a warning.
             Err(error) if !unlock_key.is_empty() => warnings.push(error.message().to_owned()),
             verified => verified?,
         }
@@ -164,6 +164,7 @@ impl Api {
         Ok(GetUnlockKeyResponse { key })
     }
 
+    /// Starts a rotation of the root CA, or returns the next root of the rotation in progress.
     pub(super) async fn begin_rotation(
         &self,
         request: RotateCaRequest,
@@ -230,17 +231,13 @@ fn updated_settings(store: &Store, request: &UpdateClusterRequest) -> Result<Set
 
 /// Sets or clears the unlock key. Returns `new_key` as text if it was set, or else an empty string.
 fn set_autolock(state: &mut ClusterState, autolock: bool, new_key: &UnlockKey) -> String {
-    match (autolock, state.unlock_key.is_empty()) {
-        (true, true) => {
-            state.unlock_key = new_key.bytes().to_vec();
-            new_key.to_string()
-        }
-        (false, _) => {
-            state.unlock_key.clear();
-            String::new()
-        }
-        (true, false) => String::new(),
+    if !autolock {
+        state.unlock_key.clear();
+    } else if state.unlock_key.is_empty() {
+        state.unlock_key = new_key.bytes().to_vec();
+        return new_key.to_string();
     }
+    String::new()
 }
 
 /// Validates and returns the root CA that `request` supplies, if any.

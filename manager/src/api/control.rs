@@ -273,6 +273,7 @@ impl Control for Api {
     ) -> Result<Response<CreatePayloadResponse>, Status> {
         let CreatePayloadRequest { spec, data } = request.into_inner();
         let spec = spec.ok_or_else(|| missing_field("spec"))?;
+        // Rejects secrets and configs, which have their own services.
         registry_kind(spec.kind())?;
         let id = self.handle_create_payload(&spec, &data).await?;
         Ok(Response::new(CreatePayloadResponse { id }))
@@ -413,6 +414,7 @@ impl Control for Api {
         &self,
         request: Request<WatchRolloutRequest>,
     ) -> Result<Response<Self::WatchRolloutStream>, Status> {
+        // Catch up with the leader, because the stream reads the local store.
         self.store_for(&request).await?;
         rollout::stream(self.shared.raft.clone(), request.into_inner()).map(Response::new)
     }
@@ -423,6 +425,7 @@ impl Control for Api {
         &self,
         request: Request<WatchHistoryRequest>,
     ) -> Result<Response<Self::WatchHistoryStream>, Status> {
+        // Catch up with the leader, because the stream reads the local store.
         self.store_for(&request).await?;
         let raft = self.shared.raft.clone();
         let allows_stale = allows_stale(&request)?;

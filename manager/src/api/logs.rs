@@ -49,10 +49,10 @@ impl Selection {
         }
     }
 
-    fn has(&self, store: &Store, task: &Task) -> bool {
+    fn has_task(&self, store: &Store, task: &Task) -> bool {
         match self {
             Self::Stack(stack) => {
-                store.service(task.service).is_some_and(|s| s.stack == Some(*stack))
+                store.service(task.service).is_some_and(|service| service.stack == Some(*stack))
             }
             Self::Service(service) => task.service == *service,
             Self::Task(id) => task.id == *id,
@@ -60,7 +60,7 @@ impl Selection {
     }
 
     /// Returns whether the removed tasks of `service` are selected.
-    fn covers(&self, service: &LoggedService) -> bool {
+    fn has_removed_tasks_of(&self, service: &LoggedService) -> bool {
         match self {
             Self::Stack(id) => service.stack_id.parse::<StackId>().ok() == Some(*id),
             Self::Service(id) => service.id.parse::<ServiceId>().ok() == Some(*id),
@@ -93,7 +93,7 @@ impl Selection {
             Event::Put { new: Object::Task(task), .. } => Some(task),
             _ => None,
         });
-        tasks.filter(|task| self.has(&commit.store, task)).cloned().collect()
+        tasks.filter(|task| self.has_task(&commit.store, task)).cloned().collect()
     }
 }
 
@@ -120,12 +120,13 @@ pub(super) fn stream(
         if !options.follow {
             subscription.close();
         }
+        // The tail applies only to the first requests. Later tasks are read from their start.
         reader.options.tail = None;
 
         loop {
             // Tasks that may need a new log request.
-            let mut found = None;
-            let late = reader.next_notice_at();
+            let mut to_request = None;
+            let notice_at = reader.next_notice_at();
             let response = tokio::select! {
                 response = subscription.next() => match response {
                     None => return,
@@ -133,7 +134,7 @@ pub(super) fn stream(
                 },
                 () = raft.deposed() => break,
                 commit = commits.recv(), if options.follow => {
-                    found = match commit {
+                    to_request = match commit {
                         Ok(commit) if !commit.from_snapshot => {
                             let changed = selection.changed(&commit);
                             Some((commit.store, changed))
@@ -146,13 +147,13 @@ pub(super) fn stream(
                 }
                 // The broker owns the sender, so the channel cannot close.
                 _ = arrivals.changed(), if options.follow => {
-                    found = Some(selection.newest(&raft));
+                    to_request = Some(selection.newest(&raft));
                     None
                 }
-                () = tokio::time::sleep_until(late.unwrap_or_else(Instant::now)),
-                    if late.is_some() =>
+                () = tokio::time::sleep_until(notice_at.unwrap_or_else(Instant::now)),
+                    if notice_at.is_some() =>
                 {
-                    found = Some(selection.newest(&raft));
+                    to_request = Some(selection.newest(&raft));
                     None
                 }
             };
@@ -161,7 +162,7 @@ pub(super) fn stream(
                 // Errors from nodes are forwarded without advancing the log position.
                 Some(LogEvent::Line(_, entry)) if !entry.error.is_empty() => yield entry,
                 Some(LogEvent::Line(request_id, entry)) => {
-                    let position = reader.take(&request_id, &entry);
+                    let position = reader.advance_cursor(&request_id, &entry);
                     if position == LinePosition::AfterGap {
                         yield gap_entry(&entry);
                     }
@@ -172,7 +173,7 @@ pub(super) fn stream(
                 Some(LogEvent::Lost(request_id, node)) if options.follow => {
                     reader.mark_disconnected(&request_id, node);
                     // The node may already have reconnected.
-                    found = Some(selection.newest(&raft));
+                    to_request = Some(selection.newest(&raft));
                 }
                 Some(LogEvent::Lost(_, node)) => {
                     yield error_entry(node, "the node disconnected; some of its logs are missing".to_owned());
@@ -180,7 +181,7 @@ pub(super) fn stream(
                 None => {}
             }
 
-            let Some((store, tasks)) = found else { continue };
+            let Some((store, tasks)) = to_request else { continue };
             for error in reader.request_logs(&store, tasks, &mut subscription) {
                 yield error;
             }
@@ -213,10 +214,13 @@ impl LogReader {
     fn new(store: &Store, selection: &Selection, options: LogOptions) -> Self {
         let has_history = options.tail != Some(0);
         let removed = store.nodes().filter(|_| has_history).filter_map(|node| {
-            let own =
-                node.status.logged_services.iter().filter(|service| selection.covers(service));
+            let selected = node
+                .status
+                .logged_services
+                .iter()
+                .filter(|service| selection.has_removed_tasks_of(service));
             let removed = RemovedTasks {
-                service_ids: own.map(|service| service.id.clone()).collect(),
+                service_ids: selected.map(|service| service.id.clone()).collect(),
                 excluded: BTreeSet::new(),
                 cursor: LogCursor::new(LogOptions { follow: false, ..options }),
             };
@@ -231,7 +235,9 @@ impl LogReader {
         }
     }
 
-    fn take(&mut self, request_id: &str, entry: &LogEntry) -> LinePosition {
+    /// Advances the cursor of the log that `entry` belongs to. An entry without a cursor counts as
+    /// a duplicate, so that it is dropped.
+    fn advance_cursor(&mut self, request_id: &str, entry: &LogEntry) -> LinePosition {
         let task = entry.task_id.parse::<TaskId>().ok().and_then(|id| self.tasks.get_mut(&id));
         let cursor = task.or_else(|| {
             let node = entry.node_id.parse::<NodeId>().ok()?;
@@ -280,6 +286,7 @@ impl LogReader {
             }
         }
 
+        // Also visit the nodes on which only the logs of removed tasks are unread.
         for (node, _) in
             self.removed.iter().filter(|(_, removed)| removed.cursor.next_request().is_some())
         {
@@ -334,17 +341,18 @@ impl LogReader {
     /// Returns a one-time notice for each node that has been unreachable for too long.
     fn due_notices(&mut self, store: &Store) -> Vec<LogEntry> {
         let now = Instant::now();
-        let late = self.unreachable.iter_mut().filter(|(_, at)| at.is_some_and(|at| at <= now));
-        let late = late.map(|(node, at)| {
+        let due = self.unreachable.iter_mut().filter(|(_, at)| at.is_some_and(|at| at <= now));
+        let due = due.map(|(node, at)| {
             *at = None;
-            let name = store.node(*node).map_or_else(|| node.to_string(), |n| n.spec.name.clone());
+            let name =
+                store.node(*node).map_or_else(|| node.to_string(), |node| node.spec.name.clone());
             let rest = match self.options.follow {
                 true => "will follow when it reconnects",
                 false => "are missing",
             };
             error_entry(*node, format!("node {name} is unreachable; its logs {rest}"))
         });
-        late.collect()
+        due.collect()
     }
 }
 

@@ -86,6 +86,7 @@ impl Api {
         if admitted.is_none() && !caller.is_admin {
             return Err(Status::resource_exhausted("too many requests; try again in a second"));
         }
+        // Commit as an admin, which skips the policy for change sets but keeps the author.
         let trusted = self.author().map(|author| User::new(author.clone(), UserRole::Admin));
         Ok(Response::new(self.with_user(trusted).change_token(decide).await?.0))
     }
@@ -184,6 +185,7 @@ impl Users for Api {
             let mut record = match user::find(store, name) {
                 Ok(record) => Token::clone(record),
                 Err(error) if caller.is_admin => return Err(not_found(error)),
+                // Only admins may learn whether a user exists.
                 Err(_) => return Err(user_status(UserError::NotOwner)),
             };
             let link = self.issue_link(store, context, &mut record, lifetime)?;
@@ -273,6 +275,7 @@ impl Users for Api {
         if let Some(new) = &request.provider
             && old != Some((&new.issuer, &new.ca_pem))
         {
+            // Fail early if the dashboard has no URL or the provider is unusable.
             dashboard_origin(&store)?;
             Provider::discover(crate::oidc::client(&new.ca_pem)?, new).await?;
         }

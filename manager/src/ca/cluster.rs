@@ -229,6 +229,7 @@ impl ClusterCa {
         Ok(request.signed_by(&self.issuer)?.pem())
     }
 
+    /// Returns the parameters of a node certificate, whose names carry the node's ID and role.
     fn params(
         &self,
         node: NodeId,

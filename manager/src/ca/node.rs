@@ -132,10 +132,10 @@ impl NodeCertificate {
     /// Returns whether a client certificate chain, leaf first, would be accepted now.
     #[must_use]
     pub fn accepts_client(&self, chain: &[CertificateDer<'_>]) -> bool {
-        let (Some((own, rest)), Ok(verifier)) = (chain.split_first(), self.verifier()) else {
+        let (Some((leaf, rest)), Ok(verifier)) = (chain.split_first(), self.verifier()) else {
             return false;
         };
-        verifier.verify_client_cert(own, rest, UnixTime::now()).is_ok()
+        verifier.verify_client_cert(leaf, rest, UnixTime::now()).is_ok()
     }
 
     /// Returns the mutual TLS configuration for connecting to a manager.
@@ -169,6 +169,7 @@ impl NodeCertificate {
     #[must_use]
     pub fn is_valid(&self, now: SystemTime) -> bool {
         let life = self.expires_at.duration_since(self.issued_at).unwrap_or_default();
+        // Certificates are backdated by their lifetime, and at least by `CLOCK_SKEW`.
         self.issued_at - life.max(CLOCK_SKEW) <= now && now < self.expires_at
     }
 

@@ -59,7 +59,10 @@ impl Issuer {
         &self,
         attempt: &Attempt,
     ) -> Result<(KeyPairPem, Option<String>), IssueError> {
-        let providers = match (attempt.dns_provider.as_deref(), attempt.host.starts_with('*')) {
+        // The challenges to try, in order. `None` stands for HTTP-01, which cannot validate a
+        // wildcard.
+        let is_wildcard = attempt.host.starts_with('*');
+        let providers = match (attempt.dns_provider.as_deref(), is_wildcard) {
             (None, true) => Vec::new(),
             (None, false) => vec![None],
             (dns, true) => vec![dns],
@@ -103,6 +106,7 @@ impl Issuer {
         let names = [Identifier::Dns(attempt.host.clone())];
         let order = account.new_order(&NewOrder::new(&names)).await.map_err(IssueError::from);
         if matches!(&order, Err(IssueError::Problem(why)) if kind(why) == "accountDoesNotExist") {
+            // Clear the stored account, so that the next order registers a new one.
             self.save_account(&settings, "").await;
         }
         let mut order = order?;
@@ -157,7 +161,8 @@ impl Issuer {
         let published = self.commit(|store, context, changes| {
             attempt.publish_challenge(store, (token, response), context, changes);
         });
-        let applied = self.dispatcher.applied_by_all(published.await.1.version());
+        let version = published.await.1.version();
+        let applied = self.dispatcher.applied_by_all(version);
         if tokio::time::timeout(CHALLENGE_TIMEOUT, applied).await.is_err() {
             tracing::warn!(attempt.host, "some nodes have not confirmed an ACME challenge");
         }

@@ -44,6 +44,7 @@ struct Listener {
 pub(super) struct FeedSnapshot {
     pub(super) store: Store,
     pub(super) catalog: Catalog,
+    /// Whether the node's membership information may have changed since the last snapshot.
     pub(super) membership: bool,
 }
 
@@ -63,6 +64,8 @@ impl Feed {
         self.lock().store.version()
     }
 
+    /// Makes a commit visible to the sessions, and wakes those whose assignments or membership it
+    /// affects.
     fn publish(
         &self,
         store: Store,
@@ -196,6 +199,7 @@ impl FeedSubscription<'_> {
     }
 }
 
+/// Publishes each commit to the feed. Starts over after a snapshot or missed commits.
 async fn follow(raft: PublishedState, feed: Arc<Feed>) {
     let all_nodes = AffectedNodes { all: true, nodes: BTreeSet::new() };
     let mut catalog = Catalog::default();

@@ -24,9 +24,10 @@ const MAX_MESSAGE_BYTES: u32 = 4 << 20;
 const MAX_DECODED_BYTES: u32 = 32 << 20;
 /// Memory budget in bytes per node and kind of [`Traffic`].
 const MAX_RESERVED_BYTES: usize = 32 << 20;
-/// Path and concurrency limit of PublishLogs, which has one long-lived call per log reader. Matches
-/// the per-connection stream limit.
-const LOGS: (&str, usize) = ("/PublishLogs", 200);
+const LOGS_PATH: &str = "/PublishLogs";
+/// Concurrency limit of PublishLogs, which has one long-lived call per log reader. Matches the
+/// per-connection stream limit.
+const MAX_CONCURRENT_LOG_CALLS: usize = 200;
 /// Rate limit cost per kilobyte received ([`shoal_core::dispatch::rate_limit`]): 5 MB/s in general
 /// and 50 MB/s for logs.
 const KILOBYTE_COST: Duration = Duration::from_micros(200);
@@ -45,10 +46,12 @@ enum Traffic {
 
 impl Traffic {
     fn of(path: &str) -> Self {
-        match path {
-            _ if path.ends_with("/Session") => Self::Session,
-            _ if path.ends_with(LOGS.0) => Self::Logs,
-            _ => Self::Other,
+        if path.ends_with("/Session") {
+            Self::Session
+        } else if path.ends_with(LOGS_PATH) {
+            Self::Logs
+        } else {
+            Self::Other
         }
     }
 }
@@ -73,6 +76,7 @@ impl<S> ConcurrencyLimit<S> {
         }
     }
 
+    /// Returns the callback that charges received bytes to the node's bandwidth limit.
     fn pace(&self, node: Option<NodeId>, is_logs: bool) -> Pace {
         let reading = Arc::clone(&self.reading);
         Box::new(move |bytes| match is_logs {
@@ -104,26 +108,29 @@ where
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let caller: Caller = (request.extensions().get().copied(), request.uri().path().to_owned());
+        let node: Option<NodeId> = request.extensions().get().copied();
+        let path = request.uri().path().to_owned();
         let limits = DecodeLimits {
-            message: MessageType::request(&caller.1),
+            message: MessageType::request(&path),
             max_bytes: MAX_MESSAGE_BYTES,
             max_decoded_bytes: MAX_DECODED_BYTES,
         };
-        let traffic = Traffic::of(&caller.1);
+        let traffic = Traffic::of(&path);
         let is_logs = traffic == Traffic::Logs;
-        let pace = self.pace(caller.0, is_logs);
+        let pace = self.pace(node, is_logs);
         let memory =
-            Reservation::new(self.bytes.semaphore_for((caller.0, traffic), MAX_RESERVED_BYTES));
-        let semaphore =
-            self.calls.semaphore_for(caller, if is_logs { LOGS.1 } else { MAX_CONCURRENT_CALLS });
+            Reservation::new(self.bytes.semaphore_for((node, traffic), MAX_RESERVED_BYTES));
+        let max_calls = if is_logs { MAX_CONCURRENT_LOG_CALLS } else { MAX_CONCURRENT_CALLS };
+        let semaphore = self.calls.semaphore_for((node, path), max_calls);
+
         let request = request.map(|body| decode::checked(body, limits, memory.clone(), pace));
         let mut inner = self.inner.clone();
         Box::pin(async move {
             let permit = semaphore.acquire_owned().await;
             std::future::poll_fn(|context| inner.poll_ready(context)).await?;
             let response = inner.call(request).await?;
-            // A unary handler keeps its message after the body is dropped.
+            // Release the memory only now: a unary handler keeps its message after dropping the
+            // body.
             drop(memory);
             Ok(response.map(|response| with_permit(response, permit)))
         })
@@ -213,7 +220,7 @@ mod tests {
         let _held: Vec<_> = (0..2 * MAX_CONCURRENT_CALLS).map(|_| call(1, "/FindBlob")).collect();
         assert_eq!(begun.load(Ordering::Relaxed), MAX_CONCURRENT_CALLS);
         let _others = [call(2, "/FindBlob"), call(1, "/Session")];
-        let _readers: Vec<_> = (0..2 * MAX_CONCURRENT_CALLS).map(|_| call(1, LOGS.0)).collect();
+        let _readers: Vec<_> = (0..2 * MAX_CONCURRENT_CALLS).map(|_| call(1, LOGS_PATH)).collect();
         assert_eq!(begun.load(Ordering::Relaxed), 3 * MAX_CONCURRENT_CALLS + 2);
     }
 }

@@ -40,6 +40,7 @@ const THROTTLE_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between checks that a session is still valid, in addition to the check of each message.
 const SESSION_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Starts the session's task, and returns the stream of its messages to the agent.
 pub(super) fn serve(
     dispatcher: Dispatcher,
     node: NodeId,
@@ -62,7 +63,7 @@ pub(super) fn serve(
         let exchange = catch_future(async {
             tokio::select! {
                 () = send(&dispatcher, node, known, &outbound, direct_inbox, acks) => {}
-                () = confirm(&dispatcher, heartbeats, &confirmed) => {}
+                () = confirm_heartbeats(&dispatcher, heartbeats, &confirmed) => {}
                 () = receive(&dispatcher, node, generation, images, inbound, &last_heartbeat) => {}
                 () = raft.deposed() => {}
             }
@@ -78,7 +79,7 @@ pub(super) fn serve(
 }
 
 /// Releases heartbeats for acknowledgment once it is safe to renew the node's lease.
-async fn confirm(
+async fn confirm_heartbeats(
     dispatcher: &Dispatcher,
     mut heartbeats: watch::Receiver<Option<u64>>,
     confirmed: &watch::Sender<Option<u64>>,
@@ -103,11 +104,11 @@ async fn receive(
     heartbeat: &watch::Sender<Option<u64>>,
 ) {
     let mut check = tokio::time::interval(SESSION_CHECK_INTERVAL);
-    let mut reading = Allowance::default();
+    let mut read_allowance = Allowance::default();
     let mut log_services = Vec::new();
 
     loop {
-        let is_throttled = reading.available_at() > dispatcher.now();
+        let is_throttled = read_allowance.available_at() > dispatcher.now();
         let message = tokio::select! {
             message = inbound.next(), if !is_throttled => message,
             () = tokio::time::sleep(THROTTLE_INTERVAL), if is_throttled => continue,
@@ -120,7 +121,7 @@ async fn receive(
         };
 
         let Some(Ok(message)) = message else { return };
-        reading.spend(MESSAGE_COST, dispatcher.now());
+        read_allowance.spend(MESSAGE_COST, dispatcher.now());
         if !dispatcher.record_heartbeat(node, generation) {
             return;
         }
@@ -204,6 +205,7 @@ async fn send(
     let (mut session, first) =
         Session::resume(&snapshot.store, &snapshot.catalog, node, known.as_ref());
     feed.sent(Some(first.sequence));
+    // Free both now, instead of holding them for the whole session.
     drop((snapshot, known));
 
     for message in [welcome, Message::Assignments(first)] {

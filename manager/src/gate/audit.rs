@@ -44,8 +44,9 @@ impl Batch {
     fn add(&mut self, author: &Author, event: HistoryEntry) -> bool {
         let is_denial = event.action == DENIED_ACTION;
         let events = self.0.entry((author.user.clone(), is_denial)).or_default();
-        let fits = events.len() < if is_denial { MAX_DENIALS } else { MAX_CALLS };
-        let event = match fits {
+        let quota = if is_denial { MAX_DENIALS } else { MAX_CALLS };
+        let is_within_quota = events.len() < quota;
+        let event = match is_within_quota {
             true => event,
             false => api_event(if is_denial { DENIED_ACTION } else { "call" }, "(others)", []),
         };
@@ -53,7 +54,7 @@ impl Batch {
         let is_same = |other: &HistoryEntry| {
             (&other.action, &other.name, &other.attributes)
                 == (&event.action, &event.name, &event.attributes)
-                && (!fits || other.author.as_ref() == Some(author))
+                && (!is_within_quota || other.author.as_ref() == Some(author))
         };
         match events.iter_mut().find(|(other, _)| is_same(other)) {
             Some((other, count)) => {
@@ -69,7 +70,7 @@ impl Batch {
                 events.push((HistoryEntry { time, author, ..event }, 1));
             }
         }
-        fits
+        is_within_quota
     }
 
     fn into_events(self) -> Vec<HistoryEntry> {
@@ -101,7 +102,8 @@ impl AuditLog {
         subject: &Subject,
     ) -> Result<(), Status> {
         let action = if matches!(method, "ExecContainer" | "CreateExec") { "exec" } else { "call" };
-        if self.record(&user.author, event(action, method, subject, "")) || user.is_admin() {
+        let is_within_quota = self.record(&user.author, event(action, method, subject, ""));
+        if is_within_quota || user.is_admin() {
             return Ok(());
         }
         Err(Status::resource_exhausted("too many calls with this token; try again in a second"))
@@ -122,6 +124,8 @@ impl AuditLog {
         self.record(author, event(DENIED_ACTION, method, subject, error));
     }
 
+    /// Adds an event to the next batch, and starts the flush task if none runs. Returns whether the
+    /// event is within the user's quota.
     fn record(&self, author: &Author, event: HistoryEntry) -> bool {
         let start_flushing = || {
             shoal_spawn::task(self.clone().flush());

@@ -46,7 +46,8 @@ pub(super) struct ProviderCalls {
 impl ProviderCalls {
     pub(super) fn new() -> Self {
         let in_progress = Quota::new(MAX_PROVIDER_CALLS, MAX_PROVIDER_CALLS_PER_HOST);
-        let (rates, client) = Default::default();
+        let rates = Default::default();
+        let client = Default::default();
         Self { in_progress, rates, created: Instant::now(), client }
     }
 
@@ -55,9 +56,13 @@ impl ProviderCalls {
         if let Some((_, client)) = cached.as_ref().filter(|(known, _)| known == ca_pem) {
             return Ok(client.clone());
         }
-        Ok(cached.insert((ca_pem.to_owned(), crate::oidc::client(ca_pem)?)).1.clone())
+        let client = crate::oidc::client(ca_pem)?;
+        *cached = Some((ca_pem.to_owned(), client.clone()));
+        Ok(client)
     }
 
+    /// Applies the limits of the client's host, and reads the provider's metadata. Hold the permit
+    /// during further calls to the provider.
     async fn discover<'a>(
         &self,
         settings: &'a OidcProvider,
@@ -80,13 +85,16 @@ fn connected_provider(store: &Store) -> Result<(&StoredOidcProvider, &OidcProvid
 
 /// Returns the redirect URI, provided that the browser at `origin` will find its secret there.
 fn redirect_uri(store: &Store, origin: &str) -> Result<String, Status> {
-    match dashboard_origin(store)? {
-        own if own == origin => Ok(own + CALLBACK_PATH),
-        own => Err(Status::failed_precondition(format!("to use single sign-on, open {own}"))),
+    let dashboard = dashboard_origin(store)?;
+    if dashboard != origin {
+        return Err(Status::failed_precondition(format!(
+            "to use single sign-on, open {dashboard}"
+        )));
     }
+    Ok(dashboard + CALLBACK_PATH)
 }
 
-/// Returns the name for a new user. Only a verified address may look like one.
+/// Returns the name for a new user. Only a verified email address may contain `@`.
 fn preferred_name(documents: &[Value]) -> String {
     let claim = |name: &str| documents.iter().find_map(|document| document[name].as_str());
     match documents.iter().find_map(rules::verified_email) {
@@ -150,6 +158,7 @@ impl Gate {
         response.inspect_err(|status| self.record_rejection(client, "Login", status))
     }
 
+    /// Returns the user of a login link. Waits briefly, because this manager may lack a new link.
     async fn link_user(&self, code: &str) -> Result<Token, Status> {
         let is_known = |store: &Store| link::verify(store, code, SystemTime::now()).is_ok();
         let _ = timeout(REPLICATION_TIMEOUT, self.raft.store_until(is_known)).await;
@@ -231,6 +240,7 @@ impl Gate {
             session: Some(client.session(&bearer(TokenId::from_random(0)), device)),
         };
         let recorded = self.sessions.leader().record_oidc_login(request).await?.into_inner();
+        // The leader returns no ID if no rule matches.
         let bearer = bearer(recorded.token_id.parse().map_err(|_| refusal)?);
         self.record_user_login(&bearer, client).await;
         Ok(LoginResponse::Session(bearer, Some(oidc::session_lifetime(settings))))

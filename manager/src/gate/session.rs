@@ -56,7 +56,9 @@ pub(super) struct LocalSessions {
 
 impl Sessions {
     pub(super) fn new(leader: LeaderProxy) -> Self {
-        let (local, logins, uses) = Default::default();
+        let local = Default::default();
+        let logins = Default::default();
+        let uses = Default::default();
         Self { leader, local, logins, uses, created: Instant::now() }
     }
 
@@ -70,7 +72,8 @@ impl Sessions {
         let mut all =
             token.sessions.iter().chain(local.started.get(&token.id).into_iter().flatten());
         let found = all.find(|session| session.hash == hash)?;
-        local.ended.iter().all(|(_, ended)| ended.hash != hash).then(|| found.clone())
+        let has_ended = local.ended.iter().any(|(_, ended)| ended.hash == hash);
+        (!has_ended).then(|| found.clone())
     }
 
     /// Returns a receiver that is notified when a session may have ended without a commit.
@@ -113,7 +116,7 @@ impl Gate {
         device: &str,
         client: TokenClient<'_>,
     ) -> Result<LoginResponse, Status> {
-        // A session that could log in would never have to end.
+        // Only a token may log in. Otherwise, a session could renew itself forever.
         let parent = secret.parse::<BearerToken>().ok().filter(|parent| !parent.is_session());
         let parent = parent.ok_or_else(|| Status::unauthenticated(InvalidToken.to_string()))?;
         let User { author, .. } = self.identify(&parent, client).await?;
@@ -129,7 +132,8 @@ impl Gate {
         };
         let (mut new, mut bearer) = create()?;
         if !self.store_login(parent.id(), &new).await {
-            // The commit may still happen, so its key must never be used.
+            // Fall back to a session in this manager's memory. It gets a new key, because the first
+            // session may still be committed.
             (new, bearer) = create()?;
             self.sessions.change_local(&self.raft.store(), |local| {
                 let all = local.started.entry(parent.id()).or_default();

@@ -89,7 +89,8 @@ impl Gate {
     pub(super) fn record_rejection(&self, client: TokenClient<'_>, method: &str, status: &Status) {
         if status.code() == Code::Unauthenticated {
             let anonymous = client.author("(unauthenticated)".to_owned());
-            // Viewers read events, and further lines contain a user's claims.
+            // Record only the first line: viewers can read events, and the rest has a user's
+            // claims.
             let reason = status.message().lines().next().unwrap_or_default();
             self.audit.record_denial(&anonymous, method, &Subject::default(), reason);
         }
@@ -114,7 +115,9 @@ impl Gate {
                 }
                 // Use extends a session, and the settings of the OIDC provider can shorten it.
                 let expiry = |store: &Store| match &user.session {
-                    Some(own) => gate.sessions.find(store.token(id)?, &own.hash)?.expires_at,
+                    Some(session) => {
+                        gate.sessions.find(store.token(id)?, &session.hash)?.expires_at
+                    }
                     None => store.token(id)?.expires_at,
                 };
                 let expires_at = expiry(&gate.raft.store());
@@ -148,6 +151,7 @@ impl Gate {
         Ok(())
     }
 
+    /// Returns the valid token that `bearer` proves, with its session if `bearer` is a session's.
     fn verify<'a>(
         &self,
         store: &'a Store,

@@ -33,6 +33,7 @@ enum Outcome {
 
 /// The job of a source. Dropping it cancels the job.
 struct StartedJob {
+    /// See [`GitSource::attempt`].
     attempt: (u64, u32),
     task: AbortHandle,
     result: Option<JobResult>,
@@ -116,9 +117,9 @@ impl SyncLoop {
             if let Some((generation, head)) = head {
                 machine::record_poll(&mut new, *generation, head, &now.context);
             }
-            let starts = machine::advance(store, &mut new, job, &now.context);
+            let starts_job = machine::advance(store, &mut new, job, &now.context);
             if new != **old {
-                self.proposed = Some((old.id, starts));
+                self.proposed = Some((old.id, starts_job));
                 changes.update(&now.context, new);
                 break;
             }
@@ -163,8 +164,8 @@ impl SyncLoop {
         let attempt = source.attempt();
         let log = SyncLog::new(&source.secrets);
         self.git.shared.lock().logs.insert((id, attempt), log.clone());
-        let own = self.env.raft().status().id;
-        let leader = store.nodes().find(|node| node.raft_id.is_some_and(|id| id.get() == own));
+        let own_id = self.env.raft().status().id;
+        let leader = store.nodes().find(|node| node.raft_id.is_some_and(|id| id.get() == own_id));
         let job = SyncJob::new(source, leader.map_or("", |node| &node.spec.name), log.clone());
         let runner = Arc::clone(&self.git.runner);
         let env = Arc::clone(&self.env);
@@ -177,6 +178,7 @@ impl SyncLoop {
         self.jobs.insert(id, StartedJob { attempt, task, result: None });
     }
 
+    /// Keeps the result of a poll or job for the next step.
     fn collect(&mut self, task: tokio::task::Id, outcome: Outcome) {
         match outcome {
             Outcome::Polled { remote, has_succeeded, heads } => {
@@ -203,10 +205,10 @@ impl Loop for SyncLoop {
         self.proposed = None;
         self.prune(store);
         self.watches_stacks = store.git_sources().any(|source| is_active(source));
-        let jobs = self.jobs.len();
+        let jobs_before = self.jobs.len();
         let changes = self.advance(store, now);
         // A source that was examined earlier may have been waiting for a job to end.
-        let again = (self.jobs.len() < jobs).then_some(now.uptime);
+        let again = (self.jobs.len() < jobs_before).then_some(now.uptime);
         let poll_at = self.start_polls(store, now);
         let retry_at = store.git_sources().filter_map(|source| machine::retry_at(source)).min();
         let retry_at = retry_at.map(|at| now.uptime_at(at, MAX_SLEEP));
@@ -225,9 +227,9 @@ impl Loop for SyncLoop {
     }
 
     fn committed(&mut self, commit: Option<&Commit>) {
-        let Some(((id, starts), commit)) = self.proposed.take().zip(commit) else { return };
+        let Some(((id, starts_job), commit)) = self.proposed.take().zip(commit) else { return };
         self.consume(id);
-        if let Some(source) = commit.store.git_source_by_id(id).filter(|_| starts) {
+        if let Some(source) = commit.store.git_source_by_id(id).filter(|_| starts_job) {
             self.start_job(source, &commit.store);
         }
     }

@@ -49,6 +49,7 @@ pub(crate) async fn run(
 ) {
     let (store, commits) = env.raft().subscribe();
     let driver = Driver { name, is_paused, body, env, store, commits, failures: 0 };
+    // The driver returns only when leadership is lost.
     let Err(Deposed) = driver.run().await;
 }
 
@@ -168,6 +169,8 @@ impl Driver {
                 },
             };
         }
+
+        // Catch up with the commits that are already queued.
         loop {
             match self.commits.try_recv() {
                 Ok(commit) => _ = self.observe(*commit),

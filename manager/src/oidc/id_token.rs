@@ -92,6 +92,7 @@ pub(super) fn signed_claims(token: &str, keys: &Value) -> Result<Value, Provider
     let algorithm = header["alg"].as_str().and_then(Algorithm::from_name).ok_or(
         ProviderError::Identity("the signing algorithm is not accepted; select RS256 or ES256"),
     )?;
+
     let candidates = keys["keys"].as_array().into_iter().flatten().filter(|key| {
         (header["kid"].is_null() || key["kid"] == header["kid"])
             && (key["alg"].is_null() || key["alg"] == header["alg"])
@@ -111,19 +112,26 @@ pub(super) fn verify(
     nonce: &str,
     now: SystemTime,
 ) -> Result<Value, ProviderError> {
-    let (claims, client) = (signed_claims(token, keys)?, provider.client_id.as_str());
+    let claims = signed_claims(token, keys)?;
+
     let is_google_alias = provider.issuer == GOOGLE_ISSUER && claims["iss"] == GOOGLE_ALIAS;
     require(claims["iss"] == provider.issuer || is_google_alias, "the issuer is wrong")?;
-    let (audience, party) = (&claims["aud"], &claims["azp"]);
+
+    let client = provider.client_id.as_str();
+    let audience = &claims["aud"];
+    let party = &claims["azp"];
     let audiences = audience.as_array().map_or(std::slice::from_ref(audience), Vec::as_slice);
     let is_for_client = audiences.iter().any(|candidate| *candidate == client)
         && (*party == client || (party.is_null() && audiences.len() == 1));
     require(is_for_client, "the audience is another client")?;
-    let ahead = |name: &str| claims[name].as_f64().map(|time| time - unix_seconds(now) as f64);
-    let is_current = ahead("exp").is_some_and(|seconds| seconds > -MAX_CLOCK_SKEW_SECONDS)
-        && ahead("iat").is_some_and(|seconds| seconds < MAX_CLOCK_SKEW_SECONDS)
-        && ahead("nbf").is_none_or(|seconds| seconds < MAX_CLOCK_SKEW_SECONDS);
+
+    let seconds_until =
+        |name: &str| claims[name].as_f64().map(|time| time - unix_seconds(now) as f64);
+    let is_current = seconds_until("exp").is_some_and(|seconds| seconds > -MAX_CLOCK_SKEW_SECONDS)
+        && seconds_until("iat").is_some_and(|seconds| seconds < MAX_CLOCK_SKEW_SECONDS)
+        && seconds_until("nbf").is_none_or(|seconds| seconds < MAX_CLOCK_SKEW_SECONDS);
     require(is_current, "the ID token has expired or is not valid yet; check the clocks")?;
+
     require(claims["nonce"] == nonce, "the nonce belongs to another login")?;
     let subject = claims["sub"].as_str().unwrap_or_default();
     require(

@@ -85,7 +85,8 @@ impl Member {
     /// Converts a failed log write into an error for clients that names this manager.
     pub(super) fn storage_error(&self, error: &RaftError) -> ProposeError {
         let id = self.node.raft.id;
-        let node = self.store.nodes().find(|node| node.raft_id.is_some_and(|own| own.get() == id));
+        let node =
+            self.store.nodes().find(|node| node.raft_id.is_some_and(|raft_id| raft_id.get() == id));
         ProposeError::storage(
             &node.map_or_else(|| id.to_string(), |node| node.spec.name.clone()),
             error,
@@ -103,7 +104,7 @@ impl Member {
         mut random: Random,
     ) -> Result<(Self, PublishedState), RaftError> {
         let files = SnapshotFiles::open(config.dir.join("snapshots"), &config.key)?;
-        let found = match &config.bootstrap_mode {
+        let snapshot = match &config.bootstrap_mode {
             BootstrapMode::Restore(store) => match files.newest()? {
                 None => Some(restore(&files, config.raft_id, store)?),
                 existing => existing,
@@ -111,15 +112,16 @@ impl Member {
             _ => files.newest()?,
         };
 
-        let from = found.as_ref().map(|(mark, _, members)| (*mark, members.clone()));
-        let voter = match &config.bootstrap_mode {
-            BootstrapMode::New if found.is_none() => Some(config.raft_id),
+        let log_start = snapshot.as_ref().map(|(mark, _, members)| (*mark, members.clone()));
+        // The only voter of the group that an empty log directory is initialized with.
+        let initial_voter = match &config.bootstrap_mode {
+            BootstrapMode::New if snapshot.is_none() => Some(config.raft_id),
             BootstrapMode::Restore(_) => Some(config.raft_id),
             BootstrapMode::New | BootstrapMode::Join | BootstrapMode::ForceNewCluster => None,
         };
         let log = config.dir.join("log");
-        let mut storage = LogStorage::open(&log, &config.key, voter, from)?;
-        let (mut mark, mut store, _) = found.unwrap_or_default();
+        let mut storage = LogStorage::open(&log, &config.key, initial_voter, log_start)?;
+        let (mut mark, mut store, _) = snapshot.unwrap_or_default();
         if matches!(config.bootstrap_mode, BootstrapMode::ForceNewCluster) {
             (mark, store) = force_new_cluster(&config, &files, &mut storage, mark, store)?;
         }
@@ -213,6 +215,7 @@ impl Member {
 
             if let Err(error) = self.persist(&ready) {
                 self.pending.fail_all(&self.storage_error(&error));
+                // A retry cannot help with a snapshot of a newer protocol version.
                 if matches!(error, RaftError::Newer(_)) {
                     return Err(error.into());
                 }
@@ -331,8 +334,8 @@ impl Member {
             self.pending.leader_for_reads = leader;
             self.pending.requeue_reads();
         }
-        let committed = self.node.store().term(raft.raft_log.committed);
-        if leader == 0 || committed.ok() != Some(raft.term) {
+        let committed_term = self.node.store().term(raft.raft_log.committed);
+        if leader == 0 || committed_term.ok() != Some(raft.term) {
             return;
         }
         while let Some(context) = self.pending.begin_read() {
@@ -340,6 +343,7 @@ impl Member {
         }
     }
 
+    /// Decodes a message from another member, and passes it to Raft, defers it or drops it.
     fn step(&mut self, bytes: &[u8]) {
         match Message::decode(bytes) {
             // This address may have belonged to another member.
@@ -455,6 +459,7 @@ impl Member {
         ProposeError::NotLeader { leader: (leader != 0).then_some(leader) }
     }
 
+    /// Takes the next `Ready` batch, and sends the messages that need not wait for the disk.
     fn begin_ready(&mut self) -> Ready {
         let mut ready = self.node.ready();
         // A leader may replicate its entries before persisting them locally.
@@ -527,6 +532,7 @@ impl Member {
         Ok(())
     }
 
+    /// Applies committed entries, publishes the commits and replies to this member's proposers.
     fn apply(&mut self, entries: Vec<Entry>) -> Result<(), RaftError> {
         for entry in entries {
             self.applied = LogPosition { index: entry.index, term: entry.term };
@@ -541,8 +547,9 @@ impl Member {
 
             let (set, changes) = decode_changes(&self.config.dir, &entry)?;
             let applied = apply(&mut self.store, entry.index, &set, changes);
-            let own = set.proposer == self.config.raft_id;
-            let reply = own.then(|| self.pending.take_proposal(set.proposal)).flatten();
+            let is_proposed_here = set.proposer == self.config.raft_id;
+            let reply =
+                is_proposed_here.then(|| self.pending.take_proposal(set.proposal)).flatten();
 
             let outcome = applied.map(|events| Commit {
                 index: entry.index,
@@ -578,9 +585,10 @@ impl Member {
 
     fn leadership(&self) -> Leadership {
         let raft = &self.node.raft;
+        let knows_other_leader = raft.leader_id != 0 && raft.leader_id != self.config.raft_id;
+        let leader = knows_other_leader.then_some(raft.leader_id);
+
         // A new leader cannot serve requests until it has applied an entry of its own term.
-        let own = self.config.raft_id;
-        let leader = (raft.leader_id != 0 && raft.leader_id != own).then_some(raft.leader_id);
         let caught_up = raft.state == StateRole::Leader
             && self.node.store().term(self.applied.index).is_ok_and(|term| term == raft.term);
         match caught_up {

@@ -123,7 +123,7 @@ impl LogStorage {
         let engine = Self::open_engine(dir)?;
         let hard_state = read::<HardState>(&engine, dir, HARD_STATE)?;
         let conf_state = read::<ConfState>(&engine, dir, CONF_STATE)?;
-        let mark = engine.get(GROUP, SNAPSHOT_MARK);
+        let stored_mark = engine.get(GROUP, SNAPSHOT_MARK);
         let is_empty = conf_state.is_none() && engine.is_empty();
         let is_new = snapshot.is_none() && is_empty;
 
@@ -147,7 +147,7 @@ impl LogStorage {
         }
 
         let corrupt = |what: String| RaftError::Corrupt { path: dir.to_owned(), what };
-        if let Some(bytes) = mark {
+        if let Some(bytes) = stored_mark {
             storage.last_compacted = LogPosition::decode(&bytes)
                 .ok_or_else(|| corrupt("cannot decode the snapshot position".to_owned()))?;
         }
@@ -155,7 +155,8 @@ impl LogStorage {
         let (snapshot, members) = snapshot.unwrap_or_default();
         let installing =
             storage.engine.get(GROUP, INSTALLING).and_then(|mark| LogPosition::decode(&mark));
-        if is_empty && voter.is_some() {
+        let is_restore = is_empty && voter.is_some();
+        if is_restore {
             storage.reset_to_snapshot(snapshot, &members)?;
         }
         if let Some(installing) = installing {
@@ -212,6 +213,7 @@ impl LogStorage {
         Ok(())
     }
 
+    /// Reads the terms of the stored entries into an index.
     fn find_terms(&self) -> Result<TermIndex, RaftError> {
         let ends = self.engine.first_index(GROUP).zip(self.engine.last_index(GROUP));
         let Some((first, last)) = ends else { return Ok(TermIndex::default()) };
@@ -224,35 +226,40 @@ impl LogStorage {
         TermIndex::build(first, last, term).map_err(|source| log_error(&self.dir, source))
     }
 
+    /// Writes `batch` and syncs it to disk.
+    fn write_synced(&self, batch: &mut LogBatch) -> Result<(), raft_engine::Error> {
+        self.engine.write(batch, true).map(drop)
+    }
+
     /// Writes the initial membership and hard state of a new group.
     fn bootstrap(&self) -> Result<(), RaftError> {
         let mut batch = LogBatch::default();
         batch
             .put(GROUP, CONF_STATE.to_vec(), self.conf_state.encode_to_vec())
             .and_then(|()| batch.put(GROUP, HARD_STATE.to_vec(), self.hard_state.encode_to_vec()))
-            .and_then(|()| self.engine.write(&mut batch, true).map(drop))
+            .and_then(|()| self.write_synced(&mut batch))
             .map_err(|source| log_error(&self.dir, source))
     }
 
     /// Checks the log against the snapshot that the store was loaded from, and describes the first
     /// inconsistency found.
     fn find_inconsistency(&self, snapshot: LogPosition) -> Option<String> {
-        let begin = self.last_compacted.index;
-        let first = self.engine.first_index(GROUP).unwrap_or(begin + 1);
-        let last = self.engine.last_index(GROUP).unwrap_or(begin);
-        let end = snapshot.index.max(self.hard_state.commit);
-        if self.conf_state.voters.is_empty() && end > 0 {
+        let compacted = self.last_compacted.index;
+        let first = self.engine.first_index(GROUP).unwrap_or(compacted + 1);
+        let last = self.engine.last_index(GROUP).unwrap_or(compacted);
+        let committed = snapshot.index.max(self.hard_state.commit);
+        if self.conf_state.voters.is_empty() && committed > 0 {
             Some("log has no membership information".to_owned())
-        } else if first > begin + 1 {
-            Some(format!("entries {} to {} are missing", begin + 1, first - 1))
-        } else if snapshot.index < begin {
+        } else if first > compacted + 1 {
+            Some(format!("entries {} to {} are missing", compacted + 1, first - 1))
+        } else if snapshot.index < compacted {
             let newest = snapshot.index;
             Some(format!(
-                "log starts after entry {begin}, but the newest valid snapshot ends at entry \
+                "log starts after entry {compacted}, but the newest valid snapshot ends at entry \
                  {newest}"
             ))
-        } else if last < end {
-            Some(format!("log ends at entry {last}, but entry {end} was committed"))
+        } else if last < committed {
+            Some(format!("log ends at entry {last}, but entry {committed} was committed"))
         } else {
             None
         }
@@ -263,14 +270,14 @@ impl LogStorage {
         let mut batch = LogBatch::default();
         batch
             .put(GROUP, INSTALLING.to_vec(), mark.encode())
-            .and_then(|()| self.engine.write(&mut batch, true).map(drop))
+            .and_then(|()| self.write_synced(&mut batch))
             .map_err(|source| log_error(&self.dir, source))
     }
 
     fn abort_snapshot_install(&self) -> Result<(), RaftError> {
         let mut batch = LogBatch::default();
         batch.delete(GROUP, INSTALLING.to_vec());
-        let written = self.engine.write(&mut batch, true).map(drop);
+        let written = self.write_synced(&mut batch);
         written.map_err(|source| log_error(&self.dir, source))
     }
 
@@ -291,7 +298,7 @@ impl LogStorage {
             .put(GROUP, CONF_STATE.to_vec(), conf_state.encode_to_vec())
             .and_then(|()| batch.put(GROUP, HARD_STATE.to_vec(), hard_state.encode_to_vec()))
             .and_then(|()| batch.put(GROUP, SNAPSHOT_MARK.to_vec(), mark.encode()))
-            .and_then(|()| self.engine.write(&mut batch, true).map(drop))
+            .and_then(|()| self.write_synced(&mut batch))
             .map_err(|source| log_error(&self.dir, source))?;
 
         self.hard_state = hard_state;
@@ -345,7 +352,7 @@ impl LogStorage {
         batch
             .add_entries::<Record>(GROUP, &records)
             .and_then(|()| batch.put(GROUP, HARD_STATE.to_vec(), hard_state.encode_to_vec()))
-            .and_then(|()| self.engine.write(&mut batch, true).map(drop))
+            .and_then(|()| self.write_synced(&mut batch))
             .map_err(|source| log_error(&self.dir, source))?;
         self.hard_state = hard_state;
         for entry in entries {
@@ -366,7 +373,7 @@ impl LogStorage {
         batch.add_command(GROUP, raft_engine::Command::Compact { index: mark.index + 1 });
         batch
             .put(GROUP, SNAPSHOT_MARK.to_vec(), mark.encode())
-            .and_then(|()| self.engine.write(&mut batch, true).map(drop))
+            .and_then(|()| self.write_synced(&mut batch))
             .map_err(|source| log_error(&self.dir, source))?;
         self.last_compacted = mark;
         self.terms.compact(mark.index);
@@ -378,7 +385,7 @@ impl LogStorage {
 /// Converts an engine error, reporting a full disk separately because the operator can fix it.
 fn log_error(dir: &Path, source: raft_engine::Error) -> RaftError {
     let path = dir.to_owned();
-    let full = match &source {
+    let is_disk_full = match &source {
         raft_engine::Error::Io(error) => {
             matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
         }
@@ -386,7 +393,7 @@ fn log_error(dir: &Path, source: raft_engine::Error) -> RaftError {
         raft_engine::Error::TryAgain(_) => true,
         _ => false,
     };
-    if full { RaftError::Full { path, source } } else { RaftError::Log { path, source } }
+    if is_disk_full { RaftError::Full { path, source } } else { RaftError::Log { path, source } }
 }
 
 /// Reads and decodes the Raft state stored under `key`. Returns `None` for a new log.

@@ -47,7 +47,7 @@ pub(super) async fn run(
     peers: Peers,
     mut inbox: mpsc::Receiver<Outgoing>,
 ) {
-    let mut retry = INITIAL_BACKOFF;
+    let mut backoff = INITIAL_BACKOFF;
     let mut last_problem = None;
     let set_connected = |is_connected| {
         if let Some(raft) = peers.raft() {
@@ -70,16 +70,17 @@ pub(super) async fn run(
                 };
                 set_connected(false);
 
+                // Keep backing off from a peer that no longer considers this node a manager.
                 if rpc_error.as_ref().is_some_and(is_dismissal) {
                     peers.record_dismissal(to);
                 } else {
-                    retry = INITIAL_BACKOFF;
+                    backoff = INITIAL_BACKOFF;
                 }
 
                 let problem =
                     rpc_error.map(|status| ConnectionProblem::Closed(status.message().to_owned()));
-                if let Some(ConnectionProblem::Closed(error)) =
-                    problem.as_ref().filter(|_| problem != last_problem)
+                if problem != last_problem
+                    && let Some(ConnectionProblem::Closed(error)) = &problem
                 {
                     tracing::info!(raft.peer = to, error, "connection to manager closed");
                 }
@@ -95,8 +96,8 @@ pub(super) async fn run(
         }
 
         // Drop messages queued during the backoff, because they would be stale on arrival.
-        tokio::time::sleep(retry).await;
-        retry = (retry * 2).min(MAX_BACKOFF);
+        tokio::time::sleep(backoff).await;
+        backoff = (backoff * 2).min(MAX_BACKOFF);
         discard_queued(&mut inbox, &peers);
     }
 
