@@ -219,8 +219,9 @@ enum Command {
     /// Manage standalone containers on this node
     #[command(subcommand)]
     Container(LazyArgs<container::Command>),
+    // As in Docker, the container commands also work without `container`, as in `ctl run`.
     #[command(flatten)]
-    Alone(container::Command),
+    TopLevelContainer(container::Command),
     Completion(completion::Completion),
     #[command(hide = true)]
     Complete(completion::Complete),
@@ -245,8 +246,8 @@ impl Cli {
         let command = bool_flag::allow_values(lazy_args::build_for(&words, Self::command));
         docker_config::add_prune_filters(&command, &mut words);
         let command = docker_config::apply_defaults(command, &words);
-        let read = command.try_get_matches_from(&words);
-        let error = match read.and_then(|mut found| Self::from_arg_matches_mut(&mut found)) {
+        let matches = command.try_get_matches_from(&words);
+        let error = match matches.and_then(|mut found| Self::from_arg_matches_mut(&mut found)) {
             Ok(cli) => return Ok(cli),
             Err(error) => error,
         };
@@ -271,7 +272,7 @@ impl Command {
     /// because 1 could be the container's exit code.
     fn startup_exit_code(&self) -> u8 {
         match self {
-            Self::Alone(container::Command::Run(_)) => 125,
+            Self::TopLevelContainer(container::Command::Run(_)) => 125,
             Self::Container(command) if matches!(*command.0, container::Command::Run(_)) => 125,
             _ => 1,
         }
@@ -298,7 +299,8 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         _ => {}
     }
 
-    let load = match &cli.command {
+    // Read the compose files before connecting, so that their errors show even without an agent.
+    let loaded_stack = match &cli.command {
         Command::Stack(command) => command.0.load()?,
         _ => None,
     };
@@ -310,25 +312,25 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         }
     };
 
-    let mut is_rejected = false;
-    let result = match dispatch(&mut client, &cli.connection, cli.command, load).await {
+    let mut is_deploy_rejected = false;
+    let result = match dispatch(&mut client, &cli.connection, cli.command, loaded_stack).await {
         // Print the error before the suggestion.
         Err(error) if !output::is_broken_pipe(&error) => {
             output::print_error(&error);
-            is_rejected =
+            is_deploy_rejected =
                 matches!(error.downcast_ref(), Some(shoal_deploy::DeployError::Rejected { .. }));
             Ok(ExitCode::FAILURE)
         }
         result => result,
     };
-    print_hints(&mut client, is_rejected).await;
+    print_hints(&mut client, is_deploy_rejected).await;
     result
 }
 
 /// Prints the likely causes of the errors that were printed: an older agent, or a misspelled name.
-async fn print_hints(client: &mut Client, is_rejected: bool) {
+async fn print_hints(client: &mut Client, is_deploy_rejected: bool) {
     let errors = output::take_errors();
-    older_agent::hint(client, &errors, is_rejected).await.into_iter().for_each(output::note);
+    older_agent::hint(client, &errors, is_deploy_rejected).await.into_iter().for_each(output::note);
 
     let missing = errors.iter().filter(|status| status.code() == tonic::Code::NotFound);
     for status in missing.take(suggest::MAX_SUGGESTIONS) {
@@ -340,9 +342,10 @@ async fn dispatch(
     client: &mut Client,
     connection: &ConnectionArgs,
     command: Command,
-    load: Option<stack::LoadedStack>,
+    loaded_stack: Option<stack::LoadedStack>,
 ) -> anyhow::Result<ExitCode> {
     match command {
+        // `run` has handled these commands before connecting.
         Command::Version(_)
         | Command::Context(_)
         | Command::DialStdio(_)
@@ -357,7 +360,7 @@ async fn dispatch(
         Command::Backup(command) => backup::run(client, *command.0).await,
         Command::Cluster(command) => cluster::run(client, connection, *command.0).await,
         Command::Node(command) => node::run(client, *command.0).await,
-        Command::Stack(command) => stack::run(client, *command.0, load).await,
+        Command::Stack(command) => stack::run(client, *command.0, loaded_stack).await,
         Command::Migrate(args) => Box::pin(migrate::run(client, *args.0)).await,
         Command::Service(command) => service::run(client, *command.0).await,
         Command::Secret(command) => secret::run(client, *command.0).await,
@@ -394,7 +397,7 @@ async fn dispatch(
             }
             command => container::run(client, command).await,
         },
-        Command::Alone(command) => container::run(client, command).await,
+        Command::TopLevelContainer(command) => container::run(client, command).await,
     }
 }
 

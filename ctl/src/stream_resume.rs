@@ -44,7 +44,8 @@ pub(crate) struct LogCursor {
     replayed: Shown,
     /// When reading began, if only the last lines were requested.
     tail_at: Option<Timestamp>,
-    /// Time before which a resumed stream has tasks that the tail left out.
+    /// Entries before this time are skipped for tasks that have shown nothing. The tail left them
+    /// out, but a resumed stream has no tail.
     omitted_before: Option<Timestamp>,
 }
 
@@ -63,6 +64,7 @@ impl LogCursor {
         {
             return EntryPosition::Shown;
         }
+
         let mut position = EntryPosition::Next;
         if let Some((last, count)) = self.replayed.get_mut(&entry.task_id) {
             match order(&time).cmp(&order(last)) {
@@ -74,12 +76,14 @@ impl LogCursor {
                 Ordering::Equal => {}
                 Ordering::Greater => {
                     let replayed = self.replayed.remove(&entry.task_id);
+                    // An unchanged count means that the last entry shown was not replayed.
                     if replayed.as_ref() == self.shown.get(&entry.task_id) {
                         position = EntryPosition::AfterGap;
                     }
                 }
             }
         }
+
         let (last, count) = self.shown.entry(entry.task_id.clone()).or_insert((time, 0));
         if time == *last {
             *count += 1;

@@ -60,14 +60,14 @@ impl Complete {
     /// Prints one completion per line, or nothing if the shell should complete file names.
     pub(crate) async fn run(&self, connection: &ConnectionArgs) -> anyhow::Result<()> {
         let last = self.words.last().map(String::as_str).unwrap_or_default();
-        let (typed, option) = split_inline_value(&self.words);
+        let (typed, option_prefix) = split_inline_value(&self.words);
 
         let mut words = match candidates(&Cli::command(), &typed) {
             Candidates::Words(words) => words,
             Candidates::Names(kind) => {
                 let is_slow = kind.starts_with(SNAPSHOTS_OF);
                 let timeout = if is_slow { SNAPSHOT_LOOKUP_TIMEOUT } else { LOOKUP_TIMEOUT };
-                tokio::time::timeout(timeout, names(connection, &kind))
+                tokio::time::timeout(timeout, fetch_names(connection, &kind))
                     .await
                     .ok()
                     .and_then(Result::ok)
@@ -79,7 +79,7 @@ impl Complete {
             Candidates::Files => Vec::new(),
         };
 
-        words.iter_mut().for_each(|word| word.insert_str(0, &option));
+        words.iter_mut().for_each(|word| word.insert_str(0, &option_prefix));
         words.retain(|word| word.starts_with(last));
         words.sort();
         words.dedup();
@@ -115,23 +115,25 @@ fn takes_value(arg: &Arg) -> bool {
 
 /// Returns the option that `word` names if its value is the next word.
 fn pending_option<'c>(root: &'c Command, command: &'c Command, word: &str) -> Option<&'c Arg> {
-    let own = command.get_arguments().chain(root.get_arguments());
-    let own: Vec<&Arg> = own.filter(|arg| !arg.is_positional()).collect();
-    let mut own = own.into_iter();
+    let arguments = command.get_arguments().chain(root.get_arguments());
+    let options: Vec<&Arg> = arguments.filter(|arg| !arg.is_positional()).collect();
+    let mut options = options.into_iter();
     let found = match word.strip_prefix("--") {
-        Some(long) => own
+        Some(long) => options
             .find(|arg| arg.get_long_and_visible_aliases().is_some_and(|all| all.contains(&long))),
         // The first short option that takes a value consumes the rest of the word, if any.
         None => {
-            let of = |letter| own.clone().find(|arg| arg.get_short() == Some(letter));
+            let short_option = |letter| options.clone().find(|arg| arg.get_short() == Some(letter));
             let mut letters = word.chars().skip(1);
-            let first = letters.find_map(|letter| of(letter).filter(|arg| takes_value(arg)));
+            let first =
+                letters.find_map(|letter| short_option(letter).filter(|arg| takes_value(arg)));
             first.filter(|_| letters.next().is_none())
         }
     };
     found.filter(|arg| takes_value(arg))
 }
 
+/// Decides how to complete the last of `words`, from the subcommands and options that precede it.
 fn candidates(root: &Command, words: &[String]) -> Candidates {
     let Some((last, before)) = words.split_last() else { return Candidates::Files };
 
@@ -140,7 +142,8 @@ fn candidates(root: &Command, words: &[String]) -> Candidates {
     let mut option = None;
     let mut positionals = Vec::new();
     for word in before {
-        if option.take().is_some() {
+        let is_option_value = option.take().is_some();
+        if is_option_value {
             continue;
         }
         if word.len() > 1 && word.starts_with('-') {
@@ -172,13 +175,17 @@ fn candidates(root: &Command, words: &[String]) -> Candidates {
     positional_values(command, &path, &positionals)
 }
 
+/// Completes the value of an option by the option's name, or else by its placeholder.
 fn option_values(option: &Arg) -> Candidates {
-    // `--name` needs a new name, so do not offer existing ones.
     let long = option.get_long().unwrap_or_default();
+    // `--name` needs a new name, so do not offer existing ones.
+    if long == "name" {
+        return Candidates::Files;
+    }
+
     let placeholder = option.get_value_names().and_then(|names| names.first());
-    match (value(option, long), placeholder) {
-        _ if long == "name" => Candidates::Files,
-        (Candidates::Files, Some(name)) if *name != "NAME" => value(option, name),
+    match (candidates_by_name(option, long), placeholder) {
+        (Candidates::Files, Some(name)) if *name != "NAME" => candidates_by_name(option, name),
         (found, _) => found,
     }
 }
@@ -199,27 +206,29 @@ fn positional_values(command: &Command, path: &[&str], given: &[&str]) -> Candid
         arg.get_value_names().and_then(|names| names.get(given.len()).or(names.first()));
 
     // Do not offer existing names to `create`. Elsewhere, NAME means the command's own object type.
-    let about = path.first().copied().unwrap_or_default();
+    let command_group = path.first().copied().unwrap_or_default();
     match (path.last(), placeholder) {
         (Some(&"create"), Some(name)) if *name != "IMAGE" => Candidates::Files,
         (_, Some(name)) if *name == "SNAPSHOT" => {
             let volume = given.last().copied().unwrap_or_default();
             Candidates::Names(format!("{SNAPSHOTS_OF}{volume}"))
         }
-        (_, Some(name)) if *name == "HOST" && about == "ingress" => {
+        (_, Some(name)) if *name == "HOST" && command_group == "ingress" => {
             Candidates::Names("HOST".to_owned())
         }
         (Some(&"cp"), _) => Candidates::Names(CONTAINER_PATH.to_owned()),
         (_, Some(name)) if *name == "COMMAND" => Candidates::Files,
-        (_, Some(name)) if *name == "NAME" && about != "inspect" => {
-            Candidates::Names(about.trim_end_matches('s').to_uppercase())
+        (_, Some(name)) if *name == "NAME" && command_group != "inspect" => {
+            Candidates::Names(command_group.trim_end_matches('s').to_uppercase())
         }
-        (_, Some(name)) => value(arg, name),
-        (_, None) => value(arg, arg.get_id().as_str()),
+        (_, Some(name)) => candidates_by_name(arg, name),
+        (_, None) => candidates_by_name(arg, arg.get_id().as_str()),
     }
 }
 
-fn value(arg: &Arg, name: &str) -> Candidates {
+/// Returns the fixed values of `arg`, or else infers the kind of object from `name`, which is the
+/// argument's placeholder, long name or ID. Falls back to file names.
+fn candidates_by_name(arg: &Arg, name: &str) -> Candidates {
     let possible: Vec<String> =
         arg.get_possible_values().iter().map(|value| value.get_name().to_owned()).collect();
     if !possible.is_empty() {
@@ -231,7 +240,7 @@ fn value(arg: &Arg, name: &str) -> Candidates {
     let kind = kind.strip_suffix('S').unwrap_or(&kind);
     match kind {
         "NAME" if arg.get_long() == Some("context") => Candidates::Names("CONTEXT".to_owned()),
-        "FILTER" => Candidates::Words(keys(arg)),
+        "FILTER" => Candidates::Words(filter_keys(arg)),
         "NETWORK" if !arg.is_positional() => Candidates::Names(NETWORK_MODE.to_owned()),
         "CONTAINER" | "SERVICE" | "STACK" | "NODE" | "NETWORK" | "VOLUME" | "IMAGE" | "NAME" => {
             Candidates::Names(kind.to_owned())
@@ -246,13 +255,14 @@ fn value(arg: &Arg, name: &str) -> Candidates {
 }
 
 /// Extracts filter keys from the option's help text, such as `name=PATTERN, label=…`.
-fn keys(arg: &Arg) -> Vec<String> {
+fn filter_keys(arg: &Arg) -> Vec<String> {
     let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
     let words = help.split_whitespace().filter_map(|word| word.split_once('='));
     words.map(|(key, _)| format!("{key}=")).collect()
 }
 
-async fn names(connection: &ConnectionArgs, kind: &str) -> anyhow::Result<Vec<String>> {
+/// Fetches the names to offer for the `kind` of a [`Candidates::Names`].
+async fn fetch_names(connection: &ConnectionArgs, kind: &str) -> anyhow::Result<Vec<String>> {
     if kind == "CONTEXT" {
         return crate::host::contexts::names();
     }
@@ -275,8 +285,8 @@ async fn names(connection: &ConnectionArgs, kind: &str) -> anyhow::Result<Vec<St
     let mut known = async |kind: &str| list_names(&mut client, kind).await.unwrap_or_default();
     Ok(match kind {
         NETWORK_MODE => {
-            let own = ["bridge", "host", "none"].map(str::to_owned);
-            known("NETWORK").await.into_iter().chain(own).collect()
+            let builtin = ["bridge", "host", "none"].map(str::to_owned);
+            known("NETWORK").await.into_iter().chain(builtin).collect()
         }
         CONTAINER_PATH => known("CONTAINER").await.into_iter().map(|name| name + ":").collect(),
         SERVICE_SCALE => known("SERVICE").await.into_iter().map(|name| name + "=").collect(),
@@ -366,11 +376,11 @@ async fn container_names(client: &mut Client) -> anyhow::Result<Vec<String>> {
     let found = found.into_inner().containers;
 
     // Offer service containers by slot name, which outlives the task ID.
-    let called = |name: &str, task: &str| {
+    let slot_name = |name: &str, task: &str| {
         let slot = name.strip_suffix(task).and_then(|name| name.strip_suffix('.'));
         slot.filter(|_| !task.is_empty()).unwrap_or(name).to_owned()
     };
-    Ok(found.iter().map(|container| called(&container.name, &container.task_id)).collect())
+    Ok(found.iter().map(|container| slot_name(&container.name, &container.task_id)).collect())
 }
 
 async fn volume_names(client: &mut Client) -> anyhow::Result<Vec<String>> {

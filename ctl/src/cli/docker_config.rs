@@ -59,6 +59,7 @@ pub(crate) fn config_dir(words: &[OsString]) -> Option<PathBuf> {
     while let Some(word) = words.next() {
         match word.to_str()? {
             "--config" => return words.next().map(PathBuf::from),
+            // Skip the values of the other global options.
             "-H" | "--host" | "-c" | "--context" | "-l" | "--log-level" => drop(words.next()),
             option if option.starts_with('-') => {
                 if let Some(dir) = option.strip_prefix("--config=") {
@@ -98,11 +99,11 @@ fn set_default(
     if let Some((first, rest)) = path.split_first() {
         return command.mut_subcommand(first, |command| set_default(command, rest, option, text));
     }
-    let has_ids = command.get_arguments().any(|arg| arg.get_id().as_str() == "quiet");
+    let has_quiet_flag = command.get_arguments().any(|arg| arg.get_id().as_str() == "quiet");
     command.mut_arg(option, |arg| {
         let arg = arg.default_value(text);
         // `--quiet` overrides the configured format.
-        match has_ids && option == "format" {
+        match has_quiet_flag && option == "format" {
             true => arg.default_value_if("quiet", "true", Some("table")),
             false => arg,
         }
@@ -118,15 +119,17 @@ pub(crate) fn add_prune_filters(root: &Command, words: &mut Vec<OsString>) {
     }
 }
 
+/// Returns the options for the configured `filters` that the command at `path` supports and that do
+/// not conflict with the `typed` words.
 fn prune_filters(path: &str, typed: &[OsString], filters: &[String]) -> Vec<OsString> {
     let is_typed = |text: &str| typed.iter().any(|word| word.to_string_lossy().ends_with(text));
-    let is_about_time = |word: &OsString| word.to_string_lossy().contains("until=");
+    let is_until_filter = |word: &OsString| word.to_string_lossy().contains("until=");
     let applies = |filter: &&String| match filter.split_once('=') {
         Some(("until", _)) => match path.split(' ').next() {
             // `until` does not apply to volumes or the registry, and the build cache accepts only
             // one.
             Some("volume" | "registry") => false,
-            Some("build" | "builder") => typed.iter().all(|word| !is_about_time(word)),
+            Some("build" | "builder") => typed.iter().all(|word| !is_until_filter(word)),
             _ => true,
         },
         Some((name @ ("label" | "label!"), label)) => {

@@ -132,7 +132,7 @@ const COMMANDS: &[Unsupported] = &[
 /// Replaces a clap error about a known Docker option or command with an explanation. `words` is the
 /// raw command line.
 pub(crate) fn explain(error: Error, words: &[OsString]) -> Error {
-    let (kind, about, known) = match error.kind() {
+    let (kind, context_kind, known) = match error.kind() {
         ErrorKind::UnknownArgument => {
             (ErrorKind::UnknownArgument, ContextKind::InvalidArg, OPTIONS)
         }
@@ -141,8 +141,9 @@ pub(crate) fn explain(error: Error, words: &[OsString]) -> Error {
         }
         _ => return error,
     };
-    let Some(ContextValue::String(typed)) = error.get(about) else { return error };
+    let Some(ContextValue::String(typed)) = error.get(context_kind) else { return error };
     let typed = typed.split('=').next().unwrap_or_default();
+
     let command = command(words);
     let applies_to = |parent: &str| {
         let rest = command.strip_prefix(parent);
@@ -188,7 +189,7 @@ fn consumes_next_arg(root: &Command, word: &OsStr) -> bool {
     let is_match = |arg: &&Arg| {
         let long = arg.get_long().map(|long| format!("--{long}"));
         let short = arg.get_short().map(|short| format!("-{short}"));
-        [long, short].iter().flatten().any(|own| word == own.as_str())
+        [long, short].iter().flatten().any(|flag| word == flag.as_str())
     };
     let option = root.get_arguments().find(is_match);
     option.is_some_and(|arg| arg.get_action().takes_values() && !arg.is_require_equals_set())

@@ -226,6 +226,7 @@ async fn update(client: &mut Client, command: Update) -> anyhow::Result<()> {
     if let Some(on) = command.encryption {
         encryption::switch(client, on).await?;
     }
+
     let encryption = encryption::mode(client).await?;
     let request = UpdateClusterRequest {
         name: command.name.clone(),
@@ -241,7 +242,8 @@ async fn update(client: &mut Client, command: Update) -> anyhow::Result<()> {
         block_cloud_metadata: command.cloud_metadata.map(|access| access == CloudMetadata::Block),
     };
     let response = client.control.update_cluster(request).await?.into_inner();
-    show(&response.spec.unwrap_or_default())?;
+
+    print_settings(&response.spec.unwrap_or_default())?;
     let edge_nodes = response.edge_nodes.as_ref().map(edge::describe);
     output::line(format!("edge-nodes: {}", edge_nodes.as_deref().unwrap_or("all")))?;
     output::line(format!("encryption: {encryption}"))?;
@@ -257,7 +259,7 @@ async fn update(client: &mut Client, command: Update) -> anyhow::Result<()> {
     }
 }
 
-fn show(spec: &ClusterSpec) -> anyhow::Result<()> {
+fn print_settings(spec: &ClusterSpec) -> anyhow::Result<()> {
     let time = |time: &Option<ProtoDuration>| {
         format!("{:?}", std_duration(time.as_ref().unwrap_or(&ProtoDuration::default())))
     };

@@ -174,14 +174,14 @@ pub(super) async fn tag(client: &mut Client, args: Tag) -> anyhow::Result<ExitCo
 
 async fn verify(client: &mut Client, images: Vec<String>) -> anyhow::Result<ExitCode> {
     let request = VerifyImagesRequest { images };
-    let damages = client.images.verify_images(request).await?.into_inner().corruptions;
-    for damage in &damages {
-        output::line(format!("{}: {}", short_id(&damage.image, false), damage.reason))?;
+    let corruptions = client.images.verify_images(request).await?.into_inner().corruptions;
+    for corruption in &corruptions {
+        output::line(format!("{}: {}", short_id(&corruption.image, false), corruption.reason))?;
     }
-    if !damages.is_empty() {
+    if !corruptions.is_empty() {
         output::note("To repair an image, pull or load it again, then restart its containers.");
     }
-    Ok(if damages.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if corruptions.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 pub(super) async fn rm(client: &mut Client, args: Rm) -> anyhow::Result<ExitCode> {
@@ -327,6 +327,7 @@ fn names(image: &ImageSummary, with_digests: bool) -> Vec<(&str, &str, &str)> {
     let tags: Vec<_> = image.tags.iter().filter_map(|tag| tag.rsplit_once(':')).collect();
     let digests: Vec<_> =
         image.digests.iter().filter_map(|digest| digest.split_once('@')).collect();
+    // The repositories that have a digest but no tag.
     let untagged: BTreeSet<&str> = digests
         .iter()
         .map(|(repository, _)| *repository)
@@ -337,10 +338,11 @@ fn names(image: &ImageSummary, with_digests: bool) -> Vec<(&str, &str, &str)> {
     for (repository, tag) in
         tags.into_iter().chain(untagged.into_iter().map(|repository| (repository, NONE)))
     {
-        let own = digests.iter().filter(|(of, _)| *of == repository).map(|(_, digest)| *digest);
+        let repository_digests =
+            digests.iter().filter(|(name, _)| *name == repository).map(|(_, digest)| *digest);
         let limit = if with_digests { usize::MAX } else { 1 };
         let before = names.len();
-        names.extend(own.take(limit).map(|digest| (repository, tag, digest)));
+        names.extend(repository_digests.take(limit).map(|digest| (repository, tag, digest)));
         if names.len() == before {
             names.push((repository, tag, NONE));
         }

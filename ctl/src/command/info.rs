@@ -26,9 +26,9 @@ pub(super) async fn version(
     connection: &ConnectionArgs,
     args: &Version,
 ) -> anyhow::Result<ExitCode> {
-    let own = env!("CARGO_PKG_VERSION");
+    let ctl_version = env!("CARGO_PKG_VERSION");
     if args.output_format.is_default() {
-        output::line(format!("ctl:   {own}"))?;
+        output::line(format!("ctl:   {ctl_version}"))?;
     }
 
     let mut client = connection.connect(ReadConsistency { stale: true }).await?;
@@ -41,11 +41,12 @@ pub(super) async fn version(
     let platform = info.description.as_ref().and_then(|host| host.platform.clone());
     let platform = platform.unwrap_or_default();
     let os = if cfg!(target_os = "macos") { "darwin" } else { "linux" };
-    let here = crate::cli::platform::platform(&format!("{os}/{}", std::env::consts::ARCH));
-    let here = here.unwrap_or_default();
+    let client_platform =
+        crate::cli::platform::platform(&format!("{os}/{}", std::env::consts::ARCH));
+    let client_platform = client_platform.unwrap_or_default();
 
     let shown = object! {
-        "Client": object! { "Version": own, "Os": here.os, "Arch": here.architecture },
+        "Client": object! { "Version": ctl_version, "Os": client_platform.os, "Arch": client_platform.architecture },
         "Server": object! {
             "Version": &info.version,
             "Os": platform.os,
@@ -134,20 +135,20 @@ pub(super) async fn info(
 /// Formats the text output with the lines of `docker info`, which scripts parse, plus Shoal's own
 /// fields.
 fn render(shown: &Value, info: &GetInfoResponse) -> String {
-    let of = |name: &str| shown.get(name).map(ToString::to_string).unwrap_or_default();
+    let field = |name: &str| shown.get(name).map(ToString::to_string).unwrap_or_default();
     let host = info.description.clone().unwrap_or_default();
     let memory = host.resources.unwrap_or_default().memory_bytes;
 
     let lines = [
-        ("  Running", of("ContainersRunning")),
-        ("  Paused", of("ContainersPaused")),
-        ("  Stopped", of("ContainersStopped")),
-        (" Images", of("Images")),
-        (" Server Version", of("ServerVersion")),
-        (" Storage Driver", of("Driver")),
-        (" Logging Driver", of("LoggingDriver")),
-        (" Cgroup Driver", of("CgroupDriver")),
-        (" Cgroup Version", of("CgroupVersion")),
+        ("  Running", field("ContainersRunning")),
+        ("  Paused", field("ContainersPaused")),
+        ("  Stopped", field("ContainersStopped")),
+        (" Images", field("Images")),
+        (" Server Version", field("ServerVersion")),
+        (" Storage Driver", field("Driver")),
+        (" Logging Driver", field("LoggingDriver")),
+        (" Cgroup Driver", field("CgroupDriver")),
+        (" Cgroup Version", field("CgroupVersion")),
         (" Cgroups", info.cgroups.clone()),
         (" Protocol Version", host.protocol.to_string()),
         (" Firewall", info.firewall.clone()),
@@ -163,16 +164,16 @@ fn render(shown: &Value, info: &GetInfoResponse) -> String {
         ("  Raft index", info.raft_index.to_string()),
         ("  Listens on", info.listen_address.clone()),
         ("  Node Address", info.advertise_address.clone()),
-        (" Kernel Version", of("KernelVersion")),
-        (" Operating System", of("OperatingSystem")),
-        (" OSType", of("OSType")),
-        (" Architecture", of("Architecture")),
-        (" CPUs", of("NCPU")),
+        (" Kernel Version", field("KernelVersion")),
+        (" Operating System", field("OperatingSystem")),
+        (" OSType", field("OSType")),
+        (" Architecture", field("Architecture")),
+        (" CPUs", field("NCPU")),
         (" Total Memory", ByteSize(u64::try_from(memory).unwrap_or_default()).to_string()),
         (" Generic resources", format_generic_resources(&host.generic_resources)),
-        (" Name", of("Name")),
-        (" ID", of("ID")),
-        (" Docker Root Dir", of("DockerRootDir")),
+        (" Name", field("Name")),
+        (" ID", field("ID")),
+        (" Docker Root Dir", field("DockerRootDir")),
     ];
 
     // Most nodes have no generic resources.
@@ -181,8 +182,11 @@ fn render(shown: &Value, info: &GetInfoResponse) -> String {
     for finding in &info.findings {
         lines += &format!("{}: {}\n", finding.severity().name().to_uppercase(), finding.summary());
     }
-    let own = env!("CARGO_PKG_VERSION");
-    format!("Client:\n Version: {own}\n\nServer:\n Containers: {}\n{lines}", of("Containers"))
+    let ctl_version = env!("CARGO_PKG_VERSION");
+    format!(
+        "Client:\n Version: {ctl_version}\n\nServer:\n Containers: {}\n{lines}",
+        field("Containers")
+    )
 }
 
 /// Formats generic resources in the syntax of the agent's configuration.

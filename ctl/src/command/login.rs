@@ -66,6 +66,7 @@ pub(super) async fn login(client: &mut Client, args: Login) -> anyhow::Result<Ex
         output::line("Login Succeeded")?;
         return Ok(ExitCode::SUCCESS);
     }
+
     let username = match args.username {
         Some(username) => username,
         None => prompt_username(&registry)?,
@@ -74,6 +75,7 @@ pub(super) async fn login(client: &mut Client, args: Login) -> anyhow::Result<Ex
     if username.is_empty() || password.is_empty() {
         bail!("a username and a password are required");
     }
+
     let login = RegistryAuth { registry, username, password, ..RegistryAuth::default() };
     client.images.check_login(CheckLoginRequest { registry_auth: Some(login.clone()) }).await?;
     if args.cluster {
@@ -155,13 +157,13 @@ fn prompt_username(registry: &str) -> anyhow::Result<String> {
     if !io::stdin().is_terminal() {
         bail!("cannot prompt without a terminal; use -u/--username and --password-stdin");
     }
-    let known = credentials::find(registry).ok().flatten().map(|login| login.username);
-    let known = known.filter(|name| !name.is_empty()).unwrap_or_default();
-    let shown = if known.is_empty() { String::new() } else { format!(" ({known})") };
+    let stored_name = credentials::find(registry).ok().flatten().map(|login| login.username);
+    let stored_name = stored_name.filter(|name| !name.is_empty()).unwrap_or_default();
+    let shown = if stored_name.is_empty() { String::new() } else { format!(" ({stored_name})") };
     output::prompt(format!("Username at {registry}{shown}: "))?;
     let mut line = String::new();
     io::stdin().read_line(&mut line)?;
-    Ok(if line.trim().is_empty() { known } else { line.trim().to_owned() })
+    Ok(if line.trim().is_empty() { stored_name } else { line.trim().to_owned() })
 }
 
 /// Prompts for a password without echoing it.
@@ -178,19 +180,26 @@ fn prompt_password() -> anyhow::Result<String> {
     typed?.ok_or_else(|| anyhow::anyhow!("interrupted"))
 }
 
+/// Removes the last UTF-8 character: its continuation bytes (`10xxxxxx`), then its first byte.
+fn remove_last_char(bytes: &mut Vec<u8>) {
+    while bytes.pop().is_some_and(|byte| byte & 0xc0 == 0x80) {}
+}
+
 /// Reads a line from a raw-mode terminal, handling the erase keys. Returns `None` on Ctrl-C.
 fn read_raw_line(keys: impl Iterator<Item = io::Result<u8>>) -> anyhow::Result<Option<String>> {
     const INTERRUPT: u8 = 3;
     const END: u8 = 4;
+    const BACKSPACE: u8 = 8;
     const ERASE_LINE: u8 = 21;
+    const DELETE: u8 = 127;
+
     let mut bytes = Vec::new();
     for key in keys {
         match key? {
             INTERRUPT => return Ok(None),
             b'\r' | b'\n' | END => break,
             ERASE_LINE => bytes.clear(),
-            // Backspace removes a whole UTF-8 character.
-            8 | 127 => while bytes.pop().is_some_and(|byte: u8| byte & 0xc0 == 0x80) {},
+            BACKSPACE | DELETE => remove_last_char(&mut bytes),
             byte => bytes.push(byte),
         }
     }

@@ -112,7 +112,7 @@ pub(super) async fn show(
     let details = if args.details { details(client, &request).await? } else { Details::default() };
 
     let mut entries = client.control.logs(request.clone()).await?.into_inner();
-    let mut resume = LogCursor::new((args.tail >= 0).then(|| timestamp(SystemTime::now())));
+    let mut cursor = LogCursor::new((args.tail >= 0).then(|| timestamp(SystemTime::now())));
     let mut code = ExitCode::SUCCESS;
 
     loop {
@@ -128,7 +128,7 @@ pub(super) async fn show(
                 code = ExitCode::FAILURE;
             }
             Ok(Some(entry)) => {
-                let position = resume.observe(&entry);
+                let position = cursor.observe(&entry);
                 if position == EntryPosition::AfterGap {
                     output::note(format!("{}.{}: {GAP_NOTICE}", entry.service_name, entry.slot));
                 }
@@ -137,18 +137,18 @@ pub(super) async fn show(
                 }
             }
             Ok(None) if !follow => return Ok(code),
-            Err(status) if !(follow && is_connection_error(&status)) => return Err(status.into()),
+            Err(status) if !follow || !is_connection_error(&status) => return Err(status.into()),
             // A followed stream closes only when the agent stops, so reconnect.
             Ok(None) | Err(_) => {
-                if let Some(since) = resume.reconnect()
+                if let Some(since) = cursor.reconnect()
                     && let Some(options) = &mut request.options
                 {
                     options.since = Some(since);
                     options.tail = None;
                 }
-                let again = with_retry(async || client.control.logs(request.clone()).await);
+                let reopen = with_retry(async || client.control.logs(request.clone()).await);
                 entries = tokio::select! {
-                    response = again => response?.into_inner(),
+                    response = reopen => response?.into_inner(),
                     _ = tokio::signal::ctrl_c() => return Ok(ExitCode::from(130)),
                 };
             }

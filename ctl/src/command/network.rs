@@ -146,7 +146,7 @@ pub(crate) struct Create {
     #[arg(long, value_name = "CIDR", value_delimiter = ',')]
     ip_range: Vec<String>,
     /// Reserve an address so that it is never allocated
-    #[arg(long, value_name = "NAME=ADDRESS", value_parser = reserved)]
+    #[arg(long, value_name = "NAME=ADDRESS", value_parser = parse_aux_address)]
     aux_address: Vec<(String, String)>,
     /// Set a driver option: encrypted, mtu=BYTES (or com.docker.network.driver.mtu),
     /// com.docker.network.bridge.enable_icc, .enable_ip_masquerade and .host_binding_ipv4, and for
@@ -198,11 +198,14 @@ impl Create {
             aux_addresses6,
             ..NetworkSpec::default()
         };
-        let without = [("--subnet", &spec.subnet6), ("--gateway", &gateway6)];
-        let without = without.into_iter().find(|(_, text)| !self.ipv6 && !text.is_empty());
-        if let Some((option, text)) = without {
+
+        let ipv6_options = [("--subnet", &spec.subnet6), ("--gateway", &gateway6)];
+        let needs_ipv6 = ipv6_options.into_iter().find(|(_, text)| !self.ipv6 && !text.is_empty());
+        if let Some((option, text)) = needs_ipv6 {
             bail!("{option} {text} has no effect without --ipv6");
         }
+
+        // This call only validates the IPv6 subnet.
         dual_stack::requested_subnet(&spec).map_err(|error| anyhow!("--subnet: {error}"))?;
         if !gateway6.is_empty() {
             dual_stack::set_gateway(&mut spec, &gateway6)
@@ -210,12 +213,16 @@ impl Create {
         }
         set_driver(&mut spec, &self.driver, &self.options)
             .map_err(|error| anyhow!("--opt: {error}"))?;
+
+        // These calls only validate the IPv4 and IPv6 ranges.
         ip_range::range(&spec).map_err(|error| anyhow!("--ip-range: {error}"))?;
         dual_stack::range(&spec).map_err(|error| anyhow!("--ip-range: {error}"))?;
         Ok(spec)
     }
 }
 
+/// Applies `--driver` and `--opt` to `spec`. Each option is tried as a macvlan or ipvlan option, as
+/// `encrypted`, as a bridge option and finally as the MTU.
 fn set_driver(spec: &mut NetworkSpec, driver: &str, options: &[String]) -> anyhow::Result<()> {
     let mut lan = LanSpec::for_driver(driver);
     for text in options {
@@ -239,10 +246,14 @@ fn set_driver(spec: &mut NetworkSpec, driver: &str, options: &[String]) -> anyho
             parsed => parsed?,
         };
     }
-    Ok(lan.map_or(Ok(()), |lan| lan.apply_to(spec))?)
+
+    if let Some(lan) = lan {
+        lan.apply_to(spec)?;
+    }
+    Ok(())
 }
 
-fn reserved(text: &str) -> Result<(String, String), String> {
+fn parse_aux_address(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((name, address)) if address.parse::<IpAddr>().is_ok() => {
             Ok((name.to_owned(), address.to_owned()))
@@ -253,18 +264,18 @@ fn reserved(text: &str) -> Result<(String, String), String> {
 
 /// Splits a repeated option into its IPv4 and IPv6 values. A missing value is empty.
 fn by_family(option: &str, given: Vec<String>) -> anyhow::Result<(String, String)> {
-    let (mut first, mut second) = (String::new(), String::new());
+    let (mut ipv4, mut ipv6) = (String::new(), String::new());
     for text in given {
-        let (own, family) = match text.contains(':') {
-            true => (&mut second, "IPv6"),
-            false => (&mut first, "IPv4"),
+        let (slot, family) = match text.contains(':') {
+            true => (&mut ipv6, "IPv6"),
+            false => (&mut ipv4, "IPv4"),
         };
-        if !own.is_empty() {
-            bail!("{option} {own} and {option} {text}: only one {family} value is allowed");
+        if !slot.is_empty() {
+            bail!("{option} {slot} and {option} {text}: only one {family} value is allowed");
         }
-        *own = text;
+        *slot = text;
     }
-    Ok((first, second))
+    Ok((ipv4, ipv6))
 }
 
 pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result<ExitCode> {

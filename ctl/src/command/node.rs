@@ -266,14 +266,9 @@ pub(super) async fn resolve_self(client: &mut Client, node: String) -> Result<St
 
 async fn inspect(client: &mut Client, args: Inspect) -> anyhow::Result<ExitCode> {
     if !args.pretty {
-        return inspect::inspect_all(
-            client,
-            Some(inspect::Kind::Node),
-            args.nodes,
-            &args.output_format,
-            false,
-        )
-        .await;
+        let kind = Some(inspect::Kind::Node);
+        let sizes = false;
+        return inspect::inspect_all(client, kind, args.nodes, &args.output_format, sizes).await;
     }
 
     let mut outcome = Batch::new();
@@ -323,9 +318,12 @@ async fn ls(client: &mut Client, args: &Ls) -> anyhow::Result<ExitCode> {
     nodes.sort_by_cached_key(|node| node.spec.as_ref().map(|spec| natural_key(&spec.name)));
     let current_id = client.control.get_info(GetInfoRequest {}).await?.into_inner().node_id;
     let rows: Vec<Row> = nodes.iter().map(|node| row(node, &current_id)).collect();
+
     let optional = ["Identity", "Reserved", "Free", "EngineVersion"];
     let mut shown = TABLE.shown.to_vec();
-    shown.retain(|field| *field != "Edge" || nodes.iter().any(|node| node.edge.is_some()));
+    if nodes.iter().all(|node| node.edge.is_none()) {
+        shown.retain(|field| *field != "Edge");
+    }
     args.ids.print_fitted(Table { shown: &shown, ..TABLE }, &optional, &rows, &nodes)?;
     Ok(ExitCode::SUCCESS)
 }

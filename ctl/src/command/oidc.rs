@@ -120,6 +120,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
         let provider = current.provider.clone();
         provider.context("no provider is connected; run \"ctl oidc connect\"")
     };
+    // Each command edits `request.provider`. Leaving it unset disconnects the provider.
     let previous_provider = current.provider.clone();
     let mut request = SetOidcProviderRequest { previous_provider, ..Default::default() };
 
@@ -143,13 +144,14 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
             ensure!((1..=rules.len()).contains(&number), "no such rule: {number}");
             ensure!(rules.len() > 1, "cannot remove the only rule; run \"ctl oidc disconnect\"");
             rules.remove(number - 1);
-            if preview(&mut users, &request).await? {
+            let affects_users = print_affected_users(&mut users, &request).await?;
+            if affects_users {
                 confirm::accept(&format!("remove rule {number}"), force)?;
             }
         }
         Command::Disconnect { force } => {
             let issuer = connected()?.issuer;
-            preview(&mut users, &request).await?;
+            print_affected_users(&mut users, &request).await?;
             confirm::accept(&format!("disconnect {issuer} and delete its rules"), force)?;
         }
     }
@@ -160,7 +162,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
 }
 
 /// Prints the users whom `request` would affect, and returns whether there are any.
-async fn preview(
+async fn print_affected_users(
     users: &mut UsersClient<Transport>,
     request: &SetOidcProviderRequest,
 ) -> anyhow::Result<bool> {

@@ -191,10 +191,13 @@ pub(super) async fn run(
         Command::Deploy { args, source } if source.git.is_some() => {
             args.run_from_git(client, &source).await
         }
-        Command::Deploy { args, .. } => deploy::run(client, &args, read(loaded)?).await,
-        Command::Sync(args) => args.run(client, false).await,
+        Command::Deploy { args, .. } => deploy::run(client, &args, require_loaded(loaded)?).await,
+        Command::Sync(args) => {
+            let resume = false;
+            args.run(client, resume).await
+        }
         Command::Source(command) => git::run(client, command).await,
-        Command::Plan(args) => args.run(client, read(loaded)?).await,
+        Command::Plan(args) => args.run(client, require_loaded(loaded)?).await,
         Command::History(args) => args.run(client).await,
         Command::Restore(args) => args.run(client).await,
         Command::Rollback(args) => args.run(client).await,
@@ -210,11 +213,11 @@ pub(super) async fn run(
             names.into_iter().try_for_each(output::line)?;
             Ok(ExitCode::SUCCESS)
         }
-        Command::Build(args) => args.run(client, &read(loaded)?).await,
-        Command::Push(args) => args.run(client, &read(loaded)?.stack).await,
+        Command::Build(args) => args.run(client, &require_loaded(loaded)?).await,
+        Command::Push(args) => args.run(client, &require_loaded(loaded)?.stack).await,
         // Already handled before connecting to the agent.
         Command::Config(_) => Ok(ExitCode::SUCCESS),
-        Command::Ls(ids) => ls(client, &ids).await,
+        Command::Ls(list_args) => ls(client, &list_args).await,
         Command::Ps { stack, listing } => {
             let stack = stack.resolve()?;
             let request = ListTasksRequest { stack, ..ListTasksRequest::default() };
@@ -235,7 +238,7 @@ pub(super) async fn run(
     }
 }
 
-fn read(loaded: Option<LoadedStack>) -> anyhow::Result<LoadedStack> {
+fn require_loaded(loaded: Option<LoadedStack>) -> anyhow::Result<LoadedStack> {
     loaded.ok_or_else(|| anyhow::anyhow!("no compose file was loaded"))
 }
 
@@ -254,22 +257,23 @@ async fn list_services(
     }
 }
 
-async fn ls(client: &mut Client, ids: &ListArgs) -> anyhow::Result<ExitCode> {
+async fn ls(client: &mut Client, list_args: &ListArgs) -> anyhow::Result<ExitCode> {
     let (mut stacks, sources) =
         tokio::try_join!(client.list(ListStacksRequest::default()), git::list(client))?;
     stacks.sort_by_cached_key(|summary| natural_key(name_of(summary)));
 
-    let mut synced: BTreeMap<&str, String> =
+    let mut sync_states: BTreeMap<&str, String> =
         sources.iter().map(|source| (source.stack.as_str(), git::summary(source))).collect();
     let rows: Vec<Row> =
-        stacks.iter().map(|summary| row(summary, synced.remove(name_of(summary)))).collect();
+        stacks.iter().map(|summary| row(summary, sync_states.remove(name_of(summary)))).collect();
 
     let mut shown = TABLE.shown.to_vec();
-    let is_used = |name: &&str| rows.iter().any(|row| !row.cell(name).is_empty());
-    shown.extend(["Git", "CloneOf", "Drift", "Reserved"].into_iter().filter(is_used));
-    ids.print_fitted(Table { shown: &shown, ..TABLE }, &[], &rows, &stacks)?;
+    let has_values = |name: &&str| rows.iter().any(|row| !row.cell(name).is_empty());
+    shown.extend(["Git", "CloneOf", "Drift", "Reserved"].into_iter().filter(has_values));
+    list_args.print_fitted(Table { shown: &shown, ..TABLE }, &[], &rows, &stacks)?;
 
-    for (name, state) in synced.iter().filter(|_| !ids.quiet) {
+    // The rows took their entries, so the remaining Git sources have no stack yet.
+    for (name, state) in sync_states.iter().filter(|_| !list_args.quiet) {
         output::note(format!(
             "Stack {name} is not deployed from Git yet ({state}); see \"ctl stack source inspect {name}\""
         ));
@@ -320,10 +324,13 @@ fn row(summary: &StackSummary, sync_state: Option<String>) -> Row {
 /// Describes the stack's services, and its latest deploy unless that has succeeded.
 fn state(summary: &StackSummary) -> String {
     let stack = summary.stack.as_ref().filter(|stack| !stack.removing);
+    if stack.is_some_and(|stack| stack.cutover.is_some()) {
+        return service_state(summary) + " (migrating, ports closed)";
+    }
+
     let rollout =
         stack.and_then(|stack| stack.rollout.as_ref()).filter(|_| summary.stopped_services == 0);
     let remark = match rollout.map(|rollout| rollout.state()) {
-        _ if stack.is_some_and(|stack| stack.cutover.is_some()) => " (migrating, ports closed)",
         Some(StackRolloutState::InProgress) => " (deploying)",
         Some(StackRolloutState::Failed) => " (deploy failed)",
         Some(StackRolloutState::RollingBack) => " (rolling back)",
@@ -334,18 +341,27 @@ fn state(summary: &StackSummary) -> String {
     service_state(summary) + remark
 }
 
+/// Summarizes the state of the stack's services in one or two words.
 fn service_state(summary: &StackSummary) -> String {
-    let tasks = summary.tasks.unwrap_or_default();
-    match summary.unhealthy_services {
-        _ if summary.stack.as_ref().is_some_and(|stack| stack.removing) => "removing".to_owned(),
-        count @ 1.. => format!("{count} unhealthy"),
-        0 if summary.stopped_services >= summary.services.max(1) => "stopped".to_owned(),
-        0 if summary.stopped_services > 0 => "partly stopped".to_owned(),
-        // Release 0.1 does not count unhealthy services.
-        0 if tasks.running < tasks.desired => "pending".to_owned(),
-        0 if tasks.running == 0 => "idle".to_owned(),
-        0 => "running".to_owned(),
+    if summary.stack.as_ref().is_some_and(|stack| stack.removing) {
+        return "removing".to_owned();
     }
+    if summary.unhealthy_services > 0 {
+        return format!("{} unhealthy", summary.unhealthy_services);
+    }
+    if summary.stopped_services > 0 {
+        let are_all_stopped = summary.stopped_services >= summary.services;
+        let state = if are_all_stopped { "stopped" } else { "partly stopped" };
+        return state.to_owned();
+    }
+
+    let tasks = summary.tasks.unwrap_or_default();
+    // Release 0.1 does not count unhealthy services.
+    if tasks.running < tasks.desired {
+        return "pending".to_owned();
+    }
+    let state = if tasks.running == 0 { "idle" } else { "running" };
+    state.to_owned()
 }
 
 fn is_missing(error: &anyhow::Error) -> bool {
@@ -391,16 +407,17 @@ async fn rm(
     client: &mut Client,
     stacks: Vec<String>,
     detach: bool,
-    volumes: bool,
+    with_volumes: bool,
     force: bool,
 ) -> anyhow::Result<ExitCode> {
     let mut outcome = Batch::new();
     for stack in stacks {
+        // If a confirmation fails, `value` prints the error and this stack is skipped.
         if !force && outcome.value(confirm_source_loss(client, &stack).await).is_none() {
             continue;
         }
 
-        let volumes = match volumes {
+        let volumes = match with_volumes {
             true => Some(StackVolumes::load(client, &stack).await?),
             false => None,
         };

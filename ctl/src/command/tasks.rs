@@ -113,8 +113,10 @@ async fn find(
 fn failing_health_checks(tasks: &[Task]) -> Vec<String> {
     let mut notes = BTreeMap::new();
     for slot in tasks.chunk_by(|a, b| name_of(a) == name_of(b)) {
-        for task in slot.iter().take_while(|task| task.spec_version == slot[0].spec_version).take(2)
-        {
+        // The task before the newest counts too, unless it ran an older spec.
+        let of_newest_spec =
+            slot.iter().take_while(|task| task.spec_version == slot[0].spec_version);
+        for task in of_newest_spec.take(2) {
             let status = task.status();
             let result = match state(task) {
                 TaskState::Starting | TaskState::Running => &status.message,
@@ -140,7 +142,7 @@ fn node_of(task: &Task, nodes: &Nodes) -> ListedNode {
 impl TaskList {
     fn show(&self, listing: &TaskListing) -> anyhow::Result<()> {
         let mut rows = Vec::new();
-        let mut last = String::new();
+        let mut previous_name = String::new();
         for task in &self.tasks {
             let mut node = node_of(task, &self.nodes);
             let mut name = name_of(task);
@@ -150,11 +152,11 @@ impl TaskList {
             }
             // Indent older tasks of a slot under the newest, as Docker does.
             let is_table = matches!(listing.ids.listing.format, Format::Table);
-            let shown = match name == last && is_table {
+            let shown = match name == previous_name && is_table {
                 true => format!(" \\_ {name}"),
                 false => name.clone(),
             };
-            last = name;
+            previous_name = name;
             rows.push(row(task, shown, &node, listing.no_trunc));
         }
         let optional = ["ID", "DesiredState", "Image"];
@@ -197,15 +199,19 @@ const TABLE: Table<'_> = Table {
 fn row(task: &Task, name: String, node: &ListedNode, no_trunc: bool) -> Row {
     let status = task.status();
     let container = task.spec().container();
-    // The status predates the node going down, and no stop reason has been set.
+    // If the node is down or its state unknown, the task's last reported status is outdated.
     let is_lost = node.state == Some(NodeState::Down) && !state(task).is_terminal();
     let is_unknown = node.state == Some(NodeState::Unknown) && !state(task).is_terminal();
+
     let lost_reason = if is_lost { "node is unreachable" } else { "" };
     let is_unhealthy = state(task) == TaskState::Running && status.health() == Health::Unhealthy;
     let check_output = if is_unhealthy { status.message.as_str() } else { "" };
     let host_reason = if status.is_stopped_by_host() { "host shutdown" } else { "" };
-    let reason = [status.error.as_str(), &task.stop_reason, host_reason, lost_reason, check_output];
-    let reason = reason.into_iter().find(|reason| !reason.is_empty()).unwrap_or_default();
+    // The error column shows the first reason that is set.
+    let reasons =
+        [status.error.as_str(), &task.stop_reason, host_reason, lost_reason, check_output];
+    let reason = reasons.into_iter().find(|reason| !reason.is_empty()).unwrap_or_default();
+
     let ports: Vec<String> = status.host_ports(&task.ports).map(published).collect();
     let fields = object! {
         "ID": short(&task.id, no_trunc),
@@ -236,29 +242,44 @@ fn current(task: &Task, no_trunc: bool) -> String {
         _ => capitalized(&state.to_string()),
     };
     let since = format!("{word} {}", time::ago(status.since.as_ref()).to_lowercase());
-    let detail = match state {
-        _ if state.is_terminal() => "",
-        _ if status.activity() == TaskActivity::PullingImage => status.message.as_str(),
-        _ if !task.waiting_for.is_empty() => task.waiting_for.as_str(),
-        TaskState::Running if !status.mount_warning.is_empty() => {
-            status.mount_warning.lines().next().unwrap_or_default()
-        }
-        // The error has its own column.
-        _ if !status.error.is_empty() => "",
-        TaskState::Running => task.volume_warning.as_str(),
-        TaskState::New if task.not_before.is_some() => status.message.as_str(),
-        TaskState::Pending | TaskState::Preparing => status.message.as_str(),
-        // Without an activity, the message only restates the state.
-        _ if status.activity() == TaskActivity::None => "",
-        _ => status.message.as_str(),
-    };
-    match detail {
+    match state_detail(task) {
         "" => since.trim_end().to_owned(),
         // A volume warning is never truncated: its end says where the data is.
         detail if no_trunc || state == TaskState::Running => {
             format!("{} ({detail})", since.trim_end())
         }
         detail => format!("{} ({})", since.trim_end(), output::summarize(detail, STATE_WIDTH)),
+    }
+}
+
+/// Returns the most relevant explanation of the task's state, or an empty string.
+fn state_detail(task: &Task) -> &str {
+    let state = state(task);
+    let status = task.status();
+    if state.is_terminal() {
+        return "";
+    }
+    if status.activity() == TaskActivity::PullingImage {
+        return &status.message;
+    }
+    if !task.waiting_for.is_empty() {
+        return &task.waiting_for;
+    }
+    if state == TaskState::Running && !status.mount_warning.is_empty() {
+        return status.mount_warning.lines().next().unwrap_or_default();
+    }
+    // The error has its own column.
+    if !status.error.is_empty() {
+        return "";
+    }
+
+    match state {
+        TaskState::Running => task.volume_warning.as_str(),
+        TaskState::New if task.not_before.is_some() => status.message.as_str(),
+        TaskState::Pending | TaskState::Preparing => status.message.as_str(),
+        // Without an activity, the message only restates the state.
+        _ if status.activity() == TaskActivity::None => "",
+        _ => status.message.as_str(),
     }
 }
 

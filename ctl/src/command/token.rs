@@ -150,13 +150,15 @@ async fn update(
 ) -> anyhow::Result<()> {
     let mut request = v1::UpdateTokenRequest { token: name.to_owned(), ..Default::default() };
     if change.changes_only_grants() {
-        (request.add_grants, request.remove_grants) = (change.grant_add, change.grant_rm);
+        request.add_grants = change.grant_add;
+        request.remove_grants = change.grant_rm;
     } else {
         let all = tokens.list_tokens(v1::ListTokensRequest {}).await?.into_inner().tokens;
         let found = all.into_iter().find(|token| token.name == name || token.id == name);
         let old = found.and_then(|token| token.access);
         let old = old.with_context(|| format!("no such token: {name}"))?;
-        (request.access, request.previous_access) = (Some(change.apply(&old)?), Some(old));
+        request.access = Some(change.apply(&old)?);
+        request.previous_access = Some(old);
     }
     tokens.update_token(request).await?;
     Ok(())

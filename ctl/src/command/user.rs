@@ -151,7 +151,8 @@ async fn require_public_url(client: &mut Client) -> anyhow::Result<()> {
 fn print_link(link: Option<v1::LoginLink>) -> anyhow::Result<()> {
     let link = link.unwrap_or_default();
     let mut expiry = link.expires_at.unwrap_or_default();
-    // Durations are rounded down, and a moment has passed since the link was created.
+    // Add a margin so that the full lifetime is shown: durations are rounded down, and a moment has
+    // passed since the link was created.
     expiry.seconds += 2;
     let expiry = time::relative(&expiry);
     output::note(format!("This link logs in one browser, and expires {expiry}. Keep it private:"));

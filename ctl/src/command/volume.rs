@@ -229,18 +229,21 @@ async fn ls(client: &mut Client, args: &Ls) -> anyhow::Result<ExitCode> {
         true => records::mirrored(client.clone()).await,
         false => Vec::new(),
     };
-    let mirror = |volume: &Volume| {
+    let mirror_record = |volume: &Volume| {
         mirrored.iter().find(|record| record.name == volume.name && !volume.stale)
     };
 
-    let rows: Vec<Row> = volumes.iter().map(|volume| row(volume, mirror(volume))).collect();
-    let has_mirror = volumes.iter().any(|volume| mirror(volume).is_some());
+    let rows: Vec<Row> = volumes.iter().map(|volume| row(volume, mirror_record(volume))).collect();
+    let has_mirror = volumes.iter().any(|volume| mirror_record(volume).is_some());
     args.ids.print(if has_mirror { MIRROR_TABLE } else { TABLE }, &rows, &volumes)?;
     volumes.iter().for_each(|volume| backup::warn(&volume.name, volume.backup.as_ref()));
 
     if args.node.is_none() && args.filter.is_empty() && !args.ids.quiet {
         let known = tokio::time::timeout(HINT_TIMEOUT, locate::known_names(client)).await;
-        if known.iter().flatten().any(|name| volumes.iter().all(|local| local.name != *name)) {
+        let mut cluster_names = known.iter().flatten();
+        let has_remote_volumes =
+            cluster_names.any(|name| volumes.iter().all(|local| local.name != *name));
+        if has_remote_volumes {
             output::note("Other nodes have more volumes; add --all-nodes to list them.");
         }
     }
@@ -289,6 +292,7 @@ pub(super) async fn preview_prune(
 ) -> Result<Vec<Volume>, Status> {
     let request = PruneVolumesRequest { dry_run: true, ..prune_request(args) };
     let selected = client.volumes.prune_volumes(request).await?.into_inner().selected;
+    // With `--force`, list only the volumes that services need.
     let is_shown = |volume: &&Volume| !args.force || !dependents(volume).is_empty();
     let describe = |volume: &Volume| {
         let stale = if volume.stale { ", stale copy" } else { "" };

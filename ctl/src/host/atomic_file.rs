@@ -144,17 +144,19 @@ impl AtomicFile {
         if resolved.stat().is_some_and(|found| kind(found) == FileType::Directory) {
             return Err(io::ErrorKind::IsADirectory.into());
         }
-        let found = resolved.stat().filter(|_| !resolved.is_planted);
+
+        // Never inherit the owner or mode of a file that another user has planted.
+        let replaced = resolved.stat().filter(|_| !resolved.is_planted);
         let part = TempPath::next_to(&resolved.entry_path());
         // Keep the file private until its final mode is set.
-        let first = if found.is_some() { 0o600 } else { mode };
+        let initial_mode = if replaced.is_some() { 0o600 } else { mode };
         let mut options = OpenOptions::new();
-        options.write(true).create_new(true).mode(first);
+        options.write(true).create_new(true).mode(initial_mode);
         let file = options.open(part.path())?;
-        if let Some(found) = found.filter(|_| inherits) {
+        if let Some(replaced) = replaced.filter(|_| inherits) {
             // Ignore errors: only root can change the owner.
-            let _ = fchown(&file, Some(found.st_uid), Some(found.st_gid));
-            file.set_permissions(Permissions::from_mode(mode_bits(found) & 0o777))?;
+            let _ = fchown(&file, Some(replaced.st_uid), Some(replaced.st_gid));
+            file.set_permissions(Permissions::from_mode(mode_bits(replaced) & 0o777))?;
         }
         Ok(Self { file, path: path.to_owned(), part: Some((part, resolved)) })
     }
@@ -190,8 +192,10 @@ impl AtomicFile {
 /// Returns an error if another user planted it, or if it is a device in an untrusted directory,
 /// which could refer to the host's disk.
 pub(crate) fn is_special(resolved: &ResolvedPath) -> io::Result<bool> {
+    if resolved.is_descriptor {
+        return Ok(true);
+    }
     match resolved.stat().map(kind) {
-        _ if resolved.is_descriptor => Ok(true),
         None | Some(FileType::RegularFile | FileType::Directory) => Ok(false),
         Some(_) if resolved.is_planted => Err(planted_error(&resolved.real)),
         Some(FileType::BlockDevice | FileType::CharacterDevice) if resolved.is_untrusted => {

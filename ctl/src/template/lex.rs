@@ -65,28 +65,31 @@ impl PartialEq for Kind {
 pub(super) fn tokenize(source: &str) -> Result<Vec<Piece>, Error> {
     let mut pieces = Vec::new();
     let mut at = 0;
-    let mut is_trimmed = false;
+    let mut trims_leading_space = false;
     loop {
         let open = source[at..].find("{{").map(|found| at + found);
         let mut text = &source[at..open.unwrap_or(source.len())];
-        if is_trimmed {
+        if trims_leading_space {
             text = text.trim_start_matches(SPACE);
         }
         let Some(open) = open else {
             pieces.push(Piece::Text(text.to_owned()));
             return Ok(pieces);
         };
+
         let mut lexer = Lexer { source, at: open + 2 };
+        // The trim marker `{{- ` removes the whitespace before the action.
         if lexer.rest().strip_prefix('-').is_some_and(|rest| rest.starts_with(SPACE)) {
             text = text.trim_end_matches(SPACE);
             lexer.at += 1;
         }
         pieces.push(Piece::Text(text.to_owned()));
+
         if !lexer.skip_comment()? {
             let tokens = lexer.tokens()?;
             pieces.push(Piece::Action { tokens, at: open });
         }
-        (at, is_trimmed) = lexer.close().unwrap_or((source.len(), false));
+        (at, trims_leading_space) = lexer.peek_close().unwrap_or((source.len(), false));
     }
 }
 
@@ -101,7 +104,7 @@ impl<'a> Lexer<'a> {
     }
 
     /// If `}}` is next, returns the offset after it and whether it has a trim marker.
-    fn close(&self) -> Option<(usize, bool)> {
+    fn peek_close(&self) -> Option<(usize, bool)> {
         let rest = self.rest();
         let spaces = rest.len() - rest.trim_start_matches(SPACE).len();
         match rest[spaces..].strip_prefix("-}}") {
@@ -110,6 +113,7 @@ impl<'a> Lexer<'a> {
         }
     }
 
+    /// Skips a `/* … */` comment if one is next, and returns whether it did.
     fn skip_comment(&mut self) -> Result<bool, Error> {
         let rest = self.rest();
         let begin = self.at + rest.len() - rest.trim_start_matches(SPACE).len();
@@ -118,7 +122,7 @@ impl<'a> Lexer<'a> {
         }
         let end = self.source[begin..].find("*/");
         self.at = begin + end.ok_or_else(|| Error::new(begin, "unclosed comment"))? + 2;
-        match self.close() {
+        match self.peek_close() {
             Some(_) => Ok(true),
             None => Err(Error::new(begin, "comment ends before closing delimiter")),
         }
@@ -127,7 +131,7 @@ impl<'a> Lexer<'a> {
     fn tokens(&mut self) -> Result<Vec<Token>, Error> {
         let begin = self.at;
         let mut tokens = Vec::new();
-        while self.close().is_none() {
+        while self.peek_close().is_none() {
             let trimmed = self.rest().trim_start_matches(SPACE);
             let follows_space = trimmed.len() < self.rest().len();
             let at = self.source.len() - trimmed.len();
@@ -194,20 +198,22 @@ impl<'a> Lexer<'a> {
         }
     }
 
+    /// Scans a decimal, hexadecimal, octal or binary integer, or a float such as `1.5e-3`.
     fn number(&mut self) -> Result<Kind, Error> {
         let begin = self.at;
         let rest = self.rest();
-        let signed = rest.trim_start_matches(['+', '-']);
-        let sign = rest.len() - signed.len();
-        let mut last = ' ';
-        let ends = |letter: char| {
-            let is_sign = "+-".contains(letter) && "eE".contains(last);
-            last = letter;
-            !(letter.is_alphanumeric() || letter == '.' || letter == '_' || is_sign)
+        let unsigned = rest.trim_start_matches(['+', '-']);
+        let sign_length = rest.len() - unsigned.len();
+        let mut previous = ' ';
+        let ends_number = |letter: char| {
+            let is_exponent_sign = "+-".contains(letter) && "eE".contains(previous);
+            previous = letter;
+            !(letter.is_alphanumeric() || letter == '.' || letter == '_' || is_exponent_sign)
         };
-        let length = signed.find(ends).unwrap_or(signed.len());
-        self.at += sign + length;
-        let text = rest[..sign + length].replace('_', "");
+        let length = unsigned.find(ends_number).unwrap_or(unsigned.len());
+        self.at += sign_length + length;
+
+        let text = rest[..sign_length + length].replace('_', "");
         let invalid = || Error::new(begin, format!("bad number syntax: {text:?}"));
         let (minus, digits) = match text.strip_prefix('-') {
             Some(digits) => ("-", digits),
@@ -218,13 +224,15 @@ impl<'a> Lexer<'a> {
         let radix = prefixed.iter().find_map(|(head, radix)| {
             lower.strip_prefix(head).map(|digits| (digits.to_owned(), *radix))
         });
-        let whole = match radix {
+        let integer = match radix {
             Some((digits, radix)) => i64::from_str_radix(&format!("{minus}{digits}"), radix).ok(),
             None => format!("{minus}{digits}").parse().ok(),
         };
-        if let Some(number) = whole {
+        if let Some(number) = integer {
             return Ok(Kind::Constant(Value::Int(number)));
         }
+
+        // Exclude hexadecimal floats, and `inf` and `nan`, which Rust would parse.
         let is_float = lower.contains(['.', 'e']) && !lower.contains(['x', 'i', 'n']);
         let number = format!("{minus}{digits}").parse().ok().filter(|_| is_float);
         Ok(Kind::Constant(Value::Float(number.ok_or_else(invalid)?)))
@@ -291,6 +299,7 @@ impl<'a> Lexer<'a> {
             'u' => (4, 16),
             'U' => (8, 16),
             '0'..='7' => {
+                // An octal escape has no letter, so `kind` is its first digit.
                 self.at -= 1;
                 (3, 8)
             }

@@ -16,8 +16,19 @@ pub(super) struct Tree {
 pub(super) enum Node {
     Text(String),
     Print(Pipeline),
-    Branch { kind: Branch, on: Pipeline, body: Vec<Node>, other: Vec<Node> },
-    Template { name: String, with: Option<Pipeline>, at: usize },
+    /// An `if`, `with` or `range` over the pipeline `on`. `other` is the `else` block.
+    Branch {
+        kind: Branch,
+        on: Pipeline,
+        body: Vec<Node>,
+        other: Vec<Node>,
+    },
+    /// A `{{template}}` call, whose dot is `with`. `at` is its byte offset in the source.
+    Template {
+        name: String,
+        with: Option<Pipeline>,
+        at: usize,
+    },
     Break,
     Continue,
 }
@@ -160,8 +171,9 @@ impl Parser<'_> {
         }
     }
 
+    /// Parses an `if`, `with` or `range` up to its `{{end}}`. `tokens` follow the keyword.
     fn branch(&mut self, kind: Branch, tokens: Vec<Token>, at: usize) -> Result<Node, Error> {
-        let known = self.variables.len();
+        let outer_variable_count = self.variables.len();
         let word = match kind {
             Branch::If => "if",
             Branch::With => "with",
@@ -187,10 +199,11 @@ impl Parser<'_> {
             }
         };
 
-        self.variables.truncate(known);
+        self.variables.truncate(outer_variable_count);
         Ok(Node::Branch { kind, on, body, other })
     }
 
+    /// Parses a named template, which sees neither the variables nor the loops around it.
     fn define(&mut self, tokens: &[Token], at: usize) -> Result<(), Error> {
         let [Token { kind: Kind::Constant(Value::Text(name)), .. }] = tokens else {
             return Err(Error::new(at, "expected {{define \"NAME\"}}"));
@@ -203,6 +216,7 @@ impl Parser<'_> {
         Ok(())
     }
 
+    /// Parses `{{block}}`, which both defines a template and calls it.
     fn block(&mut self, tokens: Vec<Token>, at: usize) -> Result<Node, Error> {
         let node = self.template(tokens.clone(), at)?;
         self.define(tokens.get(..1).unwrap_or_default(), at)?;
@@ -298,11 +312,12 @@ impl Parser<'_> {
             _ => return Ok(()),
         };
 
+        // Skip each name and the `,`, `:=` or `=` after it.
         tokens.next += 2 * names.len();
         let assigns =
             tokens.list.get(tokens.next - 1).map(|token| &token.kind) == Some(&Kind::Assign);
-        let unknown = names.iter().find(|name| assigns && !self.variables.contains(name));
-        if let Some(name) = unknown {
+        let undeclared = names.iter().find(|name| !self.variables.contains(name));
+        if assigns && let Some(name) = undeclared {
             return Err(Error::new(tokens.offset(), format!("undefined variable {name:?}")));
         }
 
@@ -384,6 +399,7 @@ fn expect_empty(rest: &[Token], word: &str) -> Result<(), Error> {
     }
 }
 
+/// A cursor over the tokens of one action.
 struct Tokens {
     list: Vec<Token>,
     next: usize,

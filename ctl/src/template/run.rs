@@ -41,17 +41,18 @@ impl Executor<'_> {
                 Node::Text(text) => self.text.push_str(text),
                 Node::Print(pipeline) => {
                     let value = self.pipeline(pipeline, dot)?;
+                    // A declaration or an assignment prints nothing.
                     if pipeline.variables.is_empty() {
                         self.text.push_str(&value.to_string());
                     }
                 }
                 Node::Branch { kind, on, body, other } => {
-                    let known = self.variables.len();
+                    let outer_variable_count = self.variables.len();
                     let flow = match kind {
                         Branch::Range => self.range(on, body, other, dot)?,
                         _ => self.branch(*kind, on, body, other, dot)?,
                     };
-                    self.variables.truncate(known);
+                    self.variables.truncate(outer_variable_count);
                     if !matches!(flow, Flow::Normal) {
                         return Ok(flow);
                     }
@@ -111,7 +112,7 @@ impl Executor<'_> {
         }
 
         for (key, value) in entries {
-            let known = self.variables.len();
+            let outer_variable_count = self.variables.len();
             match &on.variables[..] {
                 [value_name] => self.set(value_name, value.clone(), on.assigns),
                 [key_name, value_name] => {
@@ -121,7 +122,7 @@ impl Executor<'_> {
                 _ => {}
             }
             let flow = self.nodes(body, &value)?;
-            self.variables.truncate(known);
+            self.variables.truncate(outer_variable_count);
             if matches!(flow, Flow::Break) {
                 break;
             }
@@ -148,22 +149,26 @@ impl Executor<'_> {
             None => Value::MISSING,
         };
         let variables = vec![("$".to_owned(), value.clone())];
-        let own = std::mem::replace(&mut self.variables, variables);
+        let caller_variables = std::mem::replace(&mut self.variables, variables);
         self.depth += 1;
         self.nodes(nodes, &value)?;
         self.depth -= 1;
-        self.variables = own;
+        self.variables = caller_variables;
         Ok(())
     }
 
+    /// Overwrites the innermost variable `name` if `assigns` is set (`=`), and otherwise declares
+    /// a new variable (`:=`).
     fn set(&mut self, name: &str, value: Value, assigns: bool) {
-        let known = self.variables.iter_mut().rev().find(|(own, _)| assigns && own == name);
-        match known {
-            Some((_, own)) => *own = value,
+        let assigned =
+            self.variables.iter_mut().rev().find(|(declared, _)| assigns && declared == name);
+        match assigned {
+            Some((_, old_value)) => *old_value = value,
             None => self.variables.push((name.to_owned(), value)),
         }
     }
 
+    /// Evaluates a pipeline and stores its result in the pipeline's variables.
     fn pipeline(&mut self, pipeline: &Pipeline, dot: &Value) -> Result<Value, Error> {
         let value = self.commands(pipeline, dot)?;
         for name in &pipeline.variables {
@@ -172,6 +177,7 @@ impl Executor<'_> {
         Ok(value)
     }
 
+    /// Evaluates a pipeline without setting its variables.
     fn commands(&mut self, pipeline: &Pipeline, dot: &Value) -> Result<Value, Error> {
         let mut last = None;
         for command in &pipeline.commands {
@@ -188,7 +194,9 @@ impl Executor<'_> {
         dot: &Value,
     ) -> Result<Value, Error> {
         let Some((first, rest)) = command.words.split_first() else { return Ok(Value::MISSING) };
-        if let (Term::Function(name), true) = (&first.term, first.fields.is_empty()) {
+        if let Term::Function(name) = &first.term
+            && first.fields.is_empty()
+        {
             return self.call(name, first, rest, last, dot);
         }
         if matches!(first.term, Term::Nil) {
@@ -247,6 +255,7 @@ impl Executor<'_> {
         }
         args.extend(last);
 
+        // A header row shows the column title unchanged, without the transformation.
         if self.is_header
             && function::STRING_TRANSFORMS.contains(&name)
             && let Some(head) = args.first()
@@ -265,7 +274,7 @@ impl Executor<'_> {
             Term::Nil => Value::NIL,
             Term::Constant(value) => value.clone(),
             Term::Variable(name) => {
-                let known = self.variables.iter().rev().find(|(own, _)| own == name);
+                let known = self.variables.iter().rev().find(|(declared, _)| declared == name);
                 known.map_or(Value::MISSING, |(_, value)| value.clone())
             }
             Term::Function(name) => self.call(name, word, &[], None, dot)?,
@@ -295,9 +304,10 @@ fn field(value: Value, name: &str) -> Result<Value, String> {
             let names: Vec<&str> = fields.iter().map(|(name, _)| *name).collect();
             let known = names.join(", ");
             // Docker accepts both the JSON name `Id` and the Go name `ID`.
-            let at = fields.iter().position(|(own, _)| *own == name);
-            let at =
-                at.or_else(|| fields.iter().position(|(own, _)| own.eq_ignore_ascii_case(name)));
+            let at = fields.iter().position(|(field_name, _)| *field_name == name);
+            let at = at.or_else(|| {
+                fields.iter().position(|(field_name, _)| field_name.eq_ignore_ascii_case(name))
+            });
             at.and_then(|at| fields.into_iter().nth(at))
                 .map(|(_, value)| match value {
                     Value::Omitted(empty) => *empty,

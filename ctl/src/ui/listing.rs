@@ -102,7 +102,7 @@ pub(crate) struct Table<'a> {
 
 impl Table<'_> {
     fn header(&self, name: &str) -> &'static str {
-        self.headers.iter().find(|(own, _)| *own == name).map_or("", |(_, head)| *head)
+        self.headers.iter().find(|(field, _)| *field == name).map_or("", |(_, head)| *head)
     }
 
     /// Returns the value that a `table` template renders as its header row.

@@ -39,6 +39,7 @@ pub(crate) fn raw_line(text: impl Display) -> anyhow::Result<()> {
     }
 }
 
+/// Prints like [`lines`], which would print nothing for an empty string instead of a blank line.
 fn lines_or_empty(text: &str) -> anyhow::Result<()> {
     if text.is_empty() { line("") } else { lines(text) }
 }
@@ -200,10 +201,12 @@ pub(crate) fn columns(lines: &[String]) -> anyhow::Result<()> {
     self::lines(render(&[], &rows).trim_end_matches('\n'))
 }
 
+/// Sanitizes the rows and aligns them in columns. An empty `head` omits the header row.
 pub(super) fn render(head: &[&str], rows: &[Vec<String>]) -> String {
     let head = head.iter().map(|&cell| cell.to_owned()).collect();
     let rows = rows.iter().map(|row| row.iter().map(sanitize).collect());
     let rows: Vec<Vec<String>> = std::iter::once(head).chain(rows).collect();
+
     let width = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column));
         let widths = cells.map(|cell| cell.chars().count());
@@ -212,6 +215,7 @@ pub(super) fn render(head: &[&str], rows: &[Vec<String>]) -> String {
     };
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let widths: Vec<usize> = (0..columns).map(width).collect();
+
     let mut text = String::new();
     for row in rows.iter().filter(|row| !row.is_empty()) {
         let mut line = String::new();
@@ -256,6 +260,7 @@ pub(crate) fn capitalized(text: &str) -> String {
         .unwrap_or_default()
 }
 
+/// Returns whether progress may be drawn: stderr is a terminal and `NO_COLOR` is unset.
 pub(crate) fn on_terminal() -> bool {
     io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none()
 }

@@ -84,12 +84,13 @@ pub(crate) async fn watch_rollout(
     options: WaitOptions,
 ) -> anyhow::Result<ExitCode> {
     let mut reports = Reports::new(services, stack, options.monitor);
-    let stack = stack.and_then(|stack| stack.spec.as_ref()).map_or("", |spec| &spec.name);
+    let stack_name = stack.and_then(|stack| stack.spec.as_ref()).map_or("", |spec| &spec.name);
     let mut display = Display::new(options.quiet);
     let mut notices = Notices::default();
     let mut last = RolloutStatus::default();
     let mut is_failure_shown = false;
 
+    // Without a timeout, the duration is a placeholder: the `select!` below ignores the deadline.
     let deadline =
         tokio::time::sleep(options.timeout.unwrap_or(Duration::from_secs(u32::MAX.into())));
     tokio::pin!(deadline);
@@ -119,12 +120,13 @@ pub(crate) async fn watch_rollout(
         notices.print_warnings(&display, &last.services);
 
         // Explain the failure once, and then show the rollback's progress on a new display.
-        let undone = last.rollout.as_ref().filter(|rollout| has_failed_with_rollback(rollout));
-        if !is_failure_shown && let Some(rollout) = undone {
+        let failed_rollout =
+            last.rollout.as_ref().filter(|rollout| has_failed_with_rollback(rollout));
+        if !is_failure_shown && let Some(rollout) = failed_rollout {
             is_failure_shown = true;
             display.finish();
             failure_logs::print(client, reports.awaited(), &last.services).await;
-            announce_rollback(stack, rollout)?;
+            announce_rollback(stack_name, rollout)?;
             display = Display::new(options.quiet);
         }
 
@@ -137,8 +139,11 @@ pub(crate) async fn watch_rollout(
             }
             RolloutState::Failed => {
                 display.finish();
-                if let Some(rollout) = undone {
-                    return Err(failure(&undo_message(stack, rollout), &rollout.rollback_reasons));
+                if let Some(rollout) = failed_rollout {
+                    return Err(failure(
+                        &undo_message(stack_name, rollout),
+                        &rollout.rollback_reasons,
+                    ));
                 }
                 failure_logs::print(client, reports.awaited(), &last.services).await;
                 return Err(failure(NOT_CONVERGED, &last.reasons));
@@ -219,7 +224,11 @@ fn timeout_message(timeout: Duration, awaited: &[AwaitedService], last: &Rollout
 
 /// Suggests `--skip-jobs` if a stack rollback still waits for a job.
 fn skip_jobs_hint(status: &RolloutStatus) -> Option<String> {
-    status.rollout.as_ref().filter(|rollout| rollout.restored_revision != 0)?;
+    let is_rollback = status.rollout.as_ref().is_some_and(|rollout| rollout.restored_revision != 0);
+    if !is_rollback {
+        return None;
+    }
+
     let mut services = status.services.iter();
     let job = services
         .find(|service| service.state() == TaskState::Complete && service.up < service.desired)?;
@@ -319,6 +328,7 @@ pub(crate) async fn wait_for_removal(
     }
 }
 
+/// Returns once the object is gone or is no longer being removed. Reconnects if the stream breaks.
 async fn watch_removal(client: &mut Client, request: &WatchRequest) -> anyhow::Result<()> {
     let kind = if request.service.is_empty() { WatchKind::Stack } else { WatchKind::Service };
     let request = WatchRequest { kinds: vec![kind.into()], ..request.clone() };
@@ -340,11 +350,14 @@ async fn watch_removal(client: &mut Client, request: &WatchRequest) -> anyhow::R
                 Err(status) => return Err(status.into()),
             };
 
-            removing = removing.filter(|_| !response.reset);
+            if response.reset {
+                removing = None;
+            }
             for event in response.events {
                 let is_removing = match event.object {
                     Some(Object::Stack(summary)) => summary.stack.unwrap_or_default().removing,
                     Some(Object::Service(summary)) => summary.service.unwrap_or_default().removing,
+                    // An event without an object reports a deletion.
                     _ if removing.as_ref() == Some(&event.id) => false,
                     _ => continue,
                 };
@@ -360,6 +373,7 @@ async fn watch_removal(client: &mut Client, request: &WatchRequest) -> anyhow::R
     }
 }
 
+/// The progress output: bars on a terminal, plain lines elsewhere, or nothing if quiet.
 enum Display {
     Live { all: MultiProgress, bars: BTreeMap<String, ProgressBar> },
     Lines { last: BTreeMap<String, String> },

@@ -85,12 +85,12 @@ impl ContextDir {
 
     /// Returns the effective ignore rules in `.dockerignore` syntax.
     pub(super) fn ignore_rules(&self) -> anyhow::Result<String> {
-        let own = || match self.dir.open_file_beneath(".dockerignore".as_ref()) {
+        let read_dockerignore = || match self.dir.open_file_beneath(".dockerignore".as_ref()) {
             Ok(file) => read_limited(file.ok_or_else(|| io::Error::other("not a regular file"))?),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
             Err(error) => Err(error),
         };
-        let text = self.ignore.clone().map_or_else(own, Ok);
+        let text = self.ignore.clone().map_or_else(read_dockerignore, Ok);
         text.with_context(|| format!("cannot read {}/.dockerignore", self.path.display()))
     }
 
@@ -196,6 +196,8 @@ impl Dockerfile {
         Self::load(dir, path, name, untrusted, true)
     }
 
+    /// Reads the Dockerfile at `path` without following symlinks out of the context `dir`.
+    /// `is_named` is whether the user chose the file, which may then belong to another user.
     fn load(
         dir: &Path,
         path: &Path,
@@ -222,28 +224,31 @@ impl Dockerfile {
         })
     }
 
+    /// Reads the Dockerfile and its optional `NAME.dockerignore`, opening both with `open`.
     fn open(
         path: &Path,
         name: String,
         open: impl Fn(&Path) -> io::Result<fs::File>,
     ) -> anyhow::Result<Self> {
-        let text = |path: &Path| text(open(path)?);
-        let own = text(path).with_context(|| format!("cannot read {}", path.display()))?;
-        let mut ignore = path.as_os_str().to_owned();
-        ignore.push(".dockerignore");
-        let ignore = PathBuf::from(ignore);
-        let ignore = match text(&ignore) {
+        let read = |path: &Path| read_text_file(open(path)?);
+        let dockerfile = read(path).with_context(|| format!("cannot read {}", path.display()))?;
+
+        let mut ignore_path = path.as_os_str().to_owned();
+        ignore_path.push(".dockerignore");
+        let ignore_path = PathBuf::from(ignore_path);
+        let ignore = match read(&ignore_path) {
             Ok(text) => Some(text),
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             Err(error) => {
-                return Err(error).with_context(|| format!("cannot read {}", ignore.display()));
+                return Err(error)
+                    .with_context(|| format!("cannot read {}", ignore_path.display()));
             }
         };
-        Ok(Self { name, text: Some(own), ignore })
+        Ok(Self { name, text: Some(dockerfile), ignore })
     }
 }
 
-fn text(file: fs::File) -> io::Result<String> {
+fn read_text_file(file: fs::File) -> io::Result<String> {
     // Avoid showing a raw OS error number for a directory.
     match file.metadata()?.is_dir() {
         true => Err(ErrorKind::IsADirectory.into()),
@@ -257,9 +262,9 @@ pub(super) fn read_limited(file: impl Read) -> io::Result<String> {
         || io::Error::other(format!("the file is larger than {} MiB", MAX_DOCKERFILE_BYTES >> 20));
     let bytes = read_all(file, MAX_DOCKERFILE_BYTES)?.ok_or_else(too_large)?;
     // Tolerate legacy encodings in comments, such as an author's name.
-    let is_read =
+    let is_acceptable =
         |line: &[u8]| line.trim_ascii_start().starts_with(b"#") || str::from_utf8(line).is_ok();
-    match bytes.split(|byte| *byte == b'\n').position(|line| !is_read(line)) {
+    match bytes.split(|byte| *byte == b'\n').position(|line| !is_acceptable(line)) {
         Some(line) => Err(io::Error::other(format!("line {} is not valid UTF-8", line + 1))),
         None => Ok(String::from_utf8_lossy(&bytes).into_owned()),
     }

@@ -95,6 +95,7 @@ impl Export {
                 "push-by-digest" => export.by_digest = flag(),
                 // A pushed image is always also known by its digest.
                 "name-canonical" => {}
+                // These two values request what Shoal does anyway.
                 "oci-mediatypes" if flag() => {}
                 "force-compression" if !flag() => {}
                 "oci-mediatypes" | "compression" | "compression-level" | "force-compression" => {
@@ -180,10 +181,11 @@ impl Sink {
         untrusted
             .resolve(dir, ResolveMode::CreateDirs)
             .with_context(|| format!("cannot create {}", dir.display()))?;
-        let unpack = Extractor::new("/.", dir, true, false, untrusted)?;
+        let (is_dir, keep_all) = (true, false);
+        let extractor = Extractor::new("/.", dir, is_dir, keep_all, untrusted)?;
         let (chunks, received) = sync_channel(CHANNEL_CAPACITY);
         // If interrupted, the blocking task removes partial files before the process exits.
-        let unpack = move || unpack.run(ChunkReader::new(received), "");
+        let unpack = move || extractor.run(ChunkReader::new(received), "");
         let unpacking = tokio::task::spawn_blocking(unpack);
         Ok(Self::Dir { chunks, unpacking })
     }

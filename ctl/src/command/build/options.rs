@@ -148,8 +148,10 @@ impl Options {
         let mut built = BuildDone::default();
         for (number, export) in exports.iter().enumerate() {
             // Later outputs reuse the first build's cache.
-            job.spec.no_cache &= number == 0;
-            job.spec.pull &= number == 0;
+            if number > 0 {
+                job.spec.no_cache = false;
+                job.spec.pull = false;
+            }
             job.spec
                 .tags
                 .extend(export.names.iter().map(|name| image_name::with_default_tag(name)));
@@ -180,8 +182,9 @@ impl Options {
     /// Returns the requested outputs. Each is produced by a separate build.
     fn exports(&self) -> Vec<Export> {
         let mut exports = self.output.clone();
-        let is_kept = exports.iter().any(|export| export.kind == Kind::Image);
-        if !is_kept && (exports.is_empty() || self.load || self.push) {
+        let has_image_output = exports.iter().any(|export| export.kind == Kind::Image);
+        let needs_image_output = exports.is_empty() || self.load || self.push;
+        if needs_image_output && !has_image_output {
             exports.push(Export::image());
         }
         for export in exports.iter_mut().filter(|export| export.kind == Kind::Image) {
@@ -190,6 +193,8 @@ impl Options {
         exports
     }
 
+    /// Returns the directories whose symlinks may be malicious: the contexts and the output
+    /// directories.
     fn untrusted_dirs(&self, context: &str) -> UntrustedDirs {
         let named = self.build_context.iter().filter_map(|text| Some(text.split_once('=')?.1));
         let outputs = self.output.iter().filter_map(|export| match &export.target {
@@ -210,6 +215,7 @@ impl Options {
             .try_for_each(|path| untrusted.check(path).with_context(|| path.display().to_string()))
     }
 
+    /// Opens the contexts, reads the secrets, and converts the options to a build job.
     fn job(&self, context: &str, untrusted: &UntrustedDirs) -> anyhow::Result<Job> {
         let (dockerfile, mut contexts) = self.open(context, untrusted)?;
         for text in &self.build_context {
@@ -271,7 +277,7 @@ impl Options {
         context: &str,
         untrusted: &UntrustedDirs,
     ) -> anyhow::Result<(Dockerfile, Contexts)> {
-        let main = |source| Contexts::from([(String::new(), source)]);
+        let main_context = |source| Contexts::from([(String::new(), source)]);
         let file = self.file.as_deref();
         let from_stdin = || -> anyhow::Result<Dockerfile> {
             let text = read_limited(io::stdin())
@@ -295,12 +301,12 @@ impl Options {
                     bail!("cannot use -f: standard input is a Dockerfile, not a context archive")
                 }
                 StdinInput::Archive(archive) => {
-                    Ok((from_context(), main(Source::Archive(Archive::new(archive)))))
+                    Ok((from_context(), main_context(Source::Archive(Archive::new(archive)))))
                 }
             },
             (address, _) if is_url(address) => {
                 let dockerfile = if file == Some("-") { from_stdin()? } else { from_context() };
-                Ok((dockerfile, main(Source::Url(address.to_owned()))))
+                Ok((dockerfile, main_context(Source::Url(address.to_owned()))))
             }
             (dir, _) => {
                 let dir = Path::new(dir);
@@ -316,7 +322,7 @@ impl Options {
                     file => Dockerfile::from_context(dir, file.map(Path::new), untrusted)?,
                 };
                 let source = context_dir.source(&dockerfile);
-                Ok((dockerfile, main(source)))
+                Ok((dockerfile, main_context(source)))
             }
         }
     }

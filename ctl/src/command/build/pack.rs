@@ -62,13 +62,14 @@ fn send_archive(archive: &mut dyn Read, messages: &mut ContextWriter<'_>) -> any
     })
 }
 
+/// Sends a manifest of the directory, then an archive of the files that the agent has not cached.
 fn send_dir(
     context_dir: &ContextDir,
     messages: &mut ContextWriter<'_>,
     responses: &Receiver<CachedFiles>,
     no_cache: bool,
 ) -> anyhow::Result<()> {
-    let ignore = ignored(context_dir)?;
+    let ignore = parse_ignore_rules(context_dir)?;
     let mut send = || {
         let mut list = Vec::new();
         walk_included(context_dir, &ignore, |entry| {
@@ -94,7 +95,7 @@ fn send_dir(
     })
 }
 
-fn ignored(context_dir: &ContextDir) -> anyhow::Result<Ignore> {
+fn parse_ignore_rules(context_dir: &ContextDir) -> anyhow::Result<Ignore> {
     let text = context_dir.ignore_rules()?;
     Ignore::parse(".dockerignore", &text).map_err(|errors| anyhow!("{errors}"))
 }
@@ -112,8 +113,9 @@ fn walk_included(
     while let Some(entry) = walk.next()? {
         ancestors.truncate(entry.path.components().count() - 1);
         let path = entry.path.to_string_lossy().into_owned();
-        let of_dir = ancestors.last().map(|(matches, _)| matches.clone()).unwrap_or_default();
-        let matches = ignore.matches(&path, &of_dir);
+        let parent_matches =
+            ancestors.last().map(|(matches, _)| matches.clone()).unwrap_or_default();
+        let matches = ignore.matches(&path, &parent_matches);
         let is_dir = kind(&entry.stat) == FileType::Directory;
 
         if matches.is_ignored() {
@@ -166,7 +168,7 @@ mod tests {
             let context_dir =
                 ContextDir { ignore, ..ContextDir::open(dir.path(), &Default::default()).unwrap() };
             let mut packer = Packer::new(Vec::new());
-            walk_included(&context_dir, &ignored(&context_dir).unwrap(), |entry| {
+            walk_included(&context_dir, &parse_ignore_rules(&context_dir).unwrap(), |entry| {
                 packer.add_entry(&entry.path, entry)
             })
             .unwrap();

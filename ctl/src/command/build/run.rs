@@ -59,9 +59,10 @@ fn add_credentials(job: &mut Job) {
     let named = lists.chain(spec.args.values()).chain(&spec.dockerfile).map(String::as_str);
     let named: Vec<&str> = named.chain(images).collect();
     // A Dockerfile that was not read locally could reference any registry.
-    let is_known = spec.dockerfile.is_some();
+    let has_local_dockerfile = spec.dockerfile.is_some();
     let is_named = |registry: &str| named.iter().any(|text| text.contains(registry));
-    job.spec.registry_auths = credentials::at(|registry| !is_known || is_named(registry));
+    job.spec.registry_auths =
+        credentials::at(|registry| !has_local_dockerfile || is_named(registry));
 }
 
 /// Removes terminal escape sequences from a message, which may quote a command's output.

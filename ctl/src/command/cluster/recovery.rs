@@ -69,8 +69,8 @@ pub(super) async fn status(client: &Client) -> Result<GetClusterStatusResponse, 
     Ok(alerts.get_cluster_status(GetClusterStatusRequest {}).await?.into_inner())
 }
 
-/// Returns the status, and waits for an agent that restarts.
-async fn poll(client: &Client) -> Result<GetClusterStatusResponse, Status> {
+/// Returns the status, retrying for a while in case the agent is restarting.
+async fn status_with_retry(client: &Client) -> Result<GetClusterStatusResponse, Status> {
     let deadline = Instant::now() + RECONNECT_TIMEOUT;
     loop {
         match status(client).await {
@@ -82,8 +82,10 @@ async fn poll(client: &Client) -> Result<GetClusterStatusResponse, Status> {
 
 /// Describes the state of a restored cluster and the next step.
 pub(crate) fn describe(recovery: &ClusterRecovery) -> &'static str {
+    if recovery.is_starting() {
+        return "the volumes are being restored; no task starts until then";
+    }
     match recovery.mode() {
-        _ if recovery.is_starting() => "the volumes are being restored; no task starts until then",
         RecoveryMode::Unspecified | RecoveryMode::Held => {
             "restored from a backup, and nothing runs; run \"ctl cluster resume\" or \"ctl cluster drill\""
         }
@@ -149,7 +151,7 @@ fn announce_resume(recovery: &ClusterRecovery, discards_drill: bool) -> anyhow::
 async fn wait_for_volumes(client: &Client) -> anyhow::Result<ClusterRecovery> {
     let mut shown = BTreeMap::new();
     loop {
-        let recovery = poll(client).await?.recovery.unwrap_or_default();
+        let recovery = status_with_retry(client).await?.recovery.unwrap_or_default();
         for volume in &recovery.volumes {
             if shown.insert(volume.id.clone(), volume.state) != Some(volume.state) {
                 progress(volume).into_iter().try_for_each(output::line)?;
@@ -179,12 +181,12 @@ fn progress(volume: &RecoveredVolume) -> Option<String> {
 }
 
 async fn wait_for_services(client: &Client) -> anyhow::Result<()> {
-    output::warnings(&poll(client).await?.notes);
+    output::warnings(&status_with_retry(client).await?.notes);
     output::line("Starting the services")?;
 
     let deadline = Instant::now() + START_TIMEOUT;
     loop {
-        let status = poll(client).await?;
+        let status = status_with_retry(client).await?;
         let services = status.services.unwrap_or_default();
         if services.healthy == services.total {
             return Ok(());

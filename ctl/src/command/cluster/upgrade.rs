@@ -97,15 +97,16 @@ pub(super) async fn run(
 
     confirm::accept(&format!("upgrade these nodes to {VERSION}"), args.force)?;
     back_up(client, &cluster, args.backup).await?;
-    // An interrupted run has not monitored its last node.
+    // An earlier run may have been interrupted before it monitored its last node, so do that now.
     if cluster.nodes.iter().any(plan::is_upgraded) {
         wait::until_healthy(client, &expected, wait::MONITOR_PERIOD, args.timeout).await?;
     }
 
     let result = upgrade_nodes(client, &mut hosts, &mut expected, args.timeout).await;
-    print_result(&result.map_err(|error| {
+    let upgraded = result.map_err(|error| {
         anyhow!("{error:#}\nThe upgrade has stopped. To resume it, fix the problem and repeat the command.")
-    })?)
+    })?;
+    print_result(&upgraded)
 }
 
 /// Upgrades one node at a time, and returns the final state of the cluster.

@@ -95,7 +95,7 @@ impl SessionEnd {
 }
 
 /// Reads stdin on a dedicated thread, because a blocking read cannot be canceled.
-fn read_input(to: mpsc::Sender<Option<Vec<u8>>>) {
+fn spawn_stdin_reader(to: mpsc::Sender<Option<Vec<u8>>>) {
     std::thread::spawn(move || {
         let mut buffer = vec![0; 32 << 10];
         loop {
@@ -136,38 +136,38 @@ impl Session<'_> {
         mut output: Streaming<AttachResponse>,
         input: mpsc::Sender<Input>,
         caught: SignalHandlers,
-        mut attached: Option<OutputTracker<'_>>,
+        mut output_tracker: Option<OutputTracker<'_>>,
     ) -> anyhow::Result<SessionEnd> {
         let input = InputSender(Mutex::new(input));
-        let raw = match self.tty && self.stdin && terminal::is_terminal() {
+        let raw_mode = match self.tty && self.stdin && terminal::is_terminal() {
             true => Some(RawMode::enter()?),
             false => None,
         };
 
-        let _passing = self.forward_signals(client, caught);
+        let _signal_forwarders = self.forward_signals(client, caught);
         // Relay input concurrently so that a process that does not read stdin cannot block its
         // output.
-        let mut typing = pin!(self.forward_input(&input, raw.is_some()));
-        let mut sizing = pin!(self.forward_resizes(&input));
+        let mut detached = pin!(self.forward_input(&input, raw_mode.is_some()));
+        let mut resize_error = pin!(self.forward_resizes(&input));
 
         let ended = loop {
             let event = tokio::select! {
                 event = output.message() => event,
-                () = &mut typing => break SessionEnd::Detached,
-                error = &mut sizing => return Err(error.into()),
+                () = &mut detached => break SessionEnd::Detached,
+                error = &mut resize_error => return Err(error.into()),
             };
 
             match event {
                 Ok(Some(event)) => match event.part {
                     Some(Part::Stdout(bytes)) => {
-                        self.show(LogStream::Stdout, &bytes, &mut attached)?
+                        self.show(LogStream::Stdout, &bytes, &mut output_tracker)?
                     }
                     Some(Part::Stderr(bytes)) => {
-                        self.show(LogStream::Stderr, &bytes, &mut attached)?
+                        self.show(LogStream::Stderr, &bytes, &mut output_tracker)?
                     }
                     Some(Part::Exited(code)) => break SessionEnd::Exited(code),
                     Some(Part::StartFailure(failure)) => {
-                        drop(raw);
+                        drop(raw_mode);
                         output::note(format!("error: {}", failure.message));
                         return Ok(SessionEnd::Failed(failure.exit_code));
                     }
@@ -175,7 +175,7 @@ impl Session<'_> {
                 },
                 Err(status) if self.is_fatal(&status) => return Err(status.into()),
                 Ok(None) | Err(_) => {
-                    let Some(tracker) = &mut attached else {
+                    let Some(tracker) = &mut output_tracker else {
                         bail!("the agent closed the connection, which terminated the command")
                     };
                     self.warn_of_lost_input();
@@ -183,7 +183,7 @@ impl Session<'_> {
                     let mut containers = client.containers.clone();
                     let reattached = tokio::select! {
                         result = tracker.reattach(&mut containers, self.stdin, self.tty) => result?,
-                        () = &mut typing => break SessionEnd::Detached,
+                        () = &mut detached => break SessionEnd::Detached,
                     };
                     match reattached {
                         Reattached::Streams(streams, sender) => {
@@ -196,7 +196,7 @@ impl Session<'_> {
             }
         };
 
-        drop(raw);
+        drop(raw_mode);
         if matches!(ended, SessionEnd::Detached) && self.exec > 0 {
             // An exec is hung up if the client disconnects without detaching. The agent closes the
             // stream to acknowledge.
@@ -214,9 +214,10 @@ impl Session<'_> {
         bytes: &[u8],
         tracker: &mut Option<OutputTracker<'_>>,
     ) -> io::Result<()> {
+        let [shows_stdout, shows_stderr] = self.shown;
         match stream {
-            LogStream::Stdout if self.shown[0] => write(&mut io::stdout(), bytes)?,
-            LogStream::Stderr if self.shown[1] => write(&mut io::stderr(), bytes)?,
+            LogStream::Stdout if shows_stdout => write(&mut io::stdout(), bytes)?,
+            LogStream::Stderr if shows_stderr => write(&mut io::stderr(), bytes)?,
             _ => {}
         }
         if let Some(tracker) = tracker {
@@ -243,7 +244,7 @@ impl Session<'_> {
 
     /// Forwards signals to the container until the returned set is dropped.
     fn forward_signals(&self, client: &Client, caught: SignalHandlers) -> JoinSet<()> {
-        let mut passing = JoinSet::new();
+        let mut forwarders = JoinSet::new();
         for (name, mut signals) in caught {
             let mut containers = client.containers.clone();
             let request = KillContainerRequest {
@@ -251,14 +252,14 @@ impl Session<'_> {
                 signal: name.to_owned(),
                 exec: self.exec,
             };
-            passing.spawn(async move {
+            forwarders.spawn(async move {
                 while signals.recv().await.is_some() {
                     // The process may have just exited.
                     let _ = containers.kill_container(request.clone()).await;
                 }
             });
         }
-        passing
+        forwarders
     }
 
     /// Forwards stdin. Returns only when the user detaches.
@@ -266,16 +267,17 @@ impl Session<'_> {
         if !self.stdin {
             return pending().await;
         }
-        let (typed, mut keyboard) = mpsc::channel(4);
-        read_input(typed);
+        let (stdin_sender, mut stdin_chunks) = mpsc::channel(4);
+        spawn_stdin_reader(stdin_sender);
         let mut detach = Detector::new(self.detach_keys);
 
-        while let Some(bytes) = keyboard.recv().await.flatten() {
-            let (passed, done) = if detachable { detach.filter(&bytes) } else { (bytes, false) };
+        while let Some(bytes) = stdin_chunks.recv().await.flatten() {
+            let (passed, is_detached) =
+                if detachable { detach.filter(&bytes) } else { (bytes, false) };
             if !passed.is_empty() {
                 input.send(Input::Data(passed)).await;
             }
-            if done {
+            if is_detached {
                 return;
             }
         }

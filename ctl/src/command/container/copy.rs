@@ -117,6 +117,7 @@ async fn copy_from(
     }
 
     let (sender, receiver) = std::sync::mpsc::sync_channel::<Vec<u8>>(CHANNEL_CAPACITY);
+    // The extractor takes the receiver once the agent has said whether the source is a directory.
     let mut receiver = Some(receiver);
     let mut unpacking = None;
     while let Some(part) = parts.message().await? {
@@ -126,10 +127,11 @@ async fn copy_from(
                     && let Some(receiver) = receiver.take()
                 {
                     let target = Path::new(target);
-                    let plan = Extractor::new(path, target, info.is_dir, args.archive, &untrusted)?;
+                    let extractor =
+                        Extractor::new(path, target, info.is_dir, args.archive, &untrusted)?;
                     let chunks = ChunkReader::new(receiver);
                     unpacking = Some(tokio::task::spawn_blocking(move || {
-                        plan.run(chunks, "without --archive: ")
+                        extractor.run(chunks, "without --archive: ")
                     }));
                 }
             }

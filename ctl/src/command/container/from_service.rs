@@ -22,8 +22,8 @@ use placement::TargetNode;
 pub(super) struct ServiceTemplate {
     spec: ContainerSpec,
     networks: Vec<ContainerNetwork>,
-    /// The service's id and name.
-    service: (String, String),
+    service_id: String,
+    service_name: String,
 }
 
 impl ServiceTemplate {
@@ -50,20 +50,21 @@ impl ServiceTemplate {
         let mode = overrides.spec.as_ref().map_or("", |spec| &spec.network_mode);
         let has_network = !overrides.networks.is_empty() || !mode.is_empty();
         let joins_task = !has_network && !all_attachable(task, &specs);
-        let home = TargetNode::select(client, spec, joins_task).await?;
+        let target_node = TargetNode::select(client, spec, joins_task).await?;
 
-        let mut like = Self::new(&service, &home, &specs).map_err(anyhow::Error::msg)?;
-        for from in task.volumes_from.iter().filter(|from| home.has(&from.service)) {
-            let name = home.container(&from.service);
-            inherit_mounts(&mut client.containers, &mut like.spec, &name, from.read_only).await?;
+        let mut template = Self::new(&service, &target_node, &specs).map_err(anyhow::Error::msg)?;
+        for from in task.volumes_from.iter().filter(|from| target_node.has(&from.service)) {
+            let name = target_node.container(&from.service);
+            inherit_mounts(&mut client.containers, &mut template.spec, &name, from.read_only)
+                .await?;
         }
-        Ok(like)
+        Ok(template)
     }
 
     /// Derives container settings from `service`. `networks` is keyed by network ID.
     fn new(
         service: &Service,
-        home: &TargetNode,
+        target_node: &TargetNode,
         networks: &BTreeMap<String, NetworkSpec>,
     ) -> Result<Self, String> {
         let service_spec = service.spec();
@@ -87,13 +88,13 @@ impl ServiceTemplate {
             [&mut spec.network_mode, &mut spec.pid_mode, &mut spec.ipc_mode, &mut spec.uts_mode]
         {
             if let Some(other) = NamespaceMode::parse(mode).service() {
-                *mode = NamespaceMode::Container(&home.container(other)).to_string();
+                *mode = NamespaceMode::Container(&target_node.container(other)).to_string();
             }
         }
         if !is_attachable {
             // A network is not attachable, so join the first task's network namespace.
             spec.network_mode =
-                NamespaceMode::Container(&home.container(&service_spec.name)).to_string();
+                NamespaceMode::Container(&target_node.container(&service_spec.name)).to_string();
         }
 
         let attachment = |network: &NetworkSpec| ContainerNetwork {
@@ -103,8 +104,13 @@ impl ServiceTemplate {
         let networks =
             task_networks(task, networks).filter(|_| is_attachable).map(attachment).collect();
 
-        expand_templates(&mut spec, &FirstTask { service, home })?;
-        Ok(Self { spec, networks, service: (service.id.clone(), service_spec.name.clone()) })
+        expand_templates(&mut spec, &FirstTask { service, target_node })?;
+        Ok(Self {
+            spec,
+            networks,
+            service_id: service.id.clone(),
+            service_name: service_spec.name.clone(),
+        })
     }
 
     /// Merges the service's settings into `config`. Command-line values override scalars and extend
@@ -114,10 +120,13 @@ impl ServiceTemplate {
     ///
     /// Does not fail in practice, because both sides are the same protobuf type.
     pub(super) fn apply(self, config: &mut ContainerConfig) -> anyhow::Result<()> {
-        let Self { mut spec, networks, service } = self;
-        (config.service_id, config.service_name) = service;
+        let Self { mut spec, networks, service_id, service_name } = self;
+        config.service_id = service_id;
+        config.service_name = service_name;
         let overrides = config.spec.take().unwrap_or_default();
 
+        // The final merge appends lists and combines messages, so first clear what must be
+        // replaced.
         if overrides.set_command {
             // Overriding the entrypoint clears the command, as it does for an image.
             spec.command = Vec::new();
@@ -134,13 +143,14 @@ impl ServiceTemplate {
             spec.log = None;
         }
 
-        let is_free = |target: &str| overrides.mounts.iter().all(|given| given.target != target);
-        spec.mounts.retain(|mount| is_free(&mount.target));
-        let sets =
+        let is_remounted =
+            |target: &str| overrides.mounts.iter().any(|given| given.target == target);
+        spec.mounts.retain(|mount| !is_remounted(&mount.target));
+        let is_reassigned =
             |name: &str| overrides.env.iter().any(|given| given.split('=').next() == Some(name));
         spec.payloads.retain(|payload| match payload.env.as_str() {
-            "" => is_free(&payload.target),
-            name => !sets(name),
+            "" => !is_remounted(&payload.target),
+            name => !is_reassigned(name),
         });
 
         for (given, list) in [
@@ -200,7 +210,7 @@ fn all_attachable(task: &TaskSpec, networks: &BTreeMap<String, NetworkSpec>) -> 
 /// task's volumes.
 struct FirstTask<'a> {
     service: &'a Service,
-    home: &'a TargetNode,
+    target_node: &'a TargetNode,
 }
 
 impl TemplateContext for FirstTask<'_> {
@@ -208,13 +218,13 @@ impl TemplateContext for FirstTask<'_> {
 
     fn field(&self, name: &str) -> Option<String> {
         let service = self.service.spec().name.clone();
-        let node = &self.home.node;
+        let node = &self.target_node.node;
         let platform = node.description().platform.clone().unwrap_or_default();
         Some(match name {
             ".Service.ID" => self.service.id.clone(),
             ".Service.Name" => service,
-            ".Task.Name" => self.home.container(&service),
-            ".Task.Slot" => self.home.slot(&service).to_string(),
+            ".Task.Name" => self.target_node.container(&service),
+            ".Task.Slot" => self.target_node.slot(&service).to_string(),
             ".Node.ID" => node.id.clone(),
             ".Node.Hostname" => node.spec().name.clone(),
             ".Node.Platform.OS" => platform.os,

@@ -119,9 +119,10 @@ pub(super) async fn start(client: &mut Client, args: Start) -> anyhow::Result<Ex
             tty: spec.tty,
             detach_keys: args.detach_keys.bytes(),
         };
-        let start = state.status() != shoal_proto::v1::ContainerStatus::Running;
-        return Ok(attach_to(client, container, &session, start).await?.code());
+        let needs_start = state.status() != shoal_proto::v1::ContainerStatus::Running;
+        return Ok(attach_to(client, container, &session, needs_start).await?.code());
     }
+
     if args.attach || args.interactive {
         anyhow::bail!("only one container can be attached to at a time");
     }
@@ -232,7 +233,8 @@ pub(super) async fn pause(
 pub(super) async fn wait(client: &mut Client, names: ContainerNames) -> anyhow::Result<ExitCode> {
     let mut outcome = Batch::new();
     for name in names.containers {
-        let waited = exit_code(&mut client.containers, &name, false).await;
+        let resumed = false;
+        let waited = exit_code(&mut client.containers, &name, resumed).await;
         outcome.add(waited, |code| code.to_string())?;
     }
     Ok(outcome.code)

@@ -13,7 +13,7 @@ pub(super) fn volume(text: &str) -> Result<Mount, String> {
     let mount = syntax::volume(text).map_err(|error| error.to_string())?;
     let source = match mount.r#type() {
         MountType::Bind => absolute(&mount.source)?,
-        _ => name(&mount.source)?,
+        _ => checked_volume_name(&mount.source)?,
     };
     Ok(Mount { source, ..mount })
 }
@@ -31,7 +31,7 @@ fn absolute(path: &str) -> Result<String, String> {
     Ok(path.display().to_string())
 }
 
-fn name(text: &str) -> Result<String, String> {
+fn checked_volume_name(text: &str) -> Result<String, String> {
     syntax::check_volume_name(text).map_err(|error| error.to_string())?;
     Ok(text.to_owned())
 }
@@ -40,7 +40,7 @@ fn name(text: &str) -> Result<String, String> {
 pub(in crate::command) fn mount(text: &str) -> Result<Mount, String> {
     let mut mount = from_fields(&fields(text))?;
     if mount.r#type() == MountType::Volume {
-        mount.source = name(&mount.source)?;
+        mount.source = checked_volume_name(&mount.source)?;
     }
     Ok(mount)
 }
@@ -156,9 +156,10 @@ fn resolve_source(mut mount: Mount, kind: MountType) -> Result<Mount, String> {
             mount.source = absolute(&mount.source)?;
             Ok(mount)
         }
+        // A name with template placeholders cannot be checked before it is expanded.
         MountType::Volume if mount.source.contains("{{") => Ok(mount),
         MountType::Volume => {
-            mount.source = name(&mount.source)?;
+            mount.source = checked_volume_name(&mount.source)?;
             Ok(mount)
         }
         MountType::Tmpfs if !mount.source.is_empty() => {
@@ -182,8 +183,8 @@ fn check_type(fields: &[String], kind: MountType) -> Result<(), String> {
         ("image-", MountType::Image),
     ];
     for field in fields {
-        let of = TYPES.iter().find(|(prefix, _)| field.starts_with(prefix));
-        if let Some((prefix, _)) = of.filter(|(_, own)| *own != kind) {
+        let prefix_type = TYPES.iter().find(|(prefix, _)| field.starts_with(prefix));
+        if let Some((prefix, _)) = prefix_type.filter(|(_, required)| *required != kind) {
             let name = prefix.trim_end_matches('-');
             return Err(format!("{field:?} is only valid for mounts of type {name}"));
         }

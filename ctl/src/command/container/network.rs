@@ -56,7 +56,7 @@ fn set_option(network: &mut ContainerNetwork, part: &str) -> Result<(), String> 
         "ip6" => value.clone_into(&mut network.address6),
         "mac-address" => value.clone_into(&mut network.mac_address),
         "alias" => network.aliases.push(value.to_owned()),
-        "driver-opt" => set(network.interface.get_or_insert_default(), value)?,
+        "driver-opt" => set_driver_option(network.interface.get_or_insert_default(), value)?,
         "gw-priority" => {
             network.interface.get_or_insert_default().gateway_priority =
                 value.parse().map_err(|_| format!("gw-priority {value:?} is not a number"))?;
@@ -76,7 +76,7 @@ fn set_option(network: &mut ContainerNetwork, part: &str) -> Result<(), String> 
 }
 
 /// Applies a `NAME=VALUE` driver option to an attachment's interface.
-fn set(interface: &mut InterfaceSpec, text: &str) -> Result<(), String> {
+fn set_driver_option(interface: &mut InterfaceSpec, text: &str) -> Result<(), String> {
     let (name, value) = text.split_once('=').unwrap_or((text, ""));
     interface::set(interface, name, value).map_err(|error| format!("{name}: {error}"))
 }
@@ -90,7 +90,7 @@ pub(in crate::command) fn interface_of(
     let link_local = link_local.iter().map(ToString::to_string).collect();
     let mut interface = InterfaceSpec { gateway_priority, link_local, ..InterfaceSpec::default() };
     for option in options {
-        set(&mut interface, option).map_err(anyhow::Error::msg)?;
+        set_driver_option(&mut interface, option).map_err(anyhow::Error::msg)?;
     }
     Ok((interface != InterfaceSpec::default()).then_some(interface))
 }
@@ -149,9 +149,15 @@ pub(in crate::command) fn resolve(
         let more = link_local.iter().map(ToString::to_string);
         network.interface.get_or_insert_default().link_local.extend(more);
     }
-    network.address = address.unwrap_or(std::mem::take(&mut network.address));
-    network.address6 = address6.unwrap_or(std::mem::take(&mut network.address6));
-    network.mac_address = mac_address.unwrap_or(std::mem::take(&mut network.mac_address));
+    if let Some(address) = address {
+        network.address = address;
+    }
+    if let Some(address6) = address6 {
+        network.address6 = address6;
+    }
+    if let Some(mac_address) = mac_address {
+        network.mac_address = mac_address;
+    }
     Ok((mode, networks))
 }
 

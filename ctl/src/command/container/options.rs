@@ -138,7 +138,7 @@ pub(super) struct Options {
     #[arg(long, value_name = "SECONDS", value_parser = grace, allow_hyphen_values = true)]
     stop_timeout: Option<ProtoDuration>,
     /// Restart policy (no, on-failure[:TIMES], always, unless-stopped)
-    #[arg(long, value_name = "POLICY", value_parser = restart, default_value = "no")]
+    #[arg(long, value_name = "POLICY", value_parser = restart_policy, default_value = "no")]
     restart: ContainerRestartPolicy,
     #[command(flatten)]
     pub(super) ignored: IgnoredFlags,
@@ -191,7 +191,8 @@ pub(super) struct Options {
     words: Vec<String>,
 }
 
-fn restart(text: &str) -> Result<ContainerRestartPolicy, String> {
+/// Parses a restart policy such as `always` or `on-failure:3`.
+pub(super) fn restart_policy(text: &str) -> Result<ContainerRestartPolicy, String> {
     let (word, times) = match text.split_once(':') {
         Some((word, times)) => (word, Some(times)),
         None => (text, None),
@@ -214,11 +215,6 @@ fn restart(text: &str) -> Result<ContainerRestartPolicy, String> {
         Some(times) => times.parse().map_err(|_| format!("invalid retry count {times:?}"))?,
     };
     Ok(ContainerRestartPolicy { condition: condition.into(), max_retries })
-}
-
-/// Parses a restart policy for `ctl update`.
-pub(super) fn restart_policy(text: &str) -> Result<ContainerRestartPolicy, String> {
-    restart(text)
 }
 
 /// Normalizes `NAME:ADDRESS` or `NAME=ADDRESS` to the API's `NAME=ADDRESS`.
@@ -244,12 +240,13 @@ pub(in crate::command) fn pairs<C: FromIterator<(String, String)>>(list: &[Strin
     list.iter().map(pair).collect()
 }
 
-fn name(entry: &str) -> &str {
+/// Returns the name of a `NAME[=VALUE]` entry.
+fn entry_name(entry: &str) -> &str {
     entry.split('=').next().unwrap_or_default()
 }
 
 /// Reads entries from line-delimited files, skipping comments, blank lines and a byte order mark.
-fn lines(files: &[PathBuf]) -> anyhow::Result<Vec<String>> {
+fn read_entries(files: &[PathBuf]) -> anyhow::Result<Vec<String>> {
     let mut entries = Vec::new();
     for file in files {
         let text = UntrustedDirs::default()
@@ -262,11 +259,13 @@ fn lines(files: &[PathBuf]) -> anyhow::Result<Vec<String>> {
         );
     }
 
-    if let Some(entry) = entries.iter().find(|entry| name(entry).contains(char::is_whitespace)) {
+    if let Some(entry) =
+        entries.iter().find(|entry| entry_name(entry).contains(char::is_whitespace))
+    {
         bail!(
             "invalid name {:?} in an env or label file: it contains whitespace; remove shell \
              syntax such as \"export\"",
-            name(entry)
+            entry_name(entry)
         );
     }
     Ok(entries)
@@ -289,8 +288,8 @@ pub(in crate::command) fn environment(
     flags: &[String],
     files: &[PathBuf],
 ) -> anyhow::Result<Vec<String>> {
-    let from_files = lines(files)?;
-    if let Some(entry) = from_files.iter().chain(flags).find(|entry| name(entry).is_empty()) {
+    let from_files = read_entries(files)?;
+    if let Some(entry) = from_files.iter().chain(flags).find(|entry| entry_name(entry).is_empty()) {
         bail!("variable {entry:?} has no name");
     }
     let with_value = |entry: &String| match entry.contains('=') {
@@ -324,6 +323,7 @@ impl Options {
         let (network_mode, networks) = network::resolve(self.network, endpoint)?;
 
         let mut words = self.words.into_iter();
+        // With `--like`, the image comes from the service, so all words form the command.
         let image = match self.like {
             None => words.next().unwrap_or_default(),
             Some(_) => String::new(),
@@ -340,7 +340,7 @@ impl Options {
             working_dir: self.workdir.unwrap_or_default(),
             user: self.user.unwrap_or_default(),
             hostname: self.hostname.unwrap_or_default(),
-            labels: pairs(&[lines(&self.label_file)?, self.label].concat()),
+            labels: pairs(&[read_entries(&self.label_file)?, self.label].concat()),
             mounts,
             healthcheck,
             stop_signal: self.stop_signal.unwrap_or_default(),

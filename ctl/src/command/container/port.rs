@@ -81,17 +81,20 @@ pub(super) fn exposed(text: &str) -> Result<PublishedPorts, String> {
 /// Formats ports like Docker (docker/cli, `DisplayablePorts`): `53/udp, 0.0.0.0:8080->80/tcp`.
 /// Consecutive ports collapse into a range. Ports mapped to a different host port are listed last.
 pub(super) fn show(ports: &[PortSpec]) -> String {
-    let at = |port: &PortSpec| match port.published_port {
+    let bound_address = |port: &PortSpec| match port.published_port {
         0 => String::new(),
         _ => host(port).to_owned(),
     };
     let mut ports: Vec<&PortSpec> = ports.iter().collect();
-    ports.sort_by_key(|port| (port.target_port, at(port), port.published_port, port.protocol));
+    ports.sort_by_key(|port| {
+        (port.target_port, bound_address(port), port.published_port, port.protocol)
+    });
+
     // The current range for each address and protocol.
     let mut ranges: Vec<((String, PortProtocol), (u32, u32))> = Vec::new();
     let (mut shown, mut remapped) = (Vec::new(), Vec::new());
     for port in ports {
-        let (own, key) = (port.target_port, (at(port), port.protocol()));
+        let (start, key) = (port.target_port, (bound_address(port), port.protocol()));
         let end = *port.target_ports().end();
         if port.published_port != 0 && port.published_ports() != port.target_ports() {
             let [from, to] = [port.published_ports(), port.target_ports()].map(format_range);
@@ -99,9 +102,11 @@ pub(super) fn show(ports: &[PortSpec]) -> String {
             continue;
         }
         match ranges.iter_mut().find(|(known, _)| *known == key) {
-            None => ranges.push((key, (own, end))),
-            Some((_, (_, last))) if *last + 1 == own => *last = end,
-            Some((_, range)) => shown.push(show_range(&key, std::mem::replace(range, (own, end)))),
+            None => ranges.push((key, (start, end))),
+            Some((_, (_, last))) if *last + 1 == start => *last = end,
+            Some((_, range)) => {
+                shown.push(show_range(&key, std::mem::replace(range, (start, end))))
+            }
         }
     }
     shown.extend(ranges.iter().map(|(key, range)| show_range(key, *range)));

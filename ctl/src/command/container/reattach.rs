@@ -40,8 +40,10 @@ impl StreamPosition {
 /// Tracks how much of an attached container's output was shown, so that it can resume from the log.
 pub(super) struct OutputTracker<'a> {
     container: &'a str,
+    /// When tracking began. The log is replayed from this time.
     since: Timestamp,
-    last: Timestamp,
+    /// Time of the newest output that was shown.
+    last_output_at: Timestamp,
     /// Positions shown so far in stdout and stderr.
     shown: [StreamPosition; 2],
     /// Whether `shown` counts from the start of the container's run, as the log does.
@@ -58,7 +60,7 @@ pub(super) enum Reattached {
     Exited(i32),
 }
 
-fn order(time: &Timestamp) -> (i64, i32) {
+fn sort_key(time: &Timestamp) -> (i64, i32) {
     (time.seconds, time.nanos)
 }
 
@@ -66,56 +68,62 @@ impl<'a> OutputTracker<'a> {
     /// Starts tracking output from now. Set `from_start` if the container has not started yet.
     pub(super) fn new(container: &'a str, from_start: bool) -> Self {
         let (now, shown) = (timestamp(SystemTime::now()), Default::default());
-        Self { container, since: now, last: now, shown, from_start, has_gap: false }
+        Self { container, since: now, last_output_at: now, shown, from_start, has_gap: false }
     }
 
     /// Records that `bytes` of `stream` were shown.
     pub(super) fn record(&mut self, stream: LogStream, bytes: &[u8]) {
-        self.last = timestamp(SystemTime::now());
+        self.last_output_at = timestamp(SystemTime::now());
         let position = &mut self.shown[stream as usize];
         let mut lines = bytes.split(|byte| *byte == b'\n');
-        let last = lines.next_back().unwrap_or_default().len() as u64;
+        let partial_bytes = lines.next_back().unwrap_or_default().len() as u64;
         match lines.count() as u64 {
-            0 => position.bytes += last,
-            ended => *position = StreamPosition { lines: position.lines + ended, bytes: last },
+            0 => position.bytes += partial_bytes,
+            newlines => {
+                *position =
+                    StreamPosition { lines: position.lines + newlines, bytes: partial_bytes }
+            }
         }
     }
 
-    /// Returns the part of a log entry that was not shown yet. `passed` holds the positions reached
-    /// by earlier entries and is `None` for the first.
+    /// Returns the part of a log entry that was not shown yet. `log_position` holds the positions
+    /// reached by earlier entries and is `None` for the first.
     fn unseen_part<'e>(
         &mut self,
         entry: &'e LogEntry,
-        passed: &mut Option<[StreamPosition; 2]>,
+        log_position: &mut Option<[StreamPosition; 2]>,
     ) -> Option<&'e [u8]> {
+        // The log states an entry's position only if it may have lost the preceding lines.
         if let [out, err] = &entry.after[..] {
-            let after = [out, err]
+            let entry_start = [out, err]
                 .map(|position| StreamPosition { lines: position.lines, bytes: position.bytes });
             if self.from_start {
-                self.has_gap |= after.iter().zip(&self.shown).any(|(after, shown)| after > shown);
-                *passed = Some(after);
+                self.has_gap |=
+                    entry_start.iter().zip(&self.shown).any(|(start, shown)| start > shown);
+                *log_position = Some(entry_start);
             }
             // A client that attached late cannot know how much output preceded it.
-            self.has_gap |= passed.is_none() && after != [StreamPosition::default(); 2];
+            self.has_gap |= log_position.is_none() && entry_start != [StreamPosition::default(); 2];
         }
 
         let stream = entry.stream() as usize;
-        let passed = &mut passed.get_or_insert_default()[stream];
+        let log_position = &mut log_position.get_or_insert_default()[stream];
         let shown = &mut self.shown[stream];
-        let from = std::mem::replace(passed, passed.after(entry));
+        let from = std::mem::replace(log_position, log_position.after(entry));
 
         let time = entry.time.unwrap_or_default();
         // An entry newer than all received output was not shown, whatever the positions say.
-        if order(&time) > order(&self.last) {
-            self.last = time;
-        } else if passed <= shown {
+        if sort_key(&time) > sort_key(&self.last_output_at) {
+            self.last_output_at = time;
+        } else if log_position <= shown {
             return None;
         }
 
-        let begun =
+        // If the start of this line was shown, return only the rest.
+        let shown_bytes =
             if from.lines == shown.lines { shown.bytes.saturating_sub(from.bytes) } else { 0 };
-        *shown = (*passed).max(*shown);
-        Some(entry.line.get(begun as usize..).unwrap_or_default())
+        *shown = (*log_position).max(*shown);
+        Some(entry.line.get(shown_bytes as usize..).unwrap_or_default())
     }
 
     /// Resumes after a lost connection. Reattaches if the container has a TTY; otherwise follows
@@ -145,7 +153,8 @@ impl<'a> OutputTracker<'a> {
         while !self.replay_log(client, None).await? {
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
-        let code = exit_code(client, self.container, true).await?;
+        let resumed = true;
+        let code = exit_code(client, self.container, resumed).await?;
 
         if self.has_gap {
             let message = "the agent restarted, so the output may be incomplete";
@@ -183,11 +192,11 @@ impl<'a> OutputTracker<'a> {
             Err(status) => return Err(status.into()),
         };
 
-        let mut passed = None;
+        let mut log_position = None;
         loop {
             match entries.message().await {
                 Ok(Some(entry)) => {
-                    if let Some(rest) = self.unseen_part(&entry, &mut passed) {
+                    if let Some(rest) = self.unseen_part(&entry, &mut log_position) {
                         // The log replaces invalid UTF-8 with U+FFFD.
                         self.has_gap |=
                             rest.windows(3).any(|window| window == "\u{fffd}".as_bytes());
@@ -261,7 +270,7 @@ mod tests {
         attached.record(LogStream::Stdout, b"one\ntwo\nth");
         attached.record(LogStream::Stdout, b"re");
         attached.record(LogStream::Stderr, b"other\n");
-        attached.last = Timestamp { seconds: 3, nanos: 0 };
+        attached.last_output_at = Timestamp { seconds: 3, nanos: 0 };
         attached
     }
 

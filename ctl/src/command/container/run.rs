@@ -119,7 +119,7 @@ async fn try_run(client: &mut Client, args: Run) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::FAILURE);
     }
 
-    let change = |config: &mut shoal_proto::v1::ContainerConfig| {
+    let configure_stdio = |config: &mut shoal_proto::v1::ContainerConfig| {
         config.spec.get_or_insert_default().stdin_once &= !detach;
         [config.unattached_stdout, config.unattached_stderr] = shown.map(|shown| detach || !shown);
         if let Some(size) = terminal::size().filter(|_| tty) {
@@ -127,7 +127,7 @@ async fn try_run(client: &mut Client, args: Run) -> anyhow::Result<ExitCode> {
             config.console_rows = size.rows;
         }
     };
-    let (created, _) = create::create(client, options, change).await?;
+    let (created, _) = create::create(client, options, configure_stdio).await?;
     let id = created.id;
     if detach {
         return start_detached(client, &id, remove).await;
@@ -146,7 +146,8 @@ async fn try_run(client: &mut Client, args: Run) -> anyhow::Result<ExitCode> {
         tty,
         detach_keys: detach_keys.bytes(),
     };
-    let ended = match attach_to(client, &id, &session, true).await {
+    let start = true;
+    let ended = match attach_to(client, &id, &session, start).await {
         // The agent rejected the start, or its outcome is unknown.
         Err(error) if error.is::<Status>() => {
             output::print_error(&error);
@@ -204,16 +205,18 @@ async fn exit_code_of(client: &mut Client, id: &str) -> u8 {
     u8::try_from(code).ok().filter(|code| *code != 0).unwrap_or(EXIT_AGENT_ERROR)
 }
 
+/// Attaches `session` to a container until it exits or the user detaches. With `start`, also starts
+/// the container.
 pub(super) async fn attach_to(
     client: &mut Client,
     id: &str,
     session: &Session<'_>,
     start: bool,
 ) -> anyhow::Result<SessionEnd> {
-    let attached = OutputTracker::new(id, start);
+    let tracker = OutputTracker::new(id, start);
     let caught = session.catch_signals()?;
     let (output, input) = open(&mut client.containers, id, session.stdin, start).await?;
-    session.run(client, output, input, caught, Some(attached)).await
+    session.run(client, output, input, caught, Some(tracker)).await
 }
 
 /// Opens a container's standard streams, optionally starting it.
@@ -260,5 +263,6 @@ pub(super) async fn attach(client: &mut Client, args: Attach) -> anyhow::Result<
         tty,
         detach_keys: args.detach_keys.bytes(),
     };
-    Ok(attach_to(client, &args.container, &session, false).await?.code())
+    let start = false;
+    Ok(attach_to(client, &args.container, &session, start).await?.code())
 }

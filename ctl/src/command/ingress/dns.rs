@@ -158,13 +158,14 @@ async fn add(client: &mut Client, args: Add) -> anyhow::Result<()> {
 
     let provider = DnsProvider {
         kind: kind.into(),
-        zones: domains(&args.zone),
-        wildcards: domains(&args.wildcard),
+        zones: normalize_domains(&args.zone),
+        wildcards: normalize_domains(&args.wildcard),
         stacks: args.stack,
         resolvers: args.resolver,
         ..DnsProvider::default()
     };
-    args.settings.store(client, provider, false).await
+    let replace = false;
+    args.settings.store(client, provider, replace).await
 }
 
 async fn update(client: &mut Client, args: Update) -> anyhow::Result<()> {
@@ -172,11 +173,15 @@ async fn update(client: &mut Client, args: Update) -> anyhow::Result<()> {
     let name = &args.settings.provider;
     let provider = listed.providers.into_iter().find(|provider| provider.name == *name);
     let mut provider = provider.with_context(|| format!("no such DNS provider: {name}"))?;
-    provider.stacks = stacks(&provider);
+    provider.stacks = allowed_stacks(&provider);
 
     for (list, added, removed) in [
-        (&mut provider.zones, domains(&args.zone_add), domains(&args.zone_rm)),
-        (&mut provider.wildcards, domains(&args.wildcard_add), domains(&args.wildcard_rm)),
+        (&mut provider.zones, normalize_domains(&args.zone_add), normalize_domains(&args.zone_rm)),
+        (
+            &mut provider.wildcards,
+            normalize_domains(&args.wildcard_add),
+            normalize_domains(&args.wildcard_rm),
+        ),
         (&mut provider.stacks, args.stack_add, args.stack_rm),
         (&mut provider.resolvers, args.resolver_add, args.resolver_rm),
     ] {
@@ -189,10 +194,12 @@ async fn update(client: &mut Client, args: Update) -> anyhow::Result<()> {
 
     // An empty list would admit all stacks.
     ensure!(!provider.stacks.is_empty(), "no stack would remain; add one, or remove the provider");
-    args.settings.store(client, provider, true).await
+    let replace = true;
+    args.settings.store(client, provider, replace).await
 }
 
 impl Settings {
+    /// Applies the settings to `base` and sends the provider to the managers.
     async fn store(
         self,
         client: &mut Client,
@@ -229,11 +236,12 @@ impl Settings {
     }
 }
 
-fn domains(names: &[String]) -> Vec<String> {
+fn normalize_domains(names: &[String]) -> Vec<String> {
     names.iter().map(|name| name.trim_end_matches('.').to_ascii_lowercase()).collect()
 }
 
-fn stacks(provider: &DnsProvider) -> Vec<String> {
+/// Returns the provider's stack patterns. An empty list allows all stacks.
+fn allowed_stacks(provider: &DnsProvider) -> Vec<String> {
     if provider.stacks.is_empty() { vec!["*".to_owned()] } else { provider.stacks.clone() }
 }
 
@@ -259,7 +267,7 @@ fn row(provider: &DnsProvider) -> Row {
         "Endpoint": &provider.endpoint,
         "Zones": provider.zones.join(","),
         "Wildcards": provider.wildcards.join(","),
-        "Stacks": stacks(provider).join(","),
+        "Stacks": allowed_stacks(provider).join(","),
         "Resolvers": provider.resolvers.join(","),
     };
     Row::new(&provider.name, fields)

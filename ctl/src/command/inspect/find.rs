@@ -45,6 +45,7 @@ pub(super) async fn by_name(
     let mut first_error = None;
     let mut local = Client::new(client.transport().with_metadata(NO_SEARCH_KEY, "1"));
     for kind in Kind::value_variants() {
+        // Leave a volume that is not on this node to the second loop.
         if *kind == Kind::Volume {
             let found = local.volumes.inspect_volume(VolumeRequest { name: name.to_owned() }).await;
             if found.is_err_and(|status| status.code() == Code::NotFound || name.contains('@')) {
@@ -156,8 +157,8 @@ async fn volume(client: &mut Client, name: &str) -> Result<Inspected, Status> {
     }
     if !volume.copy_id.is_empty() {
         let mirrored = records::mirrored(client.clone()).await;
-        let own = mirrored.iter().filter(|record| record.name == volume.name);
-        own.filter_map(records::describe_mirror).for_each(output::note);
+        let matching = mirrored.iter().filter(|record| record.name == volume.name);
+        matching.filter_map(records::describe_mirror).for_each(output::note);
     }
     Ok(Inspected::new(inspect_json::volume(&volume), &volume))
 }

@@ -97,13 +97,15 @@ fn restarting_units(root: &Path, project: &Project<'_>) -> Vec<String> {
 }
 
 impl Project<'_> {
+    /// Returns whether `job`, or a script that it names, runs Compose on the project or runs Docker
+    /// on one of the project's containers or volumes.
     fn is_used_by(&self, job: &str) -> bool {
         let paths = words(job).filter(|word| word.starts_with('/'));
         let scripts = paths.map(|path| read(Path::new(path))).filter(|text| text.starts_with("#!"));
         let text = scripts.fold(job.to_owned(), |all, script| all + "\n" + &script);
 
         let all: Vec<&str> = words(&text).collect();
-        let is_named = all.iter().any(|word| {
+        let names_project = all.iter().any(|word| {
             let in_home = word.strip_prefix("~/").or_else(|| word.strip_prefix("$HOME/"));
             let is_in_dir = self.dir.len() > 1 && Path::new(word).starts_with(self.dir);
             *word == self.name
@@ -116,13 +118,13 @@ impl Project<'_> {
             .any(|part| self.objects.contains(&part));
 
         text.replace("\\\n", " ").lines().any(|line| {
-            let has = |any: &[&str]| {
-                words(line).any(|word| word.split('/').any(|part| any.contains(&part)))
+            let has_any = |wanted: &[&str]| {
+                words(line).any(|word| word.split('/').any(|part| wanted.contains(&part)))
             };
-            let runs_compose = has(&["compose", "docker-compose"])
-                && has(&["up", "start", "restart", "run", "exec", "cp"]);
-            let uses_project = is_named && runs_compose;
-            let uses_object = names_object && has(&["docker"]);
+            let runs_compose = has_any(&["compose", "docker-compose"])
+                && has_any(&["up", "start", "restart", "run", "exec", "cp"]);
+            let uses_project = names_project && runs_compose;
+            let uses_object = names_object && has_any(&["docker"]);
             uses_project || uses_object
         })
     }
@@ -154,7 +156,8 @@ fn children(dir: &Path) -> Vec<PathBuf> {
     fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
 }
 
-/// Reads a small text file. Files in /proc, which can block, have the size 0.
+/// Reads a small text file, or returns an empty string. Files of size 0 are skipped, because that
+/// excludes /proc, where a read can block.
 fn read(path: &Path) -> String {
     match fs::metadata(path) {
         Ok(found) if found.is_file() && (1..=MAX_SCRIPT_BYTES).contains(&found.len()) => {

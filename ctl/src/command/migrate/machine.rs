@@ -39,7 +39,9 @@ pub(super) enum Step {
 pub(super) enum StackState {
     #[default]
     Absent,
+    /// Deployed with its ports closed.
     Closed,
+    /// Serving clients.
     Open,
 }
 
@@ -116,7 +118,7 @@ pub(super) async fn migrate(
         bail!("the ports may still be closed; run \"ctl migrate {project}\" again");
     }
     journal.has_writes = true;
-    enter(engines, journal, Phase::Migrated).await?;
+    enter_phase(engines, journal, Phase::Migrated).await?;
     Ok(Outcome::Migrated)
 }
 
@@ -125,12 +127,13 @@ pub(super) async fn undo(engines: &mut impl Engines, journal: &mut Journal) -> a
     reconcile(engines, journal).await?;
     let attempt = Attempt { may_have_stack: true, may_be_stopping: journal.is_interrupted() };
     if journal.phase == Phase::Migrated {
-        enter(engines, journal, Phase::Undoing).await?;
+        enter_phase(engines, journal, Phase::Undoing).await?;
     }
     revert(engines, journal, attempt).await
 }
 
-/// Records what has happened to the stack since an interruption.
+/// Updates the journal with what has happened to the stack since an interruption, and returns the
+/// stack's state.
 async fn reconcile(
     engines: &mut impl Engines,
     journal: &mut Journal,
@@ -144,8 +147,9 @@ async fn reconcile(
         (Phase::Opening, _) => Phase::Migrated,
         _ => return Ok(stack),
     };
+    // Unless the stack is still closed, clients may have written to it.
     journal.has_writes |= stack != StackState::Closed;
-    enter(engines, journal, phase).await?;
+    enter_phase(engines, journal, phase).await?;
     Ok(stack)
 }
 
@@ -164,7 +168,7 @@ async fn switch(
     engines.run(Step::Copy, journal).await?;
 
     journal.has_writes = false;
-    enter(engines, journal, Phase::Switching).await?;
+    enter_phase(engines, journal, Phase::Switching).await?;
     for step in [Step::DisableRestart, Step::StopDocker, Step::CopyChanges, Step::CheckDocker] {
         engines.run(step, journal).await?;
     }
@@ -176,9 +180,11 @@ async fn switch(
         engines.run(step, journal).await?;
     }
 
-    enter(engines, journal, Phase::Opening).await
+    enter_phase(engines, journal, Phase::Opening).await
 }
 
+/// Returns the project to Docker. Shoal's copies of the volumes are removed only if no client can
+/// have written to them.
 async fn revert(
     engines: &mut impl Engines,
     journal: &mut Journal,
@@ -202,7 +208,7 @@ async fn revert(
         {
             engines.report(&error);
         }
-        enter(engines, journal, Phase::InDocker).await
+        enter_phase(engines, journal, Phase::InDocker).await
     };
 
     let Err(error) = steps.await else { return Ok(()) };
@@ -214,7 +220,8 @@ async fn revert(
     ))
 }
 
-async fn enter(
+/// Saves the journal with a new phase. `journal` changes only if the save succeeds.
+async fn enter_phase(
     engines: &mut impl Engines,
     journal: &mut Journal,
     phase: Phase,

@@ -54,6 +54,7 @@ pub(super) struct Facts {
 }
 
 impl Facts {
+    /// Returns the container's original settings, if an interrupted attempt has recorded them.
     fn recorded(&self, container: &Container) -> Option<&Original> {
         self.interrupted
             .as_ref()?
@@ -62,6 +63,7 @@ impl Facts {
             .find(|original| original.name == container.name())
     }
 
+    /// Returns whether the container runs, or ran until an interrupted attempt stopped it.
     fn was_running(&self, container: &Container) -> bool {
         container.is_running()
             || self.recorded(container).is_some_and(|original| original.was_running)
@@ -71,7 +73,8 @@ impl Facts {
         !self.own.iter().any(|container| self.was_running(container))
     }
 
-    /// Returns whether a task replaces the container. A project that is entirely stopped is started.
+    /// Returns whether a task replaces the container. If the whole project is stopped, that applies
+    /// to every container.
     pub(super) fn should_run(&self, container: &Container) -> bool {
         self.was_running(container) || self.is_project_stopped()
     }
@@ -114,6 +117,7 @@ pub(super) struct Plan {
     pub(super) risks: Vec<String>,
     pub(super) warnings: Vec<String>,
     services: Vec<String>,
+    /// Host paths and volumes that the stack uses without a copy.
     in_place: BTreeSet<String>,
 }
 

@@ -44,6 +44,8 @@ pub(super) struct Migration<'a> {
     pub(super) project: &'a str,
     pub(super) args: &'a Migrate,
     file: JournalFile,
+    /// Handlers for SIGINT, SIGTERM and SIGHUP. `None` before [`Self::catch_signals`], and while a
+    /// cancelable step uses them.
     signals: Option<[Signal; 3]>,
     survey: Option<Survey>,
     transfers: Vec<Transfer>,
@@ -109,7 +111,9 @@ impl<'a> Migration<'a> {
             }
             Step::CopyChanges => {
                 output::note("Copying the last changes");
-                volumes::copy_changes(&mut std::mem::take(&mut self.transfers), true).await?;
+                let is_last_pass = true;
+                volumes::copy_changes(&mut std::mem::take(&mut self.transfers), is_last_pass)
+                    .await?;
                 journal.copied_at = Some(jiff::Timestamp::now());
             }
             Step::CheckDocker => self.check_docker().await?,
@@ -156,6 +160,7 @@ impl<'a> Migration<'a> {
         Ok(containers)
     }
 
+    /// Copies the images and volumes and creates the networks, while Docker's containers still run.
     async fn copy(&mut self, journal: &mut Journal) -> anyhow::Result<()> {
         let Survey { plan, loaded, .. } = self.survey.as_mut().context("no plan")?;
         let client = &mut self.client;
@@ -179,7 +184,8 @@ impl<'a> Migration<'a> {
             self.transfers.push(Transfer::start(client, request.clone()).await?);
         }
         if self.transfers.len() > 1 {
-            volumes::copy_changes(&mut self.transfers, false).await?;
+            let is_last_pass = false;
+            volumes::copy_changes(&mut self.transfers, is_last_pass).await?;
         }
 
         journal.volumes = plan.copies.keys().cloned().collect();
@@ -196,11 +202,14 @@ impl<'a> Migration<'a> {
         );
         journal.sources = fallback::sources(&containers);
 
-        let mut before = std::mem::take(&mut journal.listeners);
+        // An interrupted run may have stopped Docker's containers, so keep the ports that it saw.
+        let mut recorded_ports = std::mem::take(&mut journal.listeners);
         for service in &loaded.stack.spec.services {
             let Some(spec) = &service.spec else { continue };
-            let mut ports =
-                before.remove(&spec.name).filter(|_| journal.is_interrupted()).unwrap_or_default();
+            let mut ports = recorded_ports
+                .remove(&spec.name)
+                .filter(|_| journal.is_interrupted())
+                .unwrap_or_default();
             ports.extend(
                 containers
                     .iter()
@@ -217,6 +226,8 @@ impl<'a> Migration<'a> {
         Ok(())
     }
 
+    /// Fails if any of the project's containers runs in Docker, or was started or removed since
+    /// this run stopped them.
     async fn check_docker(&self) -> anyhow::Result<()> {
         let containers = self.replicas().await?;
         if let Some(container) = containers.iter().find(|container| container.is_active()) {
@@ -259,6 +270,8 @@ impl<'a> Migration<'a> {
         Ok(())
     }
 
+    /// Waits until the stack is healthy and listens on its ports. Fails early if the project starts
+    /// again in Docker.
     async fn await_health(&self, journal: &Journal) -> anyhow::Result<()> {
         output::note("Waiting for the stack to become healthy");
         let timeout = Some(self.args.timeout).filter(|timeout| !timeout.is_zero());
@@ -266,7 +279,7 @@ impl<'a> Migration<'a> {
         let mut client = self.client.clone();
         let awaited = self.deployed.awaited.clone();
 
-        let second_writer = async {
+        let docker_restarted = async {
             loop {
                 sleep(DOCKER_POLL_INTERVAL).await;
                 if let Err(error) = self.check_docker().await {
@@ -285,7 +298,7 @@ impl<'a> Migration<'a> {
 
         tokio::select! {
             result = healthy => result,
-            error = second_writer => Err(error),
+            error = docker_restarted => Err(error),
         }
     }
 
@@ -357,8 +370,10 @@ impl Engines for Migration<'_> {
     }
 
     async fn run(&mut self, step: Step, journal: &mut Journal) -> anyhow::Result<()> {
-        // The other steps could take effect after their cancellation, and race with the recovery.
+        // Only these steps may be canceled. Any other step could still take effect after its
+        // cancellation, and race with the recovery.
         let is_cancelable = matches!(step, Step::Copy | Step::CheckDocker | Step::AwaitHealth);
+        // Move the handlers out of `self` during the step, because `perform` borrows all of it.
         let Some(mut signals) = self.signals.take_if(|_| is_cancelable) else {
             return Box::pin(self.perform(step, journal)).await;
         };

@@ -60,10 +60,11 @@ pub(super) async fn run(
     plan.risks.extend(jobs);
     plan.risks
         .extend(secrets_configs::changed(&migration.docker, &facts, &loaded.stack.spec).await);
-    measure(migration, &facts, &mut plan).await?;
+    check_host(migration, &facts, &mut plan).await?;
 
     match migration.stack_state().await? {
-        StackState::Absent => simulate(migration, &loaded, &mut plan).await?,
+        StackState::Absent => dry_run_deploy(migration, &loaded, &mut plan).await?,
+        // The stack is left over from the interrupted run.
         StackState::Closed if journal.is_interrupted() => {}
         _ => plan.errors.push(format!(
             "Shoal already has a stack {project}; remove it with \"ctl stack rm {project}\""
@@ -148,8 +149,9 @@ async fn gather(migration: &mut Migration<'_>, journal: &Journal) -> anyhow::Res
     Ok(facts)
 }
 
-/// Checks that the volumes are on this host, and that the copies fit on the agent's disk.
-async fn measure(
+/// Adds to `plan` the volume sizes, and the problems of this host: a missing volume, too little
+/// disk space for the copies, or a Docker that remaps users.
+async fn check_host(
     migration: &mut Migration<'_>,
     facts: &Facts,
     plan: &mut Plan,
@@ -201,8 +203,8 @@ fn disk_usage(dir: &str) -> u64 {
     bytes
 }
 
-/// Adds what the managers would say about the deploy.
-async fn simulate(
+/// Adds to `plan` the errors, warnings and unschedulable tasks from a dry run of the deploy.
+async fn dry_run_deploy(
     migration: &mut Migration<'_>,
     loaded: &LoadedStack,
     plan: &mut Plan,

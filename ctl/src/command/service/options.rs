@@ -157,9 +157,11 @@ impl Options {
             None => {}
         }
         spec.sticky = self.sticky.unwrap_or(spec.sticky);
+
         self.update.apply(&mut spec.update);
         self.rollback.apply(&mut spec.rollback);
         self.schedule.apply(&mut spec.schedule)?;
+
         let task = spec.task.get_or_insert_default();
         for attached in &self.network {
             let mut attached = attached.clone();
@@ -173,6 +175,7 @@ impl Options {
             }
             upsert(&mut task.networks, attached, |a, b| a.network_id == b.network_id);
         }
+
         if let Some(fenced) = self.fenced {
             task.fenced = fenced;
         }
@@ -186,29 +189,32 @@ impl Options {
 
     /// Applies the replica flags and checks the flags that depend on the service mode.
     fn apply_mode_flags(&self, spec: &mut ServiceSpec) -> anyhow::Result<()> {
-        let word = mode::name(spec);
+        let mode_name = mode::name(spec);
         let is_job = matches!(
             spec.mode.as_ref().and_then(|mode| mode.mode.as_ref()),
             Some(Mode::ReplicatedJob(_) | Mode::GlobalJob(_))
         );
         if is_job && self.restart.is_always() {
             bail!(
-                "--restart-condition any is not valid for a {word}, whose tasks never restart \
+                "--restart-condition any is not valid for a {mode_name}, whose tasks never restart \
                  after succeeding; use on-failure or none"
             );
         }
+
         let mut mode = spec.mode.as_mut().and_then(|mode| mode.mode.as_mut());
         if let Some(replicas) = self.replicas {
             match &mut mode {
                 Some(Mode::Replicated(mode)) => mode.replicas = replicas,
                 Some(Mode::ReplicatedJob(mode)) => mode.total_completions = replicas,
-                _ => bail!("cannot use --replicas: a {word} service has one task on each node"),
+                _ => {
+                    bail!("cannot use --replicas: a {mode_name} service has one task on each node")
+                }
             }
         }
         if let Some(concurrent) = self.max_concurrent {
             match &mut mode {
                 Some(Mode::ReplicatedJob(mode)) => mode.max_concurrent = concurrent,
-                _ => bail!("--max-concurrent requires a replicated job, not a {word} service"),
+                _ => bail!("--max-concurrent requires a replicated job, not a {mode_name} service"),
             }
         }
         Ok(())

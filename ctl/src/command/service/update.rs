@@ -71,6 +71,7 @@ impl Update {
             };
             schedule.suspended = self.suspend;
         }
+
         let task = spec.task.get_or_insert_default();
         if self.force {
             task.force_update += 1;
@@ -97,6 +98,7 @@ pub(super) async fn run(client: &mut Client, args: Update) -> anyhow::Result<Exi
     let old = service.spec.unwrap_or_default();
     let mut spec = old.clone();
     args.apply(&mut spec, &networks)?;
+
     if args.rollback {
         if spec != old {
             bail!(
@@ -109,6 +111,7 @@ pub(super) async fn run(client: &mut Client, args: Update) -> anyhow::Result<Exi
     if args.rollback_secrets.choice() != shoal_proto::v1::SecretChoice::Unspecified {
         bail!("--keep-secrets and --restore-secrets require --rollback");
     }
+
     if args.image.is_some() {
         args.options.pin(client, &mut spec, Some(&old)).await;
     }
@@ -117,6 +120,7 @@ pub(super) async fn run(client: &mut Client, args: Update) -> anyhow::Result<Exi
     let request =
         UpdateServiceRequest { service: service.id, version, spec: Some(spec), registry_auth };
     let response = client.control.update_service(request).await?.into_inner();
+
     output::warnings(&response.warnings);
     let Some(changed) = response.service else {
         bail!("service {} was removed during the update", args.service);
@@ -140,6 +144,8 @@ pub(super) async fn restart(client: &mut Client, args: Restart) -> anyhow::Resul
     for name in args.services {
         pending.push((get(client, &name).await?, name));
     }
+
+    // Restart dependencies before the services that depend on them.
     while !pending.is_empty() {
         let is_pending = |name: &str| pending.iter().any(|(other, _)| other.spec().name == name);
         let next = pending.iter().position(|(service, _)| {

@@ -142,32 +142,36 @@ impl Removals {
     fn apply_to_dns(&self, container: &mut ContainerSpec) {
         for server in &self.dns_rm {
             let name = server.to_string();
-            remove_matching(&mut container.dns, "dns-rm", &name, |own| own.parse() == Ok(*server));
+            remove_matching(&mut container.dns, "dns-rm", &name, |entry| {
+                entry.parse() == Ok(*server)
+            });
         }
 
         for domain in &self.dns_search_rm {
-            remove_matching(&mut container.dns_search, "dns-search-rm", domain, |own| {
-                own == domain
+            remove_matching(&mut container.dns_search, "dns-search-rm", domain, |entry| {
+                entry == domain
             });
         }
 
         for name in &self.dns_option_rm {
-            remove_matching(&mut container.dns_options, "dns-option-rm", name, |own| {
-                own == name || option_name(own) == name
+            remove_matching(&mut container.dns_options, "dns-option-rm", name, |entry| {
+                entry == name || option_name(entry) == name
             });
         }
     }
 
     fn apply_to_placement(&self, placement: &mut Placement) {
         for rule in &self.constraint_rm {
-            let bare = |rule: &str| rule.split_whitespace().collect::<String>();
-            remove_matching(&mut placement.constraints, "constraint-rm", rule, |own| {
-                bare(own) == bare(rule)
+            let without_spaces = |rule: &str| rule.split_whitespace().collect::<String>();
+            remove_matching(&mut placement.constraints, "constraint-rm", rule, |entry| {
+                without_spaces(entry) == without_spaces(rule)
             });
         }
 
         for level in &self.placement_pref_rm {
-            remove_matching(&mut placement.spread, "placement-pref-rm", level, |own| own == level);
+            remove_matching(&mut placement.spread, "placement-pref-rm", level, |entry| {
+                entry == level
+            });
         }
 
         for service in &self.affinity_rm {
@@ -177,7 +181,9 @@ impl Removals {
 
         for platform in &self.platform_rm {
             let name = platform.to_string();
-            remove_matching(&mut placement.platforms, "platform-rm", &name, |own| own == platform);
+            remove_matching(&mut placement.platforms, "platform-rm", &name, |entry| {
+                entry == platform
+            });
         }
     }
 
@@ -212,14 +218,14 @@ impl Removals {
         for line in &self.host_rm {
             // If an address is given, remove only that entry.
             let exact = host(line).ok();
-            remove_matching(&mut container.extra_hosts, "host-rm", line, |own| match &exact {
-                Some(exact) => own == exact,
-                None => same_variable(own, line),
+            remove_matching(&mut container.extra_hosts, "host-rm", line, |entry| match &exact {
+                Some(exact) => entry == exact,
+                None => same_variable(entry, line),
             });
         }
 
         for group in &self.group_rm {
-            remove_matching(&mut container.group_add, "group-rm", group, |own| own == group);
+            remove_matching(&mut container.group_add, "group-rm", group, |entry| entry == group);
         }
 
         for name in &self.sysctl_rm {

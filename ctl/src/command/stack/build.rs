@@ -71,6 +71,7 @@ struct BuildOverrides {
 impl Build {
     pub(super) fn load(&self) -> anyhow::Result<LoadedStack> {
         let loaded = self.files.stack(self.project_name.as_deref())?;
+        // Only validate the service names here.
         select_builds(&loaded.stack, &self.services, self.with_dependencies)?;
         Ok(loaded)
     }
@@ -166,7 +167,8 @@ fn untag(jobs: &mut [Job]) {
     for (index, job) in jobs.iter_mut().enumerate() {
         let tag = job.spec.tags.first().filter(|_| bases.contains(&index));
         let scratch = tag.map(|tag| format!("{}:shoal-plan-{index}", image_name::repository(tag)));
-        (job.spec.tags, job.spec.cache_to) = (scratch.into_iter().collect(), Vec::new());
+        job.spec.tags = scratch.into_iter().collect();
+        job.spec.cache_to = Vec::new();
     }
 }
 

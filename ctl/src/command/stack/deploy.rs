@@ -140,7 +140,7 @@ impl Deploy {
         }
 
         let mut loaded = self.files.stack(self.name.as_deref())?;
-        // An export is completed from the cluster first.
+        // An export's files are read in `prepare`, because omitted files come from the cluster.
         if loaded.source.exported.is_none() {
             read_files(&loaded.source, &mut loaded.stack)?;
         }
@@ -155,8 +155,8 @@ impl Deploy {
         tagging: Tagging,
     ) -> anyhow::Result<ControlFlow<ExitCode, (DeployState, DeployOptions)>> {
         let options = self.options(stack)?;
-        stack.spec.source = source.source(client.is_remote)?;
-        super::exported::complete(client, source, stack).await?;
+        stack.spec.source = source.source_id(client.is_remote)?;
+        super::exported::complete_from_cluster(client, source, stack).await?;
 
         // Read the cluster's state during the build.
         let name = stack.spec.name.clone();
@@ -292,7 +292,7 @@ async fn report_urls(
 ) -> anyhow::Result<()> {
     deployed.urls.iter().try_for_each(output::line)?;
 
-    // An unchanged deploy saves the round trip.
+    // Skip the route check after an unchanged deploy, to save a round trip.
     if !is_unchanged(deployed) && !deployed.urls.is_empty() {
         report_routes(client, stack.spec.name.clone()).await;
     }

@@ -182,6 +182,7 @@ fn omitted<'a>(project: &ComposeProject, source: &'a StackSource) -> BTreeMap<&'
         .payload_files
         .iter()
         .filter(|(_, path)| project.files.iter().all(|file| file.path != **path));
+    // The reason for a secret or config is its key, `KIND/NAME`, with a space for the slash.
     mounts.chain(payloads.map(|(key, path)| (path.as_str(), key.replacen('/', " ", 1)))).collect()
 }
 

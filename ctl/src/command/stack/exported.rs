@@ -15,7 +15,7 @@ use shoal_compose::{ServiceBuild, SourceFile, Stack};
 use shoal_deploy::{DeployState, absolute, read_files, relative, shorten_paths};
 use shoal_proto::v1::StackSource;
 
-use super::files::{ProjectInput, open_discovered, text};
+use super::files::{ProjectInput, open_discovered, read_text_file};
 use super::variables::Variables;
 use crate::client::Client;
 
@@ -65,7 +65,7 @@ impl Manifest {
         self.files.iter().any(|file| Path::new(&absolute(&self.directory, file)).starts_with(&path))
     }
 
-    /// Returns the place of a project path in the export. It never leaves the export's directory.
+    /// Maps a project path to a relative path in the export, which never leaves its directory.
     pub(super) fn place(&self, path: &str) -> String {
         match relative(&self.directory, &absolute(&self.directory, path)) {
             outside if outside.starts_with('/') => format!("{OUTSIDE_DIR}{outside}"),
@@ -79,7 +79,7 @@ impl Manifest {
 pub(crate) struct Exported {
     pub(super) manifest: Manifest,
     dir: String,
-    /// The source of the deployed stack, after [`complete`].
+    /// The source of the deployed stack, after [`complete_from_cluster`].
     deployed: Option<StackSource>,
 }
 
@@ -104,7 +104,8 @@ impl Exported {
             return Ok(None);
         }
         let read = || {
-            let manifest: Manifest = serde_json::from_str(&text(open_discovered(&path)?)?)?;
+            let manifest: Manifest =
+                serde_json::from_str(&read_text_file(open_discovered(&path)?)?)?;
             ensure!(manifest.directory.starts_with('/'), "\"directory\" must be an absolute path");
             ensure!(!manifest.compose_files.is_empty(), "\"compose_files\" must not be empty");
             Ok(manifest)
@@ -130,9 +131,11 @@ impl Exported {
     /// Reverses [`Self::locate`] for each of `files`.
     pub(super) fn with_original_paths(&self, files: &[SourceFile]) -> Vec<SourceFile> {
         let original = |file: &SourceFile| {
+            if !file.path.starts_with('/') {
+                return file.clone();
+            }
             let place = relative(&self.dir, &file.path);
             let path = match place.strip_prefix(OUTSIDE_DIR).filter(|rest| rest.starts_with('/')) {
-                _ if !file.path.starts_with('/') => file.path.clone(),
                 Some(outside) => outside.to_owned(),
                 None => absolute(self.original_dir(), &place),
             };
@@ -153,7 +156,8 @@ impl Exported {
         );
 
         let mut build = build.clone();
-        // Resolved later, a relative path could leave the export through `..`.
+        // Make the Dockerfile's path absolute, so that `locate` confines it below. A relative path
+        // could leave the export through `..`.
         if build.context.starts_with('/')
             && let Some(name) = build.dockerfile.as_mut().filter(|name| *name != "Dockerfile")
         {
@@ -188,7 +192,8 @@ impl Exported {
     /// other project, the process environment would win.
     pub(super) fn warn_of_ignored_variables(process_env: &Variables, environment: &Variables) {
         for (name, value) in environment {
-            let is_overridden = process_env.get(name).is_some_and(|own| own != value);
+            let is_overridden =
+                process_env.get(name).is_some_and(|from_process| from_process != value);
             if is_overridden && !AMBIENT_VARIABLES.contains(&name.as_str()) {
                 crate::ui::output::note(format!(
                     "warning: an export ignores {name} from your environment; to change it, edit \
@@ -218,7 +223,9 @@ impl Exported {
 
     /// Returns the deployed source if the export omitted `path` and the user has not added it.
     pub(super) fn inherited(&self, path: &str) -> Option<&StackSource> {
-        self.manifest.omitted.get(&relative(self.original_dir(), path))?;
+        if !self.manifest.omitted.contains(&relative(self.original_dir(), path)) {
+            return None;
+        }
         // A directory with exported files exists, but lacks the rest of its contents.
         let is_omitted =
             self.manifest.has_files_in(path) || !Path::new(&self.locate(path)).exists();
@@ -228,7 +235,7 @@ impl Exported {
 
 /// Reads the secrets and configs of an export, and takes those that it omits from the cluster. Does
 /// nothing for another project.
-pub(super) async fn complete(
+pub(super) async fn complete_from_cluster(
     client: &Client,
     source: &mut ProjectInput,
     stack: &mut Stack,
@@ -239,7 +246,8 @@ pub(super) async fn complete(
 
     if let Some((deployed, id)) = state.source() {
         exported.deployed = Some(StackSource { directory: dir.clone(), ..deployed.clone() });
-        // The export is a new version of the deployed files, so it removes what it deletes.
+        // Reuse the deployed source ID, so that services deleted from the exported files are
+        // removed.
         if stack.spec.name == exported.manifest.stack {
             id.clone_into(&mut stack.spec.source);
         }

@@ -17,7 +17,7 @@ use super::exported::{Exported, MANIFEST};
 use super::git::ProjectFiles;
 use super::source_id;
 use super::variables::{self, Variables};
-use super::writable_dirs::project;
+use super::writable_dirs::untrusted_dirs_for_project;
 use crate::host::untrusted_path::{UntrustedDirs, read_text};
 use crate::host::working_dir::WorkingDir;
 use crate::ui::output;
@@ -142,7 +142,7 @@ impl ProjectInput {
 
     /// Returns the symlink rules for the project's files.
     pub(super) fn untrusted_dirs(&self) -> UntrustedDirs {
-        project(Path::new(self.sources.first().map_or("-", |file| &file.path)))
+        untrusted_dirs_for_project(Path::new(self.sources.first().map_or("-", |file| &file.path)))
     }
 
     /// Returns a reader for the files that the compose files refer to.
@@ -162,7 +162,7 @@ impl ProjectInput {
 
     /// Identifies the deploy source by its files and profiles. Profiles are included so that
     /// services of other profiles do not count as deleted. Returns an empty string for stdin.
-    pub(crate) fn source(&self, is_remote: bool) -> anyhow::Result<String> {
+    pub(crate) fn source_id(&self, is_remote: bool) -> anyhow::Result<String> {
         if self.sources.iter().any(|file| file.path == "-") {
             return Ok(String::new());
         }
@@ -188,27 +188,25 @@ impl Files {
         Ok(LoadedStack { source: opened, stack })
     }
 
+    /// Reads the compose files and their variables. If they belong to an export, its manifest
+    /// supplies the options that the user has omitted.
     pub(crate) fn open(&self) -> anyhow::Result<ProjectInput> {
         let cwd = WorkingDir::find()?;
         let process_env = variables::process_env(&cwd.dir);
 
-        let found = match self.is_default() && self.project_directory.is_none() {
-            true => cwd.dir.ancestors().find(|dir| has_project(dir)).map(Path::to_path_buf),
-            false => self.dir_of(&cwd, &self.file).ok(),
-        };
-        let Some(exported) = found.as_deref().map(Exported::find).transpose()?.flatten() else {
+        let Some(exported) = self.find_export(&cwd)? else {
             return self.open_with(process_env);
         };
 
         // The manifest supplies the options with which the project was deployed.
-        let or = |given: &[PathBuf], saved: &[String]| match given {
+        let given_or_saved = |given: &[PathBuf], saved: &[String]| match given {
             [] => saved.iter().map(|path| exported.locate(path).into()).collect(),
             _ => given.to_vec(),
         };
         let saved = &exported.manifest;
         let files = Self {
-            file: or(&self.file, &saved.compose_files),
-            env_file: or(&self.env_file, &saved.env_files),
+            file: given_or_saved(&self.file, &saved.compose_files),
+            env_file: given_or_saved(&self.env_file, &saved.env_files),
             profile: if self.profile.is_empty() {
                 saved.profiles.clone()
             } else {
@@ -222,6 +220,18 @@ impl Files {
         Ok(ProjectInput { exported: Some(exported), ..opened })
     }
 
+    /// Returns the export that contains the project, if `ctl stack export` wrote it.
+    fn find_export(&self, cwd: &WorkingDir) -> anyhow::Result<Option<Exported>> {
+        let project_dir = match self.is_default() && self.project_directory.is_none() {
+            true => cwd.dir.ancestors().find(|dir| has_project(dir)).map(Path::to_path_buf),
+            false => self.project_dir(cwd, &self.file).ok(),
+        };
+        match project_dir {
+            Some(dir) => Exported::find(&dir),
+            None => Ok(None),
+        }
+    }
+
     /// Reads the variables and the compose files, and determines the project directory.
     fn open_with(&self, process_env: Variables) -> anyhow::Result<ProjectInput> {
         self.refuse_remote_files()?;
@@ -232,10 +242,10 @@ impl Files {
             [] => cwd.resolve_logical(&variables::named_files(&process_env)),
             files => cwd.resolve_logical(files),
         };
-        let initial_dir = self.dir_of(&cwd, &self.file)?;
+        let initial_dir = self.project_dir(&cwd, &self.file)?;
         let untrusted = match compose_files.first() {
-            Some(first) => project(first),
-            None => project(&initial_dir.join(".env")),
+            Some(first) => untrusted_dirs_for_project(first),
+            None => untrusted_dirs_for_project(&initial_dir.join(".env")),
         };
 
         // The variables come first, because COMPOSE_FILE may name the compose files.
@@ -248,17 +258,18 @@ impl Files {
 
         let sources = if compose_files.is_empty() {
             let discovered = cwd.resolve_logical(&discover_files(&cwd.dir, &environment)?);
-            sources(&discovered, |path| open_discovered(&cwd.dir.join(path)))?
+            read_compose_files(&discovered, |path| open_discovered(&cwd.dir.join(path)))?
         } else {
-            sources(&compose_files, |path| untrusted.open_file(path))?
+            read_compose_files(&compose_files, |path| untrusted.open_file(path))?
         };
         let files: Vec<PathBuf> = sources.iter().map(|file| PathBuf::from(&file.path)).collect();
-        let dir = self.dir_of(&cwd, &files)?;
+        let dir = self.project_dir(&cwd, &files)?;
 
         // If the compose file is in another directory, that directory's `.env` supplies the
         // remaining variables.
         if dir != initial_dir && env_files.is_empty() {
             environment = reader.add_variables(environment, &[], &dir, open_discovered)?;
+            // List the files by increasing precedence: the first `.env` overrides this one.
             reader.files.reverse();
         }
         reader.warnings.iter().for_each(warn);
@@ -303,8 +314,9 @@ impl Files {
         list.split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned).collect()
     }
 
-    /// Returns the absolute project directory.
-    fn dir_of(&self, cwd: &WorkingDir, files: &[PathBuf]) -> anyhow::Result<PathBuf> {
+    /// Returns the absolute project directory: `--project-directory`, or else the directory of the
+    /// first of `files`, or else the working directory.
+    fn project_dir(&self, cwd: &WorkingDir, files: &[PathBuf]) -> anyhow::Result<PathBuf> {
         let first = files.iter().find(|path| path.as_path() != Path::new("-"));
         let dir = match &self.project_directory {
             Some(dir) => dir.as_path(),
@@ -341,7 +353,7 @@ impl<'a> EnvFileReader<'a> {
         let mut read = |path: &Path| -> io::Result<String> {
             let file = open(path)?;
             let is_regular = file.metadata()?.is_file();
-            let text = text(file)?;
+            let text = read_text_file(file)?;
 
             // A pipe has no path to store, and often comes from a password manager.
             if is_regular {
@@ -362,7 +374,7 @@ fn has_project(dir: &Path) -> bool {
 /// Opens a project file that no option named, refusing another user's file in a shared directory
 /// such as /tmp.
 pub(super) fn open_discovered(path: &Path) -> io::Result<File> {
-    project(path).open_implicit_file(path)
+    untrusted_dirs_for_project(path).open_implicit_file(path)
 }
 
 /// Finds the compose files to use when `-f` is omitted.
@@ -372,9 +384,10 @@ fn discover_files(cwd: &Path, environment: &Variables) -> anyhow::Result<Vec<Pat
     }
     for dir in cwd.ancestors() {
         let Some(file) = first_existing(dir, &COMPOSE_FILES) else { continue };
-        let short = |path: PathBuf| path.strip_prefix(cwd).map(Path::to_path_buf).unwrap_or(path);
+        let relative_to_cwd =
+            |path: PathBuf| path.strip_prefix(cwd).map(Path::to_path_buf).unwrap_or(path);
         let files = [Some(file), first_existing(dir, &OVERRIDE_FILES)];
-        return Ok(files.into_iter().flatten().map(short).collect());
+        return Ok(files.into_iter().flatten().map(relative_to_cwd).collect());
     }
     Err(NoComposeFile.into())
 }
@@ -393,20 +406,24 @@ fn first_existing(dir: &Path, names: &[&str]) -> Option<PathBuf> {
     Some(first)
 }
 
-fn sources(
+fn read_compose_files(
     files: &[PathBuf],
     open: impl Fn(&Path) -> io::Result<File>,
 ) -> anyhow::Result<Vec<SourceFile>> {
-    files.iter().map(|path| source(path, &open)).collect()
+    files.iter().map(|path| read_compose_file(path, &open)).collect()
 }
 
-fn source(path: &Path, open: impl Fn(&Path) -> io::Result<File>) -> anyhow::Result<SourceFile> {
+/// Reads a compose file with `open`, or from stdin if `path` is `-`.
+fn read_compose_file(
+    path: &Path,
+    open: impl Fn(&Path) -> io::Result<File>,
+) -> anyhow::Result<SourceFile> {
     let text = match path == Path::new("-") {
         true => {
             read_text(io::stdin().lock()).and_then(decoded).context("cannot read standard input")?
         }
         false => open(path)
-            .and_then(text)
+            .and_then(read_text_file)
             .with_context(|| format!("cannot read the compose file {}", path.display()))?,
     };
     Ok(SourceFile::new(path.display().to_string(), text))
@@ -416,15 +433,16 @@ fn source(path: &Path, open: impl Fn(&Path) -> io::Result<File>) -> anyhow::Resu
 /// checks apply.
 fn read_referenced(path: &str, untrusted: &UntrustedDirs) -> io::Result<String> {
     let path = Path::new(path);
-    text(if path.ends_with(".env") {
-        untrusted.open_implicit_file(path)
+    let file = if path.ends_with(".env") {
+        untrusted.open_implicit_file(path)?
     } else {
-        untrusted.open_file(path)
-    }?)
+        untrusted.open_file(path)?
+    };
+    read_text_file(file)
 }
 
 /// Reads and decodes a text file.
-pub(super) fn text(file: File) -> io::Result<String> {
+pub(super) fn read_text_file(file: File) -> io::Result<String> {
     if file.metadata()?.is_dir() {
         return Err(ErrorKind::IsADirectory.into());
     }
@@ -434,14 +452,14 @@ pub(super) fn text(file: File) -> io::Result<String> {
 /// Decodes UTF-8, or UTF-16 with a byte order mark (RFC 2781, section 3.2) as written by
 /// PowerShell's `>`.
 fn decoded(bytes: Vec<u8>) -> io::Result<String> {
-    let read: Option<fn([u8; 2]) -> u16> = match bytes.as_slice() {
+    let decode_utf16_unit: Option<fn([u8; 2]) -> u16> = match bytes.as_slice() {
         [0xff, 0xfe, ..] => Some(u16::from_le_bytes),
         [0xfe, 0xff, ..] => Some(u16::from_be_bytes),
         _ => None,
     };
-    if let Some(read) = read {
+    if let Some(decode_utf16_unit) = decode_utf16_unit {
         let units = bytes.chunks(2).skip(1).map(|unit| match unit {
-            [first, second] => read([*first, *second]),
+            [first, second] => decode_utf16_unit([*first, *second]),
             // Map a trailing odd byte to a lone surrogate so that decoding fails.
             _ => 0xd800,
         });
@@ -525,7 +543,7 @@ mod tests {
                 env_files: Vec::new(),
                 exported: None,
             };
-            opened.source(false).unwrap()
+            opened.source_id(false).unwrap()
         };
         let path = |name: &str| {
             let path = dir.path().join(name);

@@ -93,7 +93,7 @@ mod tests {
     use std::fs;
     use std::path::PathBuf;
 
-    use super::super::files::text;
+    use super::super::files::read_text_file;
     use super::{Variables, is_on, with_env_files};
 
     #[test]
@@ -106,7 +106,7 @@ mod tests {
                 own.clone(),
                 files,
                 dir.path(),
-                &mut |path| fs::File::open(path).and_then(text),
+                &mut |path| fs::File::open(path).and_then(read_text_file),
                 &mut Vec::new(),
             )
         };

@@ -53,9 +53,9 @@ impl StackVolumes {
     pub(super) async fn load(client: &mut Client, stack: &str) -> Result<Self, Status> {
         let stacks = client.list(ListStacksRequest::default()).await?;
         let stacks = stacks.into_iter().filter_map(|summary| summary.stack);
-        let (own, others): (Vec<_>, Vec<_>) =
+        let (matching, others): (Vec<_>, Vec<_>) =
             stacks.filter_map(|stack| stack.spec).partition(|spec| spec.name == stack);
-        Ok(own.first().map(|spec| Self::created_by(spec, &others)).unwrap_or_default())
+        Ok(matching.first().map(|spec| Self::created_by(spec, &others)).unwrap_or_default())
     }
 
     /// Selects the stack's non-external volumes that no other stack declares. The label alone is
@@ -103,27 +103,28 @@ impl StackVolumes {
         &self,
         client: &mut Client,
     ) -> anyhow::Result<(Vec<NodeVolumes>, Vec<ClusterVolume>)> {
-        let own = client.control.get_info(GetInfoRequest {}).await?.into_inner().node_id;
+        let local_node_id = client.control.get_info(GetInfoRequest {}).await?.into_inner().node_id;
         let nodes = client.list(ListNodesRequest::default()).await?;
 
-        let mut used = records::list(client).await?;
-        used.retain(|record| {
+        let mut used_records = records::list(client).await?;
+        used_records.retain(|record| {
             self.matches_name(&record.name)
                 && record.users.iter().any(|user| self.services.contains(&user.service))
                 && !records::is_path(record)
         });
-        let mut lost = used.clone();
-        lost.retain(|record| nodes.iter().all(|node| node.id != record.node_id));
+        let mut on_removed_nodes = used_records.clone();
+        on_removed_nodes.retain(|record| nodes.iter().all(|node| node.id != record.node_id));
 
         let mut found = Vec::new();
         for node in nodes {
+            // Start from the node's last report, and replace it below if the node responds.
             let copies = node.description.unwrap_or_default().volumes;
             let reported = copies.keys().filter(|name| self.matches_name(name)).cloned();
             let mut volumes: Vec<_> =
                 reported.map(|name| Volume { name, ..Volume::default() }).collect();
 
             let is_ready = node.status.is_some_and(|status| status.state() == NodeState::Ready);
-            let is_local = node.id == own;
+            let is_local = node.id == local_node_id;
             let mut client = match is_local {
                 true => Some(client.clone()),
                 false if volumes.is_empty() => continue,
@@ -140,7 +141,7 @@ impl StackVolumes {
                             self.owns(volume)
                                 || copies
                                     .get(&volume.name)
-                                    .is_some_and(|copy| is_former_standby(copy, &used))
+                                    .is_some_and(|copy| is_former_standby(copy, &used_records))
                         });
                     }
                     Err(_) => client = None,
@@ -150,13 +151,13 @@ impl StackVolumes {
             let name = node.spec.unwrap_or_default().name;
             found.push(NodeVolumes { name, is_local, client, volumes });
         }
-        Ok((found, lost))
+        Ok((found, on_removed_nodes))
     }
 
     /// Lists the volumes and, if there are any, requires consent to delete them.
     pub(super) async fn confirm(&self, client: &mut Client, force: bool) -> anyhow::Result<()> {
-        let (nodes, lost) = self.find(client).await?;
-        let mut lines: Vec<String> = lost.iter().map(records::describe).collect();
+        let (nodes, on_removed_nodes) = self.find(client).await?;
+        let mut lines: Vec<String> = on_removed_nodes.iter().map(records::describe).collect();
         for node in &nodes {
             lines.extend(node.volumes.iter().map(|volume| {
                 let kind = if volume.stale { "stale copy of" } else { "volume" };
@@ -174,11 +175,13 @@ impl StackVolumes {
     /// Removes the volumes from all nodes once they are unused. Volumes on unreachable nodes are
     /// reported and cause a failure exit code.
     pub(super) async fn remove(&self, client: &mut Client) -> anyhow::Result<ExitCode> {
-        let (nodes, lost) = self.find(client).await?;
+        let (nodes, on_removed_nodes) = self.find(client).await?;
         let mut outcome = Batch::new();
         for NodeVolumes { name: node, is_local, client, volumes } in nodes {
             let Some(mut client) = client else {
                 let names: Vec<String> = volumes.into_iter().map(|volume| volume.name).collect();
+                // Suggest the names only if the stack declares each literally; otherwise select by
+                // label.
                 let names = match names.iter().all(|name| self.names.contains(name)) {
                     true => names.join(" "),
                     false => format!("$(ctl volume ls -q -f label={STACK_LABEL}={})", self.stack),
@@ -200,7 +203,7 @@ impl StackVolumes {
             }
         }
 
-        for record in lost {
+        for record in on_removed_nodes {
             let request = ClusterVolumeRequest { volume: record.id };
             match client.control.remove_cluster_volume(request).await {
                 // The leader has already dropped the record of a volume that was never created.
@@ -215,8 +218,8 @@ impl StackVolumes {
 /// Returns whether `copy` began as the standby of one of `records`. Such a copy has no stack label
 /// until a task mounts it.
 fn is_former_standby(copy: &VolumeCopy, records: &[ClusterVolume]) -> bool {
-    let id =
-        copy_id::volume(&copy.copy_id).filter(|_| copy.mirror.is_some() && copy.stack.is_empty());
+    let is_unlabeled_mirror = copy.mirror.is_some() && copy.stack.is_empty();
+    let id = copy_id::volume(&copy.copy_id).filter(|_| is_unlabeled_mirror);
     id.is_some_and(|id| records.iter().any(|record| record.id == id.to_string()))
 }
 

@@ -36,7 +36,7 @@ impl WritableMounts {
             let is_file = std::fs::metadata(path).is_ok_and(|found| !found.is_dir());
             !is_file && !std::fs::canonicalize(path).is_ok_and(|real| is_system_dir(&real))
         });
-        Self { dirs, project: project(Path::new(compose_file)) }
+        Self { dirs, project: untrusted_dirs_for_project(Path::new(compose_file)) }
     }
 
     /// Returns these directories together with the project's other untrusted directories.
@@ -79,7 +79,7 @@ impl WritableMounts {
 
 /// Returns the untrusted directories to use when reading files next to `compose_file`, which may be
 /// `-`.
-pub(super) fn project(compose_file: &Path) -> UntrustedDirs {
+pub(super) fn untrusted_dirs_for_project(compose_file: &Path) -> UntrustedDirs {
     let here = WorkingDir::find().ok().filter(|_| compose_file != Path::new("-"));
     UntrustedDirs::for_project(here.map(|here| here.absolute(compose_file)))
 }

@@ -61,6 +61,8 @@ impl VolumeRepository {
         })
     }
 
+    /// Builds the request that names the backups. Queries the agent for the ID of the current node,
+    /// which is the default node.
     pub(crate) async fn source(
         &self,
         client: &mut Client,
@@ -138,9 +140,9 @@ pub(super) async fn back_up(client: &mut Client, args: Backup) -> anyhow::Result
 
     let policy =
         started.operation.as_ref().and_then(|operation| operation.job(&requested)?.policy.as_ref());
-    let is_live =
+    let copies_live_files =
         policy.is_some_and(|policy| !policy.stop && !policy.pause && policy.dump.is_none());
-    if is_ad_hoc && is_live && !started.services.is_empty() {
+    if is_ad_hoc && copies_live_files && !started.services.is_empty() {
         output::note(
             "warning: files that are in use may be inconsistent; use --stop for a database",
         );
@@ -151,6 +153,7 @@ pub(super) async fn back_up(client: &mut Client, args: Backup) -> anyhow::Result
     for name in &ended.volumes {
         let result = operation.result(name).unwrap_or_default();
         let id = short_id(&result.snapshot_id);
+        // Only the snapshot ID of the requested volume goes to stdout.
         match ended.volumes.len() == 1 || *name == requested {
             true => output::line(id)?,
             false => output::note(format_args!("Also backed up {name} as snapshot {id}")),
@@ -189,9 +192,9 @@ pub(super) async fn snapshots(client: &mut Client, args: Snapshots) -> anyhow::R
     output::warnings(&all.warnings);
     let rows = Vec::from_iter(all.snapshots.iter().map(|snapshot| row(snapshot, &all)));
     let mut shown = TABLE.shown.to_vec();
-    shown.extend(
-        all.snapshots.iter().any(|snapshot| snapshot.repository.is_some()).then_some("Repository"),
-    );
+    if all.snapshots.iter().any(|snapshot| snapshot.repository.is_some()) {
+        shown.push("Repository");
+    }
     args.ids.print(Table { shown: &shown, ..TABLE }, &rows, &all.snapshots)?;
     Ok(ExitCode::SUCCESS)
 }
@@ -221,11 +224,11 @@ pub(super) async fn restore(client: &mut Client, args: Restore) -> anyhow::Resul
     let results = ended.operation.iter().flat_map(|operation| operation.results.values());
     results.for_each(|result| output::warnings(&result.warnings));
 
-    let missing = left_behind(client, &ended).await?;
-    if missing.is_empty() {
+    let on_previous_node = left_behind(client, &ended).await?;
+    if on_previous_node.is_empty() {
         return wait_for_users(client, &ended).await;
     }
-    confirm::list("The services also use this data on the previous node", missing);
+    confirm::list("The services also use this data on the previous node", on_previous_node);
     Ok(ExitCode::SUCCESS)
 }
 
@@ -282,7 +285,8 @@ fn size(snapshot: &VolumeSnapshot) -> String {
     snapshot.size_bytes.map_or_else(|| "unknown".to_owned(), |bytes| ByteSize(bytes).to_string())
 }
 
-/// Says whose data a snapshot holds.
+/// Describes the origin of a snapshot's data: the volume's current copy, a copy that was replaced,
+/// or another cluster.
 fn history(snapshot: &VolumeSnapshot, all: &VolumeSnapshots) -> String {
     let copy = snapshot.history.rsplit_once('.').map_or("", |(_, random)| random);
     match snapshot.instance.as_str() {

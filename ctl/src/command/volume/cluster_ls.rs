@@ -91,7 +91,7 @@ async fn list_nodes(client: &mut Client) -> anyhow::Result<BTreeMap<String, Node
             volumes.extend(reported.map(|(name, copy)| Volume {
                 copy_id: copy.copy_id,
                 stale: copy.stale,
-                ..named(name)
+                ..placeholder_volume(name)
             }));
         }
         nodes.insert(node.id, NodeVolumes { name, is_reachable: error.is_none(), volumes });
@@ -105,7 +105,8 @@ async fn list_nodes(client: &mut Client) -> anyhow::Result<BTreeMap<String, Node
     Ok(nodes)
 }
 
-fn named(name: String) -> Volume {
+/// Returns a volume of which only the name is known.
+fn placeholder_volume(name: String) -> Volume {
     Volume { name, driver: "local".to_owned(), ..Volume::default() }
 }
 
@@ -132,6 +133,7 @@ fn take_primary<'a>(
     nodes: &mut BTreeMap<String, NodeVolumes>,
 ) -> Entry<'a> {
     let node = nodes.get_mut(&record.node_id);
+    // `None` if the record's node was removed from the cluster.
     let is_reachable = node.as_ref().map(|node| node.is_reachable);
     let is_shared = record.storage.as_ref().is_some_and(|storage| storage.shared);
     let is_current = |volume: &Volume| {
@@ -153,7 +155,7 @@ fn take_primary<'a>(
         (VolumeState::Ready, _) => "missing",
     };
 
-    let volume = found.unwrap_or_else(|| named(record.name.clone()));
+    let volume = found.unwrap_or_else(|| placeholder_volume(record.name.clone()));
     let volume = Volume { services: records::services(record), ..volume };
     Entry { volume, node: record.node_name.clone(), status, record: Some(record) }
 }
@@ -173,7 +175,7 @@ fn take_standby<'a>(
     let volume = Volume {
         labels: primary.labels.clone(),
         services: records::services(record),
-        ..named(record.name.clone())
+        ..placeholder_volume(record.name.clone())
     };
     Some(Entry { volume, node: standby.node_name.clone(), status: "standby", record: None })
 }

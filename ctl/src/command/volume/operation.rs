@@ -50,6 +50,7 @@ pub(crate) async fn follow(
         return ended;
     }
 
+    // The user has pressed Ctrl-C. A second Ctrl-C stops waiting for the cancellation.
     let mut client = client.clone();
     let kind = operation.kind();
     let canceled = tokio::select! {
@@ -62,7 +63,8 @@ pub(crate) async fn follow(
     bail!("the {kind} was canceled; no data was changed")
 }
 
-/// Returns whether a cancellation has only ended the wait for a standby.
+/// Returns whether the operation succeeded despite its cancellation, which happens if it was only
+/// waiting for a standby.
 fn has_succeeded(canceled: &VolumeOperationStatus) -> bool {
     canceled.operation.as_ref().is_some_and(|operation| operation.phase() == VolumePhase::Succeeded)
 }
@@ -71,6 +73,7 @@ fn request(operation: &VolumeOperation) -> VolumeOperationRequest {
     VolumeOperationRequest { operation_id: operation.id.clone() }
 }
 
+/// Polls the operation until it ends, and prints each new step.
 async fn wait(
     mut client: Client,
     mut status: VolumeOperationStatus,
@@ -172,7 +175,10 @@ async fn count_bytes(
 
     let measure = async {
         if matches!(operation.kind(), Kind::Move | Kind::Convert) {
-            set_total(bar, size(client, &operation.source_node_id, &status.volumes).await.ok());
+            set_total(
+                bar,
+                total_size(client, &operation.source_node_id, &status.volumes).await.ok(),
+            );
         }
     };
     let poll = async {
@@ -184,10 +190,11 @@ async fn count_bytes(
             sleep(POLL_INTERVAL).await;
         }
     };
+    // `poll` never finishes; the caller drops this future when the operation ends.
     tokio::join!(measure, poll).1
 }
 
-async fn size(client: &Client, node: &str, names: &[String]) -> anyhow::Result<u64> {
+async fn total_size(client: &Client, node: &str, names: &[String]) -> anyhow::Result<u64> {
     let mut node = client.for_node(node);
     let listed = node
         .volumes
@@ -209,6 +216,7 @@ pub(crate) async fn wait_for_users(
         let found = client.control.get_service(GetServiceRequest { service }).await?.into_inner();
         services.extend(found.service.map(|service| awaited(&service, since)));
     }
+    // Do not wait for jobs.
     services.retain(|service| service.job_iteration == 0);
     if services.is_empty() {
         return Ok(ExitCode::SUCCESS);

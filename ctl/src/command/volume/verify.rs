@@ -122,13 +122,14 @@ async fn wait(
     }
 }
 
+/// Fetches the latest record of the mirror that `requested` describes.
 async fn current_record(
     client: &mut Client,
     requested: &ClusterVolume,
 ) -> anyhow::Result<ClusterVolume> {
-    let device = |record: &ClusterVolume| record.mirror.as_ref().map(|mirror| mirror.id.clone());
+    let mirror_id = |record: &ClusterVolume| record.mirror.as_ref().map(|mirror| mirror.id.clone());
     let listed = with_retry(async || records::list(client).await).await?;
-    let found = listed.into_iter().find(|record| device(record) == device(requested));
+    let found = listed.into_iter().find(|record| mirror_id(record) == mirror_id(requested));
     found.with_context(|| format!("the mirror of {} was removed or replaced", requested.name))
 }
 
@@ -146,6 +147,8 @@ async fn primary_report(
     Ok(ready.zip(mirror).and_then(|(mut status, mirror)| status.mirrors.remove(&mirror.id)))
 }
 
+/// Judges a verification by comparing the current `record` with `requested`, the record at the time
+/// of the request.
 fn verification_progress(requested: &ClusterVolume, record: &ClusterVolume) -> Progress {
     let name = &record.name;
     let before = records::verification(requested).cloned().unwrap_or_default();
@@ -157,13 +160,14 @@ fn verification_progress(requested: &ClusterVolume, record: &ClusterVolume) -> P
 
     let status = record.mirror_status.clone().unwrap_or_default();
     let mirror = record.mirror.clone().unwrap_or_default();
+    if mirror.primary_unreadable {
+        return Progress::Failed(format!("cannot verify volume {name}: {}", status.message));
+    }
+    if !now.requested {
+        return Progress::Blocked("the request was dropped; run the command again".to_owned());
+    }
+
     match (status.verification_percent, status.resync_percent) {
-        _ if mirror.primary_unreadable => {
-            Progress::Failed(format!("cannot verify volume {name}: {}", status.message))
-        }
-        _ if !now.requested => {
-            Progress::Blocked("the request was dropped; run the command again".to_owned())
-        }
         (Some(percent), _) => {
             Progress::Running(format!("Comparing the copies of {name} ({percent}%)"))
         }
@@ -224,7 +228,8 @@ fn repair_progress(record: &ClusterVolume, report: Option<&MirrorReport>) -> Pro
         Some(report) if !report.mounted => {
             Progress::Blocked("the filesystem is not mounted yet".to_owned())
         }
-        // A growth that the errors have prevented is tried again after the mount.
+        // This is not yet a failure: if filesystem errors kept the volume from growing, the resize
+        // is retried after the mount.
         Some(report) if !report.filesystem_problem.is_empty() => Progress::Blocked(format!(
             "a problem remains after the repair: {}",
             report.filesystem_problem

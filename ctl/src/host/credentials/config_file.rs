@@ -68,10 +68,11 @@ impl DockerConfig {
     /// Returns the name of the registry's credential helper, without the `docker-credential-`
     /// prefix.
     pub(super) fn helper(&self, registry: &str) -> Option<&str> {
-        let own = self.content.get("credHelpers").and_then(Value::as_object);
-        let own =
-            own.into_iter().flatten().find(|(name, _)| image_name::registry(name) == registry);
-        let helper = own.map(|(_, helper)| helper).or_else(|| self.content.get("credsStore"));
+        let helpers = self.content.get("credHelpers").and_then(Value::as_object);
+        let of_registry =
+            helpers.into_iter().flatten().find(|(name, _)| image_name::registry(name) == registry);
+        let helper =
+            of_registry.map(|(_, helper)| helper).or_else(|| self.content.get("credsStore"));
         helper.and_then(Value::as_str).filter(|helper| !helper.is_empty())
     }
 
@@ -111,14 +112,17 @@ impl DockerConfig {
         list.filter_map(Value::as_str).map(str::to_owned).collect()
     }
 
+    /// Returns the credentials stored for `registry`. Prefers the entry under the canonical server
+    /// name to other spellings, and its Base64 `auth` field to `username` and `password`.
     pub(super) fn get(&self, registry: &str) -> Option<RegistryAuth> {
         let all = self.content.get("auths")?.as_object()?;
         let mut same = all.iter().filter(|(name, _)| image_name::registry(name) == registry);
         let entry = all.get(server(registry)).or_else(|| same.next().map(|(_, entry)| entry))?;
         let text = |name: &str| entry.get(name).and_then(Value::as_str).map(str::to_owned);
-        let pair = text("auth").and_then(|text| BASE64_STANDARD.decode(text).ok());
-        let pair = pair.and_then(|bytes| String::from_utf8(bytes).ok());
-        let pair = pair.as_deref().and_then(|pair| pair.trim_end_matches('\0').split_once(':'));
+
+        let auth_bytes = text("auth").and_then(|text| BASE64_STANDARD.decode(text).ok());
+        let auth = auth_bytes.and_then(|bytes| String::from_utf8(bytes).ok());
+        let pair = auth.as_deref().and_then(|pair| pair.trim_end_matches('\0').split_once(':'));
         let login = RegistryAuth {
             registry: registry.to_owned(),
             username: pair.map(|(user, _)| user.to_owned()).or_else(|| text("username"))?,
@@ -156,22 +160,22 @@ impl DockerConfig {
         let failed = || format!("cannot write {}", self.path.display());
         let resolved = self.resolve_path().with_context(failed)?;
         let path = resolved.entry_path();
-        let new = path.with_extension(format!("json.{}", std::process::id()));
+        let temp_path = path.with_extension(format!("json.{}", std::process::id()));
         let write = || {
             let mut text = Vec::new();
             // Indent with tabs, as Docker does.
             let formatter = PrettyFormatter::with_indent(b"\t");
             self.content.serialize(&mut Serializer::with_formatter(&mut text, formatter))?;
             let mut file =
-                OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
+                OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temp_path)?;
             file.write_all(&text)?;
             file.sync_all()?;
-            fs::rename(&new, &path)
+            fs::rename(&temp_path, &path)
         };
         let written: std::io::Result<()> = write();
         if written.is_err() {
             // Remove the partial temporary file.
-            let _ = fs::remove_file(&new);
+            let _ = fs::remove_file(&temp_path);
         }
         written.with_context(failed)
     }

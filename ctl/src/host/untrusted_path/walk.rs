@@ -133,15 +133,17 @@ struct Walk<'a> {
     /// Index of the untrusted level that resolution may not leave, set once a symlink inside it is
     /// followed.
     floor: Option<usize>,
+    /// The components that remain to be resolved.
     rest: PathWalk,
 }
 
+/// Resolves `path` one component at a time, refusing symlinks that escape an untrusted directory.
 pub(super) fn walk(path: &Path, mode: ResolveMode, rules: &dyn Rules) -> io::Result<ResolvedPath> {
     if path.as_os_str().is_empty() {
         return Err(Errno::NOENT.into());
     }
     let mut walk = Walk { rules, levels: Vec::new(), floor: None, rest: PathWalk::new(path) };
-    walk.begin(Handle::start(if path.is_absolute() { "/" } else { "." })?)?;
+    walk.restart_at(Handle::start(if path.is_absolute() { "/" } else { "." })?)?;
     let found = loop {
         let name = match walk.rest.next() {
             // An absolute path or symlink target has already restarted the walk.
@@ -157,6 +159,7 @@ pub(super) fn walk(path: &Path, mode: ResolveMode, rules: &dyn Rules) -> io::Res
             break found;
         }
     };
+
     // A trailing slash requires a directory.
     let is_file = found.stat().is_some_and(|found| kind(found) != FileType::Directory);
     if is_file && path.as_os_str().as_bytes().ends_with(b"/") {
@@ -167,20 +170,25 @@ pub(super) fn walk(path: &Path, mode: ResolveMode, rules: &dyn Rules) -> io::Res
 
 impl Walk<'_> {
     /// Restarts at the given directory and opens all of its accessible ancestors.
-    fn begin(&mut self, dir: Handle) -> io::Result<()> {
+    fn restart_at(&mut self, dir: Handle) -> io::Result<()> {
         self.levels.clear();
         let mut next = Some(dir);
         while let Some(dir) = next {
             let real = dir.canonical_path()?;
             let level = self.level(dir, real)?;
-            if self.levels.last().is_some_and(|below| file_id(&below.stat) == file_id(&level.stat))
-            {
+            // The root directory is its own parent.
+            let is_own_parent = self
+                .levels
+                .last()
+                .is_some_and(|below| file_id(&below.stat) == file_id(&level.stat));
+            if is_own_parent {
                 break;
             }
             next = level.dir.child("..".as_ref()).ok();
             self.levels.push(level);
         }
         self.levels.reverse();
+
         // If the top is not our root, it is a container's rootfs or a container may have blocked
         // the ascent. Treat it as untrusted.
         self.levels[0].is_untrusted |=
@@ -201,15 +209,18 @@ impl Walk<'_> {
         io::Error::other(SymlinkEscape(self.levels[floor].real.clone()))
     }
 
+    /// Resolves `..`, unless that would leave the directory at `floor`.
     fn go_up(&mut self) -> io::Result<()> {
-        match self.floor {
-            Some(floor) if floor + 1 == self.levels.len() => Err(self.escape_error(floor)),
-            _ if self.levels.len() > 1 => {
-                self.levels.pop();
-                Ok(())
-            }
-            _ => self.begin(self.current().dir.child("..".as_ref())?),
+        if let Some(floor) = self.floor
+            && floor + 1 == self.levels.len()
+        {
+            return Err(self.escape_error(floor));
         }
+        if self.levels.len() > 1 {
+            self.levels.pop();
+            return Ok(());
+        }
+        self.restart_at(self.current().dir.child("..".as_ref())?)
     }
 
     /// Resolves one component. Returns `Some` after the last one.
@@ -241,6 +252,8 @@ impl Walk<'_> {
         }
     }
 
+    /// Follows the symlink `name` by queuing its target's components. Returns `Some` only if a
+    /// /proc magic link ends the path.
     fn follow(
         &mut self,
         name: OsString,
@@ -257,16 +270,19 @@ impl Walk<'_> {
         {
             return self.follow_magic_link(name, opened);
         }
+
         let target = link.read_link()?;
         let mut target = Path::new(OsStr::from_bytes(target.as_bytes()));
-        match self.floor {
-            _ if target.is_relative() => {}
-            None => self.begin(Handle::start("/")?)?,
-            Some(floor) => {
-                target = target
-                    .strip_prefix(&self.levels[floor].real)
-                    .map_err(|_| self.escape_error(floor))?;
-                self.levels.truncate(floor + 1);
+        if target.is_absolute() {
+            match self.floor {
+                None => self.restart_at(Handle::start("/")?)?,
+                // The target must be inside the untrusted directory, where the walk continues.
+                Some(floor) => {
+                    target = target
+                        .strip_prefix(&self.levels[floor].real)
+                        .map_err(|_| self.escape_error(floor))?;
+                    self.levels.truncate(floor + 1);
+                }
             }
         }
         self.rest.follow(target)?;
@@ -288,10 +304,12 @@ impl Walk<'_> {
                 false => Err(Errno::NOTDIR.into()),
             };
         }
-        self.begin(opened)?;
+        self.restart_at(opened)?;
         Ok(None)
     }
 
+    /// Builds the result for `name` in the current directory. `entry` is `None` if it does not
+    /// exist, and `is_descriptor` is set if a /proc magic link led to it.
     fn finish(
         &self,
         name: OsString,

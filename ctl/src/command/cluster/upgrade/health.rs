@@ -102,6 +102,7 @@ impl Expectation {
         }
     }
 
+    /// Lists the reasons not to restart an agent now, except for the tolerated ones.
     pub(super) fn problems(&self, cluster: &Snapshot) -> Vec<Problem> {
         let mut problems: Vec<Problem> =
             cluster.nodes.iter().filter_map(|node| self.node_problem(node)).collect();
@@ -126,6 +127,7 @@ impl Expectation {
             if running < desired {
                 let text = format!("service {name} has {running} of {desired} healthy tasks");
                 problems.push(match self.min_tasks.get(&service.id) {
+                    // A problem without a subject is never tolerated.
                     Some(min) if running < *min => Problem::new(Unhealthy, text),
                     _ => Problem::about(&service.id, Unhealthy, text),
                 });
@@ -147,6 +149,7 @@ impl Expectation {
         for alert in &status.alerts {
             let subject = alert.subject.clone().unwrap_or_default();
             if BLOCKING_ALERTS.contains(&alert.condition()) && !self.skipped.contains(&subject.id) {
+                // Tolerating a service also tolerates its alerts.
                 let key = if subject.kind == "service" { &subject.id } else { &alert.id };
                 problems.push(Problem::about(key, ProblemKind::Unhealthy, alert.summary.clone()));
             }
@@ -183,12 +186,15 @@ impl Expectation {
 
         let name = &node.spec().name;
         let is_manager = node.spec().role() == NodeRole::Manager;
+        // The quorum needs even a skipped manager.
+        if !is_manager && self.skipped.contains(&node.id) {
+            return None;
+        }
+
         let reason = node.status().unschedulable_reason.clone().unwrap_or_default();
         let down = "is down; see \"journalctl -u shoal\" on it";
 
         let (kind, text) = match (node.status().state(), reason.condition()) {
-            // The quorum needs even a skipped manager.
-            _ if !is_manager && self.skipped.contains(&node.id) => return None,
             (NodeState::Down, _) if is_manager => {
                 (Unavailable, format!("{down}, and start, unlock or remove this manager"))
             }
@@ -219,7 +225,8 @@ impl Expectation {
             problems.push(Problem::about(&text, ProblemKind::Unhealthy, full));
         };
 
-        // A leader of 0.1 stores no failing routes, so old failures appear after the last node.
+        // A 0.1 leader does not store failing routes. Once the last node is upgraded, failures that
+        // predate the upgrade would look new, so routes are then no longer checked.
         let checks_routes = !plan::pending(nodes, &self.skipped).is_empty();
         for node in nodes.iter().filter(|node| !self.skipped.contains(&node.id)) {
             let name = &node.spec().name;
@@ -258,10 +265,10 @@ impl Expectation {
     /// services were healthy and have not been updated, scaled, stopped or removed.
     pub(super) fn lost_tasks(
         &self,
-        before: (&Snapshot, &[Task]),
-        after: (&Snapshot, &[Task]),
+        (cluster_before, tasks_before): (&Snapshot, &[Task]),
+        (cluster_after, tasks_after): (&Snapshot, &[Task]),
     ) -> Vec<String> {
-        let wanted = |cluster: &Snapshot, task: &Task| {
+        let desired_version = |cluster: &Snapshot, task: &Task| {
             let (service, counts) =
                 cluster.services().find(|(service, _)| service.id == task.service_id)?;
             Some((service.last_spec_version, service.run, counts.desired))
@@ -272,15 +279,16 @@ impl Expectation {
         };
 
         let is_lost = |task: &&Task| {
-            let has_survived = after.1.iter().filter(|now| now.id == task.id).any(|now| {
+            let has_survived = tasks_after.iter().filter(|now| now.id == task.id).any(|now| {
                 is_running(now) || now.moving || now.status().state() == TaskState::Complete
             });
             is_running(task)
                 && !has_survived
                 && !self.tolerated.contains(&task.service_id)
-                && wanted(before.0, task).is_some_and(|old| Some(old) == wanted(after.0, task))
+                && desired_version(cluster_before, task)
+                    .is_some_and(|old| Some(old) == desired_version(cluster_after, task))
         };
-        let lost = before.1.iter().filter(is_lost);
+        let lost = tasks_before.iter().filter(is_lost);
         lost.map(|task| format!("{}.{}", task.service_name, task.slot)).collect()
     }
 }

@@ -13,6 +13,8 @@ use shoal_files::{Entry, Packer, SafeDir, Source, Walk, kind};
 
 use crate::host::untrusted_path::{ResolveMode, UntrustedDirs};
 
+/// Writes `source` to `output` as a tar archive. `contents` selects a directory's contents instead
+/// of the directory, and `follow` follows `source` if it is a symlink.
 pub(super) fn pack(
     source: &Path,
     contents: bool,
@@ -24,9 +26,9 @@ pub(super) fn pack(
     // to.
     let is_dir =
         source.as_os_str().as_encoded_bytes().ends_with(b"/") || source.file_name().is_none();
-    let how =
+    let mode =
         if follow || contents || is_dir { ResolveMode::Follow } else { ResolveMode::NoFollow };
-    let find = |path: &Path| untrusted.resolve(path, how);
+    let find = |path: &Path| untrusted.resolve(path, mode);
 
     // A file descriptor path is itself a symlink, so resolve it to the real file.
     let resolved = find(source).and_then(|resolved| match resolved.is_descriptor {
@@ -62,8 +64,8 @@ pub(super) fn pack(
         }
         _ => {
             let top = SafeDir::from_path(&resolved.fd_path()?)?;
-            let own = Source::Dir(top.open_dir_nofollow(Path::new(""))?);
-            packer.add(&name, &top.stat()?, own)?;
+            let top_source = Source::Dir(top.open_dir_nofollow(Path::new(""))?);
+            packer.add(&name, &top.stat()?, top_source)?;
             top
         }
     };

@@ -36,6 +36,7 @@ const READ_BUFFER_SIZE: usize = 256 << 10;
 /// Extractor for an archive of one path or of a directory's contents.
 #[derive(Debug)]
 pub(in crate::command) struct Extractor {
+    /// The directory that all entries are extracted into.
     top: SafeDir,
     /// Path of `top`, for messages.
     dir: PathBuf,
@@ -81,16 +82,18 @@ impl Destination {
     /// Creates a directory and returns whether the entry's metadata applies to it. An empty name
     /// means the destination itself, and `is_top_new` is whether this extraction created it.
     fn create_dir(&self, entry: &Entry, keep_all: bool, is_top_new: bool) -> io::Result<bool> {
-        let is_new = match self.name.is_empty() {
-            true if is_top_new => true,
-            // An existing destination keeps its owner and mode.
-            true => return Ok(false),
-            false => match mkdirat(&self.dir, &self.name, Mode::RWXU) {
+        let is_top = self.name.is_empty();
+        // An existing destination keeps its owner and mode.
+        if is_top && !is_top_new {
+            return Ok(false);
+        }
+
+        let is_new = is_top
+            || match mkdirat(&self.dir, &self.name, Mode::RWXU) {
                 Ok(()) => true,
                 Err(Errno::EXIST) => false,
                 Err(error) => return Err(error.into()),
-            },
-        };
+            };
         let created = self.dir.open_dir_nofollow(Path::new(&self.name))?;
         // Keep the mode of an existing directory, which may hold private files.
         if is_new || keep_all {
@@ -125,6 +128,7 @@ impl Destination {
         let flags = OFlags::PATH | OFlags::NOFOLLOW;
         let created = self.dir.resolve(Path::new(&self.name), flags, ResolveFlags::BENEATH)?;
         let found = fstat(&created)?;
+        // Refuse a file that has replaced the node since `mknodat`.
         if (shoal_files::kind(&found), found.st_rdev) != (kind, device) {
             return Err(Errno::NOENT.into());
         }
@@ -136,7 +140,8 @@ impl Destination {
         fs::set_permissions(created, fs::Permissions::from_mode(mode))
     }
 
-    /// Creates a symlink, replacing anything except a directory.
+    /// Creates a symlink, replacing anything except a directory. If `is_named`, marks it for
+    /// [`remove_copied_symlink`].
     fn create_symlink(&self, entry: &Entry, keep_all: bool, is_named: bool) -> io::Result<()> {
         let _ = fs::remove_file(self.fd_path()?);
         symlinkat(entry.target(), &self.dir, &self.name)?;
@@ -228,7 +233,7 @@ impl Extractor {
         let open = |dir: &Path| {
             SafeDir::from_path(dir).with_context(|| format!("cannot open {}", target.display()))
         };
-        let within = |top, is_new| Self {
+        let into_dir = |top, is_new| Self {
             top,
             dir: target.to_owned(),
             is_new,
@@ -240,27 +245,30 @@ impl Extractor {
         };
 
         match dest.stat().map(shoal_files::kind) {
-            Some(FileType::Directory) => return Ok(within(open(&dest.fd_path()?)?, false)),
+            Some(FileType::Directory) => return Ok(into_dir(open(&dest.fd_path()?)?, false)),
             Some(_) if is_dir => bail!("{} is not a directory", target.display()),
             _ if wants_dir && !is_dir => bail!("no such directory: {}", target.display()),
             _ => {}
         }
 
         let parent = open(&dest.parent())?;
+        // A directory's contents go into a new directory named `target`.
         if requested.is_none() {
             let created = fs::create_dir(dest.entry_path())
                 .and_then(|()| parent.open_dir_nofollow(dest.name.as_ref()));
-            return Ok(within(
+            return Ok(into_dir(
                 created.with_context(|| format!("cannot create {}", target.display()))?,
                 true,
             ));
         }
+
+        // Anything else is extracted into the parent directory, under the name of `target`.
         Ok(Self {
             dir: split(&dest.real).0.to_owned(),
             name: dest.name.clone(),
             is_named: true,
             special: is_special.then_some(dest),
-            ..within(parent, false)
+            ..into_dir(parent, false)
         })
     }
 
@@ -294,11 +302,12 @@ impl Extractor {
         };
 
         while let Some(entry) = archive.next()? {
-            let within = self.relative_path(entry.name())?;
-            let is_left =
-                |(path, _): &mut (PathBuf, _)| within == *path || !within.starts_with(path);
-            while let Some(left) = open_dirs.pop_if(is_left) {
-                set_times(left);
+            let relative = self.relative_path(entry.name())?;
+            // A directory is complete once an entry is not inside it.
+            let is_complete =
+                |(path, _): &mut (PathBuf, _)| relative == *path || !relative.starts_with(path);
+            while let Some(complete) = open_dirs.pop_if(is_complete) {
+                set_times(complete);
             }
 
             if let Some(special) = &self.special {
@@ -306,13 +315,16 @@ impl Extractor {
                 continue;
             }
 
-            let dest = self.open_destination(&within)?;
-            let is_named = self.is_named && within == Path::new(&self.name);
+            let dest = self.open_destination(&relative)?;
+            let is_named = self.is_named && relative == Path::new(&self.name);
             let created = match entry.kind {
                 Kind::Directory => {
-                    let is_ours = dest.create_dir(&entry, self.keep_all, self.is_new);
-                    is_ours
-                        .map(|is_ours| open_dirs.extend(is_ours.then(|| (within, entry.times()))))
+                    let applied = dest.create_dir(&entry, self.keep_all, self.is_new);
+                    applied.map(|takes_metadata| {
+                        if takes_metadata {
+                            open_dirs.push((relative, entry.times()));
+                        }
+                    })
                 }
                 Kind::Symlink => dest.create_symlink(&entry, self.keep_all, is_named),
                 Kind::File => {
@@ -321,18 +333,19 @@ impl Extractor {
                     dest.create_file(&entry, &mut archive, self.keep_all)
                 }
                 Kind::HardLink => {
-                    let first = self.open_destination(&self.relative_path(entry.target())?)?;
-                    if dropped.devices.contains(&first.path) {
+                    let linked = self.open_destination(&self.relative_path(entry.target())?)?;
+                    // A hard link to a skipped device is skipped too.
+                    if dropped.devices.contains(&linked.path) {
                         continue;
                     }
-                    if !extracted.contains(&hasher.hash_one(&first.path)) {
+                    if !extracted.contains(&hasher.hash_one(&linked.path)) {
                         bail!(
                             "the archive has a hard link to {:?}, which is not in the archive",
                             entry.target()
                         );
                     }
                     let _ = fs::remove_file(dest.fd_path()?);
-                    fs::hard_link(first.fd_path()?, dest.fd_path()?)
+                    fs::hard_link(linked.fd_path()?, dest.fd_path()?)
                 }
                 Kind::CharDevice | Kind::BlockDevice if !self.keep_all => {
                     dropped.devices.insert(dest.path);
@@ -357,8 +370,8 @@ impl Extractor {
 
     /// Opens an entry's parent directory without following symlinks, which could escape the
     /// destination.
-    fn open_destination(&self, within: &Path) -> anyhow::Result<Destination> {
-        let (above, name) = split(within);
+    fn open_destination(&self, relative: &Path) -> anyhow::Result<Destination> {
+        let (above, name) = split(relative);
         let path = self.dir.join(above);
         let dir = match self.top.open_dir_nofollow(above) {
             Err(error) if Errno::from_io_error(&error) == Some(Errno::LOOP) => {
@@ -366,7 +379,7 @@ impl Extractor {
             }
             dir => dir.with_context(|| format!("cannot open {}", path.display()))?,
         };
-        Ok(Destination { dir, name: name.to_owned(), path: self.dir.join(within) })
+        Ok(Destination { dir, name: name.to_owned(), path: self.dir.join(relative) })
     }
 
     /// Maps an entry's path to a path relative to the destination.
@@ -376,20 +389,20 @@ impl Extractor {
     /// Returns an error if the entry is outside the requested path.
     fn relative_path(&self, path: &Path) -> anyhow::Result<PathBuf> {
         let mut parts = path.components().filter(|part| *part != Component::CurDir).peekable();
-        let mut within = PathBuf::new();
+        let mut relative = PathBuf::new();
         if let Some(requested) = &self.requested {
             if parts.next() != Some(Component::Normal(requested)) {
                 bail!("the archive has an entry that was not requested: {path:?}");
             }
-            within.push(&self.name);
+            relative.push(&self.name);
         }
         for part in parts {
             let Component::Normal(part) = part else {
                 bail!("the archive has an entry that escapes the destination: {path:?}");
             };
-            within.push(part);
+            relative.push(part);
         }
-        Ok(within)
+        Ok(relative)
     }
 }
 
@@ -423,6 +436,7 @@ fn open_special(special: &ResolvedPath) -> io::Result<fs::File> {
         }
         opened => opened,
     }?;
+    // Clear `O_NONBLOCK`, which served only to detect a missing reader.
     fcntl_setfl(&opened, OFlags::empty())?;
     Ok(opened.into())
 }

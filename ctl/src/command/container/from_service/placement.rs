@@ -42,16 +42,16 @@ impl TargetNode {
             tasks.push((service.to_owned(), tasks_of(client, service).await?));
         }
 
-        let home = match joins_task || is_node_bound(task) {
-            true => find_home(client, spec, &tasks).await?,
+        let required_node = match joins_task || is_node_bound(task) {
+            true => find_required_node(client, spec, &tasks).await?,
             false => None,
         };
         let slot = |(service, tasks): &(String, Vec<Task>)| {
-            Some((service.clone(), first_task(tasks, home.as_deref())?.slot))
+            Some((service.clone(), first_task(tasks, required_node.as_deref())?.slot))
         };
         let slots = tasks.iter().filter_map(slot).collect();
 
-        let id = home.as_ref().unwrap_or(&local_id);
+        let id = required_node.as_ref().unwrap_or(&local_id);
         let node = nodes.into_iter().find(|node| node.id == *id).unwrap_or_default();
         if *id != local_id {
             let name = node.spec.as_ref().map_or("", |spec| &spec.name);
@@ -82,7 +82,7 @@ impl TargetNode {
 }
 
 /// Returns the ID of the node that has the service's data, or else of the best eligible node.
-async fn find_home(
+async fn find_required_node(
     client: &mut Client,
     spec: &ServiceSpec,
     tasks: &[(String, Vec<Task>)],
@@ -118,12 +118,12 @@ async fn tasks_of(client: &mut Client, service: &str) -> Result<Vec<Task>, Statu
 /// Returns the sources of the task's node-local volumes and bind mounts.
 fn local_mount_sources(task: &TaskSpec) -> impl Iterator<Item = &str> {
     let mounts = task.container.iter().flat_map(|container| &container.mounts);
-    let own = mounts.filter(|mount| {
+    let local = mounts.filter(|mount| {
         // Host system paths pin no task, but their content still depends on the node.
         let is_host_path = mount.r#type() == MountType::Bind && !mount.shared_storage;
         is_host_path || mount.is_node_local()
     });
-    own.map(|mount| mount.source.as_str())
+    local.map(|mount| mount.source.as_str())
 }
 
 fn is_node_bound(task: &TaskSpec) -> bool {

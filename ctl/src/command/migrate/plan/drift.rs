@@ -31,10 +31,10 @@ pub(super) fn check(facts: &Facts, stack: &StackSpec, plan: &mut Plan) {
         for container in facts.replicas(name) {
             check_layer(facts, container, spec, plan);
             let Some(image) = facts.images.get(container.image_id()) else { continue };
-            let mut keys = settings(container, &image["Config"], spec);
+            let mut keys = changed_settings(container, &image["Config"], spec);
             keys.extend(privileges::changed(container, spec.task().container()));
-            keys.extend(mounts(container, &image["Config"], spec));
-            keys.extend(networks(container, stack, spec));
+            keys.extend(changed_mounts(container, &image["Config"], spec));
+            keys.extend(extra_networks(container, stack, spec));
 
             if !keys.is_empty() {
                 plan.risks.push(format!(
@@ -63,11 +63,13 @@ fn strings(list: &Value) -> Vec<String> {
     items(list).map(|item| text(item).to_owned()).collect()
 }
 
-fn settings(container: &Container, image: &Value, spec: &ServiceSpec) -> Vec<String> {
+/// Returns the compose keys whose values differ from the container's. `image` is the image's
+/// configuration, which supplies the defaults.
+fn changed_settings(container: &Container, image: &Value, spec: &ServiceSpec) -> Vec<String> {
     let config = &container.0["Config"];
-    let own = spec.task().container();
-    let mut keys = changed_variables(config, image, own);
-    keys.extend(changed_labels(config, own));
+    let from_files = spec.task().container();
+    let mut keys = changed_variables(config, image, from_files);
+    keys.extend(changed_labels(config, from_files));
 
     let is_set_to = |key: &str, value: &str| {
         Path::new(text(&config[key]))
@@ -80,35 +82,40 @@ fn settings(container: &Container, image: &Value, spec: &ServiceSpec) -> Vec<Str
     let checks = [
         (
             "image",
-            started_from.starts_with("sha256:") || image_key(started_from) == image_key(&own.image),
+            started_from.starts_with("sha256:")
+                || image_key(started_from) == image_key(&from_files.image),
         ),
-        ("command", has_same_command(config, image, own)),
-        ("user", is_set_to("User", &own.user)),
-        ("working_dir", own.working_dir.is_empty() || is_set_to("WorkingDir", &own.working_dir)),
-        ("hostname", own.hostname.is_empty() || is_set_to("Hostname", &own.hostname)),
+        ("command", has_same_command(config, image, from_files)),
+        ("user", is_set_to("User", &from_files.user)),
+        (
+            "working_dir",
+            from_files.working_dir.is_empty() || is_set_to("WorkingDir", &from_files.working_dir),
+        ),
+        ("hostname", from_files.hostname.is_empty() || is_set_to("Hostname", &from_files.hostname)),
         (
             "healthcheck",
-            own.healthcheck.as_ref().is_none_or(|check| {
+            from_files.healthcheck.as_ref().is_none_or(|check| {
                 check.test.is_empty() || check.test == strings(&config["Healthcheck"]["Test"])
             }),
         ),
-        ("ports", !own.network_mode.is_empty() || has_same_ports(container, spec)),
+        ("ports", !from_files.network_mode.is_empty() || has_same_ports(container, spec)),
     ];
     keys.extend(checks.iter().filter(|(_, is_same)| !is_same).map(|(key, _)| (*key).to_owned()));
     keys
 }
 
-fn changed_variables(config: &Value, image: &Value, own: &ContainerSpec) -> Vec<String> {
+fn changed_variables(config: &Value, image: &Value, from_files: &ContainerSpec) -> Vec<String> {
     let actual = environment(items(&config["Env"]).map(text));
-    let planned =
-        environment(items(&image["Env"]).map(text).chain(own.env.iter().map(String::as_str)));
+    let planned = environment(
+        items(&image["Env"]).map(text).chain(from_files.env.iter().map(String::as_str)),
+    );
     let names: BTreeSet<&str> = actual.keys().chain(planned.keys()).copied().collect();
     let changed = names.into_iter().filter(|name| actual.get(name) != planned.get(name));
     changed.map(|name| format!("environment.{name}")).collect()
 }
 
-fn changed_labels(config: &Value, own: &ContainerSpec) -> Vec<String> {
-    let labels = own.labels.iter().filter(|(key, value)| {
+fn changed_labels(config: &Value, from_files: &ContainerSpec) -> Vec<String> {
+    let labels = from_files.labels.iter().filter(|(key, value)| {
         // The compose loader adds labels of its own, as for `expose`.
         let is_generated = key.starts_with("com.docker.") || key.starts_with("shoal.");
         !is_generated && text(&config["Labels"][key.as_str()]) != value.as_str()
@@ -116,11 +123,14 @@ fn changed_labels(config: &Value, own: &ContainerSpec) -> Vec<String> {
     labels.map(|(key, _)| format!("labels.{key}")).collect()
 }
 
-fn has_same_command(config: &Value, image: &Value, own: &ContainerSpec) -> bool {
-    let entrypoint =
-        if own.overrides_command() { own.command.clone() } else { strings(&image["Entrypoint"]) };
-    let args = if own.overrides_args() || !own.command.is_empty() {
-        own.args.clone()
+fn has_same_command(config: &Value, image: &Value, from_files: &ContainerSpec) -> bool {
+    let entrypoint = if from_files.overrides_command() {
+        from_files.command.clone()
+    } else {
+        strings(&image["Entrypoint"])
+    };
+    let args = if from_files.overrides_args() || !from_files.command.is_empty() {
+        from_files.args.clone()
     } else {
         strings(&image["Cmd"])
     };
@@ -139,32 +149,38 @@ fn has_same_ports(container: &Container, spec: &ServiceSpec) -> bool {
     ports == published
 }
 
-fn mounts(container: &Container, image: &Value, spec: &ServiceSpec) -> Vec<String> {
-    let own = spec.task().container();
+/// Describes the mounts that the compose files change, remove or add.
+fn changed_mounts(container: &Container, image: &Value, spec: &ServiceSpec) -> Vec<String> {
+    let from_files = spec.task().container();
     let is_same = |path: &str, other: &str| Path::new(path) == Path::new(other);
     let mut keys = Vec::new();
     for mount in container.mounts() {
-        let is_kept =
-            match own.mounts.iter().find(|candidate| is_same(&candidate.target, mount.target)) {
-                Some(planned) if planned.read_only == mount.is_writable => false,
-                Some(planned) if planned.source.is_empty() => mount.is_anonymous(),
-                Some(planned) => {
-                    let is_socket = planned.docker_socket_role().is_some()
-                        && mount.source.ends_with("/docker.sock");
-                    is_same(&planned.source, mount.source) || is_socket
-                }
-                None if mount.is_anonymous() => {
-                    entries(&image["Volumes"]).any(|(target, _)| is_same(target, mount.target))
-                        || !spec.task().volumes_from.is_empty()
-                }
-                None => own.payloads.iter().any(|payload| is_same(&payload.target, mount.target)),
-            };
-        if !is_kept {
+        let is_read_only = !mount.is_writable;
+        let declared =
+            from_files.mounts.iter().find(|candidate| is_same(&candidate.target, mount.target));
+        let is_unchanged = match declared {
+            Some(planned) if planned.read_only != is_read_only => false,
+            Some(planned) if planned.source.is_empty() => mount.is_anonymous(),
+            Some(planned) => {
+                let is_socket = planned.docker_socket_role().is_some()
+                    && mount.source.ends_with("/docker.sock");
+                is_same(&planned.source, mount.source) || is_socket
+            }
+            // The files need not declare a volume that comes from the image or `volumes_from`.
+            None if mount.is_anonymous() => {
+                entries(&image["Volumes"]).any(|(target, _)| is_same(target, mount.target))
+                    || !spec.task().volumes_from.is_empty()
+            }
+            None => {
+                from_files.payloads.iter().any(|payload| is_same(&payload.target, mount.target))
+            }
+        };
+        if !is_unchanged {
             keys.push(format!("the mount at {} (now {})", mount.target, mount.source));
         }
     }
 
-    let added = own.mounts.iter().filter(|planned| {
+    let added = from_files.mounts.iter().filter(|planned| {
         matches!(planned.r#type(), MountType::Volume | MountType::Bind)
             && !container.mounts().any(|mount| is_same(mount.target, &planned.target))
     });
@@ -173,7 +189,7 @@ fn mounts(container: &Container, image: &Value, spec: &ServiceSpec) -> Vec<Strin
 }
 
 /// Names the networks that only `docker network connect` has attached.
-fn networks(container: &Container, stack: &StackSpec, spec: &ServiceSpec) -> Vec<String> {
+fn extra_networks(container: &Container, stack: &StackSpec, spec: &ServiceSpec) -> Vec<String> {
     let joined = stack.networks.iter().filter(|network| {
         spec.task().networks.iter().any(|attachment| attachment.network_id == network.key)
     });
@@ -191,17 +207,19 @@ fn check_layer(facts: &Facts, container: &Container, spec: &ServiceSpec, plan: &
         return;
     };
 
-    let own = spec.task().container();
+    let from_files = spec.task().container();
     let mut ignored: Vec<&str> = container.mounts().map(|mount| mount.target).collect();
-    ignored.extend(own.mounts.iter().map(|mount| mount.target.as_str()));
+    ignored.extend(from_files.mounts.iter().map(|mount| mount.target.as_str()));
     ignored.extend(
-        own.payloads
+        from_files
+            .payloads
             .iter()
             .map(|payload| payload.target.as_str())
             .filter(|target| !target.is_empty()),
     );
     ignored.extend(TRANSIENT_DIRS);
 
+    // Docker also lists the parent directories of each change; report only the leaves.
     let parents: BTreeSet<&Path> =
         items(changes).filter_map(|change| Path::new(text(&change["Path"])).parent()).collect();
     let present = items(changes).filter(|change| change["Kind"] != DELETED);

@@ -14,7 +14,7 @@ use crate::command::migrate::container::{Container, DockerMount};
 use crate::command::migrate::docker::{items, text};
 
 pub(super) fn check(facts: &Facts, stack: &mut StackSpec, plan: &mut Plan) {
-    check_networks(facts, stack, plan);
+    plan_networks(facts, stack, plan);
     for other in &facts.others {
         check_data(facts, other, plan);
         if !other.is_active() {
@@ -24,17 +24,20 @@ pub(super) fn check(facts: &Facts, stack: &mut StackSpec, plan: &mut Plan) {
         let name = describe(other);
         for key in ["NetworkMode", "PidMode", "IpcMode"] {
             let joined = text(&other.0["HostConfig"][key]).strip_prefix("container:");
-            if let Some(own) =
-                facts.own.iter().find(|own| [Some(own.id()), Some(own.name())].contains(&joined))
+            if let Some(member) = facts
+                .own
+                .iter()
+                .find(|member| [Some(member.id()), Some(member.name())].contains(&joined))
             {
                 plan.risks
-                    .push(format!("{name} shares a namespace of {}, and loses it", own.name()));
+                    .push(format!("{name} shares a namespace of {}, and loses it", member.name()));
             }
         }
 
         check_ingress_ports(facts, other, stack, plan);
         for port in other.ports() {
-            if specs(stack).flat_map(|(_, spec)| &spec.ports).any(|own| own.overlaps(&port)) {
+            if specs(stack).flat_map(|(_, spec)| &spec.ports).any(|planned| planned.overlaps(&port))
+            {
                 plan.errors.push(format!(
                     "{name} also publishes port {}; change one of the ports",
                     port.published_port
@@ -81,6 +84,7 @@ pub(super) fn location<'a>(facts: &'a Facts, mount: &DockerMount<'a>) -> &'a str
     }
 }
 
+/// Reports the volumes and host paths that `other`, which stays in Docker, shares with the project.
 fn check_data(facts: &Facts, other: &Container, plan: &mut Plan) {
     let name = describe(other);
     for theirs in other.mounts() {
@@ -106,13 +110,16 @@ fn check_data(facts: &Facts, other: &Container, plan: &mut Plan) {
         if !other.is_active() || !theirs.is_writable || is_system_path(theirs.source) {
             continue;
         }
-        let own = facts.own.iter().flat_map(|container| container.mounts());
-        for own in own.filter(|own| own.is_writable && !is_system_path(own.source)) {
-            let own = Path::new(location(facts, &own));
-            let message = format!("{name} stays in Docker and can also write to {}", own.display());
-            if path.starts_with(own) {
+        let project_mounts = facts.own.iter().flat_map(|container| container.mounts());
+        for mount in
+            project_mounts.filter(|mount| mount.is_writable && !is_system_path(mount.source))
+        {
+            let project_path = Path::new(location(facts, &mount));
+            let message =
+                format!("{name} stays in Docker and can also write to {}", project_path.display());
+            if path.starts_with(project_path) {
                 plan.risks.push(message);
-            } else if own.starts_with(path) {
+            } else if project_path.starts_with(path) {
                 // File managers and backup tools mount a parent of every project.
                 plan.warnings.push(message);
             }
@@ -120,7 +127,9 @@ fn check_data(facts: &Facts, other: &Container, plan: &mut Plan) {
     }
 }
 
-fn check_networks(facts: &Facts, stack: &mut StackSpec, plan: &mut Plan) {
+/// Reports shared networks, records whether clients can reach the closed stack, and lets the stack
+/// keep its fixed subnets.
+fn plan_networks(facts: &Facts, stack: &mut StackSpec, plan: &mut Plan) {
     let joined: BTreeSet<&str> =
         facts.own.iter().flat_map(|container| container.networks()).collect();
     let hosted = specs(stack).filter(|(_, spec)| spec.task().container().network_mode == "host");
@@ -173,8 +182,9 @@ fn take_subnets(bridge: &Value, remaining: Option<&str>, stack: &mut StackSpec, 
         .filter_map(|network| network.spec.as_mut())
         .chain(&mut plan.networks)
     {
-        let own = [&spec.subnet, &spec.subnet6].map(|subnet| subnet.parse::<IpNet>().ok());
-        let Some(subnet) = own.into_iter().flatten().find(|subnet| taken.contains(subnet)) else {
+        let planned = [&spec.subnet, &spec.subnet6].map(|subnet| subnet.parse::<IpNet>().ok());
+        let Some(subnet) = planned.into_iter().flatten().find(|subnet| taken.contains(subnet))
+        else {
             continue;
         };
 

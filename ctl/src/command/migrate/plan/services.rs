@@ -25,6 +25,7 @@ pub(super) fn adjust(facts: &Facts, stack: &mut StackSpec, plan: &mut Plan) {
         let (name, Some(spec)) = (&service.name, &mut service.spec) else { continue };
         let replicas = facts.replicas(name);
         let running: Vec<_> = replicas.iter().filter(|replica| facts.should_run(replica)).collect();
+        // A needed service gets at least one replica, even if its container has exited.
         let count = running.len().max(usize::from(needed.contains(&spec.name))) as u64;
         if let Some(Mode::Replicated(mode)) = spec.mode.as_mut().and_then(|mode| mode.mode.as_mut())
         {
@@ -133,6 +134,7 @@ fn needed_services(facts: &Facts, stack: &StackSpec) -> BTreeSet<String> {
 /// Returns the length of each service's longest dependency chain, by full name.
 pub(super) fn levels(stack: &StackSpec) -> BTreeMap<&str, usize> {
     let mut levels: BTreeMap<&str, usize> = BTreeMap::new();
+    // Each pass settles one more level, and no chain is longer than the number of services.
     for _ in &stack.services {
         for (_, spec) in specs(stack) {
             let owners = spec.task().volumes_from.iter().map(|source| &source.service);
@@ -144,6 +146,8 @@ pub(super) fn levels(stack: &StackSpec) -> BTreeMap<&str, usize> {
     levels
 }
 
+/// Records each container's settings for the return to Docker, and reports the containers that
+/// cannot be migrated.
 fn record_containers(facts: &Facts, stack: &StackSpec, plan: &mut Plan) {
     let levels = levels(stack);
     for container in &facts.own {
@@ -170,6 +174,8 @@ fn record_containers(facts: &Facts, stack: &StackSpec, plan: &mut Plan) {
             plan.risks.push(format!("{name} is failing in Docker, so the stack may not become healthy; repair or stop it"));
         }
 
+        // An interrupted attempt may have disabled the restart policy, so use the policy it
+        // recorded.
         let recorded = facts.recorded(container).filter(|_| !container.has_restart_policy());
         let grace = spec.and_then(|spec| spec.task().container().stop_grace_period.as_ref());
         plan.container_ids.insert(container.id().to_owned());

@@ -21,8 +21,8 @@ pub(super) fn select(facts: &Facts, stack: &StackSpec, plan: &mut Plan) {
     for found in items(&facts.volumes) {
         let name = text(&found["Name"]);
         let is_declared = stack.volumes.iter().any(|volume| volume.name == name);
-        let is_own = found["Labels"]["com.docker.compose.project"] == stack.name.as_str();
-        if is_own || is_declared || mounts().any(|mount| mount.source == name) {
+        let is_of_project = found["Labels"]["com.docker.compose.project"] == stack.name.as_str();
+        if is_of_project || is_declared || mounts().any(|mount| mount.source == name) {
             let slot = slots.get(name).filter(|_| !is_declared).cloned();
             select_volume(found, slot, stack, plan);
         }
@@ -135,10 +135,12 @@ fn anonymous_volumes<'a>(facts: &'a Facts, stack: &StackSpec) -> BTreeMap<&'a st
     slots
 }
 
+/// Decides about each volume in Shoal that has the name of a planned copy or is an earlier copy:
+/// replace it, keep it for its users, or require `--overwrite`.
 fn check_existing(facts: &Facts, project: &str, plan: &mut Plan) {
     let are_copies_unused = facts.interrupted.as_ref().is_some_and(|journal| !journal.has_writes);
     let copied = facts.interrupted.as_ref().map_or(&[][..], |journal| journal.volumes.as_slice());
-    let mut kept = Vec::new();
+    let mut needing_overwrite = Vec::new();
 
     for existing in &facts.shoal_volumes {
         let name = &existing.name;
@@ -147,8 +149,8 @@ fn check_existing(facts: &Facts, project: &str, plan: &mut Plan) {
             continue;
         }
 
-        let own = facts.records.iter().filter(|record| record.name == *name);
-        let mut users: Vec<String> = own.flat_map(records::services).collect();
+        let matching_records = facts.records.iter().filter(|record| record.name == *name);
+        let mut users: Vec<String> = matching_records.flat_map(records::services).collect();
         users.extend(existing.used_by.iter().cloned());
         if is_copy && are_copies_unused {
             plan.replaced.push(name.clone());
@@ -168,15 +170,15 @@ fn check_existing(facts: &Facts, project: &str, plan: &mut Plan) {
                 .push(format!("Shoal's existing volume {} is deleted", describe(existing)));
             plan.replaced.push(name.clone());
         } else {
-            kept.push(describe(existing));
+            needing_overwrite.push(describe(existing));
         }
     }
 
-    if !kept.is_empty() {
+    if !needing_overwrite.is_empty() {
         plan.errors.push(format!(
             "these volumes in Shoal may have data that Docker lacks; save them with \"ctl volume \
              export\", then use --overwrite to delete them:\n  {}",
-            kept.join("\n  ")
+            needing_overwrite.join("\n  ")
         ));
     }
 }

@@ -86,10 +86,10 @@ fn image_platforms(page: &mut DetailView, service: &Service) {
 fn image_updates(page: &mut DetailView, spec: &ServiceSpec) {
     let Some(policy) = &spec.image_update else { return };
     page.field("Mode", policy.mode().name());
-    page.field("Interval", time(policy.interval.as_ref()));
+    page.field("Interval", duration(policy.interval.as_ref()));
     page.field("Schedule", &policy.schedule);
     page.field("Time Zone", &policy.time_zone);
-    page.field("Window", time(policy.window.as_ref()));
+    page.field("Window", duration(policy.window.as_ref()));
 }
 
 fn reservations_and_limits(page: &mut DetailView, task: &TaskSpec) {
@@ -140,12 +140,12 @@ fn pairs(map: &BTreeMap<String, String>) -> Vec<String> {
     map.iter().map(|(name, value)| format!("{name}={value}")).collect()
 }
 
-fn time(time: Option<&ProtoDuration>) -> String {
-    time.map(|time| format!("{:?}", std_duration(time))).unwrap_or_default()
+fn duration(value: Option<&ProtoDuration>) -> String {
+    value.map(|value| format!("{:?}", std_duration(value))).unwrap_or_default()
 }
 
 /// Formats a number, or returns an empty string for 0 so that the field is omitted.
-fn number(number: u64) -> String {
+fn omit_zero(number: u64) -> String {
     if number == 0 { String::new() } else { number.to_string() }
 }
 
@@ -162,7 +162,7 @@ fn task_counts(
     match spec.mode.as_ref().and_then(|mode| mode.mode.as_ref()) {
         Some(Mode::Replicated(mode)) => page.field("Replicas", mode.replicas),
         Some(Mode::ReplicatedJob(mode)) => {
-            page.field("Max Concurrent", number(mode.max_concurrent));
+            page.field("Max Concurrent", omit_zero(mode.max_concurrent));
             page.field("Total Completions", mode.total_completions);
         }
         Some(Mode::Global(_) | Mode::GlobalJob(_)) | None => {}
@@ -172,6 +172,7 @@ fn task_counts(
     page.field("Run", job.iteration);
     page.field("Began", time::ago(job.started_at.as_ref()));
     page.field("Ended", time::ago(job.ended_at.as_ref()));
+    // A scheduled job has its message in the "Schedule" section.
     if spec.schedule.is_none() {
         page.field("Message", &job.message);
     }
@@ -193,7 +194,7 @@ fn schedule(page: &mut DetailView, service: &Service, spec: &ServiceSpec) {
         },
     );
 
-    page.field("Starting Deadline", time(schedule.starting_deadline.as_ref()));
+    page.field("Starting Deadline", duration(schedule.starting_deadline.as_ref()));
     page.field("Suspended", schedule.suspended);
 
     let job = service.job.clone().unwrap_or_default();
@@ -217,7 +218,7 @@ fn placement(page: &mut DetailView, task: &TaskSpec) {
     let placement = task.placement();
     page.list("Constraints", placement.constraints.iter().cloned());
     page.list("Preferences", placement.spread.iter().map(|level| format!("spread={level}")));
-    page.field("Max Replicas Per Node", number(placement.max_replicas_per_node));
+    page.field("Max Replicas Per Node", omit_zero(placement.max_replicas_per_node));
     if placement.strategy() == PlacementStrategy::Pack {
         page.field("Strategy", "pack");
     }
@@ -252,7 +253,7 @@ fn rollout(page: &mut DetailView, config: Option<&UpdateConfig>) {
         },
     );
 
-    page.field("Delay", time(config.delay.as_ref()));
+    page.field("Delay", duration(config.delay.as_ref()));
     page.field(
         "On Failure",
         match config.failure_action() {
@@ -262,7 +263,7 @@ fn rollout(page: &mut DetailView, config: Option<&UpdateConfig>) {
         },
     );
 
-    page.field("Monitoring Period", time(config.monitor.as_ref()));
+    page.field("Monitoring Period", duration(config.monitor.as_ref()));
     page.field("Max Failure Ratio", config.max_failure_ratio);
     page.field(
         "Order",
@@ -271,7 +272,7 @@ fn rollout(page: &mut DetailView, config: Option<&UpdateConfig>) {
             UpdateOrder::StartFirst => "start-first",
         },
     );
-    page.field("Progress Deadline", time(config.progress_deadline.as_ref()));
+    page.field("Progress Deadline", duration(config.progress_deadline.as_ref()));
 }
 
 fn restart(page: &mut DetailView, task: &TaskSpec) {
@@ -287,9 +288,9 @@ fn restart(page: &mut DetailView, task: &TaskSpec) {
             RestartCondition::None => "none",
         },
     );
-    page.field("Delay", time(policy.delay.as_ref()));
-    page.field("Max Attempts", number(policy.max_attempts.into()));
-    page.field("Window", time(policy.window.as_ref()));
+    page.field("Delay", duration(policy.delay.as_ref()));
+    page.field("Max Attempts", omit_zero(policy.max_attempts.into()));
+    page.field("Window", duration(policy.window.as_ref()));
 }
 
 fn container_fields(page: &mut DetailView, container: &ContainerSpec) {
@@ -315,7 +316,7 @@ fn container_fields(page: &mut DetailView, container: &ContainerSpec) {
     }
 
     page.field("Stop Signal", &container.stop_signal);
-    page.field("Stop Grace Period", time(container.stop_grace_period.as_ref()));
+    page.field("Stop Grace Period", duration(container.stop_grace_period.as_ref()));
     page.field("Added Capabilities", container.cap_add.join(", "));
     page.field("Dropped Capabilities", container.cap_drop.join(", "));
     page.list("Sysctls", pairs(&container.sysctls));
@@ -323,11 +324,11 @@ fn container_fields(page: &mut DetailView, container: &ContainerSpec) {
     if let Some(check) = &container.healthcheck {
         page.section("Health Check", |page| {
             page.field("Command", check.test.join(" "));
-            page.field("Interval", time(check.interval.as_ref()));
-            page.field("Timeout", time(check.timeout.as_ref()));
-            page.field("Start Period", time(check.start_period.as_ref()));
-            page.field("Start Interval", time(check.start_interval.as_ref()));
-            page.field("Retries", number(check.retries.into()));
+            page.field("Interval", duration(check.interval.as_ref()));
+            page.field("Timeout", duration(check.timeout.as_ref()));
+            page.field("Start Period", duration(check.start_period.as_ref()));
+            page.field("Start Interval", duration(check.start_interval.as_ref()));
+            page.field("Retries", omit_zero(check.retries.into()));
         });
     }
 }
@@ -369,8 +370,8 @@ fn payloads(page: &mut DetailView, container: &ContainerSpec, kind: PayloadKind)
             page.field("Source", &used.name);
             if used.uid.or(used.gid).is_some() {
                 // An unset UID or GID defaults to that of the container's user.
-                let number = |id: Option<u32>| id.map(|id| id.to_string()).unwrap_or_default();
-                page.field("Owner", format!("{}:{}", number(used.uid), number(used.gid)));
+                let id_or_empty = |id: Option<u32>| id.map(|id| id.to_string()).unwrap_or_default();
+                page.field("Owner", format!("{}:{}", id_or_empty(used.uid), id_or_empty(used.gid)));
             }
             if used.mode != 0 {
                 page.field("Mode", format!("{:04o}", used.mode));
@@ -386,7 +387,7 @@ fn resources(page: &mut DetailView, amounts: &Resources) {
     if amounts.memory_bytes > 0 {
         page.field("Memory", ByteSize(amounts.memory_bytes.unsigned_abs()));
     }
-    page.field("Processes", number(amounts.pids.unsigned_abs()));
+    page.field("Processes", omit_zero(amounts.pids.unsigned_abs()));
 }
 
 fn port(port: &PortSpec) -> String {

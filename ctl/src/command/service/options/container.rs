@@ -134,7 +134,8 @@ fn parse_mount(text: &str) -> Result<Mount, String> {
     let holds_data =
         matches!(mount.r#type(), MountType::Volume | MountType::Bind) && !mount.source.is_empty();
     let options = "disposable, shared-storage and volume-replicas";
-    match [disposable, shared_storage, replicas.is_some()].into_iter().filter(|set| *set).count() {
+    let are_set = [disposable, shared_storage, replicas.is_some()];
+    match are_set.into_iter().filter(|set| *set).count() {
         2.. => Err(format!("specify only one of {options}")),
         1 if !holds_data => Err(format!("{options} need a named volume or a bind mount")),
         _ => Ok(mount),
@@ -160,7 +161,7 @@ pub(in crate::command::service) fn same_variable(left: &str, right: &str) -> boo
 }
 
 /// Adds capabilities to `into` and removes them from `other`.
-fn capabilities(given: &[String], into: &mut Vec<String>, other: &mut Vec<String>) {
+fn move_capabilities(given: &[String], into: &mut Vec<String>, other: &mut Vec<String>) {
     let bare = |name: &str| {
         let name = name.to_ascii_uppercase();
         name.strip_prefix("CAP_").map(str::to_owned).unwrap_or(name)
@@ -174,7 +175,7 @@ fn capabilities(given: &[String], into: &mut Vec<String>, other: &mut Vec<String
     }
 }
 
-fn set<T: Clone>(field: &mut T, given: &Option<T>) {
+fn set_if_given<T: Clone>(field: &mut T, given: &Option<T>) {
     if let Some(given) = given {
         field.clone_from(given);
     }
@@ -198,12 +199,12 @@ impl Container {
             upsert(&mut spec.payloads, reference.clone(), secrets_configs::same_target);
         }
 
-        set(&mut spec.user, &self.user);
+        set_if_given(&mut spec.user, &self.user);
         for group in &self.group {
             upsert(&mut spec.group_add, group.clone(), |a, b| a == b);
         }
-        set(&mut spec.working_dir, &self.workdir);
-        set(&mut spec.hostname, &self.hostname);
+        set_if_given(&mut spec.working_dir, &self.workdir);
+        set_if_given(&mut spec.hostname, &self.hostname);
         for line in &self.hosts {
             upsert(&mut spec.extra_hosts, line.clone(), |a, b| a == b);
         }
@@ -215,14 +216,14 @@ impl Container {
         if let Some(period) = self.stop_grace_period {
             spec.stop_grace_period = Some(proto_duration(period));
         }
-        set(&mut spec.stop_signal, &self.stop_signal);
+        set_if_given(&mut spec.stop_signal, &self.stop_signal);
         self.health.apply(&mut spec.healthcheck);
 
-        set(&mut spec.init, &self.init);
-        set(&mut spec.read_only, &self.read_only);
-        set(&mut spec.tty, &self.tty);
-        capabilities(&self.cap_add, &mut spec.cap_add, &mut spec.cap_drop);
-        capabilities(&self.cap_drop, &mut spec.cap_drop, &mut spec.cap_add);
+        set_if_given(&mut spec.init, &self.init);
+        set_if_given(&mut spec.read_only, &self.read_only);
+        set_if_given(&mut spec.tty, &self.tty);
+        move_capabilities(&self.cap_add, &mut spec.cap_add, &mut spec.cap_drop);
+        move_capabilities(&self.cap_drop, &mut spec.cap_drop, &mut spec.cap_add);
         spec.sysctls.extend(pairs::<Vec<_>>(&self.sysctl));
         for limit in &self.ulimit {
             upsert(&mut spec.ulimits, limit.clone(), |a, b| a.name == b.name);
@@ -264,7 +265,7 @@ mod tests {
         let mut added = vec!["CAP_NET_ADMIN".to_owned()];
         let mut dropped = vec!["SYS_TIME".to_owned()];
         let given = ["net_admin".to_owned(), "cap_sys_time".to_owned()];
-        capabilities(&given, &mut added, &mut dropped);
+        move_capabilities(&given, &mut added, &mut dropped);
         assert_eq!((added.len(), dropped.len()), (2, 0));
     }
 }

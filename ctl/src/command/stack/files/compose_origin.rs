@@ -57,7 +57,7 @@ impl ComposeOrigin<'_> {
         let mut stack = shoal_deploy::load(&source, Some(self.name))?;
         source.warn(&stack.warnings);
         shoal_deploy::read_files(&source, &mut stack)?;
-        stack.spec.source = source.source(false)?;
+        stack.spec.source = source.source_id(false)?;
 
         let command = self.deploy_command(&files, &source)?;
         Ok((LoadedStack { source, stack }, command))

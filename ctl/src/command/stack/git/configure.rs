@@ -127,6 +127,7 @@ impl Update {
         let prepared = prepare(client, &current, &self.settings, edit).await?;
 
         let request = SetGitSourceRequest {
+            // An empty token removes the stored token.
             token: prepared.token.clone().or(self.git_token_rm.then(String::new)),
             remove_variables: self.var_rm,
             remove_secret_files: self.secret_file_rm,
@@ -191,6 +192,8 @@ async fn prepare(
     edit(&mut spec);
     let request = settings.request()?;
     host_keys::pin(client, &current.stack, &mut spec, &settings.git_host_key).await?;
+
+    // Send the spec only if it has changed, and then guard against a concurrent change.
     let spec = Some(spec).filter(|spec| Some(spec) != current.spec.as_ref());
     let expected_generation = spec.is_some().then_some(current.generation);
     Ok(SetGitSourceRequest { stack: current.stack.clone(), spec, expected_generation, ..request })

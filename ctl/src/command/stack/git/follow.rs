@@ -48,7 +48,8 @@ impl FollowArgs {
     }
 
     async fn follow(self, client: &mut Client, stack: &str) -> anyhow::Result<ExitCode> {
-        let mut reports = Reports::new(stack.to_owned(), true);
+        let follow = true;
+        let mut reports = Reports::new(stack.to_owned(), follow);
         let mut previous = None;
         // The number of a sync whose rollout has failed, and the error that says how that ended.
         let mut failed_rollout = None;
@@ -57,6 +58,7 @@ impl FollowArgs {
             let (source, log) = reports.next(client).await?;
             let state = source.state();
             let sync = source.sync.clone().unwrap_or_default();
+            // Whether the state or the sync has changed since the previous report.
             let is_new = previous.replace((state, sync.number)) != Some((state, sync.number));
             let rollout_error =
                 failed_rollout.as_ref().filter(|(number, _)| *number == sync.number);
@@ -141,6 +143,7 @@ async fn report(
             output::note(output::capitalized(&show::explain(source)));
             Ok(ExitCode::from(EXIT_AWAITING_APPROVAL))
         }
+        // No sync has started yet.
         _ if sync.number == 0 => Err(anyhow!(
             "{}\nThe source was saved. Try again with \"ctl stack sync {stack}\", or remove it with \
              \"ctl stack source rm {stack}\".",
@@ -157,11 +160,12 @@ pub(super) async fn print_log(client: &Client, stack: String, follow: bool) -> a
         let (source, log) = reports.next(client).await?;
         log.lines().map(output::plain).try_for_each(output::line)?;
         if !follow || !is_active(source.state()) {
-            // The log ends before the rollout, whose result only the source has.
-            let sync = source.sync.as_ref();
-            if !sync.is_some_and(|sync| {
+            // A failure before the rollout is already in the log. The log ends before the rollout,
+            // so print any other result from the source.
+            let failed_before_rollout = source.sync.as_ref().is_some_and(|sync| {
                 sync.state() == GitSourceState::Failed && sync.rollout_number == 0
-            }) {
+            });
+            if !failed_before_rollout {
                 output::lines(&output::capitalized(&show::explain(&source)))?;
             }
             return Ok(());
@@ -175,6 +179,7 @@ struct Reports {
     open: Option<Streaming<WatchGitSyncResponse>>,
     /// The number of the sync that `returned` belongs to.
     sync: u64,
+    /// The log text that [`Self::next`] has returned for this sync.
     returned: String,
 }
 
@@ -203,6 +208,8 @@ impl Reports {
         }
     }
 
+    /// Returns the source and the new part of its log. The first response of a stream (`is_replay`)
+    /// repeats the log that was already returned.
     fn skip_replay(
         &mut self,
         response: WatchGitSyncResponse,
@@ -213,7 +220,8 @@ impl Reports {
         if std::mem::replace(&mut self.sync, number) != number {
             self.returned.clear();
         }
-        // A new leader has only the end of a long log.
+        // A new leader has only the end of a long log. Then resume after the last line that
+        // was returned.
         if is_replay && let Some(last) = self.returned.split_inclusive('\n').next_back() {
             let rest = log.strip_prefix(&self.returned).or_else(|| log.rsplit(last).next());
             log = rest.unwrap_or_default().to_owned();

@@ -146,6 +146,7 @@ fn relocate(spec: &mut GitSourceSpec, location: &str) -> anyhow::Result<()> {
     let (url, fragment) = location.split_once('#').unwrap_or((location, &spec.reference));
     let (reference, directory) = fragment.split_once(':').unwrap_or((fragment, &spec.directory));
     let new: GitUrl = url.parse()?;
+    // The user name, CA and host keys belong to the old server.
     if !spec.url.parse::<GitUrl>().is_ok_and(|old| old.has_same_server(&new)) {
         (spec.username, spec.ca_pem, spec.host_keys) = Default::default();
     }
@@ -158,6 +159,7 @@ pub(super) fn location(GitSourceSpec { url, reference, directory, .. }: &GitSour
     format!("{url}#{reference}:{directory}").trim_end_matches([':', '#']).to_owned()
 }
 
+/// Splits `PATH[=FILE]` into the project path and the local file, which defaults to `PATH`.
 fn split_secret_file(text: &str) -> (&str, &str) {
     text.split_once('=').unwrap_or((text, text))
 }

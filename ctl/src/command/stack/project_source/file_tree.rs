@@ -63,6 +63,8 @@ impl Reader {
         })
     }
 
+    /// Adds the entry `file_name` of `dir`. `path` is for messages, and `name` is its path within
+    /// the tree.
     fn add(
         &mut self,
         dir: &SafeDir,
@@ -106,6 +108,7 @@ impl Reader {
         self.push(&found, name, Some(Content::Data(data)))
     }
 
+    /// Appends an entry and deducts its size from the budget. `content` is `None` for a directory.
     #[allow(clippy::unnecessary_cast)] // the field types vary by architecture
     fn push(
         &mut self,
