@@ -110,6 +110,7 @@ pub fn await_approval(
     let mut source = syncing(store, request)?;
     let (found, warnings) = find_consequences(store, &source, request, images, deploy)?;
     let sync = source.status.sync.clone().unwrap_or_default();
+    // An approval covers only the consequences that the reviewer has seen.
     let is_accepted = match sync.reviewed_by.is_empty() {
         true => found.is_empty() && !source.spec.require_approval,
         false => found.iter().all(|consequence| sync.consequences.contains(consequence)),
@@ -211,6 +212,7 @@ pub fn record(
         return Ok(());
     }
 
+    // The state may have changed since the sync was reviewed, so review it again.
     if await_approval(store, request, summary, None, context, changes)?.is_some() {
         return Err(SourceError::Stale(name.to_owned()));
     }

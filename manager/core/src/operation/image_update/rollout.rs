@@ -83,6 +83,7 @@ pub fn apply(
         Rejected => request.retry,
         state => state == Available,
     });
+    // Fails if the update must wait.
     hold::requested(store, stack, &group)?;
     Ok(Some(start(store, stack, &group, author, context, changes)?))
 }
@@ -102,7 +103,7 @@ pub(super) fn start(
     });
     let updated = replace_images(store, stack, &wanted.collect(), ORIGIN, context, changes);
 
-    let action = Action::ImageUpdate { images: &images, options: options(store, &updated) };
+    let action = Action::ImageUpdate { images: &images, options: rollout_options(store, &updated) };
     let commit =
         Commit { stack: &stack.spec.name, action, source: current_source(store, stack), author };
     let summary = DeploySummary { stack: Some(stack.id), updated, ..DeploySummary::default() };
@@ -159,15 +160,18 @@ pub(crate) fn undo(
         if new.spec_version != old.spec_version {
             mark_rollback(stack, new, context);
         }
-        // The rejection raises the alert.
+        // The rejected image raises the alert, so the service must not raise another.
         new.update.after_failure = false;
 
         let digest = change.image.rsplit('@').next().unwrap_or_default();
-        let is_manual = image_policy::rejection(old, digest)
+        let was_rolled_back_by_user = image_policy::rejection(old, digest)
             .is_some_and(|rejection| rejection.reason() == ImageRejection::RolledBack);
-        if is_interrupted && !is_manual {
+        if was_rolled_back_by_user {
+            continue;
+        }
+        if is_interrupted {
             new.image_update.rejected.retain(|rejection| rejection.digest != digest);
-        } else if !is_manual {
+        } else {
             image_policy::reject(new, digest, reason, &detail, context);
         }
     }
@@ -279,12 +283,14 @@ fn inherit_limit(store: &Store, old: &Service, new: &mut Service) {
         used.extend(container.mounts.iter().map(|mount| &mount.source).chain([&container.image]));
     }
 
+    // Drop the limits of images that no revision or task uses anymore.
     new.image_limits.retain(|limit| used.contains(&limit.image));
     let image = new.image().to_owned();
     new.image_limits.push(ImageLimit { image, ..inherited.clone() });
 }
 
-fn options(store: &Store, names: &[String]) -> RolloutOptions {
+/// Derives the monitor period and the timeout from the update settings of the services `names`.
+fn rollout_options(store: &Store, names: &[String]) -> RolloutOptions {
     let length = |duration: Option<_>| duration.as_ref().map(std_duration);
     let mut monitor = None;
     let mut timeout = BASE_TIMEOUT;
