@@ -61,8 +61,9 @@ export async function deployerLimits(ui: Dashboard) {
   await ui.visit("/stacks/queue/source");
   await ui.sees("exec sleep 3600");
   await ui.button("Remove").click();
-  await ui.sees("deletes its logs and anonymous volumes", ui.dialog);
+  await ui.sees("Its volumes and host paths are kept", ui.dialog);
   await ui.field("Type queue to confirm").fill("queue");
+  await ui.field("Accept this consequence (lost-source)").check();
   await ui.confirm("Remove");
   await ui.row("shop").waitFor();
 }

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { get } from "node:https";
 import { text } from "node:stream/consumers";
-import { deploy, setting } from "../cluster.ts";
+import { ctl, deploy, setting } from "../cluster.ts";
 import type { Steps } from "../dashboard.ts";
 import { deployPlan } from "./applications.ts";
 
@@ -26,18 +26,20 @@ async function visitSite(): Promise<string> {
 
 export const steps: Steps = {
   "add a domain and check it": async (ui) => {
-    await deploy("blog", SITE);
+    await deploy("blog", `${SITE}    ports: [80]\n`);
     await ui.visit("/ingress");
     await ui.button("Add domain").click();
     await ui.field("Domain").fill(`https://${HOST}/`);
     await ui.field("Service").selectOption("blog_web");
     await ui.field("Container port").fill("80");
+    await ui.dialog.getByLabel("Stop publishing port 80").check();
     await ui.capture("add-domain");
     await ui.confirm("Review");
     await deployPlan(ui);
     for (const step of ["Certificate", "Route", "Tasks"])
       await ui.sees(`${step}: OK`, ui.card(`Check of ${HOST}`));
     await ui.capture("domain-check");
+    assert.doesNotMatch(await ctl("service", "ls"), /->80\/tcp/);
   },
 
   "download the internal CA": async (ui) => {
@@ -75,7 +77,7 @@ export const steps: Steps = {
     await ui.sees("notes.localhost", ui.dialog);
     assert.ok(await ui.dialog.getByRole("button", { name: "Stop" }).isDisabled());
     await ui.capture("auth-loss");
-    await ui.field("Take these routes down").check();
+    await ui.field("Accept this consequence (auth-outage)").check();
     await ui.confirm("Stop");
     await ui.button("Start").click();
     await ui.confirm("Start");

@@ -143,7 +143,11 @@ export const steps: Steps = {
   },
 
   "disconnect, and keep the history": async (ui) => {
-    await act(ui, "Disconnect");
+    await ui.button("Disconnect").click();
+    await ui.dialog.getByRole("button", { name: "Disconnect" }).click();
+    await ui.sees("GREETING", ui.dialog);
+    await ui.field("Accept this consequence (lost-source)").check();
+    await ui.confirm("Disconnect");
     await ui.visit("/stacks/shop/revisions");
     await ui.sees("Open the shop", ui.row("#1"));
   },

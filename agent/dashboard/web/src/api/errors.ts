@@ -21,8 +21,16 @@ function fieldValues(message: Uint8Array, field: number): Uint8Array[] {
   return values;
 }
 
-/** Returns the reason and the object name from the google.rpc.ErrorInfo of a failed unary call. */
-export function errorInfo(error: unknown): { reason?: ErrorReason; name?: string } {
+interface ErrorInfo {
+  reason?: ErrorReason;
+  /** The name of the object. */
+  name?: string;
+  /** The consequences that lack consent. See `parseRefusal`. */
+  consequences?: string;
+}
+
+/** Returns the contents of the google.rpc.ErrorInfo of a failed unary call. */
+export function errorInfo(error: unknown): ErrorInfo {
   const info = ConnectError.from(error).details.find(
     (detail) => "type" in detail && detail.type === "google.rpc.ErrorInfo",
   );
@@ -30,10 +38,13 @@ export function errorInfo(error: unknown): { reason?: ErrorReason; name?: string
   const text = (message: Uint8Array, field: number) =>
     new TextDecoder().decode(fieldValues(message, field)[0]);
   // ErrorInfo has `reason = 1` and `metadata = 3`. A map entry has `key = 1` and `value = 2`.
-  const name = fieldValues(info.value, 3).find((entry) => text(entry, 1) === "name");
+  const metadata = new Map(
+    fieldValues(info.value, 3).map((entry) => [text(entry, 1), text(entry, 2)]),
+  );
   return {
     reason: ErrorReason[text(info.value, 1) as keyof typeof ErrorReason],
-    name: name && text(name, 2),
+    name: metadata.get("name"),
+    consequences: metadata.get("consequences"),
   };
 }
 

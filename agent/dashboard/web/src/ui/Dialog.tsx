@@ -1,10 +1,13 @@
+import type { CallOptions } from "@connectrpc/connect";
 import { signal } from "@preact/signals";
 import type { ComponentChildren, JSX } from "preact";
 import { useLayoutEffect, useRef } from "preact/hooks";
 import { useLocation } from "wouter-preact";
 import { errorMessage } from "@/api/errors";
 import { useAction } from "@/api/hooks";
+import type { Finding } from "@/model/consent";
 import { Button, type ButtonStyle } from "./Button";
+import { useConsent } from "./consent";
 import { Notice } from "./states";
 import { showToast } from "./Toasts";
 
@@ -54,8 +57,14 @@ export function DialogButton({
   return <Button aria-haspopup="dialog" onClick={() => openDialog(dialog)} {...props} />;
 }
 
-/** Performs the action with the named fields. Returns a confirmation, or the dialog to show next. */
-export type SubmitHandler = (field: (name: string) => string) => Promise<string | JSX.Element>;
+/**
+ * Performs the action with the named fields. Returns a confirmation, or the dialog to show next.
+ * A call that can have consequences must use `consent` as its options.
+ */
+export type SubmitHandler = (
+  field: (name: string) => string,
+  consent: CallOptions,
+) => Promise<string | JSX.Element>;
 
 interface FormDialogProps {
   title: string;
@@ -63,21 +72,28 @@ interface FormDialogProps {
   destructive?: boolean;
   disabled?: boolean;
   wide?: boolean;
+  /** The consequences that a plan has found. A refusal of the action adds others. */
+  consequences?: Finding[];
   onSubmit: SubmitHandler;
   children: ComponentChildren;
 }
 
-/** A dialog that confirms an action. If the action fails, it keeps the input and shows the error. */
+/**
+ * A dialog that confirms an action, and asks for consent to its consequences. If the action fails,
+ * the dialog keeps the input and shows the error.
+ */
 export function FormDialog({
   title,
   submitLabel,
   destructive,
   disabled,
   wide,
+  consequences = [],
   onSubmit,
   children,
 }: FormDialogProps) {
   const { busy, error, run } = useAction();
+  const consent = useConsent(consequences);
   const submit = (event: JSX.TargetedSubmitEvent<HTMLFormElement>) => {
     event.preventDefault();
     const form = new FormData(event.currentTarget);
@@ -85,10 +101,11 @@ export function FormDialog({
     const isOpen = () => activeDialog.peek() === dialog;
     run(async () => {
       try {
-        const result = await onSubmit((name) => String(form.get(name) ?? ""));
+        const result = await onSubmit((name) => String(form.get(name) ?? ""), consent.options);
         if (typeof result === "string") showToast(result);
         else if (isOpen()) openDialog(result);
       } catch (failure) {
+        if (isOpen() && consent.askAbout(failure)) return;
         if (isOpen()) throw failure;
         showToast(`${submitLabel} failed: ${errorMessage(failure)}`);
       }
@@ -98,17 +115,18 @@ export function FormDialog({
 
   return (
     <Dialog label={title} variant={wide ? "wide" : undefined}>
-      <form class="dialog-body" onSubmit={submit}>
+      <form class="dialog-body" onSubmit={submit} onChange={consent.onChange}>
         <h2>{title}</h2>
         {children}
+        {consent.fields}
         {error && <Notice tone="bad">{error}</Notice>}
         <footer>
           <Button onClick={closeDialog}>{busy ? "Close" : "Cancel"}</Button>
           <Button
             type="submit"
-            variant={destructive ? "danger" : "primary"}
+            variant={destructive || consent.isAsked ? "danger" : "primary"}
             busy={busy}
-            disabled={disabled}
+            disabled={disabled || consent.isMissing}
           >
             {submitLabel}
           </Button>

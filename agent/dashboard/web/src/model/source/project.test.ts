@@ -9,11 +9,12 @@ import { suggest } from "./completion";
 import { changedFiles, fileText, withFile } from "./files";
 import { gitChange } from "./git";
 import { formatPatch } from "./patch";
-import { addRoutes, copyRoutes, removeRoute } from "./routes";
+import { addRoutes, copyRoutes, removeRoute, unpublishPort } from "./routes";
 import { removeEnvironment, setEnvironment, setImage } from "./service";
 import { rewriteTemplate, solveTemplate } from "./template";
 import { withUploads } from "./upload";
 import { editEnvFile } from "./variables";
+import { asList, getIn, readYaml } from "./yamlValue";
 
 const web = (settings: string) => `services: {web: {${settings}}}`;
 
@@ -35,6 +36,18 @@ test("an interpolated tag changes where its variable is set", () => {
   assert.deepEqual(changes(project, literal?.project), { main: web('image: "app:3"') });
   const [saved] = setImage({ ...project, variables: { TAG: "5" } }, "web", "app:5", "app:3");
   assert.deepEqual(saved?.project.variables, { TAG: "3" });
+});
+
+test("unpublishing a port removes it from every file, and keeps the other ports", () => {
+  const main = web('ports: [80, "${PORT:-8080}:80/tcp", 80/udp, "80:8080"]');
+  const override = web("image: app, ports: [{target: 80, published: 81}]");
+  const project = projectOf({ main, override }, ["main", "override"]);
+  const changed = changes(project, unpublishPort(project, "web", 80));
+  const portsIn = (file: string) =>
+    getIn(readYaml(changed[file] ?? ""), ["services", "web", "ports"]);
+  assert.deepEqual(portsIn("main"), ["80/udp", "80:8080"]);
+  assert.deepEqual(asList(portsIn("override")), []);
+  assert.throws(() => unpublishPort(project, "web", 443), /does not name port 443/);
 });
 
 test("only an unambiguous change is assigned to a variable", () => {

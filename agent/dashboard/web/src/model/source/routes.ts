@@ -1,4 +1,4 @@
-// Changes `x-shoal-ingress` of a service in the compose source.
+// Changes `x-shoal-ingress` of a service in the compose source, and the ports that it replaces.
 
 import type { ComposeProject } from "@/generated";
 import { definitionsOf, notFound, placeOf, write, writeRest } from "./definitions";
@@ -64,6 +64,23 @@ export function copyRoutes(
     .map((route) => ({ ...route, ...changes }));
   if (copies.length !== count) throw notFound(`a route of ${from}`);
   return addRoutes(project, service, copies);
+}
+
+/** Returns the container port of an entry of `ports`, or NaN unless it is a single TCP port. */
+function tcpTarget(entry: Value): number {
+  if (isMapping(entry)) return (entry.protocol ?? "tcp") === "tcp" ? Number(entry.target) : NaN;
+  return Number(String(entry).match(/(?:^|:)(\d+)(?:\/tcp)?$/)?.[1]);
+}
+
+/** Removes the entries of `ports` that publish the container's TCP port `target`. */
+export function unpublishPort(project: ComposeProject, service: string, target: number) {
+  let result = project;
+  for (const place of definitionsOf(project, "services", service, "ports")) {
+    const rest = asList(place.value).filter((entry) => tcpTarget(entry) !== target);
+    if (rest.length < asList(place.value).length) result = writeRest(result, place, rest);
+  }
+  if (result === project) throw notFound(`port ${target}`);
+  return result;
 }
 
 export function removeRoute(project: ComposeProject, service: string, host: string, path: string) {

@@ -5,7 +5,7 @@ import { api } from "@/api/client";
 import { isTransient } from "@/api/errors";
 import { useQuery } from "@/api/hooks";
 import { BackupRunPhase, type StackRestore, StackRestoreState } from "@/generated";
-import { FormDialog } from "@/ui/Dialog";
+import { FormDialog, type SubmitHandler } from "@/ui/Dialog";
 import { SelectField } from "@/ui/fields";
 import { Loaded, Notice, Notices } from "@/ui/states";
 import { Time } from "@/ui/text";
@@ -53,8 +53,8 @@ export function RestoreStackDialog({ backup, stacks }: { backup: string; stacks:
         : undefined,
     [stack, backup],
   );
-  const start = async () => {
-    const started = (await api.stacks.restoreStack({ stack, backup })).restore;
+  const start: SubmitHandler = async (_, consent) => {
+    const started = (await api.stacks.restoreStack({ stack, backup }, consent)).restore;
     const { id, state, error, warnings } = await waitFor(async () => {
       const { restore } = await api.stacks.getStackRestore({ stack });
       return restore && restore.state >= StackRestoreState.COMMITTED && restore;

@@ -8,9 +8,8 @@ import { isStopped } from "@/state/status";
 import { FormDialog, type SubmitHandler } from "@/ui/Dialog";
 import { Checkbox, SelectField } from "@/ui/fields";
 import { Notice, Notices } from "@/ui/states";
-import { useAuthLoss } from "@/views/ingress/authLoss";
 import type { Draft } from "./draft";
-import { PlanView, removedServices } from "./PlanView";
+import { PlanView } from "./PlanView";
 import { type Planned, planDraft } from "./plan";
 import { showRollout } from "./Rollout";
 
@@ -25,10 +24,8 @@ interface Props {
 export function DeployDialog({ planned: initial, onDeployed, children }: Props) {
   const [draft, setDraft] = useState(initial.draft);
   const [planned, setPlanned] = useState(initial);
-  const [removeMirrors, setRemoveMirrors] = useState(false);
   const planning = useAction();
   const { plan, conflictingSecrets } = planned;
-  const authLoss = useAuthLoss(removedServices(plan));
   const stack = initial.plan?.stack ?? "";
 
   const replan = (changed: Draft) => {
@@ -41,13 +38,16 @@ export function DeployDialog({ planned: initial, onDeployed, children }: Props) 
   };
   const choose = (change: Partial<Draft["options"]>) =>
     replan({ ...draft, options: { ...draft.options, ...change } });
-  const deploy: SubmitHandler = async (field) => {
+  const deploy: SubmitHandler = async (field, consent) => {
     const rollout = field("undo") ? { rollbackOnFailure: true } : undefined;
-    const { deployed } = await api.projects.deployProject({
-      stack,
-      project: draft.project,
-      options: { ...draft.options, expectedRevision: plan?.revision, removeMirrors, rollout },
-    });
+    const { deployed } = await api.projects.deployProject(
+      {
+        stack,
+        project: draft.project,
+        options: { ...draft.options, expectedRevision: plan?.revision, rollout },
+      },
+      consent,
+    );
     await showRollout(deployed);
     onDeployed?.();
     return `Deploying ${stack}`;
@@ -60,7 +60,6 @@ export function DeployDialog({ planned: initial, onDeployed, children }: Props) 
       return service && isStopped(service);
     })
     .map(({ name }) => name);
-  const unmirrored = plan?.removedMirrors.join(", ");
   const orphans = initial.plan?.orphanedServices.join(", ");
   const conflict =
     draft.baseRevision === 0n
@@ -72,12 +71,8 @@ export function DeployDialog({ planned: initial, onDeployed, children }: Props) 
       submitLabel="Deploy"
       wide
       destructive={plan?.changes.some(({ action }) => action === DiffAction.REMOVE)}
-      disabled={
-        !plan ||
-        planned.draft !== draft ||
-        authLoss.blocks ||
-        (Boolean(unmirrored) && !removeMirrors)
-      }
+      disabled={!plan || planned.draft !== draft}
+      consequences={plan?.consequences}
       onSubmit={deploy}
     >
       {plan && plan.revision !== draft.baseRevision && <Notice tone="warning">{conflict}</Notice>}
@@ -108,14 +103,6 @@ export function DeployDialog({ planned: initial, onDeployed, children }: Props) 
           onChange={() => choose({ prune: !draft.options.prune })}
         />
       )}
-      {unmirrored && (
-        <Checkbox
-          label={`Remove the mirror of ${unmirrored}, which will no longer fail over`}
-          checked={removeMirrors}
-          onChange={() => setRemoveMirrors(!removeMirrors)}
-        />
-      )}
-      {authLoss.question}
       <Notices tone="bad" messages={[planning.error]} />
       {plan ? (
         <PlanView plan={plan} />

@@ -12,8 +12,8 @@ const COLUMNS: Column<TaskPlan>[] = [
   { title: "To stop", kind: "number", cell: ({ stop }) => stop.length || null },
 ];
 
-export function removedServices(plan?: StackPlan): string[] {
-  return (plan?.changes ?? [])
+function removedServices(plan: StackPlan): string[] {
+  return plan.changes
     .filter(({ kind, action }) => kind === "service" && action === DiffAction.REMOVE)
     .map(({ name }) => name);
 }
@@ -22,8 +22,8 @@ export function RemovalNotice({ services }: { services: string[] }) {
   if (services.length === 0) return null;
   return (
     <Notice tone="bad" title={`This removes ${services.join(", ")}`}>
-      Removing a service deletes its logs and anonymous volumes. Most databases keep their data in
-      an anonymous volume unless you mount another. Named volumes and host paths are kept.
+      Removing a service deletes the files that it wrote outside volumes. Its volumes and host paths
+      are kept.
     </Notice>
   );
 }

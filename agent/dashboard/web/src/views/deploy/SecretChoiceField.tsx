@@ -2,18 +2,18 @@ import { SecretChoice } from "@/generated";
 import { SelectField } from "@/ui/fields";
 
 interface Props {
-  /** The secrets that had another value in the revision to restore. */
+  /** The secrets, and the variables as `${NAME}`, that had another value in the revision to restore. */
   names: string[];
   value: SecretChoice;
   onChange: (choice: SecretChoice) => void;
 }
 
-/** Asks whether a rollback keeps the current values of secrets. */
+/** Asks whether a rollback keeps the current values of secrets and stored variables. */
 export function SecretChoiceField({ names, value, onChange }: Props) {
   if (names.length === 0) return null;
   return (
     <SelectField
-      label={`Secret ${names.join(", ")}`}
+      label={`Value of ${names.join(", ")}`}
       hint="If you have also changed a password elsewhere, its earlier value no longer works."
       value={String(value)}
       onChange={(event) => onChange(Number(event.currentTarget.value))}

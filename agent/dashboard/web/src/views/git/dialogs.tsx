@@ -2,7 +2,6 @@ import { api } from "@/api/client";
 import { useQuery } from "@/api/hooks";
 import { type GitSource, type GitSync, SecretChoice } from "@/generated";
 import { splitList } from "@/model/git";
-import { Tags } from "@/ui/Badge";
 import { Button, CopyButton } from "@/ui/Button";
 import { closeDialog, Dialog, DialogButton, FormDialog, type SubmitHandler } from "@/ui/Dialog";
 import { InputField, SelectField } from "@/ui/fields";
@@ -102,13 +101,9 @@ export function SuspendDialog({ stack }: { stack: string }) {
   );
 }
 
-export function DisconnectDialog({
-  source: { stack, variables, secretFiles },
-}: {
-  source: GitSource;
-}) {
-  const remove = async () => {
-    await api.gitSources.removeGitSource({ stack });
+export function DisconnectDialog({ source: { stack } }: { source: GitSource }) {
+  const remove: SubmitHandler = async (_, consent) => {
+    await api.gitSources.removeGitSource({ stack }, consent);
     return `Disconnected ${stack} from Git`;
   };
   return (
@@ -122,7 +117,6 @@ export function DisconnectDialog({
         The stack keeps running. The source is deleted with its credentials, variables and secret
         files.
       </p>
-      <Tags values={[...variables, ...secretFiles]} />
     </FormDialog>
   );
 }

@@ -1,10 +1,8 @@
 import { PlayIcon, RotateCwIcon, SquareIcon } from "lucide-preact";
 import { api } from "@/api/client";
 import { RunState } from "@/generated";
-import { nameOf } from "@/model/objects";
-import { cluster, servicesOfStack } from "@/state/cluster";
-import { DialogButton, FormDialog } from "@/ui/Dialog";
-import { useAuthLoss } from "@/views/ingress/authLoss";
+import { DialogButton, FormDialog, type SubmitHandler } from "@/ui/Dialog";
+import { useShutdownPlan } from "./shutdown";
 
 const ACTIONS = {
   [RunState.STARTED]: {
@@ -46,13 +44,14 @@ export function RunStateButton(props: Props) {
 
 function RunStateDialog({ kind, name, state }: Props) {
   const { label, progress, effect } = ACTIONS[state];
-  const services =
-    kind === "stack" ? servicesOfStack(cluster.stacks.named(name)?.id ?? name).map(nameOf) : [name];
-  const authLoss = useAuthLoss(state === RunState.STARTED ? [] : services);
-  const submit = async () => {
+  const stopped = state === RunState.STOPPED ? [name] : [];
+  const consequences = useShutdownPlan(
+    kind === "stack" ? { stacks: stopped } : { services: stopped },
+  );
+  const submit: SubmitHandler = async (_, consent) => {
     const { warnings } = await (kind === "stack"
-      ? api.control.setStackRunState({ stack: name, state })
-      : api.control.setServiceRunState({ services: [name], state }));
+      ? api.control.setStackRunState({ stack: name, state }, consent)
+      : api.control.setServiceRunState({ services: [name], state }, consent));
     return [`${progress} ${name}`, ...warnings].join("\n");
   };
   return (
@@ -60,11 +59,10 @@ function RunStateDialog({ kind, name, state }: Props) {
       title={`${label} ${name}?`}
       submitLabel={label}
       destructive={state !== RunState.STARTED}
-      disabled={authLoss.blocks}
+      consequences={consequences}
       onSubmit={submit}
     >
       <p>{effect}</p>
-      {authLoss.question}
     </FormDialog>
   );
 }

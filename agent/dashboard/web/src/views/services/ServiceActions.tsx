@@ -1,15 +1,9 @@
 import { CalendarClockIcon, PlayIcon, RotateCwIcon, ScalingIcon, Undo2Icon } from "lucide-preact";
 import { useState } from "preact/hooks";
 import { api } from "@/api/client";
+import { errorInfo } from "@/api/errors";
 import { useQuery } from "@/api/hooks";
-import {
-  PayloadKind,
-  RunState,
-  SecretChoice,
-  type ServiceSpec,
-  UpdateOrder,
-  VolumeReplicas,
-} from "@/generated";
+import { ErrorReason, RunState, SecretChoice, UpdateOrder, VolumeReplicas } from "@/generated";
 import { plural, shortImage } from "@/model/format";
 import { nameOf, replicaVolumes } from "@/model/objects";
 import { cluster, type LiveService, stackNameOf } from "@/state/cluster";
@@ -20,8 +14,8 @@ import { lazyDialog } from "@/ui/lazyDialog";
 import { Loaded, Notice } from "@/ui/states";
 import { GitRollbackNotice } from "@/views/deploy/GitRollbackNotice";
 import { SecretChoiceField } from "@/views/deploy/SecretChoiceField";
-import { useAuthLoss } from "@/views/ingress/authLoss";
 import { RunStateButton } from "./RunStateButton";
+import { useShutdownPlan } from "./shutdown";
 import { forceUpdate, updateService } from "./update";
 
 const RunJobDialog = lazyDialog(async () => (await import("./jobDialogs")).RunJobDialog);
@@ -76,13 +70,16 @@ function ScaleDialog({ service, current }: { service: LiveService; current: numb
   const name = nameOf(service);
   const [replicas, setReplicas] = useState(current);
   const { undecided, shared } = replicaVolumes(service, replicas > 1 ? cluster.volumes.list : []);
-  const authLoss = useAuthLoss(replicas === 0 ? [name] : []);
-  const scale: SubmitHandler = async (field) => {
-    const { warnings } = await api.control.scaleService({
-      service: name,
-      replicas: BigInt(replicas),
-      volumeReplicas: Number(field("volumes")),
-    });
+  const consequences = useShutdownPlan({ services: replicas === 0 ? [name] : [] });
+  const scale: SubmitHandler = async (field, consent) => {
+    const { warnings } = await api.control.scaleService(
+      {
+        service: name,
+        replicas: BigInt(replicas),
+        volumeReplicas: Number(field("volumes")),
+      },
+      consent,
+    );
     return [`Scaling ${name} to ${plural(replicas, "replica")}`, ...warnings].join("\n");
   };
   return (
@@ -90,7 +87,7 @@ function ScaleDialog({ service, current }: { service: LiveService; current: numb
       title={`Scale ${name}`}
       submitLabel="Scale"
       destructive={(replicas === 0 && current > 0) || shared.length > 0}
-      disabled={authLoss.blocks}
+      consequences={consequences}
       onSubmit={scale}
     >
       <InputField
@@ -120,7 +117,6 @@ function ScaleDialog({ service, current }: { service: LiveService; current: numb
           <option value={VolumeReplicas.SHARED}>All replicas share the volume on one node</option>
         </SelectField>
       )}
-      {authLoss.question}
       {replicas < current && (
         <Notice tone="warning">
           {replicas === 0
@@ -135,7 +131,8 @@ function ScaleDialog({ service, current }: { service: LiveService; current: numb
 
 function RestartDialog({ service }: { service: LiveService }) {
   const name = nameOf(service);
-  const restart = () => updateService(name, `Restarting ${name}`, forceUpdate);
+  const restart: SubmitHandler = (_, consent) =>
+    updateService(name, `Restarting ${name}`, forceUpdate, consent);
   const { order, parallelism = 1n } = service.spec?.update ?? {};
   const stopsAll =
     order !== UpdateOrder.START_FIRST &&
@@ -150,29 +147,10 @@ function RestartDialog({ service }: { service: LiveService }) {
   );
 }
 
-function secretsOf(spec?: ServiceSpec) {
-  const ofRoutes = spec?.routes.flatMap((route) => [
-    route.certificate,
-    route.key,
-    route.basicAuth,
-    route.backendTls?.ca,
-    route.forwardAuth?.backendTls?.ca,
-  ]);
-  const all = [...(spec?.task?.container?.payloads ?? []), ...(ofRoutes ?? [])];
-  return all.flatMap((used) => (used?.kind === PayloadKind.SECRET ? [used] : []));
-}
-
 function RollbackDialog({ name }: { name: string }) {
   const [secrets, setSecrets] = useState(SecretChoice.KEEP);
-  const [selected, setSelected] = useState(0);
-  const inUse = secretsOf(cluster.services.named(name)?.spec).map((used) => used.payloadId);
-  const changedSecrets = (spec?: ServiceSpec) => [
-    ...new Set(
-      secretsOf(spec)
-        .filter((used) => !inUse.includes(used.payloadId))
-        .map((used) => used.name),
-    ),
-  ];
+  // The leader names the secrets and variables that need a choice, in its answer to the first attempt.
+  const [conflicts, setConflicts] = useState<string[]>([]);
   const earlier = useQuery(
     async (options) => {
       const { service } = await api.control.getService({ service: name }, options);
@@ -180,15 +158,24 @@ function RollbackDialog({ name }: { name: string }) {
     },
     [name],
   );
-  const rollBack: SubmitHandler = async (field) => {
-    const { revision, unchanged } = await api.control.rollbackService({
+  const rollBack: SubmitHandler = async (field, consent) => {
+    const request = {
       service: name,
       revision: BigInt(field("revision")),
-      secrets,
-    });
-    return unchanged
-      ? `${name} already matches revision ${revision}`
-      : `Restoring revision ${revision} of ${name}`;
+      secrets: conflicts.length > 0 ? secrets : SecretChoice.UNSPECIFIED,
+    };
+    try {
+      const { revision, unchanged, warnings } = await api.control.rollbackService(request, consent);
+      const confirmation = unchanged
+        ? `${name} already matches revision ${revision}`
+        : `Restoring revision ${revision} of ${name}`;
+      return [confirmation, ...warnings].join("\n");
+    } catch (error) {
+      const { reason, name: names = "" } = errorInfo(error);
+      if (reason !== ErrorReason.SECRET_CONFLICT) throw error;
+      setConflicts([names]);
+      throw new Error(`This revision had another value for ${names}. Choose the value to use.`);
+    }
   };
   return (
     <FormDialog
@@ -209,11 +196,7 @@ function RollbackDialog({ name }: { name: string }) {
                 This replaces the tasks that differ from the selected revision. Data in volumes is
                 not rolled back.
               </p>
-              <SelectField
-                label="Revision"
-                name="revision"
-                onChange={(event) => setSelected(event.currentTarget.selectedIndex)}
-              >
+              <SelectField label="Revision" name="revision" onChange={() => setConflicts([])}>
                 {revisions.map(({ number, spec, origin }) => (
                   <option
                     key={number}
@@ -221,11 +204,7 @@ function RollbackDialog({ name }: { name: string }) {
                   >{`#${number} · ${shortImage(spec?.task?.container?.image)} · ${origin}`}</option>
                 ))}
               </SelectField>
-              <SecretChoiceField
-                names={changedSecrets(revisions[selected]?.spec)}
-                value={secrets}
-                onChange={setSecrets}
-              />
+              <SecretChoiceField names={conflicts} value={secrets} onChange={setSecrets} />
             </>
           )
         }

@@ -16,7 +16,7 @@ export function RunJobDialog({ service }: { service: Service }) {
       title={`Run ${name} now?`}
       submitLabel="Run now"
       destructive={isRunning}
-      onSubmit={() => updateService(name, `Running ${name}`, forceUpdate)}
+      onSubmit={(_, consent) => updateService(name, `Running ${name}`, forceUpdate, consent)}
     >
       <p>
         This starts a new run{service.spec?.schedule && " without changing the schedule"}. The Runs

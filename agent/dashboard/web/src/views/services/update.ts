@@ -1,3 +1,4 @@
+import type { CallOptions } from "@connectrpc/connect";
 import { api } from "@/api/client";
 import type { ServiceSpec } from "@/generated";
 
@@ -6,10 +7,14 @@ export async function updateService(
   service: string,
   confirmation: string,
   change: (spec: ServiceSpec) => void,
+  consent?: CallOptions,
 ) {
   const { spec, meta } = (await api.control.getService({ service })).service ?? {};
   if (spec) change(spec);
-  const { warnings } = await api.control.updateService({ service, version: meta?.version, spec });
+  const { warnings } = await api.control.updateService(
+    { service, version: meta?.version, spec },
+    consent,
+  );
   return [confirmation, ...warnings].join("\n");
 }
 

@@ -1,13 +1,19 @@
 import { useState } from "preact/hooks";
 import { navigate } from "wouter-preact/use-browser-location";
-import type { HttpRoute, Service } from "@/generated";
+import {
+  type ComposeProject,
+  type HttpRoute,
+  PortProtocol,
+  type PortSpec,
+  type Service,
+} from "@/generated";
 import { nameOf } from "@/model/objects";
-import { addRoutes, copyRoutes, removeRoute } from "@/model/source/routes";
+import { addRoutes, copyRoutes, removeRoute, unpublishPort } from "@/model/source/routes";
 import { cluster, stackNameOf } from "@/state/cluster";
 import { isJob } from "@/state/status";
 import { canManage } from "@/state/user";
 import { FormDialog, type SubmitHandler } from "@/ui/Dialog";
-import { InputField, SelectField } from "@/ui/fields";
+import { Checkbox, InputField, SelectField } from "@/ui/fields";
 import { Notice } from "@/ui/states";
 import { reviewEdit } from "./review";
 
@@ -30,6 +36,16 @@ function routesOfHost(host: string): HttpRoute[] {
     .filter((route) => route.host === host);
 }
 
+/** Returns those of the container ports `targets` that `ports` publishes individually for TCP. */
+function publishedAmong(ports: PortSpec[], targets: number[]): number[] {
+  const single = ports.filter(
+    ({ protocol, extraPorts }) => protocol === PortProtocol.TCP && extraPorts === 0,
+  );
+  return [...new Set(targets)].filter((target) =>
+    single.some(({ targetPort }) => targetPort === target),
+  );
+}
+
 export function AddDomainDialog({ service: fixed }: { service?: Service }) {
   const [service, setService] = useState(fixed);
   const { routes = [], ports = [] } = service?.spec ?? {};
@@ -42,6 +58,12 @@ export function AddDomainDialog({ service: fixed }: { service?: Service }) {
   );
   const choices = fixed ? [fixed] : routableServices();
 
+  const [typedPort, setTypedPort] = useState<string>();
+  const port =
+    typedPort ?? String(routes.find(({ port }) => port)?.port ?? ports[0]?.targetPort ?? "");
+  const targets = original ? copied.map((route) => route.port) : [Number(port)];
+  const published = publishedAmong(ports, targets);
+
   const submit: SubmitHandler = async (field) => {
     const [, host, path] = field("domain").trim().replace(/\/+$/, "").match(ADDRESS) ?? [];
     if (!host) throw new Error("Enter a host name without a port, such as shop.example.com");
@@ -50,13 +72,16 @@ export function AddDomainDialog({ service: fixed }: { service?: Service }) {
       service?.shortName ?? "",
       { host: host.toLowerCase(), tls: field("tls") || undefined },
     ];
-    return reviewEdit(
-      stackNameOf(service),
-      (project) =>
-        original
-          ? copyRoutes(project, name, original, copied.length, route)
-          : addRoutes(project, name, [{ ...route, path, port: field("port") }]),
-      () => navigate(`?check=${encodeURIComponent(route.host + (path ?? ""))}`, { replace: true }),
+    const edit = (project: ComposeProject) => {
+      let edited = original
+        ? copyRoutes(project, name, original, copied.length, route)
+        : addRoutes(project, name, [{ ...route, path, port }]);
+      for (const target of field("unpublish") ? published : [])
+        edited = unpublishPort(edited, name, target);
+      return edited;
+    };
+    return reviewEdit(stackNameOf(service), edit, () =>
+      navigate(`?check=${encodeURIComponent(route.host + (path ?? ""))}`, { replace: true }),
     );
   };
   return (
@@ -121,8 +146,15 @@ export function AddDomainDialog({ service: fixed }: { service?: Service }) {
           min={1}
           max={65535}
           required
-          defaultValue={routes.find(({ port }) => port)?.port ?? ports[0]?.targetPort ?? ""}
+          value={port}
+          onInput={(event) => setTypedPort(event.currentTarget.value)}
           hint="The port on which the service speaks HTTP. It need not be published."
+        />
+      )}
+      {published.length > 0 && (
+        <Checkbox
+          label={`Stop publishing port ${published.join(", ")}, which bypasses HTTPS and access rules`}
+          name="unpublish"
         />
       )}
       <SelectField

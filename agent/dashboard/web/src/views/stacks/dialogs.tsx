@@ -5,41 +5,39 @@ import { useQuery } from "@/api/hooks";
 import { SecretChoice, type Stack } from "@/generated";
 import { nameOf } from "@/model/objects";
 import { cluster, servicesOfStack } from "@/state/cluster";
-import { FormDialog } from "@/ui/Dialog";
+import { FormDialog, type SubmitHandler } from "@/ui/Dialog";
 import { Checkbox, InputField } from "@/ui/fields";
 import { Loaded } from "@/ui/states";
 import { GitRollbackNotice } from "@/views/deploy/GitRollbackNotice";
-import { PlanView, RemovalNotice, removedServices } from "@/views/deploy/PlanView";
+import { PlanView, RemovalNotice } from "@/views/deploy/PlanView";
 import { showRollout } from "@/views/deploy/Rollout";
 import { SecretChoiceField } from "@/views/deploy/SecretChoiceField";
-import { useAuthLoss } from "@/views/ingress/authLoss";
+import { useShutdownPlan } from "@/views/services/shutdown";
 
 export function RemoveStackDialog({ stack }: { stack: Stack }) {
   const name = nameOf(stack);
   const [typed, setTyped] = useState("");
-  const authLoss = useAuthLoss(servicesOfStack(stack.id).map(nameOf));
-  const remove = async () => {
-    await api.control.removeStack({ stack: name });
+  const consequences = useShutdownPlan({ stacks: [name], remove: true });
+  const remove: SubmitHandler = async (_, consent) => {
+    const { warnings } = await api.control.removeStack({ stack: name }, consent);
     navigate("/stacks");
-    return `Removing ${name}`;
+    return [`Removing ${name}`, ...warnings].join("\n");
   };
   return (
     <FormDialog
       title={`Remove ${name}?`}
       submitLabel="Remove"
       destructive
-      disabled={typed !== name || authLoss.blocks}
+      disabled={typed !== name}
+      consequences={consequences}
       onSubmit={remove}
     >
       <p>
         This deletes the stack's containers, networks, secrets, configs and revisions, including the
         stored compose source. It cannot be undone. To keep them, stop the stack instead.
       </p>
-      {cluster.gitSources.named(name) && (
-        <p>Its Git source is deleted too, with the variables and secret files that it stores.</p>
-      )}
+      {cluster.gitSources.named(name) && <p>Its Git source is deleted too.</p>}
       <RemovalNotice services={servicesOfStack(stack.id).map(nameOf)} />
-      {authLoss.question}
       <InputField
         label={`Type ${name} to confirm`}
         value={typed}
@@ -61,15 +59,17 @@ export function RollbackStackDialog({ stack, revision }: { stack: string; revisi
       ),
     [stack, revision, secrets, String(skipJobs)],
   );
-  const authLoss = useAuthLoss(removedServices(preview.data?.plan));
-  const rollBack = async () => {
-    const { deployed, restoredRevision } = await api.stacks.rollbackStack({
-      stack,
-      revision: preview.data?.restoredRevision,
-      expectedRevision: preview.data?.plan?.revision,
-      secrets,
-      skipJobs,
-    });
+  const rollBack: SubmitHandler = async (_, consent) => {
+    const { deployed, restoredRevision } = await api.stacks.rollbackStack(
+      {
+        stack,
+        revision: preview.data?.restoredRevision,
+        expectedRevision: preview.data?.plan?.revision,
+        secrets,
+        skipJobs,
+      },
+      consent,
+    );
     await showRollout(deployed);
     return `Restoring revision ${restoredRevision} of ${stack}`;
   };
@@ -79,7 +79,8 @@ export function RollbackStackDialog({ stack, revision }: { stack: string; revisi
       submitLabel="Roll back"
       wide
       destructive
-      disabled={!preview.data || authLoss.blocks}
+      disabled={!preview.data}
+      consequences={preview.data?.plan?.consequences}
       onSubmit={rollBack}
     >
       <GitRollbackNotice stack={stack} />
@@ -96,7 +97,6 @@ export function RollbackStackDialog({ stack, revision }: { stack: string; revisi
               checked={skipJobs}
               onChange={(event) => setSkipJobs(event.currentTarget.checked)}
             />
-            {authLoss.question}
             {plan && <PlanView plan={plan} />}
           </>
         )}

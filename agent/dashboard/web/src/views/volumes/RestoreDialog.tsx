@@ -27,13 +27,14 @@ export function RestoreDialog({
 }) {
   const [replace, setReplace] = useState(true);
   const users = volumeUsers(volume).join(", ");
-  const restore: SubmitHandler = async (field) => {
+  const restore: SubmitHandler = async (field, consent) => {
     const name = replace ? volumeReference(volume) : field("name");
     const source = { ...(await sourceOf(volume)), node: field("node") };
     const skipLoad = field("skipLoad") !== "";
-    await api.control.restoreVolume({ source, snapshot: snapshot.id, name, replace, skipLoad });
+    const request = { source, snapshot: snapshot.id, name, replace, skipLoad };
+    const { warnings } = await api.control.restoreVolume(request, consent);
     if (!replace) navigate(paths.volume(name));
-    return `Restoring ${name}`;
+    return [`Restoring ${name}`, ...warnings].join("\n");
   };
   return (
     <FormDialog

@@ -6,7 +6,7 @@ import { type ClusterVolume, NodeState, type Volume, VolumeState } from "@/gener
 import { formatBytes } from "@/model/format";
 import { volumeReference, volumeUsers } from "@/model/objects";
 import { cluster } from "@/state/cluster";
-import { FormDialog } from "@/ui/Dialog";
+import { FormDialog, type SubmitHandler } from "@/ui/Dialog";
 import { InputField } from "@/ui/fields";
 import { Loaded, Notice } from "@/ui/states";
 import { Time } from "@/ui/text";
@@ -126,8 +126,8 @@ export function RemoveRecordDialog({ volume }: { volume: ClusterVolume }) {
 }
 
 export function ResetDialog({ volume }: { volume: ClusterVolume }) {
-  const reset = async () => {
-    await api.control.resetVolume({ volume: volumeReference(volume) });
+  const reset: SubmitHandler = async (_, consent) => {
+    await api.control.resetVolume({ volume: volumeReference(volume) }, consent);
     return `${volume.name} starts empty`;
   };
   return (
