@@ -8,6 +8,18 @@ pub mod protection;
 pub mod recovery_key;
 pub mod snapshot;
 
+/// Number of hex digits of the target's hash in the name of an anonymous volume.
+pub const TARGET_HASH_LEN: usize = 16;
+
+/// Returns the container that an anonymous volume was created for, or `None` for other names.
+#[must_use]
+pub fn anonymous_creator(name: &str) -> Option<&str> {
+    let (container, location) = name.rsplit_once('-')?;
+    let is_hash =
+        location.len() == TARGET_HASH_LEN && location.bytes().all(|byte| byte.is_ascii_hexdigit());
+    (is_hash && container.parse::<crate::TaskId>().is_ok()).then_some(container)
+}
+
 /// Returns "volume NAME" or "path PATH".
 #[must_use]
 pub fn describe(name: &str) -> String {

@@ -23068,6 +23068,8 @@ pub enum ConsequenceKind {
     DeployerImage = 17,
     /// Compose files or variables are deleted, of which the cluster may have the only copy.
     LostSource = 18,
+    /// A removal leaves anonymous volumes on their nodes, where they take up space until a prune.
+    KeptVolume = 19,
 }
 impl ConsequenceKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -23095,6 +23097,7 @@ impl ConsequenceKind {
             Self::BackupRemoval => "CONSEQUENCE_KIND_BACKUP_REMOVAL",
             Self::DeployerImage => "CONSEQUENCE_KIND_DEPLOYER_IMAGE",
             Self::LostSource => "CONSEQUENCE_KIND_LOST_SOURCE",
+            Self::KeptVolume => "CONSEQUENCE_KIND_KEPT_VOLUME",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -23119,6 +23122,7 @@ impl ConsequenceKind {
             "CONSEQUENCE_KIND_BACKUP_REMOVAL" => Some(Self::BackupRemoval),
             "CONSEQUENCE_KIND_DEPLOYER_IMAGE" => Some(Self::DeployerImage),
             "CONSEQUENCE_KIND_LOST_SOURCE" => Some(Self::LostSource),
+            "CONSEQUENCE_KIND_KEPT_VOLUME" => Some(Self::KeptVolume),
             _ => None,
         }
     }
@@ -23448,6 +23452,10 @@ impl ::prost::Name for MountChange {
 pub struct VolumeRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
+    /// Patterns of stack names. If there are any, RemoveVolume finds only a volume with the label of a
+    /// matching stack. The managers set them when a deployer removes an anonymous volume.
+    #[prost(string, repeated, tag = "2")]
+    pub stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for VolumeRequest {
     const NAME: &'static str = "VolumeRequest";
