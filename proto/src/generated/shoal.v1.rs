@@ -134,6 +134,10 @@ pub struct BackupStatus {
     pub manual_repositories: ::prost::alloc::vec::Vec<BackupRepository>,
     #[prost(message, optional, tag = "39")]
     pub check: ::core::option::Option<BackupCheck>,
+    /// The time of the data that has just replaced the volume's data, or the Unix epoch if it is empty or
+    /// of unknown age. Unset once the one-shot services that completed later have been started again.
+    #[prost(message, optional, tag = "46")]
+    pub rewound_to: ::core::option::Option<::prost_types::Timestamp>,
 }
 impl ::prost::Name for BackupStatus {
     const NAME: &'static str = "BackupStatus";
@@ -188,6 +192,9 @@ pub struct BackupJob {
     /// The revisions of the stacks that use the volume, as STACK:NUMBER with spaces between them.
     #[prost(string, tag = "6")]
     pub revisions: ::prost::alloc::string::String,
+    /// When the snapshot to restore was taken. Unset if one-shot services need not be compared with it.
+    #[prost(message, optional, tag = "46")]
+    pub data_time: ::core::option::Option<::prost_types::Timestamp>,
 }
 impl ::prost::Name for BackupJob {
     const NAME: &'static str = "BackupJob";
@@ -5347,6 +5354,9 @@ pub struct VolumeOperationStatus {
     /// The least advanced of the volumes' mirrors, while the operation waits for a standby.
     #[prost(message, optional, tag = "143")]
     pub mirror_status: ::core::option::Option<MirrorStatus>,
+    /// Consequences of the operation. Set only in the response that starts it.
+    #[prost(string, repeated, tag = "144")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for VolumeOperationStatus {
     const NAME: &'static str = "VolumeOperationStatus";
