@@ -34,6 +34,7 @@ mod run_state;
 mod secrets_configs;
 mod server;
 mod services;
+mod shutdown;
 mod stack_clone;
 mod stack_history;
 mod stack_restore;

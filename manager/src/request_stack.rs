@@ -70,9 +70,8 @@ fn finder(method: &Method) -> Option<Finder> {
         | (_, "StartBackupRun" | "ListBackups" | "ListImageUpdates" | "CheckImageUpdates")
         | (_, "RestoreStack" | "GetStackRestore" | "OpenStack" | "SetMaintenance")
         | (_, "ValidateProject" | "PlanProject" | "DeployProject")
-        | (_, "ListServices" | "ListRoutes" | "CloneStack" | "SetStackRunState") => {
-            |_, message| target(message).ok()
-        }
+        | (_, "ListServices" | "ListRoutes" | "CloneStack" | "SetStackRunState")
+        | (_, "PromoteStack" | "PlanShutdown") => |_, message| target(message).ok(),
         (_, "ListTasks" | "Logs" | "Watch") => |store, message| {
             let Selection { stack, service } = Selection::decode(message).ok()?;
             if stack.is_empty() { of_service(store, &service) } else { Some(stack) }

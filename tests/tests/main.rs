@@ -10,6 +10,7 @@ mod access;
 mod backup;
 mod cluster;
 mod compatibility;
+mod consequences;
 mod container;
 mod dashboard;
 mod deploy;

@@ -65,7 +65,12 @@ async fn create(State(mut api): State<Api>, body: Document) -> Result<(StatusCod
 /// Returns a volume. An invalid name is reported as missing, because `docker inspect` tries each
 /// argument as every kind of object.
 async fn find(api: &mut Api, name: &str) -> Result<Volume> {
-    match api.client.volumes.inspect_volume(VolumeRequest { name: name.to_owned() }).await {
+    match api
+        .client
+        .volumes
+        .inspect_volume(VolumeRequest { name: name.to_owned(), ..Default::default() })
+        .await
+    {
         Err(status) if status.code() == Code::InvalidArgument => {
             Err(ApiError::not_found("volume", name))
         }
@@ -92,7 +97,7 @@ async fn remove(
     if !users.is_empty() {
         return Err(ApiError::conflict(format!("remove {name}: volume is in use - [{users}]")));
     }
-    api.client.volumes.remove_volume(VolumeRequest { name }).await?;
+    api.client.volumes.remove_volume(VolumeRequest { name, ..Default::default() }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

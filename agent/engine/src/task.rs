@@ -6,6 +6,7 @@ mod container;
 mod events;
 mod fencing;
 mod host_shutdown;
+mod kept_data;
 pub(crate) mod mount_changes;
 pub(crate) mod names;
 mod orphaned;
@@ -269,6 +270,7 @@ impl Tasks {
         if is_new_epoch {
             orphaned::keep_volumes(&self.node, &removed, &self.assigned).await;
         }
+        kept_data::mark(&self.node, &removed, &self.assigned).await;
         for task in removed {
             self.remove(&task.id);
         }

@@ -79,6 +79,11 @@ impl DeployState {
         Ok(Self { info: info?.into_inner(), stack, services })
     }
 
+    /// Returns the full names of the deployed stack's services.
+    pub fn service_names(&self) -> impl Iterator<Item = &str> {
+        self.services.keys().map(String::as_str)
+    }
+
     /// Returns the source of the deployed stack, without its files, and the ID of that source.
     #[must_use]
     pub fn source(&self) -> Option<(&StackSource, &str)> {
@@ -172,7 +177,7 @@ async fn delete_expired(client: &Client, spec: &StackSpec, state: &DeployState) 
     for record in &state.stack.volumes {
         let is_needed = spec.volumes.iter().any(|volume| volume.name == record.name);
         if !is_needed && state.stack.expired_volumes.contains(&record.name) {
-            let request = VolumeRequest { name: record.name.clone() };
+            let request = VolumeRequest { name: record.name.clone(), ..Default::default() };
             drop(client.for_node(&record.node_id).volumes.remove_volume(request).await);
         }
     }

@@ -10,10 +10,13 @@
 //! descriptions, so they must not contain times or counts.
 
 mod auth;
+mod coverage;
 mod data;
 mod images;
+mod migration;
 mod project;
 mod protection;
+mod removal;
 mod rpc;
 mod table;
 #[cfg(test)]
@@ -25,14 +28,14 @@ use std::sync::Arc;
 
 use shoal_proto::ServiceId;
 use shoal_proto::api::consequence::Consent;
-use shoal_proto::v1::{Consequence, ConsequenceKind as Kind};
+use shoal_proto::v1::{Consequence, ConsequenceKind as Kind, VolumeOperation};
 
 pub use images::{ImageVolumes, images_to_inspect};
 pub use rpc::Call;
 pub use table::{Decision, Origin, decision};
 
 use crate::stack::history::applied;
-use crate::store::{Change, Changes, Conflict, Key, Service, Stack, Store};
+use crate::store::{Change, Changes, Conflict, Key, Service, Stack, Store, Volume};
 
 /// Maximum number of consequences that the text of a refusal lists.
 const MAX_LISTED: usize = 20;
@@ -123,16 +126,22 @@ pub fn review(store: &Store, changes: &Changes, request: Request<'_>) -> Result<
     let mut review =
         Review { before: store, after: &after, request, written: &written, found: BTreeSet::new() };
     auth::detect(&mut review);
+    coverage::detect(&mut review);
     data::detect(&mut review);
     images::detect(&mut review);
+    migration::detect(&mut review);
     project::detect(&mut review);
     protection::detect(&mut review);
+    removal::detect(&mut review);
     Ok(review.judge())
 }
 
 /// Returns whether a detector examines the objects of this kind.
 fn is_reviewed(key: &Key) -> bool {
-    matches!(key, Key::Service(_) | Key::Stack(_) | Key::Volume(_))
+    matches!(
+        key,
+        Key::GitSource(_) | Key::Restore(_) | Key::Service(_) | Key::Stack(_) | Key::Volume(_)
+    )
 }
 
 /// Returns the service, unless it or its stack is being removed.
@@ -195,6 +204,12 @@ impl<'a> Review<'a> {
         let Self { before, after, .. } = *self;
         let ids = self.written_services().filter(|id| before.service(*id).is_none());
         ids.filter_map(|id| after.service(id)).map(Arc::as_ref).collect()
+    }
+
+    /// Returns the operation that the change set starts on `volume`, which is its new record.
+    fn started_operation<'v>(&self, volume: &'v Volume) -> Option<&'v VolumeOperation> {
+        let earlier = self.before.volume(volume.id).and_then(|old| old.operation.as_ref());
+        volume.running_operation().filter(|new| earlier.is_none_or(|old| old.id != new.id))
     }
 
     fn written_services(&self) -> impl Iterator<Item = ServiceId> {

@@ -1,7 +1,7 @@
-//! The handler that clones a stack.
+//! The handlers that clone a stack and promote a clone.
 
 use shoal_core::operation::stack_clone::{self, CloneError};
-use shoal_proto::v1::{CloneStackRequest, CloneStackResponse};
+use shoal_proto::v1::{CloneStackRequest, CloneStackResponse, PromoteStackResponse};
 use tonic::Status;
 
 use super::error::{deploy_status, not_found};
@@ -42,6 +42,17 @@ impl Api {
             }),
         })
     }
+
+    pub(super) async fn handle_promote_stack(
+        &self,
+        name: &str,
+    ) -> Result<PromoteStackResponse, Status> {
+        let promoted = self.change(|store, context, changes| {
+            stack_clone::promote(store, name, self.author(), context, changes).map_err(to_status)
+        });
+        let (notes, _) = promoted.await?;
+        Ok(PromoteStackResponse { notes })
+    }
 }
 
 fn to_status(error: CloneError) -> Status {
@@ -49,9 +60,12 @@ fn to_status(error: CloneError) -> Status {
     match error {
         CloneError::Name(_) | CloneError::Prefix(..) => Status::invalid_argument(message),
         CloneError::Exists(_) | CloneError::VolumeExists(_) => Status::already_exists(message),
-        CloneError::Empty(_) | CloneError::NoSnapshot(_) | CloneError::SameVolume(_) => {
-            Status::failed_precondition(message)
-        }
+        CloneError::Empty(_)
+        | CloneError::NoSnapshot(_)
+        | CloneError::SameVolume(_)
+        | CloneError::NotClone(_)
+        | CloneError::Copying(_)
+        | CloneError::Unfilled(_) => Status::failed_precondition(message),
         CloneError::Lookup(error) => not_found(error),
         CloneError::Deploy(error) => deploy_status(error),
         CloneError::Operation(error) => operation_status(error),

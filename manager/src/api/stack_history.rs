@@ -17,7 +17,8 @@ use shoal_proto::v1::{
     GetStackRestoreRequest, GetStackRestoreResponse, GetStackRevisionRequest,
     GetStackRevisionResponse, ListImageUpdatesRequest, ListImageUpdatesResponse,
     ListStackRevisionsRequest, ListStackRevisionsResponse, NodeState, OpenStackRequest,
-    OpenStackResponse, PlanStackRequest, PlanStackResponse, ReleaseReservationsRequest,
+    OpenStackResponse, PlanShutdownRequest, PlanShutdownResponse, PlanStackRequest,
+    PlanStackResponse, PromoteStackRequest, PromoteStackResponse, ReleaseReservationsRequest,
     ReleaseReservationsResponse, RestoreStackRequest, RestoreStackResponse, RollbackStackRequest,
     RollbackStackResponse, StackNode, StackRevisionSummary, StackSource,
 };
@@ -92,6 +93,13 @@ impl Stacks for Api {
         self.plan_stack_change(StackChange::Deploy(deploy), reveal).await.map(Response::new)
     }
 
+    async fn plan_shutdown(
+        &self,
+        request: Request<PlanShutdownRequest>,
+    ) -> Reply<PlanShutdownResponse> {
+        self.handle_plan_shutdown(request.get_ref()).await.map(Response::new)
+    }
+
     async fn rollback_stack(
         &self,
         request: Request<RollbackStackRequest>,
@@ -129,6 +137,13 @@ impl Stacks for Api {
 
     async fn clone_stack(&self, request: Request<CloneStackRequest>) -> Reply<CloneStackResponse> {
         self.handle_clone_stack(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn promote_stack(
+        &self,
+        request: Request<PromoteStackRequest>,
+    ) -> Reply<PromoteStackResponse> {
+        self.handle_promote_stack(&request.get_ref().stack).await.map(Response::new)
     }
 
     async fn list_image_updates(

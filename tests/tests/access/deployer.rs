@@ -132,6 +132,8 @@ fn cannot_leave_its_stack(ci: &TokenUser<'_>, project: &str) {
         ("service scale shop_bank_db=0", foreign),
         ("stack rm shop_bank", foreign),
         ("stack stop shop_bank", foreign),
+        ("stack stop shop shop_bank", foreign),
+        ("stack promote shop", "admin"),
         ("exec --privileged shop_web true", "grant host"),
         ("tag shop-web busybox", "grant image=busybox"),
         ("service update --network-add shop_bank_default shop_web", "grant network="),

@@ -128,12 +128,14 @@ fn volumes_outlast_a_restore(updates_before: usize) {
     let read = || worker.ctl(&["exec", "known", "cat", "/data/file"]).stdout;
     until("the task has its slot's volume", read, |text| text == "known\n");
     restored.must(&["service", "rm", "known"]);
-    let volumes = || worker.must(&["volume", "ls", "-q"]);
-    until("the volume is removed with its service", volumes, |all| all.lines().count() == 1);
-    let mount = format!("{}:/data", volumes().trim());
-    assert_eq!(
-        worker.must(&["run", "--rm", "-v", &mount, "busybox", "cat", "/data/file"]),
-        "later\n"
-    );
+    let unused = || worker.must(&["volume", "ls", "-q", "-f", "dangling=true"]);
+    let kept = until("both volumes are unused", unused, |all| all.lines().count() == 2);
+    let read_volume = |name: &str| {
+        let mount = format!("{name}:/data");
+        worker.must(&["run", "--rm", "-v", &mount, "busybox", "cat", "/data/file"])
+    };
+    let mut contents: Vec<String> = kept.lines().map(read_volume).collect();
+    contents.sort();
+    assert_eq!(contents, ["known\n", "later\n"]);
     cluster.managers.push(restored);
 }

@@ -37,7 +37,11 @@ async fn sync(client: &mut Client, source: &Path, request: v1::SyncVolumeRequest
     let requests = stream::poll_fn(move |context| queued.poll_recv(context));
     let mut responses = client.volumes.sync_volume(requests).await.unwrap().into_inner();
     let name = responses.message().await.unwrap().unwrap().name;
-    client.volumes.inspect_volume(v1::VolumeRequest { name }).await.unwrap_err();
+    client
+        .volumes
+        .inspect_volume(v1::VolumeRequest { name, ..Default::default() })
+        .await
+        .unwrap_err();
 
     let modified = file.metadata().unwrap().modified().unwrap();
     fs::write(&file, "new").unwrap();
@@ -79,7 +83,11 @@ async fn a_stack_starts_closed_on_copied_volumes_and_opens_without_a_restart() {
     let node_id = api_client::list(&agent, v1::ListNodesRequest::default()).remove(0).id;
     agent.must(&["stack", "rm", "app"]);
     let name = || "app_data".to_owned();
-    client.volumes.remove_volume(v1::VolumeRequest { name: name() }).await.unwrap();
+    client
+        .volumes
+        .remove_volume(v1::VolumeRequest { name: name(), ..Default::default() })
+        .await
+        .unwrap();
 
     let named = v1::SyncVolumeRequest { name: name(), ..Default::default() };
     sync(&mut client, &agent.dir().join("named"), named).await;

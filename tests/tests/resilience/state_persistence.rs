@@ -528,13 +528,15 @@ fn start_first_shares_volumes_and_rollback_restores_layer() {
     agent.must(&["service", "rollback", "-q", "db"]);
     wait_for_log_line(&agent, "db", "start kept new", 1);
 
-    // The volume outlives the task it was created for and is removed with the last task.
+    // The volume outlives the task it was created for, and stays for a prune after the last task.
     let volumes = agent.must(&["volume", "ls", "-q"]);
     (0..7).for_each(|_| update(&["--force", "--update-monitor", "0s"]));
     agent.must(&["volume", "prune", "-f"]);
     assert_eq!((volumes.lines().count(), agent.must(&["volume", "ls", "-q"])), (1, volumes));
     assert_eq!(agent.must(&["exec", "db.1", "ls", "/data"]), "kept\nnew\n");
     agent.must(&["service", "rm", "db"]);
+    let prune = || agent.must(&["volume", "prune", "-f"]);
+    until("the kept volume is pruned", prune, |pruned| pruned.contains("Deleted Volumes"));
     let left = || fs::read_dir(agent.dir().join("data/volumes")).unwrap().count();
     until("the service's storage is removed", left, |count| *count == 0);
 }

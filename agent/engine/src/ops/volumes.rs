@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use shoal_proto::api::time::timestamp;
 use shoal_proto::spec::volume::without_secrets;
+use shoal_proto::text::wildcard;
 use shoal_proto::v1;
 use shoal_proto::v1::{ContainerSpec, MountType, Task};
 use tokio::sync::Semaphore;
@@ -170,9 +171,17 @@ impl VolumeOps {
         request: v1::VolumeRequest,
     ) -> Result<v1::RemoveVolumeResponse, OpError> {
         let name = request.name.clone();
+        let stacks = request.stacks;
         let device = self.standalone.node().volumes.device(&name);
         self.blocking(move |standalone| {
-            let list_users = || Ok(users_of(&name, &users(standalone)?));
+            let list_users = || {
+                let found = users_of(&name, &users(standalone)?);
+                // An anonymous volume gets its label only when its last task is unassigned.
+                if found.is_empty() && !is_in_stacks(standalone.node(), &name, &stacks) {
+                    return Err(VolumeError::Missing(name.clone()));
+                }
+                Ok(found)
+            };
             standalone.node().volumes.remove(&name, list_users)?;
             record_event(standalone, "destroy", &name);
             standalone.node().volumes.sync(&name)
@@ -184,6 +193,13 @@ impl VolumeOps {
         }
         Ok(v1::RemoveVolumeResponse {})
     }
+}
+
+/// Returns whether the volume's stack matches one of `patterns`, or there are none.
+fn is_in_stacks(node: &Node, volume: &str, patterns: &[String]) -> bool {
+    let is_match =
+        |stack: String| patterns.iter().any(|pattern| wildcard::matches(pattern, &stack));
+    patterns.is_empty() || node.volumes.stack_of(volume).is_some_and(is_match)
 }
 
 fn record_event(standalone: &StandaloneContainers, action: &str, name: &str) {

@@ -1,6 +1,7 @@
 //! Anonymous volumes. Each is named after the container that it was created for and its mount
 //! target. Later tasks in the slot inherit it under that name, even while the first is still
-//! running. It is removed with its last user, unless that container mounted it by name.
+//! running. It is removed with its last user, unless that container mounted it by name, or the
+//! volume is marked to be kept.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,9 +10,11 @@ use std::os::unix::fs::symlink;
 
 use shoal_files::fsync::{sync, sync_entry};
 use shoal_image::Digest;
+use shoal_proto::spec::label::STACK_LABEL;
 use shoal_proto::v1::Mount;
+use shoal_proto::volume::{TARGET_HASH_LEN, anonymous_creator};
 
-use super::{VolumeError, Volumes};
+use super::{LABELS, VolumeError, Volumes};
 
 /// File that records the mount target for which the volume was created.
 pub(super) const TARGET: &str = "target.json";
@@ -25,11 +28,11 @@ const GUEST: &str = "guest";
 const UNMOUNTED: &str = "aside";
 /// File that prevents the volume from being removed with any container.
 pub(super) const KEPT: &str = "kept";
+/// File that has the effect of [`KEPT`] while the volume has content.
+const KEPT_UNLESS_EMPTY: &str = "kept-unless-empty";
 /// Prefix of a symlink from the name that a successor's volume would have to the volume that it
 /// inherited.
 const INHERITED: &str = ".inherited-";
-/// Number of hex digits of the target hash in a volume name.
-const TARGET_HASH_LEN: usize = 16;
 
 impl Volumes {
     /// Returns the deterministic name of a container's anonymous volume at `target`.
@@ -40,10 +43,7 @@ impl Volumes {
 
     /// Returns the container that an anonymous volume was created for, or `None` for other names.
     pub(crate) fn owner(name: &str) -> Option<&str> {
-        let (container, location) = name.rsplit_once('-')?;
-        let is_hash = location.len() == TARGET_HASH_LEN
-            && location.bytes().all(|byte| byte.is_ascii_hexdigit());
-        (is_hash && container.parse::<shoal_proto::TaskId>().is_ok()).then_some(container)
+        anonymous_creator(name)
     }
 
     /// Returns the name of a container's anonymous volume at `target`, which may be inherited.
@@ -181,6 +181,46 @@ impl Volumes {
         })
     }
 
+    /// Lets a task's anonymous volumes outlive it unless they are empty, and labels them with its
+    /// `stack`. Skips the volumes that one of the tasks `heirs` has inherited.
+    pub(crate) fn keep_data(
+        &self,
+        task: &str,
+        heirs: &[String],
+        stack: Option<&str>,
+    ) -> io::Result<()> {
+        let _changing = self.changing();
+        let mut names = self.owned_by(task)?;
+        names.retain(|name| heirs.iter().all(|heir| self.read_marker(name, heir).is_none()));
+
+        // The marks come first, because they need no space on a full disk.
+        for name in &names {
+            let mark = self.dir(name).join(KEPT_UNLESS_EMPTY);
+            fs::write(&mark, "")?;
+            sync_entry(&mark)?;
+        }
+
+        let Some(stack) = stack else { return Ok(()) };
+        for name in &names {
+            let mut labels = self.labels(name);
+            labels.insert(STACK_LABEL.to_owned(), stack.to_owned());
+            self.write(name, LABELS, &labels).map_err(io::Error::other)?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the volume outlives its last user. Unreadable data counts as content.
+    fn is_kept(&self, name: &str) -> bool {
+        let is_marked = |mark: &str| self.dir(name).join(mark).exists();
+        let is_empty = || fs::read_dir(self.path(name)).is_ok_and(|mut data| data.next().is_none());
+        is_marked(KEPT) || (is_marked(KEPT_UNLESS_EMPTY) && !is_empty())
+    }
+
+    /// Returns the stack that a volume's labels name.
+    pub(crate) fn stack_of(&self, name: &str) -> Option<String> {
+        self.labels(name).remove(STACK_LABEL)
+    }
+
     /// Records that a container uses an anonymous volume, possibly another container's. Does
     /// nothing for named volumes.
     pub(crate) fn add_user(&self, name: &str, container: &str, mount: &Mount) -> io::Result<()> {
@@ -252,7 +292,7 @@ impl Volumes {
             let was_marker_removed = fs::remove_file(&marker).is_ok();
             let was_creator = Self::owner(name) == Some(container);
             let was_owner = (was_marker_removed && had_owner_marker) || was_creator;
-            if !was_owner || !with_volumes || self.dir(name).join(KEPT).exists() {
+            if !was_owner || !with_volumes || self.is_kept(name) {
                 continue;
             }
             match self.remove(name, || Ok(self.users(name))) {
@@ -298,6 +338,34 @@ mod tests {
             2,
             "the predecessor may still be running"
         );
+    }
+
+    #[test]
+    fn only_data_without_an_heir_outlives_its_tasks() {
+        for (has_content, has_heir, is_kept) in
+            [(true, false, true), (false, false, false), (true, true, false)]
+        {
+            let dir = tempfile::tempdir().unwrap();
+            let volumes = Volumes::open(dir.path().join("volumes")).unwrap();
+            let [first, next] = [7, 8].map(|bits| shoal_proto::TaskId::from_bits(bits).to_string());
+            let name = Volumes::anonymous(&first, "/data");
+            volumes.acquire(&name, &Mount::default(), &first).unwrap();
+            volumes.release(&first);
+            if has_heir {
+                volumes.hand_over(&first, &next).unwrap();
+            }
+
+            volumes.keep_data(&first, std::slice::from_ref(&next), Some("shop")).unwrap();
+            // A task can still write while it stops.
+            if has_content {
+                fs::write(volumes.path(&name).join("rows"), "1").unwrap();
+            }
+            volumes.remove_user(&first, true).unwrap();
+            volumes.remove_user(&next, true).unwrap();
+
+            assert_eq!(volumes.dir(&name).exists(), is_kept, "{has_content} {has_heir}");
+            assert_eq!(volumes.stack_of(&name).as_deref(), is_kept.then_some("shop"));
+        }
     }
 
     #[test]

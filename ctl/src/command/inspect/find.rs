@@ -47,7 +47,10 @@ pub(super) async fn by_name(
     for kind in Kind::value_variants() {
         // Leave a volume that is not on this node to the second loop.
         if *kind == Kind::Volume {
-            let found = local.volumes.inspect_volume(VolumeRequest { name: name.to_owned() }).await;
+            let found = local
+                .volumes
+                .inspect_volume(VolumeRequest { name: name.to_owned(), ..Default::default() })
+                .await;
             if found.is_err_and(|status| status.code() == Code::NotFound || name.contains('@')) {
                 continue;
             }

@@ -1,12 +1,13 @@
 //! Finds and removes a stack's volumes for `ctl stack rm -v`.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use shoal_docker::filter::wildcard;
 use shoal_proto::v1::{
     ClusterVolume, ClusterVolumeRequest, GetInfoRequest, ListNodesRequest, ListStacksRequest,
-    ListVolumesRequest, NodeState, StackSpec, Volume, VolumeCopy, VolumeRequest,
+    ListTasksRequest, ListVolumesRequest, NodeState, StackSpec, Volume, VolumeCopy, VolumeRequest,
 };
 use shoal_proto::volume::copy_id;
 use tokio::time::{Instant, sleep};
@@ -16,7 +17,7 @@ use crate::client::Client;
 use crate::command::volume::records;
 use crate::stream_resume::RETRY_INTERVAL;
 use crate::ui::batch_errors::Batch;
-use crate::ui::{confirm, output};
+use crate::ui::output;
 
 /// How long to retry while the node still considers a volume in use by the removed tasks.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -37,6 +38,14 @@ pub(super) struct StackVolumes {
     external: Vec<String>,
     /// The volumes that were filled when the stack was cloned.
     copied: Vec<String>,
+    /// Names of the anonymous volumes of the stack's tasks, by node ID.
+    anonymous: BTreeMap<String, BTreeSet<String>>,
+}
+
+/// The data that the removal of a stack's volumes deletes, as lines for a prompt.
+pub(super) struct DeletedData {
+    pub(super) named: Vec<String>,
+    pub(super) anonymous: Vec<String>,
 }
 
 /// A stack's volumes on one node.
@@ -46,16 +55,33 @@ struct NodeVolumes {
     /// `None` if the node is unreachable. `volumes` then has only the names that it last reported.
     client: Option<Client>,
     volumes: Vec<Volume>,
+    /// Names of the anonymous volumes, some of which the node may have deleted already.
+    anonymous: BTreeSet<String>,
 }
 
 impl StackVolumes {
-    /// Collects the volumes of `stack`. Call it before removing the stack.
-    pub(super) async fn load(client: &mut Client, stack: &str) -> Result<Self, Status> {
+    /// Collects the volumes of `stack`. Call it before removing the stack. The stacks in
+    /// `removed_before` will be gone by then, so they do not keep a volume that they share.
+    pub(super) async fn load(
+        client: &mut Client,
+        stack: &str,
+        removed_before: &[String],
+    ) -> Result<Self, Status> {
         let stacks = client.list(ListStacksRequest::default()).await?;
-        let stacks = stacks.into_iter().filter_map(|summary| summary.stack);
-        let (matching, others): (Vec<_>, Vec<_>) =
-            stacks.filter_map(|stack| stack.spec).partition(|spec| spec.name == stack);
-        Ok(matching.first().map(|spec| Self::created_by(spec, &others)).unwrap_or_default())
+        let specs = stacks.into_iter().filter_map(|summary| summary.stack?.spec);
+        let (matching, others): (Vec<_>, Vec<_>) = specs
+            .filter(|spec| !removed_before.contains(&spec.name))
+            .partition(|spec| spec.name == stack);
+        let Some(spec) = matching.first() else { return Ok(Self::default()) };
+
+        let mut volumes = Self::created_by(spec, &others);
+        let request =
+            ListTasksRequest { stack: stack.to_owned(), omit_specs: true, ..Default::default() };
+        for task in client.list(request).await? {
+            let names = task.status.unwrap_or_default().anonymous_volumes;
+            volumes.anonymous.entry(task.node_id).or_default().extend(names);
+        }
+        Ok(volumes)
     }
 
     /// Selects the stack's non-external volumes that no other stack declares. The label alone is
@@ -79,6 +105,7 @@ impl StackVolumes {
             names: names(false),
             external,
             copied: spec.clone_origin.iter().flat_map(|origin| origin.volumes.clone()).collect(),
+            anonymous: BTreeMap::new(),
         }
     }
 
@@ -123,11 +150,13 @@ impl StackVolumes {
             let mut volumes: Vec<_> =
                 reported.map(|name| Volume { name, ..Volume::default() }).collect();
 
+            let anonymous = self.anonymous.get(&node.id).cloned().unwrap_or_default();
+
             let is_ready = node.status.is_some_and(|status| status.state() == NodeState::Ready);
             let is_local = node.id == local_node_id;
             let mut client = match is_local {
                 true => Some(client.clone()),
-                false if volumes.is_empty() => continue,
+                false if volumes.is_empty() && anonymous.is_empty() => continue,
                 false if is_ready => Some(client.for_node(&node.id)),
                 false => None,
             };
@@ -149,27 +178,27 @@ impl StackVolumes {
             }
 
             let name = node.spec.unwrap_or_default().name;
-            found.push(NodeVolumes { name, is_local, client, volumes });
+            found.push(NodeVolumes { name, is_local, client, volumes, anonymous });
         }
         Ok((found, on_removed_nodes))
     }
 
-    /// Lists the volumes and, if there are any, requires consent to delete them.
-    pub(super) async fn confirm(&self, client: &mut Client, force: bool) -> anyhow::Result<()> {
+    /// Describes what [`Self::remove`] would delete.
+    pub(super) async fn describe(&self, client: &mut Client) -> anyhow::Result<DeletedData> {
         let (nodes, on_removed_nodes) = self.find(client).await?;
-        let mut lines: Vec<String> = on_removed_nodes.iter().map(records::describe).collect();
+        let mut named: Vec<String> = on_removed_nodes.iter().map(records::describe).collect();
+        let mut anonymous = Vec::new();
         for node in &nodes {
-            lines.extend(node.volumes.iter().map(|volume| {
+            named.extend(node.volumes.iter().map(|volume| {
                 let kind = if volume.stale { "stale copy of" } else { "volume" };
                 let users = records::used_by(&volume.services);
                 format!("{kind} {} on {}{users}", volume.name, node.name)
             }));
+            if !node.anonymous.is_empty() {
+                anonymous.push(format!("anonymous volumes of {} on {}", self.stack, node.name));
+            }
         }
-        if lines.is_empty() {
-            return Ok(());
-        }
-        confirm::list("Data to delete", lines);
-        confirm::accept(&format!("delete the volumes of stack {}", self.stack), force)
+        Ok(DeletedData { named, anonymous })
     }
 
     /// Removes the volumes from all nodes once they are unused. Volumes on unreachable nodes are
@@ -177,29 +206,31 @@ impl StackVolumes {
     pub(super) async fn remove(&self, client: &mut Client) -> anyhow::Result<ExitCode> {
         let (nodes, on_removed_nodes) = self.find(client).await?;
         let mut outcome = Batch::new();
-        for NodeVolumes { name: node, is_local, client, volumes } in nodes {
-            let Some(mut client) = client else {
-                let names: Vec<String> = volumes.into_iter().map(|volume| volume.name).collect();
-                // Suggest the names only if the stack declares each literally; otherwise select by
-                // label.
-                let names = match names.iter().all(|name| self.names.contains(name)) {
-                    true => names.join(" "),
-                    false => format!("$(ctl volume ls -q -f label={STACK_LABEL}={})", self.stack),
-                };
+        for node in nodes {
+            let Some(mut client) = node.client.clone() else {
                 output::note(format!(
-                    "error: cannot remove volumes from unreachable node {node}; run this there \
-                     later: ctl volume rm {names}"
+                    "error: cannot remove volumes from unreachable node {}; run this there \
+                     later: ctl volume rm {}",
+                    node.name,
+                    self.removal_arguments(&node)
                 ));
                 outcome.code = ExitCode::FAILURE;
                 continue;
             };
 
-            let from = if is_local { String::new() } else { format!(" from {node}") };
-            for volume in volumes {
-                let removed = remove(&mut client, &volume.name).await.map_err(|status| {
-                    Status::new(status.code(), format!("node {node}: {}", status.message()))
-                });
-                outcome.add(removed, |()| format!("Removing volume {}{from}", volume.name))?;
+            let from = if node.is_local { String::new() } else { format!(" from {}", node.name) };
+            for name in node.volumes.iter().map(|volume| &volume.name).chain(&node.anonymous) {
+                let removed = match remove(&mut client, name).await {
+                    // The node deletes empty anonymous volumes with their tasks.
+                    Err(status) if status.code() == Code::NotFound => continue,
+                    removed => removed.map_err(|status| {
+                        Status::new(
+                            status.code(),
+                            format!("node {}: {}", node.name, status.message()),
+                        )
+                    }),
+                };
+                outcome.add(removed, |()| format!("Removing volume {name}{from}"))?;
             }
         }
 
@@ -212,6 +243,18 @@ impl StackVolumes {
             }
         }
         Ok(outcome.code)
+    }
+
+    /// Returns the arguments with which `ctl volume rm` deletes the volumes of an unreachable node.
+    fn removal_arguments(&self, node: &NodeVolumes) -> String {
+        let mut arguments: Vec<String> =
+            node.volumes.iter().map(|volume| volume.name.clone()).collect();
+        // Suggest the names only if the stack declares each literally; otherwise select by label.
+        if !arguments.iter().all(|name| self.names.contains(name)) {
+            arguments = vec![format!("$(ctl volume ls -q -f label={STACK_LABEL}={})", self.stack)];
+        }
+        arguments.extend(node.anonymous.iter().cloned());
+        arguments.join(" ")
     }
 }
 
@@ -235,7 +278,7 @@ fn source_name(name: &str) -> &str {
 pub(crate) async fn remove(client: &mut Client, name: &str) -> Result<(), Status> {
     let until = Instant::now() + RELEASE_TIMEOUT;
     loop {
-        let request = VolumeRequest { name: name.to_owned() };
+        let request = VolumeRequest { name: name.to_owned(), ..Default::default() };
         match client.volumes.remove_volume(request).await {
             Err(status) if status.code() == Code::FailedPrecondition && Instant::now() < until => {
                 sleep(RETRY_INTERVAL).await;

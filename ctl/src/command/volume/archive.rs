@@ -15,9 +15,11 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::operation::{follow, records, wait_for_users};
+use crate::cli::accept::AcceptFlag;
 use crate::client::Client;
 use crate::command::image::archive_input::Archive;
 use crate::host::atomic_file::write_archive;
+use crate::ui::consent::with_consent;
 use crate::ui::output;
 
 const CHUNK_BYTES: usize = 128 << 10;
@@ -51,6 +53,8 @@ pub(crate) struct Import {
     /// Replace an existing volume and restart its services; the old data is kept as a stale copy
     #[arg(short, long)]
     force: bool,
+    #[command(flatten)]
+    accept: AcceptFlag,
 }
 
 pub(super) async fn export(client: &mut Client, args: Export) -> anyhow::Result<ExitCode> {
@@ -60,8 +64,11 @@ pub(super) async fn export(client: &mut Client, args: Export) -> anyhow::Result<
 
     let (mut node, request) = locate(client, &args.name, args.node).await?;
     let name = &request.name;
-    let volume =
-        node.volumes.inspect_volume(VolumeRequest { name: name.clone() }).await?.into_inner();
+    let volume = node
+        .volumes
+        .inspect_volume(VolumeRequest { name: name.clone(), ..Default::default() })
+        .await?
+        .into_inner();
     if volume.stale {
         output::note(format!("warning: this copy of {name} is stale"));
     } else if !volume.used_by.is_empty() {
@@ -92,8 +99,10 @@ pub(super) async fn locate(
         Ok(found) => found,
         // A worker, or a manager without a quorum, can still export its own copy.
         Err(status) => {
-            let local =
-                client.volumes.inspect_volume(VolumeRequest { name: name.to_owned() }).await;
+            let local = client
+                .volumes
+                .inspect_volume(VolumeRequest { name: name.to_owned(), ..Default::default() })
+                .await;
             local.ok().filter(|local| !local.get_ref().stale).ok_or(status)?;
             Vec::new()
         }
@@ -129,7 +138,13 @@ pub(super) async fn import(client: &mut Client, args: Import) -> anyhow::Result<
         default_node: info.node_id,
         replace: args.force,
     };
-    let started = client.control.start_volume_import(request).await?.into_inner();
+    let mut consent = args.accept.consent();
+    let started = with_consent(client, &mut consent, async |client| {
+        client.control.start_volume_import(request.clone()).await
+    })
+    .await?
+    .into_inner();
+
     let operation = started.operation.clone().unwrap_or_default();
     let mut target = client.for_node(&operation.target_node_id);
 

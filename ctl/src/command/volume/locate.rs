@@ -20,7 +20,7 @@ pub(super) fn split(client: &Client, text: &str) -> (Client, VolumeRequest) {
         Some((name, node)) if !node.is_empty() => (client.for_node(node), name),
         _ => (client.clone(), text),
     };
-    (client, VolumeRequest { name: name.to_owned() })
+    (client, VolumeRequest { name: name.to_owned(), ..Default::default() })
 }
 
 /// Returns the named volumes that the nodes last reported. A worker cannot read the reports.

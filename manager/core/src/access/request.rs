@@ -98,6 +98,10 @@ impl Policy<'_> {
                 let deploy = PlanTarget::decode(message)?.deploy.unwrap_or_default();
                 deploy.inner.unwrap_or_default().name
             }
+            "PlanShutdown" => {
+                self.check_shutdown(&Message::decode(message)?)?;
+                return Ok(true);
+            }
             // These handlers reach the cluster only through further calls as the same user.
             "ValidateProject" | "PlanProject" | "DeployProject" => return Ok(true),
             _ => return Ok(false),
@@ -105,6 +109,19 @@ impl Policy<'_> {
 
         self.require_stack(&name)?;
         Ok(true)
+    }
+
+    /// Checks that the user manages every stack and service that is about to stop.
+    fn check_shutdown(&self, request: &v1::PlanShutdownRequest) -> Result<(), Denied> {
+        for name in &request.stacks {
+            self.require_stack(name)?;
+        }
+        for name in &request.services {
+            if let Ok(service) = lookup::service(self.store, name) {
+                self.require_service(service)?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns the stack whose backups a call concerns. Only admins may access those of the cluster.
@@ -288,18 +305,22 @@ impl Policy<'_> {
     }
 
     /// Checks a call that concerns volumes or their backups. Returns `false` for other methods.
-    fn authorize_volume_call(&self, method: &str, message: &[u8]) -> Result<bool, RequestError> {
+    fn authorize_volume_call(
+        &self,
+        method: &str,
+        encoded: &mut Vec<u8>,
+    ) -> Result<bool, RequestError> {
+        let message = encoded.as_slice();
         match method {
             // `authorize_changes` checks what these calls write.
             "StartVolumeImport"
             | "CancelVolumeOperation"
             | "ResetVolume"
             | "RemoveClusterVolume" => {}
-            "CompareVolumeFiles"
-            | "ExportVolume"
-            | "ListVolumeDirectory"
-            | "ReadVolumeFile"
-            | "RemoveVolume" => self.check_volume(&target(message)?)?,
+            "CompareVolumeFiles" | "ExportVolume" | "ListVolumeDirectory" | "ReadVolumeFile" => {
+                self.check_volume(&target(message)?)?
+            }
+            "RemoveVolume" => *encoded = self.confine_removal(target(message)?)?.encode_to_vec(),
             "BackUpVolume" => {
                 let request = v1::BackUpVolumeRequest::decode(message)?;
                 self.check_repository(request.repository.as_ref())?;

@@ -5,6 +5,7 @@ mod forward_auth;
 mod git_source;
 mod ownership;
 mod quota;
+mod removal;
 
 use prost::Message as _;
 use shoal_proto::api::descriptor::DESCRIPTORS;

@@ -4,13 +4,15 @@
 //! are both named `a_b_c`. The stack that declares a volume owns it. After that stack is removed,
 //! the label that the nodes keep with the data decides.
 
+use shoal_proto::Feature;
 use shoal_proto::spec::volume::{self, Kind};
 use shoal_proto::v1::{
     BackupRepository, BackupSource, Mount, MountType, PayloadKind, StackSpec, StackVolume,
-    VolumeOperationKind, VolumeOptions,
+    VolumeOperationKind, VolumeOptions, VolumeRequest,
 };
+use shoal_proto::volume::anonymous_creator;
 
-use super::{Denied, GrantKind, Policy};
+use super::{Denied, GrantKind, Policy, grant};
 use crate::rules::lookup;
 use crate::rules::name::has_stack_prefix;
 use crate::store::{Object, Service, Volume};
@@ -238,6 +240,31 @@ impl Policy<'_> {
             None | Some(Ok(Kind::Dir | Kind::Memory)) => Ok(()),
             _ => self.require_host("a volume with driver options"),
         }
+    }
+
+    /// Checks the removal of a volume, and returns the request for the node. Only the node knows the
+    /// stack of an anonymous volume, so that request is limited to the user's stacks.
+    pub(super) fn confine_removal(&self, name: String) -> Result<VolumeRequest, Denied> {
+        let Err(denied) = self.check_volume(&name) else {
+            return Ok(VolumeRequest { name, stacks: Vec::new() });
+        };
+
+        let is_guarded = |pattern: &str| {
+            let mut stacks = self.store.git_sources().map(|source| &source.status.stack);
+            stacks.any(|stack| {
+                grant::matches(pattern, stack) && self.require_source_access(stack).is_err()
+            })
+        };
+        let mut stacks = self.access.stacks.clone();
+        stacks.retain(|pattern| !is_guarded(pattern));
+
+        // An older node would ignore the limit.
+        let mut protocols = self.store.nodes().map(|node| node.description.protocol);
+        let is_enforced = protocols.all(|protocol| Feature::KeptAnonymousVolumes.is_in(protocol));
+        if anonymous_creator(&name).is_none() || stacks.is_empty() || !is_enforced {
+            return Err(denied);
+        }
+        Ok(VolumeRequest { name, stacks })
     }
 
     /// Checks that the user may read and write the named volume. For a template, checks every

@@ -96,6 +96,7 @@ pub fn decision(kind: Kind, origin: Origin) -> Decision {
         // Only a sync keeps the digest of an unchanged name while it has more access.
         Kind::DeployerImage =>      [No,    Ask,  No,   No,   No,   No,     No,   No],
         Kind::LostSource =>         [No,    No,   Ask,  No,   No,   No,     No,   No],
+        Kind::KeptVolume =>         [Warn,  Warn, Warn, Warn, No,   Warn,   No,   No],
         Kind::Unspecified =>        [No; Origin::ALL.len()],
     };
 

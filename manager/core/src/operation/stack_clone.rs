@@ -4,6 +4,7 @@
 //! from its original are part of every deploy; see [`crate::deploy::isolate_clone`].
 
 mod data;
+mod promote;
 mod spec;
 #[cfg(test)]
 mod tests;
@@ -14,8 +15,12 @@ use std::sync::Arc;
 use prost::Message;
 use shoal_proto::v1::{Author, CloneStackRequest, PayloadKind, RegistryAuth, RunState, StackSpec};
 
+pub use promote::promote;
+
 use crate::clock_random::Context;
-use crate::deploy::{CloneNames, DeployError, DeploySummary, deploy_stack};
+use crate::deploy::{
+    CloneNames, DeployError, DeploySummary, WriterOptions, check_writers, deploy_stack,
+};
 use crate::image::registry_auth;
 use crate::operation::restore_point::RestorePoint;
 use crate::orchestrator::finished_work;
@@ -26,7 +31,7 @@ use crate::stack::{self, Action, Commit, history};
 use crate::store::{Changes, Conflict, Service, StackRevision, Store};
 use crate::volume_operation::OperationError;
 
-/// Error returned when a stack cannot be cloned.
+/// Error returned when a stack cannot be cloned, or a clone cannot be promoted.
 #[derive(Debug, thiserror::Error)]
 pub enum CloneError {
     /// The clone's name is invalid.
@@ -53,6 +58,17 @@ pub enum CloneError {
     /// The backup of the described volume or path has failed.
     #[error("the backup has no snapshot of {0}; choose a complete backup from \"ctl backup ls\"")]
     NoSnapshot(String),
+    /// The stack to promote is an ordinary stack.
+    #[error("stack {0} is not a clone")]
+    NotClone(String),
+    /// A volume of the clone is being filled.
+    #[error("volume {0} is still receiving its data; promote the clone when that has finished")]
+    Copying(String),
+    /// The data of a volume of the clone has failed to arrive.
+    #[error(
+        "volume {0} did not receive its data; remove the clone with its volumes, and clone again"
+    )]
+    Unfilled(String),
     /// The original does not exist.
     #[error(transparent)]
     Lookup(#[from] LookupError),
@@ -140,6 +156,8 @@ pub fn create(
     let next = history::applied(store, changes)?;
     let stack = lookup::stack(&next, names.clone)?;
     let operations = data::fill(&next, &original, names, &mut deployed.warnings, context, changes)?;
+    let filled = history::applied(store, changes)?;
+    deployed.warnings.extend(check_clone_writers(&filled, names.clone, context)?);
 
     let source = spec::source(&original, names);
     let action = Action::Clone { original: names.original };
@@ -148,6 +166,27 @@ pub fn create(
 
     let shared_secrets = shared_secrets(&original.revision.snapshot, &stack.spec);
     Ok(CloneSummary { deployed, shared_secrets, operations })
+}
+
+/// Checks the writers of the clone `name`, which `store` includes with the records of its copies.
+/// Those records have the original's choices for replicas. Returns warnings.
+fn check_clone_writers(
+    store: &Store,
+    name: &str,
+    context: &mut Context<'_>,
+) -> Result<Vec<String>, CloneError> {
+    let stack = lookup::stack(store, name)?;
+    let mut uncommitted = Changes::default();
+    uncommitted.update(context, (**stack).clone());
+    for service in store.stack_services(stack.id) {
+        uncommitted.update(context, (**service).clone());
+    }
+
+    match check_writers(store, WriterOptions::default(), context, &mut uncommitted) {
+        // The volume starts empty, and only a later deploy can make the choice.
+        Err(undecided @ DeployError::ReplicasUndecided { .. }) => Ok(vec![undecided.to_string()]),
+        checked => Ok(checked?),
+    }
 }
 
 /// Sets what the spec of the copy of `old` does not cover. Returns a warning if no override can

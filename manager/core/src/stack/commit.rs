@@ -62,6 +62,8 @@ pub enum Action<'a> {
         /// The name of the copied stack.
         original: &'a str,
     },
+    /// The conversion of a clone to an ordinary stack.
+    Promote,
     /// An update of the services that follow an image tag.
     ImageUpdate {
         /// The new images.
@@ -86,6 +88,7 @@ impl Action<'_> {
             }
             Self::Restore { backup } => format!("restored from backup {backup:.12}"),
             Self::Clone { original } => format!("cloned from {original}"),
+            Self::Promote => "promoted".to_owned(),
             Self::ImageUpdate { .. } => "image update".to_owned(),
             Self::ImageRollback { failed } => {
                 format!("{ROLLBACK_ORIGIN} {}", failed.previous_revision)
@@ -100,6 +103,7 @@ impl Action<'_> {
             Self::Deploy { .. }
             | Self::Restore { .. }
             | Self::Clone { .. }
+            | Self::Promote
             | Self::ImageUpdate { .. } => false,
         }
     }
@@ -145,8 +149,8 @@ fn record_drift(
         Action::Rollback { target, .. } | Action::AutomaticRollback { target, .. } => {
             drift::record_deploy(store, stack, Some(target), cause, context, changes)
         }
-        // These replace only images, so they neither add nor undo an edit.
-        Action::ImageUpdate { .. } | Action::ImageRollback { .. } => {
+        // These replace at most images, so they neither add nor undo an edit.
+        Action::ImageUpdate { .. } | Action::ImageRollback { .. } | Action::Promote => {
             drift::keep_edits(store, stack, changes);
             Ok(())
         }
@@ -194,5 +198,7 @@ fn begin_rollout(
         }
         // The services wait for their data, and are stopped by default.
         Action::Clone { .. } => Ok(()),
+        // No service changes.
+        Action::Promote => Ok(()),
     }
 }

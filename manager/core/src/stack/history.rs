@@ -4,6 +4,7 @@
 //! stores a snapshot, a rollback deploys it, and a plan compares the snapshots before and after a
 //! change set that is never committed.
 
+mod access_rules;
 mod diff;
 pub mod drift;
 mod expired_volumes;
@@ -14,6 +15,7 @@ mod rollback;
 mod snapshot;
 #[cfg(test)]
 mod tests;
+pub(crate) mod variables;
 
 use std::sync::Arc;
 
@@ -22,12 +24,15 @@ use shoal_proto::v1::{
     Author, ComposeProject, ObjectDiff, StackRolloutState, StackSource, StackSpec, UpdateState,
 };
 
+pub(crate) use access_rules::keep_access_rules;
 pub use expired_volumes::expired_volumes;
 pub use plan::{PlanOptions, plan};
 pub use rollback::{RollbackOptions, changed_secrets, restored_source, roll_back};
-pub(crate) use rollback::{restored_spec, unrestored_paths};
+pub(crate) use rollback::{restored_spec, rules_kept_after_failure, unrestored_paths};
+pub use variables::keep_source_variables;
 
 use crate::clock_random::Context;
+use crate::rules::revision::ROLLBACK_ORIGIN;
 use crate::store::{Changes, Conflict, Meta, Object, Stack, StackRevision, StackRevisionId, Store};
 
 /// Maximum number of revisions kept per stack, including the current revision.
@@ -36,6 +41,8 @@ pub const MAX_REVISIONS: usize = 10;
 pub const MAX_SOURCE_BYTES: usize = 1 << 20;
 /// The origin of a revision that was rolled back because its rollout failed.
 const FAILED_ORIGIN: &str = "failed deploy";
+/// The origin of a revision that saves the changes made by hand since a deploy.
+const EDITED_ORIGIN: &str = "changed between deploys";
 /// The origin of a revision that was replaced before its services could run.
 const INCOMPLETE_ORIGIN: &str = "did not complete";
 /// The origin of a revision that saves the changes made by hand to such a revision.
@@ -145,7 +152,7 @@ fn origin_of_edits(verdict: Option<&str>) -> &str {
     match verdict {
         Some(INCOMPLETE_ORIGIN) => EDITED_INCOMPLETE_ORIGIN,
         Some(origin) => origin,
-        None => "changed between deploys",
+        None => EDITED_ORIGIN,
     }
 }
 
@@ -153,7 +160,8 @@ fn origin_of_edits(verdict: Option<&str>) -> &str {
 fn is_same_deploy(last: &StackRevision, after: &StackSpec, cause: Cause<'_>) -> bool {
     let has_same_project =
         cause.source.is_none() || project(cause.source) == project(last.source.as_ref());
-    has_same_project && snapshot::is_equivalent(&last.snapshot, after)
+    let is_promotion = last.snapshot.clone_origin.is_some() && after.clone_origin.is_none();
+    has_same_project && !is_promotion && snapshot::is_equivalent(&last.snapshot, after)
 }
 
 /// Gives the revision `last` the source of a deploy that repeats it.
@@ -239,6 +247,21 @@ pub fn previous_revision(store: &Store, stack: &Stack) -> Option<u64> {
     let found =
         pairs.find(|(old, next)| old.origin != FAILED_ORIGIN && next.origin != FAILED_ORIGIN);
     found.map(|(old, _)| old.id.number)
+}
+
+/// Returns whether the revision `number` has failed, or was replaced by a rollback.
+pub(crate) fn is_rejected(store: &Store, stack: &Stack, number: u64) -> bool {
+    let mut since =
+        store.stack_revisions(stack.id).skip_while(|revision| revision.id.number != number);
+    let Some(target) = since.next() else { return false };
+    if [FAILED_ORIGIN, INCOMPLETE_ORIGIN, EDITED_INCOMPLETE_ORIGIN].contains(&&*target.origin) {
+        return true;
+    }
+
+    // A rollback that only undoes changes made by hand returns to the same revision.
+    let successor = since.find(|revision| revision.origin != EDITED_ORIGIN);
+    let restored = successor.and_then(|revision| revision.origin.strip_prefix(ROLLBACK_ORIGIN));
+    restored.is_some_and(|restored| restored.trim() != number.to_string())
 }
 
 /// Returns whether the deploy in `changes` only repeats the latest revision of the stack `name`.

@@ -36,7 +36,10 @@ impl VolumeOps {
                 continue;
             }
             // Removal checks again that the volume is unused.
-            match self.remove_volume(VolumeRequest { name: volume.name.clone() }).await {
+            match self
+                .remove_volume(VolumeRequest { name: volume.name.clone(), ..Default::default() })
+                .await
+            {
                 Ok(_) => {
                     response.freed_bytes += volume.size;
                     response.removed.push(volume.name);

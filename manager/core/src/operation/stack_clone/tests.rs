@@ -385,3 +385,36 @@ fn subdirectories_and_services_outside_stacks_are_second_writers_too() {
     });
     assert!(matches!(created, Err(DeployError::SharedMount { .. })), "{created:?}");
 }
+
+fn promote_stack(cluster: &mut Cluster, name: &str) -> Result<Vec<String>, CloneError> {
+    request(cluster, |store, context, changes| promote(store, name, None, context, changes))
+}
+
+#[test]
+fn promotion_is_a_revision_that_no_rollback_undoes() {
+    let mut cluster = cluster();
+    deploy(&mut cluster, project("live", &["live_data"])).unwrap();
+    clone_as(&mut cluster, "stage").unwrap();
+    assert!(matches!(promote_stack(&mut cluster, "live"), Err(CloneError::NotClone(_))));
+
+    promote_stack(&mut cluster, "stage").unwrap();
+    assert_eq!(cluster.store.latest_revision("stage").unwrap().origin, "promoted");
+
+    cluster.commit(|store, context, changes| {
+        let stack = store.stack_by_name("stage").unwrap();
+        let first = store.stack_revisions(stack.id).next().unwrap();
+        assert!(first.snapshot.clone_origin.is_some());
+        history::roll_back(store, first, history::RollbackOptions::default(), context, changes)
+            .unwrap();
+    });
+    assert_eq!(cluster.store.stack_by_name("stage").unwrap().spec.clone_origin, None);
+}
+
+#[test]
+fn clone_is_not_promoted_before_its_data_arrives() {
+    let mut cluster = cluster();
+    deploy(&mut cluster, project("live", &["live_data"])).unwrap();
+    write(&mut cluster, "live_data", None);
+    clone_as(&mut cluster, "stage").unwrap();
+    assert!(matches!(promote_stack(&mut cluster, "stage"), Err(CloneError::Copying(_))));
+}

@@ -19,7 +19,8 @@ use crate::volume_operation::backup::run;
 const MAX_GAPS: usize = 1000;
 const UNUSED: &str = "no service mounts it";
 
-/// Returns the cluster's policy and what it does not cover. The data of clones is ignored.
+/// Returns the cluster's policy and what it does not cover. The data of a clone is ignored while
+/// its original exists.
 #[must_use]
 pub fn coverage(store: &Store) -> BackupCoverage {
     let mut gaps = BTreeMap::new();
@@ -71,6 +72,29 @@ fn add_service_gaps(store: &Store, gaps: &mut BTreeMap<String, String>) {
     }
 }
 
+/// Returns the data that the services of `stack`, or of all stacks but clones if it is empty, keep
+/// outside every backup and without a volume record. Maps each subject to its reason.
+pub(crate) fn unrecorded_data(store: &Store, stack: &str) -> BTreeMap<String, String> {
+    let services: Vec<_> = match store.stack_by_name(stack) {
+        Some(stack) => store.stack_services(stack.id).collect(),
+        None if stack.is_empty() => {
+            store.services().filter(|service| !storage::is_in_clone(store, service)).collect()
+        }
+        None => Vec::new(),
+    };
+
+    let mut gaps = BTreeMap::new();
+    for service in services.into_iter().filter(|service| !service.removing) {
+        gaps.extend(anonymous_volumes(store, service));
+        for mount in mounts::of_service(service).filter(|mount| !mount.disposable) {
+            if let Some(reason) = check_mount(store, service, mount) {
+                gaps.insert(describe(&mount.source), reason);
+            }
+        }
+    }
+    gaps
+}
+
 /// Adds the volumes that no service mounts, which are mostly those of standalone containers.
 fn add_unmounted_copies(store: &Store, gaps: &mut BTreeMap<String, String>) {
     let mut mounted = BTreeSet::new();
@@ -112,7 +136,7 @@ fn check_record(store: &Store, volume: &Volume) -> Protection {
 
     Protection::Gap(match effective(store, volume, None) {
         Err(PolicyError::Excluded { reason: Exclusion::InClone, .. }) => {
-            return Protection::Ignored;
+            return check_clone_record(store, volume);
         }
         Err(PolicyError::Excluded { reason, .. }) => reason.to_string(),
         Err(PolicyError::Missing(_)) => "it has no backup policy".to_owned(),
@@ -121,6 +145,21 @@ fn check_record(store: &Store, volume: &Volume) -> Protection {
         Ok(policy) if lacks_load(&policy) => NO_LOAD.to_owned(),
         Ok(_) => return Protection::Covered,
     })
+}
+
+/// Reports the data of a clone that has outlived its original, because it is the only copy.
+fn check_clone_record(store: &Store, volume: &Volume) -> Protection {
+    let stacks = storage::users(store, volume).filter_map(|service| store.stack(service.stack?));
+    for stack in stacks {
+        let Some(origin) = &stack.spec.clone_origin else { continue };
+        if store.stack_by_name(&origin.stack).is_none_or(|original| original.removing) {
+            return Protection::Gap(format!(
+                "it belongs to a clone of the removed stack {}; run \"ctl stack promote {}\"",
+                origin.stack, stack.spec.name
+            ));
+        }
+    }
+    Protection::Ignored
 }
 
 /// Returns why a writable mount has no record, and therefore no backups.
@@ -161,7 +200,7 @@ fn check_mount(store: &Store, service: &Service, mount: &Mount) -> Option<String
 }
 
 /// Reports a service's anonymous volumes, including those that its image declares.
-fn anonymous_volumes(store: &Store, service: &Service) -> Option<(String, String)> {
+pub(crate) fn anonymous_volumes(store: &Store, service: &Service) -> Option<(String, String)> {
     let mut tasks = store
         .service_tasks(service.id)
         .filter(|task| task.holds_resources() || service.is_stopped());

@@ -1,0 +1,3 @@
+//! The consequences of changes: safe defaults, warnings and consent.
+
+mod removal;
