@@ -61,7 +61,7 @@ fn removal_keeps_an_anonymous_volume_with_data_until_it_is_deleted() {
 
     deploy_shop(agent);
     agent.must(&["stack", "rm", "--volumes", "--force", "shop"]);
-    until("no volume is left", || agent.must(&["volume", "ls", "-q"]), |names| names.is_empty());
+    until("no volume is left", || agent.must(&["volume", "ls", "-q"]), String::is_empty);
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn clone_without_its_original_is_uncovered_until_it_is_promoted() {
     deploy_shop(&agent);
     agent.must(&["stack", "clone", "shop", "store", "--start"]);
     let advises_promotion = || {
-        let shown = agent.ctl(&["backup", "policy"]);
+        let shown = agent.ctl(&["backup", "policy", "show"]);
         format!("{}{}", shown.stdout, shown.stderr).contains("ctl stack promote store")
     };
     assert!(!advises_promotion());
