@@ -2,6 +2,7 @@
 //!
 //! May depend on `ui`, `host` and the argument definitions in `command`.
 
+pub(crate) mod accept;
 pub(crate) mod all_nodes;
 pub(crate) mod bool_flag;
 pub(crate) mod completion;

@@ -108,8 +108,14 @@ pub async fn deploy(
     let Prepared { request, mounts, private } =
         prepare(client, source, stack, state, &options, events).await?;
 
+    // A refusal must come before the first change to a volume.
+    if mounts.changes_volumes() || !state.stack.expired_volumes.is_empty() {
+        let plan = PlanStackRequest { require_consent: true, ..plan_request(request.clone()) };
+        let nodes = simulate(client, stack, plan).await?.volume_nodes;
+        seed_volumes(client, source, stack, state, &nodes, &mounts, events).await?;
+    }
+
     // Put the data and the images in place before any task needs them.
-    seed_volumes(client, source, stack, state, &request, &mounts, events).await?;
     mounts.merges.record_choices(client).await?;
     mounts.forget_deleted(client, events).await;
     let _ = tokio::time::timeout(CLEANUP_TIMEOUT, delete_expired(client, &stack.spec, state)).await;
@@ -126,16 +132,11 @@ async fn seed_volumes(
     source: &impl ProjectSource,
     stack: &Stack,
     state: &DeployState,
-    request: &DeployStackRequest,
+    nodes: &BTreeMap<String, String>,
     mounts: &ResolvedMounts,
     events: EventSink<'_>,
 ) -> Result<(), DeployError> {
-    if mounts.seeds.is_empty() {
-        return Ok(());
-    }
-
     // A volume pins its services, so it must be created where the scheduler would put them.
-    let nodes = simulate(client, stack, request.clone(), false).await?.volume_nodes;
     for seed in &mounts.seeds {
         let node = nodes.get(&seed.volume).unwrap_or(&state.info.node_id);
         seed.import(client, source, stack, node, events).await?;
@@ -197,20 +198,24 @@ pub async fn plan(
 ) -> Result<StackPlan, DeployError> {
     let Prepared { request, mounts, .. } =
         prepare(client, source, stack, state, &options, events).await?;
-    let planned = simulate(client, stack, request, options.reveal).await?;
+    let plan = PlanStackRequest { reveal: options.reveal, ..plan_request(request) };
+    let planned = simulate(client, stack, plan).await?;
     mounts.notices.into_iter().for_each(events);
     Ok(planned.plan.unwrap_or_default())
+}
+
+fn plan_request(deploy: DeployStackRequest) -> PlanStackRequest {
+    PlanStackRequest { deploy: Some(deploy), ..PlanStackRequest::default() }
 }
 
 /// Has the leader plan `request` without committing it.
 async fn simulate(
     client: &mut Client,
     stack: &Stack,
-    request: DeployStackRequest,
-    reveal: bool,
+    request: PlanStackRequest,
 ) -> Result<PlanStackResponse, DeployError> {
     let planned =
-        client.stacks.plan_stack(PlanStackRequest { deploy: Some(request), reveal }).await;
+        client.stacks.plan_stack(request).await;
     Ok(planned.map_err(|status| deploy_error(stack, status))?.into_inner())
 }
 

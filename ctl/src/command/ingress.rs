@@ -1,7 +1,6 @@
 //! Implements `ctl ingress`.
 
 pub(super) mod addresses;
-mod auth_users;
 mod check;
 mod dns;
 mod list;
@@ -14,7 +13,6 @@ use anyhow::ensure;
 use clap::Subcommand;
 use shoal_proto::v1::{GetIngressRequest, RenewHostRequest, ShareHostRequest};
 
-pub(super) use self::auth_users::{confirm_auth_loss, report_lost_auth};
 pub(super) use self::list::report_routes;
 use crate::client::Client;
 use crate::ui::output;

@@ -6,6 +6,7 @@ mod inspect;
 mod ls;
 mod mode;
 mod options;
+mod remove;
 mod rollback;
 pub(super) mod run_state;
 mod scale;
@@ -16,10 +17,7 @@ pub(super) mod wait;
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use shoal_proto::v1::{
-    ListServicesRequest, ListTasksRequest, LogsRequest, RemoveServiceRequest, RunState,
-    WatchRequest,
-};
+use shoal_proto::v1::{ListServicesRequest, ListTasksRequest, LogsRequest, RunState};
 
 pub(super) use ls::{Ls, ls};
 pub(super) use options::port::published;
@@ -28,9 +26,6 @@ use super::logs::{self, LogArgs};
 use super::tasks::{self, TaskListing};
 use crate::cli::lazy_args::LazyArgs;
 use crate::client::Client;
-use crate::ui::batch_errors::Batch;
-use crate::ui::output;
-use crate::ui::rollout_progress::wait_for_removal;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -39,13 +34,7 @@ pub(crate) enum Command {
     /// Update a service and wait for it to converge
     Update(LazyArgs<update::Update>),
     /// Stop one or more services, keeping their replica counts, data and logs
-    Stop {
-        #[command(flatten)]
-        args: run_state::Services,
-        /// Do not prompt if routes of other stacks lose their auth service
-        #[arg(short, long)]
-        force: bool,
-    },
+    Stop(run_state::StopServices),
     /// Start one or more stopped services and their dependencies
     Start(run_state::Services),
     /// Replace all tasks of one or more services with a rolling update, or start them if stopped
@@ -81,24 +70,14 @@ pub(crate) enum Command {
     Inspect(inspect::Inspect),
     /// Remove one or more services and wait for the removal to finish
     #[command(visible_alias = "remove")]
-    Rm {
-        /// Service names or IDs
-        #[arg(required = true)]
-        services: Vec<String>,
-        /// Do not wait for the removal to finish
-        #[arg(short, long)]
-        detach: bool,
-        /// Do not prompt if routes of other stacks lose their auth service
-        #[arg(short, long)]
-        force: bool,
-    },
+    Rm(remove::Remove),
 }
 
 pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Create(args) => create::run(client, *args.0).await,
         Command::Update(args) => update::run(client, *args.0).await,
-        Command::Stop { args, force } => args.stop(client, force).await,
+        Command::Stop(args) => args.run(client).await,
         Command::Start(args) => args.set(client, RunState::Started).await,
         Command::Restart(args) => update::restart(client, args).await,
         Command::Rollback(args) => rollback::run(client, args).await,
@@ -115,33 +94,6 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
         }
         Command::Scale(args) => scale::run(client, args).await,
         Command::Inspect(args) => inspect::run(client, args).await,
-        Command::Rm { services, detach, force } => {
-            super::ingress::confirm_auth_loss(client, &[], &services, force).await?;
-            rm(client, services, detach).await
-        }
+        Command::Rm(args) => remove::run(client, args).await,
     }
-}
-
-/// Removes the services concurrently and waits unless `detach` is set. Their names, secrets and
-/// networks stay in use until removal finishes.
-async fn rm(client: &mut Client, services: Vec<String>, detach: bool) -> anyhow::Result<ExitCode> {
-    let mut outcome = Batch::new();
-    let mut removing = Vec::new();
-    for service in &services {
-        let request = RemoveServiceRequest { service: service.clone() };
-        let removed = client.control.remove_service(request).await;
-        if let Some(removed) = outcome.value(removed) {
-            removing.push(removed.into_inner().id);
-            output::line(service)?;
-        }
-    }
-    super::ingress::report_lost_auth(client, &services).await;
-    for service in removing.into_iter().filter(|_| !detach) {
-        let code =
-            wait_for_removal(client, WatchRequest { service, ..WatchRequest::default() }).await?;
-        if code != ExitCode::SUCCESS {
-            return Ok(code);
-        }
-    }
-    Ok(outcome.code)
 }

@@ -1,4 +1,4 @@
-//! Defines the `ctl stack` subcommands and implements `ls` and `rm`.
+//! Defines the `ctl stack` subcommands and implements `ls`.
 
 mod build;
 mod choices;
@@ -13,8 +13,10 @@ mod history;
 mod plan;
 mod project_source;
 mod push;
+mod remove;
 mod restore;
 mod rollout;
+mod saved_tags;
 mod source_id;
 mod variables;
 mod volumes;
@@ -26,9 +28,8 @@ use std::process::ExitCode;
 use clap::Subcommand;
 use shoal_docker::object;
 use shoal_proto::v1::{
-    ListServicesRequest, ListStackRevisionsRequest, ListStacksRequest, ListTasksRequest,
-    LogsRequest, ReleaseReservationsRequest, RemoveStackRequest, RemoveStackResponse, RunState,
-    StackRolloutState, StackSummary, WatchRequest,
+    ListServicesRequest, ListStacksRequest, ListTasksRequest, LogsRequest,
+    ReleaseReservationsRequest, RunState, StackRolloutState, StackSummary,
 };
 use tonic::{Code, Status};
 
@@ -38,16 +39,12 @@ use super::usage::UsageArgs;
 use super::{ListArgs, service};
 use crate::cli::suggest;
 use crate::client::Client;
-use crate::ui::batch_errors::Batch;
-use crate::ui::confirm::accept;
 use crate::ui::listing::{Row, Table};
 use crate::ui::natural_sort::natural_key;
 use crate::ui::output;
-use crate::ui::rollout_progress::wait_for_removal;
 pub(super) use files::{ComposeOrigin, Files, LoadedStack};
 pub(super) use git::print_status as print_git_status;
 pub(super) use project_source::report as deploy_error;
-use volumes::StackVolumes;
 pub(super) use volumes::remove as remove_volume;
 
 #[derive(Debug, Subcommand)]
@@ -82,19 +79,15 @@ pub(crate) enum Command {
         args: super::backup::run::Run,
     },
     /// Stop one or more stacks, dependents first, keeping their replica counts, data and logs
-    Stop {
-        #[command(flatten)]
-        args: service::run_state::Stacks,
-        /// Do not prompt if routes of other stacks lose their auth service
-        #[arg(short, long)]
-        force: bool,
-    },
+    Stop(service::run_state::StopStacks),
     /// Start one or more stopped stacks in dependency order
     Start(service::run_state::Stacks),
     /// Stop one or more stacks and start them again. They are unavailable in between
     Restart(service::run_state::Stacks),
     /// Make an isolated copy of a stack and its data, from live data or from a backup
     Clone(clone::CloneArgs),
+    /// Make a clone an ordinary stack, with backups and alerts
+    Promote(clone::Promote),
     /// Write a stack's stored project to a directory
     Export(export::Export),
     /// Let other stacks take host names and ports that a stack no longer uses
@@ -145,21 +138,7 @@ pub(crate) enum Command {
     },
     /// Remove one or more stacks. Volumes are kept unless -v is set
     #[command(visible_aliases = ["remove", "down"])]
-    Rm {
-        /// Stack names
-        #[arg(required = true)]
-        stacks: Vec<String>,
-        /// Do not wait for the removal to finish
-        #[arg(short, long)]
-        detach: bool,
-        /// Also delete the volumes that the stacks created, including their data, on all nodes
-        #[arg(short, long, conflicts_with = "detach")]
-        volumes: bool,
-        /// Do not prompt before deleting volumes, an auth service that other stacks use, or a stack
-        /// whose files or variables exist only in the cluster
-        #[arg(short, long)]
-        force: bool,
-    },
+    Rm(remove::Remove),
 }
 
 impl Command {
@@ -202,10 +181,11 @@ pub(super) async fn run(
         Command::Restore(args) => args.run(client).await,
         Command::Rollback(args) => args.run(client).await,
         Command::Backup { stack, args } => args.run(client, stack).await,
-        Command::Stop { args, force } => args.stop(client, force).await,
+        Command::Stop(args) => args.run(client).await,
         Command::Start(args) => args.set(client, RunState::Started).await,
         Command::Restart(args) => args.set(client, RunState::Restarting).await,
         Command::Clone(args) => args.run(client).await,
+        Command::Promote(args) => args.run(client).await,
         Command::Export(args) => args.run(client).await,
         Command::Release { stack, names } => {
             let request = ReleaseReservationsRequest { stack, names: names.clone() };
@@ -231,10 +211,7 @@ pub(super) async fn run(
             let stack = stack.resolve()?;
             logs::show(client, LogsRequest { stack, ..LogsRequest::default() }, &args).await
         }
-        Command::Rm { stacks, detach, volumes, force } => {
-            super::ingress::confirm_auth_loss(client, &stacks, &[], force).await?;
-            rm(client, stacks, detach, volumes, force).await
-        }
+        Command::Rm(args) => args.run(client).await,
     }
 }
 
@@ -376,99 +353,4 @@ async fn note_missing_stack(client: &mut Client, stack: &str, error: &anyhow::Er
     {
         output::note(hint);
     }
-}
-
-/// Requires consent if the cluster may have the only copy of the stack's files or variables.
-async fn confirm_source_loss(client: &mut Client, stack: &str) -> anyhow::Result<()> {
-    if git::warn_of_lost_values(client, stack).await? {
-        return accept(&format!("remove stack {stack}"), false);
-    }
-
-    let request = ListStackRevisionsRequest { stack: stack.to_owned(), limit: 1 };
-    let revisions = match client.stacks.list_stack_revisions(request).await {
-        Err(status) if status.code() == Code::NotFound => return Ok(()),
-        listed => listed?.into_inner().revisions,
-    };
-    if !revisions.iter().any(|latest| latest.uploaded) {
-        return Ok(());
-    }
-
-    output::note(format!(
-        "Stack {stack} was last edited in the dashboard. Removing it deletes its compose files and \
-         variables, including any passwords for its volumes."
-    ));
-    output::note(format!(
-        "To keep them, run \"ctl stack export {stack} DIR\" first, or \"ctl stack stop {stack}\" instead."
-    ));
-    accept(&format!("remove stack {stack}"), false)
-}
-
-async fn rm(
-    client: &mut Client,
-    stacks: Vec<String>,
-    detach: bool,
-    with_volumes: bool,
-    force: bool,
-) -> anyhow::Result<ExitCode> {
-    let mut outcome = Batch::new();
-    for stack in stacks {
-        // If a confirmation fails, `value` prints the error and this stack is skipped.
-        if !force && outcome.value(confirm_source_loss(client, &stack).await).is_none() {
-            continue;
-        }
-
-        let volumes = match with_volumes {
-            true => Some(StackVolumes::load(client, &stack).await?),
-            false => None,
-        };
-        if let Some(volumes) = &volumes
-            && outcome.value(volumes.confirm(client, force).await).is_none()
-        {
-            continue;
-        }
-
-        let request = RemoveStackRequest { stack: stack.clone() };
-        let removed = match client.control.remove_stack(request).await {
-            Err(status) if status.code() == Code::NotFound => {
-                note_missing_stack(client, &stack, &status.into()).await;
-                continue;
-            }
-            removed => removed,
-        };
-        let Some(removed) = outcome.value(removed) else { continue };
-        let removed = removed.into_inner();
-        super::ingress::report_lost_auth(client, &removed.services).await;
-        print_removed(&stack, removed)?;
-
-        if !detach {
-            let code =
-                wait_for_removal(client, WatchRequest { stack, ..WatchRequest::default() }).await?;
-            if code != ExitCode::SUCCESS {
-                return Ok(code);
-            }
-        }
-        if let Some(volumes) = volumes
-            && volumes.remove(client).await? != ExitCode::SUCCESS
-        {
-            outcome.code = ExitCode::FAILURE;
-        }
-    }
-    Ok(outcome.code)
-}
-
-fn print_removed(stack: &str, removed: RemoveStackResponse) -> anyhow::Result<()> {
-    if removed.git_source {
-        output::line(format!("Removing Git source {stack}"))?;
-    }
-    for (kind, names) in [
-        ("service", removed.services),
-        ("secret", removed.secrets),
-        ("config", removed.configs),
-        ("network", removed.networks),
-    ] {
-        for name in names {
-            output::line(format!("Removing {kind} {name}"))?;
-        }
-    }
-    Ok(())
 }

@@ -1,6 +1,6 @@
 //! Prompts for confirmation before removals and other operations that put data at risk.
 
-use std::io::IsTerminal;
+use std::io::{self, IsTerminal};
 
 use anyhow::{bail, ensure};
 
@@ -12,7 +12,7 @@ use crate::ui::output;
 ///
 /// Returns an error if stdin cannot be read.
 pub(crate) fn confirm(what: &str) -> anyhow::Result<bool> {
-    prompt(&format!("This removes {what}. Continue?"))
+    Ok(prompt(&format!("This removes {what}. Continue?"))?)
 }
 
 /// Prints a heading and an indented list to stderr. Prints nothing if the list is empty.
@@ -34,16 +34,26 @@ pub(crate) fn accept(action: &str, force: bool) -> anyhow::Result<()> {
     if force {
         return Ok(());
     }
-    if !std::io::stdin().is_terminal() {
+    if !io::stdin().is_terminal() {
         bail!("cannot {action} without confirmation; use --force or run the command on a terminal");
     }
     ensure!(prompt(&format!("{}?", output::capitalized(action)))?, "canceled");
     Ok(())
 }
 
-fn prompt(text: &str) -> anyhow::Result<bool> {
-    output::note(format!("{text} [y/N]"));
+/// Asks a question whose default answer is no, and returns whether the user agreed.
+pub(super) fn prompt(question: &str) -> io::Result<bool> {
+    Ok(matches!(read_answer(&format!("{question} [y/N]"))?.as_str(), "y" | "yes"))
+}
+
+/// Prints `question` and returns the user's answer in lowercase.
+///
+/// # Errors
+///
+/// Returns an error if stdin cannot be read.
+pub(crate) fn read_answer(question: &str) -> io::Result<String> {
+    output::note(question);
     let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer)?;
-    Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
+    io::stdin().read_line(&mut answer)?;
+    Ok(answer.trim().to_lowercase())
 }

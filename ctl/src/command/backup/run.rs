@@ -13,8 +13,10 @@ use shoal_proto::v1::{
 };
 use shoal_rpc::client::{MAX_MESSAGE, Transport};
 
+use crate::cli::accept::AcceptFlag;
 use crate::client::Client;
 use crate::stream_resume::with_retry;
+use crate::ui::consent::with_consent;
 use crate::ui::output;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -25,13 +27,21 @@ pub(crate) struct Run {
     /// Print the backup's ID and do not wait for it
     #[arg(short, long)]
     detach: bool,
+    #[command(flatten)]
+    accept: AcceptFlag,
 }
 
 impl Run {
     /// Backs up `stack`, or the cluster if it is empty.
     pub(crate) async fn run(self, client: &Client, stack: String) -> anyhow::Result<ExitCode> {
-        let id =
-            runs(client).start_backup_run(StartBackupRunRequest { stack }).await?.into_inner().id;
+        let request = StartBackupRunRequest { stack };
+        let mut consent = self.accept.consent();
+        let started = with_consent(client, &mut consent, async |client| {
+            runs(client).start_backup_run(request.clone()).await
+        })
+        .await?;
+        let id = started.into_inner().id;
+
         if !self.detach {
             wait(client, &id).await?;
         }

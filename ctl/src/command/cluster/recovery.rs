@@ -14,7 +14,9 @@ use shoal_proto::v1::{
 };
 use tonic::Status;
 
+use crate::cli::accept::AcceptFlag;
 use crate::client::Client;
+use crate::ui::consent::with_consent;
 use crate::ui::{output, time};
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -30,6 +32,8 @@ pub(crate) struct Options {
     /// Continue even if a repository is unreadable, an old manager answers, or the state is outdated
     #[arg(short, long)]
     force: bool,
+    #[command(flatten)]
+    accept: AcceptFlag,
 }
 
 #[derive(Debug, Args)]
@@ -107,7 +111,11 @@ async fn start(
 ) -> anyhow::Result<()> {
     let before = status(client).await?.recovery.unwrap_or_default();
     let discards_drill = before.mode() == RecoveryMode::Drill && !request.keep_drill_data;
-    let response = RecoveryClient::new(client.transport()).start_recovery(request).await?;
+    let mut consent = options.accept.consent();
+    let response = with_consent(client, &mut consent, async |client| {
+        RecoveryClient::new(client.transport()).start_recovery(request.clone()).await
+    })
+    .await?;
     let mut recovery = response.into_inner().recovery.unwrap_or_default();
 
     let begins_resume = recovery.mode() == RecoveryMode::Resume && before.mode != recovery.mode;

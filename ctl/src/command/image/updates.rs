@@ -10,7 +10,9 @@ use shoal_proto::v1::{
     ListImageUpdatesRequest,
 };
 
+use crate::cli::accept::AcceptFlag;
 use crate::client::Client;
+use crate::ui::consent::with_consent;
 use crate::ui::listing::{ListArgs, Row, Table};
 use crate::ui::rollout_progress::{WaitOptions, watch_rollout};
 use crate::ui::{output, time};
@@ -68,6 +70,8 @@ pub(crate) struct Apply {
     /// Suppress progress output
     #[arg(short, long)]
     quiet: bool,
+    #[command(flatten)]
+    accept: AcceptFlag,
 }
 
 pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result<ExitCode> {
@@ -89,15 +93,20 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
 }
 
 async fn apply(client: &mut Client, args: Apply) -> anyhow::Result<ExitCode> {
-    let Apply { service, retry, detach, quiet } = args;
+    let Apply { service, retry, detach, quiet, accept } = args;
     let request =
         ApplyImageUpdateRequest { service: service.clone(), digest: String::new(), retry };
-    let Some(deployed) = client.stacks.apply_image_update(request).await?.into_inner().deployed
-    else {
+    let mut consent = accept.consent();
+    let applied = with_consent(client, &mut consent, async |client| {
+        client.stacks.apply_image_update(request.clone()).await
+    })
+    .await?;
+    let Some(deployed) = applied.into_inner().deployed else {
         output::line(format!("Service {service} is up to date"))?;
         return Ok(ExitCode::SUCCESS);
     };
 
+    output::warnings(&deployed.warnings);
     for name in &deployed.updated {
         output::line(format!("Updating service {name}"))?;
     }

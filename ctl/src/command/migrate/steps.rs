@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use shoal_deploy::DeployState;
+use shoal_proto::api::consequence::Consent;
 use shoal_proto::spec::label::STACK_LABEL;
 use shoal_proto::v1::{
-    CreateNetworkRequest, DeployStackResponse, GetInfoResponse, GetStackRequest,
+    ConsequenceKind, CreateNetworkRequest, DeployStackResponse, GetInfoResponse, GetStackRequest,
     ListContainersRequest, OpenStackRequest, RemoveStackRequest,
 };
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -256,9 +257,10 @@ impl<'a> Migration<'a> {
 
         let state = DeployState::fetch(self.client.clone(), self.project.to_owned()).await?;
         let options = survey::deploy_options(&self.info);
+        let mut client = self.client.accepting(survey::deploy_consent());
         // The plan has shown the notices and warnings.
         let deployed = shoal_deploy::deploy(
-            &mut self.client,
+            &mut client,
             &loaded.source,
             &mut loaded.stack,
             &state,
@@ -305,7 +307,10 @@ impl<'a> Migration<'a> {
     async fn remove_stack(&mut self) -> anyhow::Result<()> {
         let project = self.project;
         let request = RemoveStackRequest { stack: project.to_owned() };
-        match with_retry(async || self.client.control.remove_stack(request.clone()).await).await {
+        // Docker still has the data from which the stack's volumes were filled.
+        let consent = Consent::default().with(ConsequenceKind::AnonymousVolume);
+        let mut client = self.client.accepting(consent);
+        match with_retry(async || client.control.remove_stack(request.clone()).await).await {
             Ok(_) => output::note(format!("Removing stack {project}")),
             Err(status) if status.code() == Code::NotFound => {}
             Err(status) => return Err(status.into()),

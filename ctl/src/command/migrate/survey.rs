@@ -7,11 +7,12 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use shoal_deploy::pin_images::ResolvePolicy;
 use shoal_deploy::{DeployOptions, DeployState};
+use shoal_proto::api::consequence::Consent;
 use shoal_proto::api::time::proto_duration;
 use shoal_proto::units::bytesize::ByteSize;
 use shoal_proto::v1::{
-    FileChoices, GetInfoResponse, GetIngressRequest, ListNetworksRequest, RolloutOptions,
-    SecretChoice, StackCutover, StackSpec, VolumeReplicas,
+    ConsequenceKind, FileChoices, GetInfoResponse, GetIngressRequest, ListNetworksRequest,
+    RolloutOptions, SecretChoice, StackCutover, StackSpec, VolumeReplicas,
 };
 
 use super::container::Container;
@@ -203,6 +204,11 @@ fn disk_usage(dir: &str) -> u64 {
     bytes
 }
 
+/// Returns the consent for a migration's deploy, which starts the services on copied data.
+pub(super) fn deploy_consent() -> Consent {
+    Consent::default().with(ConsequenceKind::OtherData)
+}
+
 /// Adds to `plan` the errors, warnings and unschedulable tasks from a dry run of the deploy.
 async fn dry_run_deploy(
     migration: &mut Migration<'_>,
@@ -212,7 +218,7 @@ async fn dry_run_deploy(
     let mut stack = loaded.stack.clone();
     declare_pending_objects(&mut stack.spec, plan);
 
-    let client = &mut migration.client;
+    let client = &mut migration.client.accepting(deploy_consent());
     let state = DeployState::fetch(client.clone(), migration.project.to_owned()).await?;
     let options = deploy_options(&migration.info);
 
@@ -222,6 +228,10 @@ async fn dry_run_deploy(
         Ok(found) => {
             plan.check_copied_paths(&loaded.stack.paths, &stack.spec);
             plan.warnings.extend(found.warnings);
+            // The deploy would be refused only after the containers have stopped.
+            let refused = found.consequences.iter().map(|consequence| &consequence.description);
+            plan.errors.extend(refused.map(|description| format!("the deploy {description}")));
+
             let stuck = found.tasks.iter().filter(|tasks| tasks.unschedulable > 0);
             plan.risks.extend(stuck.map(|tasks| {
                 format!("{} cannot be scheduled: {}", tasks.service, tasks.unschedulable_reason)

@@ -14,7 +14,9 @@ use shoal_proto::v1::{
 
 use super::options::{Networks, Options};
 use super::wait::{MONITOR_PERIOD, Wait};
+use crate::cli::accept::AcceptFlag;
 use crate::client::Client;
+use crate::ui::consent::with_consent;
 use crate::ui::output;
 
 /// Create a service, print its ID and wait until it is running.
@@ -34,6 +36,8 @@ pub(crate) struct Create {
     /// replicated, or replicated-job with a schedule]
     #[arg(long, value_enum)]
     mode: Option<ModeKind>,
+    #[command(flatten)]
+    accept: AcceptFlag,
     #[command(flatten)]
     wait: Wait,
     #[command(flatten)]
@@ -93,7 +97,13 @@ pub(super) async fn run(client: &mut Client, args: Create) -> anyhow::Result<Exi
     args.options.pin(client, &mut spec, None).await;
     let registry_auth = args.options.login(&spec);
     let request = CreateServiceRequest { spec: Some(spec), registry_auth };
-    let response = client.control.create_service(request).await?.into_inner();
+    let mut consent = args.accept.consent();
+    let response = with_consent(client, &mut consent, async |client| {
+        client.control.create_service(request.clone()).await
+    })
+    .await?
+    .into_inner();
+
     output::warnings(&response.warnings);
     let Some(service) = response.service else {
         bail!("service {name} was removed while it was being created");

@@ -4,11 +4,15 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 use clap::Args;
-use shoal_proto::v1::{RollbackServiceRequest, SecretChoice};
+use shoal_proto::api::consequence::Consent;
+use shoal_proto::v1::{RollbackServiceRequest, RollbackServiceResponse};
+use tonic::Status;
 
 use super::wait::{MONITOR_PERIOD, Wait};
+use crate::cli::accept::AcceptFlag;
 use crate::cli::secret_choice::{self, RollbackSecrets};
 use crate::client::Client;
+use crate::ui::consent::with_consent;
 use crate::ui::output;
 
 /// Revert a service to its previous revision and wait for it to converge.
@@ -25,13 +29,15 @@ pub(crate) struct Rollback {
     #[command(flatten)]
     secrets: RollbackSecrets,
     #[command(flatten)]
+    accept: AcceptFlag,
+    #[command(flatten)]
     wait: Wait,
     /// Service name or ID
     service: String,
 }
 
 pub(super) async fn run(client: &mut Client, args: Rollback) -> anyhow::Result<ExitCode> {
-    roll_back(client, args.service, args.to, &args.secrets, &args.wait).await
+    roll_back(client, args.service, args.to, &args.secrets, args.accept.consent(), &args.wait).await
 }
 
 /// Rolls a service back to revision `to`, or to the previous revision if it is `None`.
@@ -40,22 +46,25 @@ pub(super) async fn roll_back(
     service: String,
     to: Option<u64>,
     secrets: &RollbackSecrets,
+    mut consent: Consent,
     wait: &Wait,
 ) -> anyhow::Result<ExitCode> {
-    let request = |(revision, secrets): (u64, SecretChoice)| RollbackServiceRequest {
+    let mut request = RollbackServiceRequest {
         service: service.clone(),
-        revision,
-        secrets: secrets.into(),
+        revision: to.unwrap_or_default(),
+        secrets: secrets.choice().into(),
     };
-    let first = request((to.unwrap_or_default(), secrets.choice()));
-    let response = match client.control.rollback_service(first).await {
+    let response = match send(client, &request, &mut consent).await {
         Ok(response) => response,
         Err(status) => {
-            client.control.rollback_service(request(secret_choice::ask(status)?)).await?
+            let (revision, choice) = secret_choice::ask(status)?;
+            request.revision = revision;
+            request.secrets = choice.into();
+            send(client, &request, &mut consent).await?
         }
     };
-    let response = response.into_inner();
-    response.warnings.iter().for_each(|warning| output::note(format!("warning: {warning}")));
+
+    output::warnings(&response.warnings);
     let Some(changed) = response.service else {
         bail!("service {service} was removed during the rollback");
     };
@@ -64,4 +73,16 @@ pub(super) async fn roll_back(
         false => format!("{service} is rolling back to revision {}", response.revision),
     })?;
     wait.for_service(client, changed, MONITOR_PERIOD).await
+}
+
+async fn send(
+    client: &Client,
+    request: &RollbackServiceRequest,
+    consent: &mut Consent,
+) -> Result<RollbackServiceResponse, Status> {
+    let response = with_consent(client, consent, async |client| {
+        client.control.rollback_service(request.clone()).await
+    })
+    .await?;
+    Ok(response.into_inner())
 }

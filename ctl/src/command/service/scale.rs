@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use anyhow::bail;
 use clap::Args;
-use shoal_proto::v1::ScaleServiceRequest;
+use shoal_proto::v1::{ConsequenceKind, PlanShutdownRequest, ScaleServiceRequest};
 
 use super::wait::Wait;
+use crate::cli::accept::AcceptFlag;
 use crate::cli::volume_replicas::VolumeReplicasFlag;
 use crate::client::Client;
+use crate::ui::consent::{ShutdownPlan, with_consent};
 use crate::ui::output;
 
 /// Set the replica count of services, or the completion count of replicated jobs, and wait for them
@@ -24,6 +26,8 @@ pub(crate) struct Scale {
     #[arg(short, long)]
     force: bool,
     #[command(flatten)]
+    accept: AcceptFlag,
+    #[command(flatten)]
     volume_replicas: VolumeReplicasFlag,
     #[command(flatten)]
     wait: Wait,
@@ -36,11 +40,14 @@ fn replicas(text: &str) -> Result<(String, u64), String> {
 }
 
 pub(super) async fn run(client: &mut Client, args: Scale) -> anyhow::Result<ExitCode> {
+    let mut consent = args.accept.with_force(args.force, &[ConsequenceKind::AuthOutage]);
     let emptied = args.services.iter().filter(|(_, replicas)| *replicas == 0);
     let emptied: Vec<String> = emptied.map(|(service, _)| service.clone()).collect();
-    if !emptied.is_empty() {
-        crate::command::ingress::confirm_auth_loss(client, &[], &emptied, args.force).await?;
+    if args.services.len() > 1 && !emptied.is_empty() {
+        let request = PlanShutdownRequest { stacks: Vec::new(), services: emptied, remove: false };
+        consent = ShutdownPlan::fetch(client, request, consent).await?.confirm()?;
     }
+
     let mut scaled = Vec::new();
     let volume_replicas = args.volume_replicas.choice().into();
     for (service, replicas) in args.services {
@@ -49,7 +56,11 @@ pub(super) async fn run(client: &mut Client, args: Scale) -> anyhow::Result<Exit
             replicas: Some(replicas),
             volume_replicas,
         };
-        let response = client.control.scale_service(request).await?.into_inner();
+        let response = with_consent(client, &mut consent, async |client| {
+            client.control.scale_service(request.clone()).await
+        })
+        .await?
+        .into_inner();
         output::warnings(&response.warnings);
         let Some(changed) = response.service else {
             bail!("service {service} was removed while it was being scaled");
@@ -57,6 +68,7 @@ pub(super) async fn run(client: &mut Client, args: Scale) -> anyhow::Result<Exit
         output::line(format!("{service} scaled to {replicas}"))?;
         scaled.push(changed);
     }
+
     for service in scaled {
         let code = args.wait.for_service(client, service, Duration::ZERO).await?;
         if code != ExitCode::SUCCESS {

@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 use clap::Args;
+use shoal_proto::api::consequence::Consent;
 use shoal_proto::v1::{
     GetServiceRequest, ListNetworksRequest, RunState, Service, ServiceSpec, UpdateServiceRequest,
 };
@@ -12,7 +13,9 @@ use super::options::{Networks, Options, ShellWords};
 use super::update_rm_flags::Removals;
 use super::wait::{MONITOR_PERIOD, Wait};
 use super::{rollback, run_state};
+use crate::cli::accept::AcceptFlag;
 use crate::client::Client;
+use crate::ui::consent::with_consent;
 use crate::ui::output;
 
 /// Update a service and wait for it to converge.
@@ -53,6 +56,8 @@ pub(crate) struct Update {
     /// Resume a suspended schedule
     #[arg(long)]
     resume_schedule: bool,
+    #[command(flatten)]
+    accept: AcceptFlag,
     #[command(flatten)]
     wait: Wait,
     #[command(flatten)]
@@ -99,14 +104,15 @@ pub(super) async fn run(client: &mut Client, args: Update) -> anyhow::Result<Exi
     let mut spec = old.clone();
     args.apply(&mut spec, &networks)?;
 
+    let mut consent = args.accept.consent();
     if args.rollback {
         if spec != old {
             bail!(
                 "--rollback cannot be combined with other changes; apply them in a separate update"
             );
         }
-        return rollback::roll_back(client, args.service, None, &args.rollback_secrets, &args.wait)
-            .await;
+        let secrets = &args.rollback_secrets;
+        return rollback::roll_back(client, args.service, None, secrets, consent, &args.wait).await;
     }
     if args.rollback_secrets.choice() != shoal_proto::v1::SecretChoice::Unspecified {
         bail!("--keep-secrets and --restore-secrets require --rollback");
@@ -119,7 +125,11 @@ pub(super) async fn run(client: &mut Client, args: Update) -> anyhow::Result<Exi
     let registry_auth = args.options.login(&spec);
     let request =
         UpdateServiceRequest { service: service.id, version, spec: Some(spec), registry_auth };
-    let response = client.control.update_service(request).await?.into_inner();
+    let response = with_consent(client, &mut consent, async |client| {
+        client.control.update_service(request.clone()).await
+    })
+    .await?
+    .into_inner();
 
     output::warnings(&response.warnings);
     let Some(changed) = response.service else {
@@ -163,7 +173,8 @@ pub(super) async fn restart(client: &mut Client, args: Restart) -> anyhow::Resul
 async fn restart_one(client: &mut Client, name: String, wait: &Wait) -> anyhow::Result<ExitCode> {
     let service = get(client, &name).await?;
     if service.is_stopped() {
-        return run_state::set_services(client, vec![name], RunState::Started, wait).await;
+        let consent = Consent::default();
+        return run_state::set_services(client, vec![name], RunState::Started, consent, wait).await;
     }
     let mut spec = service.spec.unwrap_or_default();
     spec.task.get_or_insert_default().force_update += 1;

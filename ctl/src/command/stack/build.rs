@@ -1,5 +1,6 @@
 //! Builds service images for `ctl stack build` and `ctl stack deploy`.
 
+use std::ops::ControlFlow;
 use std::process::ExitCode;
 
 use anyhow::anyhow;
@@ -11,6 +12,7 @@ use shoal_proto::spec::image_name;
 use super::files::{Files, LoadedStack, ProjectInput};
 use super::project_source::{build_job, report};
 use super::push;
+use super::saved_tags::SavedTags;
 use crate::client::Client;
 use crate::command::build::progress::Style;
 use crate::command::build::run::{self, Destination, Job, Outcome};
@@ -137,28 +139,39 @@ pub(super) enum Tagging {
 }
 
 /// Builds the images for a deploy and pins the services to their digests, so that unchanged images
-/// cause no update. Returns an exit code if the deploy must stop.
+/// cause no update. Returns the images that the tags had before, or breaks with an exit code if the
+/// deploy must stop.
 pub(super) async fn before_deploy(
     client: &mut Client,
     source: &ProjectInput,
     stack: &mut Stack,
     policy: BuildPolicy,
     tagging: Tagging,
-) -> anyhow::Result<Option<ExitCode>> {
+) -> anyhow::Result<ControlFlow<ExitCode, SavedTags>> {
     if policy == BuildPolicy::Never || stack.builds.is_empty() {
-        return Ok(None);
+        return Ok(ControlFlow::Continue(SavedTags::default()));
     }
+
     let mut jobs = build::plan(client, source, stack, policy).await.map_err(report)?;
     let tags: Vec<String> = jobs.iter().flat_map(|job| job.spec.tags.first().cloned()).collect();
-    if tagging == Tagging::Untagged {
-        untag(&mut jobs);
-    }
+
+    let previous_tags = match tagging {
+        Tagging::Tagged => {
+            let all_tags = jobs.iter().flat_map(|job| job.spec.tags.clone()).collect();
+            SavedTags::read(client, all_tags).await
+        }
+        Tagging::Untagged => {
+            untag(&mut jobs);
+            SavedTags::default()
+        }
+    };
+
     let style = style(stack, Style::Auto)?;
     match run::build(client, jobs, &Destination::image(), style, max_parallel(stack)?).await? {
         Outcome::Done(results) => pin(stack, &tags, &results),
-        Outcome::Exit(code) => return Ok(Some(code)),
+        Outcome::Exit(code) => return Ok(ControlFlow::Break(code)),
     }
-    Ok(None)
+    Ok(ControlFlow::Continue(previous_tags))
 }
 
 /// Removes the jobs' tags. A base image gets a scratch tag, by which the other jobs find it.

@@ -1,16 +1,18 @@
-//! Implements `ctl stack clone`.
+//! Implements `ctl stack clone` and `ctl stack promote`.
 
 use std::process::ExitCode;
 
 use anyhow::anyhow;
 use clap::Args;
 use shoal_proto::Timestamp;
-use shoal_proto::v1::{CloneStackRequest, VolumeOperationRequest};
+use shoal_proto::v1::{CloneStackRequest, PromoteStackRequest, VolumeOperationRequest};
 
 use super::rollout::WaitArgs;
+use crate::cli::accept::AcceptFlag;
 use crate::client::Client;
 use crate::command::volume::operation;
 use crate::stream_resume::with_retry;
+use crate::ui::consent::with_consent;
 use crate::ui::{output, time};
 
 const AFTER_HELP: &str = "\
@@ -44,6 +46,8 @@ pub(crate) struct CloneArgs {
     #[arg(long)]
     start: bool,
     #[command(flatten)]
+    accept: AcceptFlag,
+    #[command(flatten)]
     wait: WaitArgs,
 }
 
@@ -58,7 +62,12 @@ impl CloneArgs {
             backup_id: self.backup.unwrap_or_default(),
             start,
         };
-        let cloned = client.stacks.clone_stack(request).await?.into_inner();
+        let mut consent = self.accept.consent();
+        let cloned = with_consent(client, &mut consent, async |client| {
+            client.stacks.clone_stack(request.clone()).await
+        })
+        .await?
+        .into_inner();
         let deployed = cloned.deployed.unwrap_or_default();
 
         let data = cloned.backup_time.map_or_else(
@@ -89,6 +98,30 @@ impl CloneArgs {
             return wait.wait(client, &deployed).await;
         }
         output::line(format!("Stack {new} is stopped. Start it with \"ctl stack start {new}\"."))?;
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+/// Options for `ctl stack promote`.
+#[derive(Debug, Args)]
+pub(crate) struct Promote {
+    /// Name of the clone
+    stack: String,
+    #[command(flatten)]
+    accept: AcceptFlag,
+}
+
+impl Promote {
+    pub(super) async fn run(self, client: &Client) -> anyhow::Result<ExitCode> {
+        let request = PromoteStackRequest { stack: self.stack.clone() };
+        let mut consent = self.accept.consent();
+        let promoted = with_consent(client, &mut consent, async |client| {
+            client.stacks.promote_stack(request.clone()).await
+        })
+        .await?;
+
+        output::line(format!("Stack {} is no longer a clone.", self.stack))?;
+        promoted.get_ref().notes.iter().for_each(output::note);
         Ok(ExitCode::SUCCESS)
     }
 }

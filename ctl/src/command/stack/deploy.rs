@@ -1,8 +1,9 @@
 //! Implements `ctl stack deploy`.
 
+mod assigned_ports;
 mod from_git;
+mod submit;
 
-use std::io::IsTerminal;
 use std::ops::ControlFlow;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -11,21 +12,21 @@ use anyhow::bail;
 use clap::{Args, ValueEnum};
 use shoal_compose::Stack;
 use shoal_deploy::build::BuildPolicy;
-use shoal_deploy::{DeployError, DeployOptions, DeployState, deploy, pin_images, read_files};
-use shoal_proto::StatusExt;
-use shoal_proto::v1::{DeployStackResponse, ErrorReason, RemoveServiceRequest};
+use shoal_deploy::{DeployOptions, DeployState, pin_images, read_files};
+use shoal_proto::v1::DeployStackResponse;
 
+use self::submit::Submission;
 use super::build::{Tagging, before_deploy};
 use super::choices::ConflictChoices;
 use super::files::{Files, LoadedStack};
-use super::project_source::report;
 use super::rollout::{WaitArgs, is_unchanged, print_changes};
+use super::saved_tags::SavedTags;
 use super::variables::is_on;
+use crate::cli::accept::AcceptFlag;
 use crate::cli::volume_replicas::VolumeReplicasFlag;
 use crate::client::Client;
 use crate::command::ingress::report_routes;
 use crate::command::volume::records;
-use crate::ui::confirm::confirm;
 use crate::ui::output;
 
 /// How long a build may take before the state that was read during it is read again.
@@ -91,6 +92,9 @@ pub(crate) struct Deploy {
     remove_mirrors: bool,
 
     #[command(flatten)]
+    pub(super) accept: AcceptFlag,
+
+    #[command(flatten)]
     choices: ConflictChoices,
 
     #[command(flatten)]
@@ -106,6 +110,14 @@ pub(crate) struct Deploy {
 
     #[command(flatten)]
     wait: WaitArgs,
+}
+
+/// What a deploy or a plan needs besides the stack.
+pub(super) struct Prepared {
+    pub(super) state: DeployState,
+    pub(super) options: DeployOptions,
+    /// The images that the built tags had before the build.
+    previous_tags: SavedTags,
 }
 
 /// When to resolve an image tag to a digest.
@@ -153,7 +165,7 @@ impl Deploy {
         client: &mut Client,
         LoadedStack { source, stack }: &mut LoadedStack,
         tagging: Tagging,
-    ) -> anyhow::Result<ControlFlow<ExitCode, (DeployState, DeployOptions)>> {
+    ) -> anyhow::Result<ControlFlow<ExitCode, Prepared>> {
         let options = self.options(stack)?;
         stack.spec.source = source.source_id(client.is_remote)?;
         super::exported::complete_from_cluster(client, source, stack).await?;
@@ -168,13 +180,14 @@ impl Deploy {
         };
         let (mut state, (built, build_time)) = tokio::join!(fetch, build);
 
-        if let Some(code) = built? {
-            return Ok(ControlFlow::Break(code));
-        }
+        let previous_tags = match built? {
+            ControlFlow::Continue(previous_tags) => previous_tags,
+            ControlFlow::Break(code) => return Ok(ControlFlow::Break(code)),
+        };
         if build_time > MAX_STATE_AGE {
             state = DeployState::fetch(client.clone(), name).await;
         }
-        Ok(ControlFlow::Continue((state?, options)))
+        Ok(ControlFlow::Continue(Prepared { state: state?, options, previous_tags }))
     }
 
     fn options(&self, stack: &Stack) -> anyhow::Result<DeployOptions> {
@@ -238,15 +251,21 @@ pub(super) async fn run(
     args: &Deploy,
     mut loaded: LoadedStack,
 ) -> anyhow::Result<ExitCode> {
-    let (state, options) = match args.prepare(client, &mut loaded, Tagging::Tagged).await? {
+    let prepared = match args.prepare(client, &mut loaded, Tagging::Tagged).await? {
         ControlFlow::Continue(prepared) => prepared,
         ControlFlow::Break(code) => return Ok(code),
     };
 
-    let deployed = submit(client, &loaded, &state, options).await?;
+    let reports_orphans = args.orphan_policy(&loaded.stack)? == OrphanPolicy::Prompt;
+    let mut submission = Submission::new(client, &loaded, prepared, args.accept.consent());
+    if reports_orphans {
+        submission.ask_about_orphans().await?;
+    }
+    let deployed = submission.send().await?;
+
     print_changes(&deployed)?;
-    if args.orphan_policy(&loaded.stack)? == OrphanPolicy::Prompt {
-        prompt_remove_orphans(client, &deployed.orphaned_services).await?;
+    if reports_orphans {
+        warn_of_orphans(&deployed.orphaned_services);
     }
 
     let code = args.wait.wait(client, &deployed).await?;
@@ -257,31 +276,11 @@ pub(super) async fn run(
     if !args.wait.detach {
         report_mirrors(client, &loaded.stack, &deployed.warnings).await;
     }
+    if !is_unchanged(&deployed) {
+        assigned_ports::print(client, &loaded.stack.spec).await?;
+    }
     report_urls(client, &loaded.stack, &deployed).await?;
     Ok(ExitCode::SUCCESS)
-}
-
-/// Sends the stack to the managers. If they refuse because it would remove a mirror, asks the user
-/// and sends it again.
-async fn submit(
-    client: &mut Client,
-    LoadedStack { source, stack }: &LoadedStack,
-    state: &DeployState,
-    options: DeployOptions,
-) -> anyhow::Result<DeployStackResponse> {
-    let send = async |client: &mut Client, state: &DeployState, options: DeployOptions| {
-        deploy(client, source, &mut stack.clone(), state, options, &output::note).await
-    };
-
-    let refusal = match send(client, state, options.clone()).await {
-        Err(DeployError::Rpc(refusal)) if refusal.reason() == ErrorReason::MirrorRemoval => refusal,
-        deployed => return deployed.map_err(report),
-    };
-    confirm_mirror_removal(refusal)?;
-
-    let state = DeployState::fetch(client.clone(), stack.spec.name.clone()).await?;
-    let options = DeployOptions { remove_mirrors: true, ..options };
-    send(client, &state, options).await.map_err(report)
 }
 
 /// Prints the stack's URLs, and the problems of their routes.
@@ -316,48 +315,14 @@ async fn report_mirrors(client: &Client, stack: &Stack, printed: &[String]) {
     }
 }
 
-/// Prompts to remove the mirrors that `refusal` names. Returns `refusal` if stdin is not a terminal.
-fn confirm_mirror_removal(refusal: tonic::Status) -> anyhow::Result<()> {
-    if !std::io::stdin().is_terminal() {
-        return Err(refusal.into());
-    }
-
-    let names = refusal.error_info().unwrap_or_default().name;
-    output::note(format!(
-        "Volume {names} no longer has x-shoal-mirror. Its services will restart, and will then \
-         depend on a single node."
-    ));
-    anyhow::ensure!(confirm("the mirror, but keeps the data")?, "canceled");
-    Ok(())
-}
-
-/// Prompts to remove orphaned services, or only warns if stdin is not a terminal.
-async fn prompt_remove_orphans(client: &mut Client, orphans: &[String]) -> anyhow::Result<()> {
-    if orphans.is_empty() {
-        return Ok(());
-    }
-
-    let names = orphans.join(", ");
-    if !std::io::stdin().is_terminal() {
+fn warn_of_orphans(orphans: &[String]) {
+    if !orphans.is_empty() {
         output::note(format!(
-            "warning: services in this stack but not in the compose file: {names}; use --prune \
-             to remove them"
+            "warning: services in this stack but not in the compose file: {}; use --prune to \
+             remove them",
+            orphans.join(", ")
         ));
-        return Ok(());
     }
-
-    output::note(format!("Services in this stack but not in the compose file: {names}."));
-    if !confirm("them")? {
-        return Ok(());
-    }
-
-    crate::command::ingress::confirm_auth_loss(client, &[], orphans, false).await?;
-    for service in orphans {
-        let request = RemoveServiceRequest { service: service.clone() };
-        client.control.remove_service(request).await?;
-        output::line(format!("Removing service {service}"))?;
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use shoal_proto::v1::git_sources_client::GitSourcesClient;
 use shoal_proto::v1::{
-    GetGitSourceRequest, GetGitSourceResponse, GitSource, ListGitSourcesRequest,
+    ConsequenceKind, GetGitSourceRequest, GetGitSourceResponse, GitSource, ListGitSourcesRequest,
     RemoveGitSourceRequest, SuspendGitSourceRequest, SyncGitSourceRequest,
 };
 use shoal_rpc::client::Transport;
@@ -25,9 +25,11 @@ pub(super) use self::settings::SourceSettings;
 pub(crate) use self::show::print_status;
 pub(super) use self::show::summary;
 use super::choices::ConflictChoices;
+use crate::cli::accept::AcceptFlag;
 use crate::client::Client;
+use crate::ui::consent::with_consent;
 use crate::ui::listing::ListArgs;
-use crate::ui::{confirm, output};
+use crate::ui::output;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -78,6 +80,8 @@ pub(crate) enum Command {
         /// Do not prompt before deleting variables and secret files
         #[arg(short, long)]
         force: bool,
+        #[command(flatten)]
+        accept: AcceptFlag,
     },
 }
 
@@ -130,12 +134,13 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
             output::line(stack)?;
         }
         Command::Resume(args) => return args.run(client, true).await,
-        Command::Rm { stack, force } => {
-            if !force && warn_of_lost_values(client, &stack).await? {
-                confirm::accept(&format!("remove the Git source of {stack}"), false)?;
-            }
+        Command::Rm { stack, force, accept } => {
+            let mut consent = accept.with_force(force, &[ConsequenceKind::LostSource]);
             let request = RemoveGitSourceRequest { stack: stack.clone() };
-            sources(client).remove_git_source(request).await?;
+            with_consent(client, &mut consent, async |client| {
+                sources(client).remove_git_source(request.clone()).await
+            })
+            .await?;
             output::line(stack)?;
         }
     }
@@ -158,16 +163,4 @@ pub(super) async fn list(client: &Client) -> Result<Vec<GitSource>, Status> {
         Err(status) if status.code() == Code::Unimplemented => Ok(Vec::new()),
         listed => Ok(listed?.into_inner().sources),
     }
-}
-
-/// Prints the stored values that are deleted with the source of `stack`. Returns whether it has any.
-pub(super) async fn warn_of_lost_values(client: &Client, stack: &str) -> anyhow::Result<bool> {
-    let source = list(client).await?.into_iter().find(|source| source.stack == stack);
-    let GitSource { variables, secret_files, .. } = source.unwrap_or_default();
-    let names = [variables, secret_files].concat();
-    confirm::list(
-        &format!("This deletes variables and secret files of {stack} that are not in Git"),
-        names.iter().cloned(),
-    );
-    Ok(!names.is_empty())
 }

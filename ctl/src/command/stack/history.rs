@@ -11,6 +11,7 @@ use shoal_proto::v1::{
 
 use super::plan::{REVEAL_HINT, print_diff, print_plan};
 use super::rollout::WaitArgs;
+use crate::cli::accept::AcceptFlag;
 use crate::cli::secret_choice::RollbackSecrets;
 use crate::client::Client;
 use crate::ui::listing::{ListArgs, Row, Table};
@@ -136,6 +137,8 @@ pub(crate) struct Rollback {
     #[command(flatten)]
     secrets: RollbackSecrets,
     #[command(flatten)]
+    accept: AcceptFlag,
+    #[command(flatten)]
     wait: WaitArgs,
 }
 
@@ -150,11 +153,12 @@ impl Rollback {
             secrets: self.secrets.choice().into(),
             ..RollbackStackRequest::default()
         };
+        let consent = self.accept.consent();
         if !self.dry_run {
-            return self.wait.roll_back(client, request).await;
+            return self.wait.roll_back(client, request, consent).await;
         }
 
-        let planned = client.stacks.rollback_stack(request).await?.into_inner();
+        let planned = client.accepting(consent).stacks.rollback_stack(request).await?.into_inner();
         print_plan(&planned.plan.unwrap_or_default(), REVEAL_HINT)?;
         Ok(ExitCode::SUCCESS)
     }

@@ -7,10 +7,11 @@ use clap::{Args, ValueEnum};
 use shoal_proto::v1::{DiffAction, FieldDiff, ObjectDiff, StackPlan, TaskPlan};
 
 use super::build::Tagging;
-use super::deploy::Deploy;
+use super::deploy::{Deploy, Prepared};
 use super::files::LoadedStack;
 use super::project_source::report;
 use crate::client::Client;
+use crate::ui::consent;
 use crate::ui::output::{self, colored_line};
 
 /// Exit code for a plan with changes, as in `terraform plan -detailed-exitcode`.
@@ -56,15 +57,17 @@ impl Plan {
         client: &mut Client,
         mut loaded: LoadedStack,
     ) -> anyhow::Result<ExitCode> {
-        let (state, mut options) =
+        let Prepared { state, mut options, .. } =
             match self.deploy.prepare(client, &mut loaded, Tagging::Untagged).await? {
                 ControlFlow::Continue(prepared) => prepared,
                 ControlFlow::Break(code) => return Ok(code),
             };
         options.reveal = self.reveal;
         let LoadedStack { source, mut stack } = loaded;
+        let mut client = client.accepting(self.deploy.accept.consent());
         let plan =
-            shoal_deploy::plan(client, &source, &mut stack, &state, options, &output::note).await;
+            shoal_deploy::plan(&mut client, &source, &mut stack, &state, options, &output::note)
+                .await;
         let plan = plan.map_err(report)?;
         match self.format {
             Format::Text => print_plan(&plan, REVEAL_HINT)?,
@@ -88,6 +91,14 @@ pub(super) fn print_plan(plan: &StackPlan, hidden_hint: &str) -> anyhow::Result<
     if !plan.orphaned_services.is_empty() {
         let names = plan.orphaned_services.join(", ");
         output::line(format!("Not in the compose file, but kept without --prune: {names}"))?;
+    }
+
+    if !plan.consequences.is_empty() {
+        let flag = consent::flag_for(&plan.consequences);
+        output::line(format!("Needs confirmation or {flag}, because it:"))?;
+        for consequence in &plan.consequences {
+            colored_line(RED, format!("  {}", consequence.description))?;
+        }
     }
 
     let stack = match plan.revision {

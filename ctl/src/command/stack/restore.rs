@@ -7,12 +7,15 @@ use anyhow::{bail, ensure};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use shoal_proto::Timestamp;
+use shoal_proto::api::consequence::Consent;
 use shoal_proto::v1::{
     GetStackRequest, GetStackRestoreRequest, RestoreStackRequest, StackRestore, StackRestoreState,
 };
 
+use crate::cli::accept::AcceptFlag;
 use crate::client::Client;
 use crate::stream_resume::with_retry;
+use crate::ui::consent::with_consent;
 use crate::ui::rollout_progress::{WaitOptions, awaited, watch_rollout};
 use crate::ui::{confirm, output, time};
 
@@ -23,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 #[command(
     after_help = "The stack keeps running until all data is downloaded. Replaced data is kept as \
                         stale copies.\n\nExamples:\n  ctl stack restore shop\n  ctl stack restore shop --at 6h\n  \
-                        ctl stack restore shop --at 2026-01-31T12:00:00 --dry-run"
+                        ctl stack restore shop --at 2026-01-31T12:00:00 --dry-run\n  ctl stack restore shop --keep-data"
 )]
 pub(crate) struct Restore {
     /// Stack name. The stack may have been removed
@@ -38,12 +41,17 @@ pub(crate) struct Restore {
     /// Put the volumes whose node is gone on this node [default: the least busy suitable node]
     #[arg(long)]
     node: Option<String>,
+    /// Restore only the revision and the Git source, and start them on the present data
+    #[arg(long, conflicts_with = "node")]
+    keep_data: bool,
     /// Show what would be restored, without changing anything
     #[arg(long)]
     dry_run: bool,
     /// Do not prompt before replacing the stack's data
     #[arg(short, long)]
     force: bool,
+    #[command(flatten)]
+    accept: AcceptFlag,
 }
 
 impl Restore {
@@ -54,24 +62,28 @@ impl Restore {
             backup: self.backup.unwrap_or_default(),
             node: self.node.unwrap_or_default(),
             dry_run: self.dry_run || !self.force,
-            ..RestoreStackRequest::default()
+            keep_data: self.keep_data,
         };
-        let mut restore = request_restore(client, request.clone()).await?;
+        let mut consent = self.accept.consent();
+        let mut restore = request_restore(client, &request, &mut consent).await?;
         print_plan(&restore)?;
         if self.dry_run {
             return Ok(ExitCode::SUCCESS);
         }
 
         if !self.force {
-            output::note(
-                "The stack will restart on this data. The present data is kept as stale copies.",
-            );
+            output::note(match self.keep_data {
+                true => "The stack will start with this revision on its present data.",
+                false => {
+                    "The stack will restart on this data. The present data is kept as stale copies."
+                }
+            });
             confirm::accept(&format!("restore stack {}", self.stack), false)?;
             // A backup that ends during the prompt must not change what is restored.
             request.at = restore.backed_up_at.filter(|_| restore.backup.is_empty());
             request.backup = restore.backup;
             request.dry_run = false;
-            restore = request_restore(client, request).await?;
+            restore = request_restore(client, &request, &mut consent).await?;
         }
 
         let committed = tokio::select! {
@@ -79,16 +91,20 @@ impl Restore {
             _ = tokio::signal::ctrl_c() => bail!("interrupted; the restore continues{}", cancel_hint(&restore)),
         };
         output::warnings(committed.warnings.get(restore.warnings.len()..).unwrap_or_default());
-        wait_for_start(client, &committed).await
+        wait_for_start(client, &committed, self.keep_data).await
     }
 }
 
 async fn request_restore(
-    client: &mut Client,
-    request: RestoreStackRequest,
+    client: &Client,
+    request: &RestoreStackRequest,
+    consent: &mut Consent,
 ) -> anyhow::Result<StackRestore> {
-    let response = client.stacks.restore_stack(request).await?.into_inner();
-    Ok(response.restore.unwrap_or_default())
+    let response = with_consent(client, consent, async |client| {
+        client.stacks.restore_stack(request.clone()).await
+    })
+    .await?;
+    Ok(response.into_inner().restore.unwrap_or_default())
 }
 
 fn print_plan(restore: &StackRestore) -> anyhow::Result<()> {
@@ -132,6 +148,7 @@ async fn wait_for_commit(
             }
             state if shown == Some(state) => {}
             StackRestoreState::Stopping => output::note(format_args!("Stopping {name}")),
+            _ if restore.volumes.is_empty() => {}
             _ => output::note("Downloading and loading the data"),
         }
         shown = Some(restore.state());
@@ -143,14 +160,21 @@ async fn wait_for_commit(
     }
 }
 
-async fn wait_for_start(client: &mut Client, restore: &StackRestore) -> anyhow::Result<ExitCode> {
+async fn wait_for_start(
+    client: &mut Client,
+    restore: &StackRestore,
+    keeps_data: bool,
+) -> anyhow::Result<ExitCode> {
     let name = &restore.stack;
-    output::note(format_args!("Starting {name} on the restored data"));
+    let data = if keeps_data { "its present data" } else { "the restored data" };
+    let restored = if keeps_data { "revision" } else { "data" };
+    output::note(format_args!("Starting {name} on {data}"));
+
     let get = async || client.stacks.get_stack(GetStackRequest { stack: name.clone() }).await;
     let found = with_retry(get).await?.into_inner();
     let rollout = found.stack.as_ref().and_then(|stack| stack.rollout.as_ref());
     let Some(rollout) = rollout.filter(|rollout| rollout.number == restore.rollout) else {
-        bail!("the data was restored, but another request has changed {name} since");
+        bail!("the {restored} was restored, but another request has changed {name} since");
     };
 
     let services = found.services.iter().filter(|service| !service.removing);
@@ -161,7 +185,7 @@ async fn wait_for_start(client: &mut Client, restore: &StackRestore) -> anyhow::
     match code == ExitCode::SUCCESS {
         true => output::line(format!("Restored stack {name}"))?,
         false => output::note(format_args!(
-            "The data was restored, but {name} is not running yet; see \"ctl stack ps {name}\"."
+            "The {restored} was restored, but {name} is not running yet; see \"ctl stack ps {name}\"."
         )),
     }
     Ok(code)

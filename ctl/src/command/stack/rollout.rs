@@ -5,14 +5,18 @@ use std::time::Duration;
 
 use clap::Args;
 use shoal_proto::StatusExt;
+use shoal_proto::api::consequence::Consent;
 use shoal_proto::api::time::proto_duration;
 use shoal_proto::units::duration;
 use shoal_proto::v1::{
-    DeployStackResponse, RenamedService, RollbackStackRequest, RolloutOptions, Stack,
+    DeployStackResponse, RenamedService, RollbackStackRequest, RollbackStackResponse,
+    RolloutOptions, Stack,
 };
+use tonic::Status;
 
 use crate::cli::secret_choice;
 use crate::client::Client;
+use crate::ui::consent::with_consent;
 use crate::ui::rollout_progress::{WaitOptions, watch_rollout};
 use crate::ui::{output, port_conflicts};
 
@@ -106,11 +110,13 @@ impl WaitArgs {
         &self,
         client: &mut Client,
         mut request: RollbackStackRequest,
+        mut consent: Consent,
     ) -> anyhow::Result<ExitCode> {
         let name = request.stack.clone();
         request.monitor = Some(proto_duration(self.monitor()));
-        let response = match client.stacks.rollback_stack(request.clone()).await {
-            Ok(response) => response.into_inner(),
+
+        let response = match send_rollback(client, &request, &mut consent).await {
+            Ok(response) => response,
             Err(status) => {
                 // The answer applies only to the state in which the question was asked.
                 request.expected_revision =
@@ -118,7 +124,7 @@ impl WaitArgs {
                 let (revision, choice) = secret_choice::ask(status)?;
                 request.revision = revision;
                 request.secrets = choice.into();
-                client.stacks.rollback_stack(request).await?.into_inner()
+                send_rollback(client, &request, &mut consent).await?
             }
         };
 
@@ -132,6 +138,18 @@ impl WaitArgs {
         }
         Ok(code)
     }
+}
+
+async fn send_rollback(
+    client: &Client,
+    request: &RollbackStackRequest,
+    consent: &mut Consent,
+) -> Result<RollbackStackResponse, Status> {
+    let response = with_consent(client, consent, async |client| {
+        client.stacks.rollback_stack(request.clone()).await
+    })
+    .await?;
+    Ok(response.into_inner())
 }
 
 /// Returns whether the deploy neither created nor updated a service.

@@ -6,6 +6,7 @@ use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use shoal_docker::object;
 use shoal_proto::ByteSize;
+use shoal_proto::api::consequence::Consent;
 use shoal_proto::api::time::std_duration;
 use shoal_proto::v1::{
     BackUpVolumeRequest, BackupRepository, BackupResult, BackupSource, BackupStatus,
@@ -13,10 +14,12 @@ use shoal_proto::v1::{
     VolumeOperationStatus, VolumeSnapshot, VolumeSnapshots,
 };
 use shoal_proto::volume::snapshot::select;
-use tonic::Code;
+use tonic::{Code, Status};
 
 use super::operation::{follow, wait_for_users};
+use crate::cli::accept::AcceptFlag;
 use crate::client::Client;
+use crate::ui::consent::with_consent;
 use crate::ui::listing::{ListArgs, Row, Table};
 use crate::ui::{confirm, output, time};
 
@@ -128,6 +131,8 @@ pub(crate) struct Restore {
     /// Do not prompt before replacing an existing volume
     #[arg(short, long)]
     force: bool,
+    #[command(flatten)]
+    accept: AcceptFlag,
 }
 
 pub(super) async fn back_up(client: &mut Client, args: Backup) -> anyhow::Result<ExitCode> {
@@ -209,15 +214,17 @@ pub(super) async fn restore(client: &mut Client, args: Restore) -> anyhow::Resul
         skip_load: args.no_load,
     };
 
-    let started = match client.control.restore_volume(request.clone()).await {
+    let mut consent = args.accept.consent();
+    let started = match start_restore(client, &request, &mut consent).await {
         Err(status) if status.code() == Code::AlreadyExists => {
             confirm_replacement(client, &mut request, args.force).await?;
-            client.control.restore_volume(RestoreVolumeRequest { replace: true, ..request }).await?
+            request.replace = true;
+            start_restore(client, &request, &mut consent).await?
         }
         started => started?,
     };
 
-    let ended = follow(client, started.into_inner(), None).await?;
+    let ended = follow(client, started, None).await?;
     let snapshot = short_id(ended.operation.as_ref().map_or("", |operation| &operation.outcome));
     let node = &ended.target_node_name;
     output::line(format_args!("Restored snapshot {snapshot} to volume {name} on {node}"))?;
@@ -230,6 +237,18 @@ pub(super) async fn restore(client: &mut Client, args: Restore) -> anyhow::Resul
     }
     confirm::list("The services also use this data on the previous node", on_previous_node);
     Ok(ExitCode::SUCCESS)
+}
+
+async fn start_restore(
+    client: &Client,
+    request: &RestoreVolumeRequest,
+    consent: &mut Consent,
+) -> Result<VolumeOperationStatus, Status> {
+    let started = with_consent(client, consent, async |client| {
+        client.control.restore_volume(request.clone()).await
+    })
+    .await?;
+    Ok(started.into_inner())
 }
 
 /// Asks whether to replace the existing volume, and pins `request` to the snapshot that was shown.

@@ -20,7 +20,8 @@ use crate::ui::rollout_progress::{WaitOptions, awaited, wait_for_rollout};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Shows an operation's progress until it ends. Ctrl-C cancels it unless it has committed.
+/// Prints the warnings of an operation's start, and shows its progress until it ends. Ctrl-C
+/// cancels it unless it has committed.
 ///
 /// # Errors
 ///
@@ -30,6 +31,8 @@ pub(crate) async fn follow(
     started: VolumeOperationStatus,
     total_bytes: Option<u64>,
 ) -> anyhow::Result<VolumeOperationStatus> {
+    output::warnings(&started.warnings);
+
     let operation = started.operation.clone().unwrap_or_default();
     let bar = if output::on_terminal() { ProgressBar::no_length() } else { ProgressBar::hidden() };
     match operation.kind() {

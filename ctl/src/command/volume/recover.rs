@@ -7,13 +7,17 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::Args;
 use shoal_proto::StatusExt;
+use shoal_proto::api::consequence::Consent;
 use shoal_proto::v1::{AdoptVolumeRequest, ClusterVolume, ClusterVolumeRequest, ErrorReason};
+use tonic::Status;
 
 use super::records;
+use crate::cli::accept::AcceptFlag;
 use crate::client::Client;
 use crate::command::node::resolve_self;
 use crate::host::working_dir::WorkingDir;
 use crate::ui::confirm::accept;
+use crate::ui::consent::with_consent;
 use crate::ui::output;
 
 /// Options for `ctl volume adopt`.
@@ -34,6 +38,8 @@ pub(crate) struct Adopt {
     /// Do not prompt if the copy of a mirrored volume may lack writes, or overwrites the other copy
     #[arg(short, long)]
     force: bool,
+    #[command(flatten)]
+    accept: AcceptFlag,
 }
 
 /// Options for `ctl volume reset`.
@@ -47,30 +53,41 @@ pub(crate) struct Reset {
     /// Do not ask for confirmation
     #[arg(short, long)]
     force: bool,
+    #[command(flatten)]
+    accept: AcceptFlag,
 }
 
 pub(super) async fn adopt(client: &mut Client, args: Adopt) -> anyhow::Result<ExitCode> {
     let node = resolve_self(client, args.node).await?;
     let volume = record_name(&args.volume)?;
-    let request = |accept_loss| AdoptVolumeRequest {
-        volume: volume.clone(),
-        node: node.clone(),
-        accept_loss,
-    };
-    let record = match client.control.adopt_volume(request(false)).await {
+    let mut request = AdoptVolumeRequest { volume, node, accept_loss: false };
+    let mut consent = args.accept.consent();
+    let record = match send_adoption(client, &request, &mut consent).await {
         Err(status) if status.reason() == ErrorReason::DataAtRisk => {
             output::note(format!("warning: {}", status.message()));
-            accept(&format!("adopt this copy of {volume}"), args.force)?;
-            client.control.adopt_volume(request(true)).await?
+            accept(&format!("adopt this copy of {}", request.volume), args.force)?;
+            request.accept_loss = true;
+            send_adoption(client, &request, &mut consent).await?
         }
         adopted => adopted?,
-    }
-    .into_inner();
+    };
 
     match records::repair_nodes(&record) {
         Some((source, target)) => report_choice(&record, source, target),
         None => report(&record, &format!("the copy on {}", record.node_name)),
     }
+}
+
+async fn send_adoption(
+    client: &Client,
+    request: &AdoptVolumeRequest,
+    consent: &mut Consent,
+) -> Result<ClusterVolume, Status> {
+    let adopted = with_consent(client, consent, async |client| {
+        client.control.adopt_volume(request.clone()).await
+    })
+    .await?;
+    Ok(adopted.into_inner())
 }
 
 /// Reports that the differing copy on the node `target` is repaired from the node `source`.
@@ -101,8 +118,14 @@ pub(super) async fn reset(client: &mut Client, args: Reset) -> anyhow::Result<Ex
         }
     }
     accept(&format!("reset {}", shoal_proto::volume::describe(&volume)), args.force)?;
+
     let request = ClusterVolumeRequest { volume };
-    report(&client.control.reset_volume(request).await?.into_inner(), "a new, empty copy")
+    let mut consent = args.accept.consent();
+    let record = with_consent(client, &mut consent, async |client| {
+        client.control.reset_volume(request.clone()).await
+    })
+    .await?;
+    report(record.get_ref(), "a new, empty copy")
 }
 
 /// Resolves a relative host path as a deploy does. Other arguments are returned unchanged.

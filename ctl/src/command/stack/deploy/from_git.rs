@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
+use shoal_proto::api::consequence::Consent;
 use shoal_proto::v1::VolumeReplicas;
 
 use super::{Deploy, ResolvePolicy};
@@ -26,6 +27,7 @@ impl Deploy {
             no_build,
             relocate_paths,
             remove_mirrors,
+            accept,
             choices,
             volume_replicas,
             expected_revision,
@@ -47,6 +49,7 @@ impl Deploy {
             (no_build, "--no-build", builds),
             (relocate_paths, "--relocate-paths", "a repository has no paths on this machine"),
             (remove_mirrors, "--remove-mirrors", approval),
+            (accept.consent() != Consent::default(), "--accept", approval),
             (
                 volume_replicas.choice() != VolumeReplicas::Unspecified,
                 "--volume-replicas",
