@@ -25,7 +25,7 @@ services:
 const GUEST: &str = "services:
   web:
     <<: *app
-    deploy: {replicas: 0}
+    deploy: {placement: {constraints: [node.role==manager]}}
     x-shoal-ingress: [{host: blog.lan, port: 8000, forward_auth: {url: 'http://auth.docs:4180'}}]
 ";
 
