@@ -137,7 +137,8 @@ fn projects_with_same_name_do_not_prune_each_other() {
         names
     };
     agent.must(&["stack", "deploy", "-f", &file("one", &["web", "db"])]);
-    let second = agent.ctl(&["stack", "deploy", "-f", &file("two", &["api"])]);
+    let second =
+        agent.ctl(&["stack", "deploy", "--accept", "other-project", "-f", &file("two", &["api"])]);
     assert!(second.code == 0 && second.stderr.contains("--prune"), "{second:#?}");
     assert_eq!(services(), ["api", "db", "web"]);
     agent.must(&["stack", "deploy", "--prune", "-f", &file("one", &["web", "db"])]);
