@@ -116,7 +116,7 @@ mod tests {
     fn finds_the_stack_in_nested_messages() {
         let spec = Some(v1::StackSpec { name: "shop".to_owned(), ..Default::default() });
         let deploy = v1::DeployStackRequest { spec, ..Default::default() };
-        let plan = v1::PlanStackRequest { deploy: Some(deploy.clone()), reveal: false };
+        let plan = v1::PlanStackRequest { deploy: Some(deploy.clone()), ..Default::default() };
         let labels = [(STACK_LABEL.to_owned(), "shop".to_owned())].into();
         let spec = Some(v1::ServiceSpec { labels, ..Default::default() });
         let create = v1::CreateServiceRequest { spec, ..Default::default() };

@@ -57,6 +57,12 @@ pub fn file_name(name: &str) -> String {
 /// Length of the content hash that ends the name of a read-only project path's volume.
 pub const PROJECT_VERSION_BYTES: usize = 6;
 
+/// Returns the `VOLUME` paths of an old image that its successor does not declare. A database whose
+/// `VOLUME` has moved starts healthy on an empty directory.
+pub fn dropped_paths<'a>(old: &'a [String], new: &'a [String]) -> impl Iterator<Item = &'a String> {
+    old.iter().filter(move |path| !new.contains(path))
+}
+
 /// Returns whether the volume `name` holds one version of a large read-only project path of `stack`.
 /// The name of a writable path's volume has no hash, or a shorter one.
 #[must_use]

@@ -3,3 +3,4 @@
 mod deploys;
 mod prompts;
 mod removal;
+mod restores;

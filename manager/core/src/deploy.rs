@@ -16,6 +16,7 @@ mod network_mode;
 mod older_client;
 mod protections;
 mod rename;
+mod request;
 mod reservations;
 mod restart_dependents;
 mod routes;
@@ -43,12 +44,15 @@ pub use mirror::{MirrorProblem, apply_mirrors};
 pub use network_attachments::lan_port_warning;
 pub use older_client::restore_unknown_fields;
 pub use protections::{check_secret_rollback, keep_rotated_secrets};
+pub(crate) use request::{GIT_SOURCE_PREFIX, git_source_id};
+pub use request::{RequestError, decide_deploy};
 pub use reservations::release_reservations;
 pub(crate) use restart_dependents::restart_in_stack;
 pub use routes::RouteProblem;
 pub use run_state::{RunStateError, keep_stopped, set_run_state, stopped_warning};
 pub use service::{
-    create_service, remove_service, roll_back_service, scale_service, update_service,
+    create_service, kept_access_rules, remove_service, roll_back_service, scale_service,
+    update_service,
 };
 pub(crate) use stack::is_from_same_source;
 pub use stack::{DeploySummary, deploy_stack, remove_stack};

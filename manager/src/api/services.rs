@@ -42,9 +42,9 @@ impl Api {
     ) -> Result<CreateServiceResponse, Status> {
         let CreateServiceRequest { spec: requested, registry_auth } = request;
         let spec = spec(requested)?;
-        let platforms = self.look_up_platforms(vec![(&spec, registry_auth.clone())]).await;
+        let images = self.look_up_images(None, vec![(&spec, registry_auth.clone())]).await;
         let (((id, mut warnings), reviewed), store) = self
-            .change_with_warnings(None, |store, context, changes| {
+            .change_with_warnings(Some(&images.volumes), |store, context, changes| {
                 let created = deploy::create_service(store, spec.clone(), context, changes);
                 let id = created.map_err(deploy_status)?;
                 self.join_labeled_stack(store, context, changes)?;
@@ -57,7 +57,7 @@ impl Api {
                     changes,
                 );
                 let mut warnings = self.check_writers(store, context, changes)?;
-                warnings.extend(platforms.record(store, changes));
+                warnings.extend(images.record(store, changes));
                 Ok((id, warnings))
             })
             .await?;
@@ -76,9 +76,9 @@ impl Api {
         let UpdateServiceRequest { service: name, version, spec: requested, registry_auth } =
             request.into_inner();
         let requested = spec(requested)?;
-        let platforms = self.look_up_platforms(vec![(&requested, registry_auth.clone())]).await;
+        let images = self.look_up_images(None, vec![(&requested, registry_auth.clone())]).await;
         let (((id, mut warnings), reviewed), store) = self
-            .change_with_warnings(None, |store, context, changes| {
+            .change_with_warnings(Some(&images.volumes), |store, context, changes| {
                 let service = lookup::service(store, &name).map_err(not_found)?;
                 let mut spec = requested.clone();
                 spec.mode = spec.mode.filter(|mode| mode.mode.is_some()).or(service.spec.mode);
@@ -97,7 +97,7 @@ impl Api {
                     changes,
                 );
                 let mut warnings = self.check_writers(store, context, changes)?;
-                warnings.extend(platforms.record(store, changes));
+                warnings.extend(images.record(store, changes));
                 Ok((service.id, warnings))
             })
             .await?;

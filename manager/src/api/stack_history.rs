@@ -26,7 +26,6 @@ use tonic::{Request, Response, Status};
 
 use super::Api;
 use super::error::{deploy_status, not_found};
-use super::stacks::StackChange;
 
 /// Number of revisions that are listed if the request sets no limit.
 const DEFAULT_LIMIT: usize = 100;
@@ -87,10 +86,7 @@ impl Stacks for Api {
     }
 
     async fn plan_stack(&self, request: Request<PlanStackRequest>) -> Reply<PlanStackResponse> {
-        let PlanStackRequest { deploy, reveal } = request.into_inner();
-        let mut deploy = Box::new(deploy.unwrap_or_default());
-        self.admit_sync(&mut deploy).await?;
-        self.plan_stack_change(StackChange::Deploy(deploy), reveal).await.map(Response::new)
+        self.handle_plan_stack(request.into_inner()).await.map(Response::new)
     }
 
     async fn plan_shutdown(

@@ -4,28 +4,27 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use shoal_core::clock_random::Context;
-use shoal_core::consequence::Origin;
+use shoal_core::consequence::{ConsentRequired, ImageVolumes, Origin};
 use shoal_core::deploy;
-use shoal_core::deploy::{DeployError, DeploySummary, WriterOptions};
-use shoal_core::image::registry_auth;
+use shoal_core::deploy::{DeploySummary, RequestError};
 use shoal_core::operation::git_source;
-use shoal_core::rules::{cutover, lookup};
+use shoal_core::rules::lookup;
 use shoal_core::stack::history::{self, PlanOptions, RollbackOptions};
 use shoal_core::stack::{self, Action, Commit};
 use shoal_core::store::{Changes, Conflict, StackRevision, Store};
 use shoal_proto::StatusExt;
 use shoal_proto::api::consequence::Consent;
 use shoal_proto::v1::{
-    AwaitedService, ConsequenceKind, DeployStackRequest, DeployStackResponse, PlanStackResponse,
-    RemoveStackRequest, RemoveStackResponse, RenamedService, RollbackStackRequest,
-    RollbackStackResponse, RolloutOptions, SecretChoice, StackSource, StackSpec,
+    AwaitedService, ConsequenceKind, DeployStackRequest, DeployStackResponse, PlanStackRequest,
+    PlanStackResponse, RemoveStackRequest, RemoveStackResponse, RenamedService,
+    RollbackStackRequest, RollbackStackResponse, RolloutOptions, SecretChoice, StackSource,
 };
 use tokio::sync::Semaphore;
 use tonic::Status;
 
 use super::consent::Intent;
 use super::error::{deploy_status, not_found, with_source_path};
-use super::platforms::RequestedService;
+use super::platforms::{FoundImages, RequestedService};
 use super::stack_history::find_revision;
 use super::{Api, secrets_configs, stack_size};
 use crate::raft::ProposeError;
@@ -68,6 +67,12 @@ impl StackChange {
             Self::Deploy(request) => request.source.as_ref(),
             Self::Rollback { source, .. } => source.as_deref(),
         }
+    }
+
+    /// Returns the volumes of the images to review. A rollback has none: it returns to an image and
+    /// mounts that have run together, and must not wait for a registry.
+    fn image_volumes<'a>(&self, images: &'a FoundImages) -> Option<&'a ImageVolumes> {
+        matches!(self, Self::Deploy(_)).then_some(&images.volumes)
     }
 
     /// Returns `intent` with the origin and the consent that the request's fields imply.
@@ -122,64 +127,23 @@ fn decide_deploy(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<DeploySummary, Status> {
-    let spec = request.spec.as_ref().ok_or_else(|| Status::invalid_argument("spec is required"))?;
-    let to_status =
-        |error: DeployError| with_source_path(error.source_path(spec), deploy_status(error));
-
-    let merged = merge_with_deployed(store, request, spec).map_err(to_status)?;
-    let mut summary = deploy::deploy_stack(store, merged.spec, request.prune, context, changes)
-        .map_err(to_status)?;
+    let summary = deploy::decide_deploy(store, request, context, changes)
+        .map_err(|error| request_status(request, error))?;
     stack_size::check_growth(store, changes)?;
 
-    if request.git_sync != 0 {
-        deploy::keep_stopped(store, &mut summary, changes);
-    }
-    cutover::apply(store, request.cutover.as_ref(), changes)
-        .map_err(|error| Status::failed_precondition(error.to_string()))?;
-
-    let options = writer_options(request);
-    let warnings = deploy::check_writers(store, options, context, changes).map_err(to_status)?;
-    summary.warnings.splice(..0, warnings);
-    summary.warnings.extend(merged.warnings);
-    deploy::apply_mirrors(store, &mut summary, context, changes).map_err(to_status)?;
-    summary.notes.extend(merged.notes);
-
-    check_revision_or_repeat(store, &spec.name, request, changes)?;
-    for service in spec.services.iter().filter_map(|service| service.spec.as_ref()) {
-        let login = request.registry_auths.get(&service.name);
-        registry_auth::set_for_service(store, &service.name, login, context, changes);
-    }
+    let name = request.spec.as_ref().map_or("", |spec| &spec.name);
+    check_revision_or_repeat(store, name, request, changes)?;
     Ok(summary)
 }
 
-/// The spec to deploy, with messages about its differences from the requested spec.
-struct MergedSpec {
-    spec: StackSpec,
-    warnings: Vec<String>,
-    notes: Vec<String>,
-}
-
-/// Carries over what a deploy must not undo: clone overrides, image updates and rotated secrets.
-fn merge_with_deployed(
-    store: &Store,
-    request: &DeployStackRequest,
-    requested: &StackSpec,
-) -> Result<MergedSpec, DeployError> {
-    let mut spec = requested.clone();
-    spec.clone_origin = None;
-
-    // Rotated secrets are found by name, and a clone has its own names.
-    let mut notes = deploy::isolate_clone(store, &mut spec);
-    let warnings = deploy::keep_followed_images(store, request, &mut spec);
-    notes.extend(deploy::keep_rotated_secrets(store, &mut spec, request.secrets())?);
-    Ok(MergedSpec { spec, warnings, notes })
-}
-
-fn writer_options(request: &DeployStackRequest) -> WriterOptions {
-    WriterOptions {
-        replicas: request.volume_replicas(),
-        relocate_paths: request.relocate_paths,
-        is_rollback: false,
+fn request_status(request: &DeployStackRequest, error: RequestError) -> Status {
+    match error {
+        RequestError::MissingSpec => Status::invalid_argument(error.to_string()),
+        RequestError::Cutover(error) => Status::failed_precondition(error.to_string()),
+        RequestError::Deploy(error) => {
+            let path = request.spec.as_ref().and_then(|spec| error.source_path(spec));
+            with_source_path(path, deploy_status(error))
+        }
     }
 }
 
@@ -322,14 +286,23 @@ impl Api {
         Ok(RollbackStackResponse { restored_revision: number, deployed, plan, changed_secrets })
     }
 
+    pub(super) async fn look_up_stack_images(&self, change: &StackChange) -> FoundImages {
+        let services = change.services();
+        match change {
+            StackChange::Deploy(_) => self.look_up_images(Some(change.stack()), services).await,
+            StackChange::Rollback { .. } => self.look_up_platforms(services).await,
+        }
+    }
+
     /// Commits `change` in one transaction, with the stack's history and the start of its rollout.
     async fn commit_stack(&self, change: StackChange) -> Result<DeployStackResponse, Status> {
-        let platforms = self.look_up_platforms(change.services()).await;
+        let images = self.look_up_stack_images(&change).await;
         let api = self.with_intent(change.intent(self.intent));
 
-        let committed = api.change_with_warnings(None, |store, context, changes| {
+        let volumes = change.image_volumes(&images);
+        let committed = api.change_with_warnings(volumes, |store, context, changes| {
             let (mut summary, undo) = self.decide_stack(store, &change, context, changes)?;
-            summary.warnings.extend(platforms.record(store, changes));
+            summary.warnings.extend(images.record(store, changes));
             self.update_git_source(store, &change, &mut summary, context, changes)?;
             Ok((summary, undo))
         });
@@ -392,13 +365,32 @@ impl Api {
         Ok(())
     }
 
+    /// Plans a deploy. With `require_consent`, fails as the deploy would if it lacks consent.
+    pub(super) async fn handle_plan_stack(
+        &self,
+        request: PlanStackRequest,
+    ) -> Result<PlanStackResponse, Status> {
+        let PlanStackRequest { deploy, reveal, require_consent } = request;
+        let mut deploy = Box::new(deploy.unwrap_or_default());
+        self.admit_sync(&mut deploy).await?;
+        let planned = self.plan_stack_change(StackChange::Deploy(deploy), reveal).await?;
+
+        if let Some(plan) = &planned.plan
+            && require_consent
+            && !plan.consequences.is_empty()
+        {
+            return Err(self.refusal(&ConsentRequired(plan.consequences.clone())));
+        }
+        Ok(planned)
+    }
+
     /// Reports what committing `change` would do.
-    pub(super) async fn plan_stack_change(
+    async fn plan_stack_change(
         &self,
         change: StackChange,
         reveal: bool,
     ) -> Result<PlanStackResponse, Status> {
-        let platforms = self.look_up_platforms(change.services()).await;
+        let images = self.look_up_stack_images(&change).await;
         let permit = PLANS.acquire().await;
         let api = self.with_intent(change.intent(self.intent));
         let store = self.store().await?;
@@ -409,9 +401,9 @@ impl Api {
             let mut changes = Changes::default();
             let context = &mut Context { now: SystemTime::now(), random: &mut random };
             let (mut summary, _) = api.decide_stack(&store, &change, context, &mut changes)?;
-            summary.warnings.extend(platforms.record(&store, &mut changes));
+            summary.warnings.extend(images.record(&store, &mut changes));
             api.authorize_changes(&store, &mut changes)?;
-            let verdict = api.review(&store, &changes, None)?;
+            let verdict = api.review(&store, &changes, change.image_volumes(&images))?;
             summary.warnings.splice(..0, verdict.warnings);
 
             let options = PlanOptions { source: change.source(), reveal };

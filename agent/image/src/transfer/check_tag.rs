@@ -7,6 +7,7 @@ use futures_util::{StreamExt as _, stream};
 use shoal_files::truncate_text::excerpt;
 use shoal_proto::spec::platform::Platform;
 use shoal_proto::v1::{CheckImageTagRequest, CheckImageTagResponse};
+use shoal_proto::volume::dropped_paths;
 
 use crate::error::ImageError;
 use crate::oci::digest::Digest;
@@ -94,7 +95,8 @@ impl Reader<'_> {
         }
         let before = self.volumes(old).await.unwrap_or_default();
         let after = if before.is_empty() { Vec::new() } else { self.volumes(new).await? };
-        Ok(before.iter().find(|path| !after.contains(path)).map(|path| {
+        let dropped = dropped_paths(&before, &after).next();
+        Ok(dropped.map(|path| {
             format!(
                 "the new image lacks the volume {}, and may start without its data",
                 excerpt(path)

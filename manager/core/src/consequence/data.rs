@@ -1,17 +1,28 @@
 //! Finds the changes that lose or hide a service's data while the service stays healthy.
 
-use shoal_proto::v1::{Mount, MountType, VolumeReplicas};
+#[cfg(test)]
+pub(super) mod tests;
 
-use super::{Kind, Review};
-use crate::store::Service;
+use std::path::{Path, PathBuf};
+
+use shoal_proto::spec::image_name;
+use shoal_proto::v1::{Mount, MountType, ServiceSpec, SourceMount, VolumeReplicas};
+
+use super::{Kind, Origin, Review};
+use crate::rules::placement::PlacementRules;
+use crate::rules::revision::replicas;
+use crate::stack::history;
+use crate::store::{Service, Store, Task};
 use crate::volume::{describe, mounts};
 
 pub(super) fn detect(review: &mut Review<'_>) {
     let created = review.created_services();
     for (old, new) in review.services() {
         match new {
-            Some(new) => review.updated_service(old, new),
-            None => review.removed_service(old, &created),
+            _ if review.is_migrating(old) => {}
+            Some(new) if new.spec.task == old.spec.task => {}
+            Some(new) => review.check_updated_service(old, new),
+            None => review.check_replaced_service(old, &created),
         }
     }
 }
@@ -20,104 +31,233 @@ pub(super) fn is_anonymous(mount: &Mount) -> bool {
     mount.r#type() == MountType::Volume && mount.source.is_empty()
 }
 
-pub(super) fn mount_at<'a>(service: &'a Service, target: &str) -> Option<&'a Mount> {
-    let target = target.trim_end_matches('/');
-    mounts::of_service(service).find(|mount| mount.target.trim_end_matches('/') == target)
+/// Returns whether the mount's source keeps data that outlives the service's tasks.
+pub(super) fn is_persistent(mount: &Mount) -> bool {
+    match mount.r#type() {
+        MountType::Volume => {
+            let is_in_memory = volume_option(mount, "type") == Some("tmpfs");
+            !mount.source.is_empty() && !mount.disposable && !is_in_memory
+        }
+        _ => !mount.read_only && (mount.is_node_local() || mount.shared_storage),
+    }
 }
 
-/// Returns the device of a volume that is not a plain directory, such as an NFS export.
-fn device(mount: &Mount) -> Option<&String> {
-    mount.volume.as_ref()?.options.get("device")
+pub(super) fn mount_at<'a>(service: &'a Service, target: &str) -> Option<&'a Mount> {
+    mounts::of_service(service).find(|mount| Path::new(&mount.target) == Path::new(target))
+}
+
+/// Returns the innermost mount at or above `path`.
+pub(super) fn mount_containing<'a>(service: &'a Service, path: &str) -> Option<&'a Mount> {
+    mounts::of_service(service)
+        .filter(|mount| Path::new(path).starts_with(&mount.target))
+        .max_by_key(|mount| mount.target.len())
+}
+
+/// Returns whether the source of a mount of `service` may have data.
+pub(super) fn may_be_written(store: &Store, service: &Service, mount: &Mount) -> bool {
+    let mut records = store.service_volumes(&service.spec.name);
+    let has_mounted = |task: &Task| {
+        !task.status.container_id.is_empty()
+            && mounts::of_task(&task.spec).any(|used| used.source == mount.source)
+    };
+    !mount.is_node_local()
+        || records.any(|volume| volume.source == mount.source && !volume.is_unwritten())
+        || store.copies(&mount.source).next().is_some()
+        // A task can start before its node has reported the volume.
+        || store.service_tasks(service.id).any(|task| has_mounted(task))
+}
+
+fn volume_option<'a>(mount: &'a Mount, name: &str) -> Option<&'a str> {
+    mount.volume.as_ref()?.options.get(name).map(String::as_str)
+}
+
+/// Returns what `mount` shows at `path`: the device, such as an NFS export, and the volume or host
+/// path with the path inside it.
+fn location<'a>(mount: &'a Mount, path: &str) -> Option<(Option<&'a str>, PathBuf)> {
+    let rest = Path::new(path).strip_prefix(&mount.target).ok()?;
+    let source = Path::new(&mount.source).join(&mount.subpath).join(rest);
+    Some((volume_option(mount, "device"), source))
+}
+
+/// Returns the project path that the latest revision of its stack gives `service` at `target`.
+fn project_path<'a>(store: &'a Store, service: &Service, target: &str) -> Option<&'a SourceMount> {
+    let source = store.stack_revisions(service.stack?).next_back()?.source.as_ref()?;
+    source.mounts.iter().find(|path| path.service == service.spec.name && path.target == target)
 }
 
 impl Review<'_> {
     /// Returns how many anonymous volumes a task of the service has, including those of its image.
+    /// A job has none to lose, because each run starts with new volumes.
     pub(super) fn anonymous_volumes(&self, service: &Service) -> usize {
+        if service.is_job() {
+            return 0;
+        }
         let tasks = self.before.service_tasks(service.id).filter(|task| !task.storage_superseded);
         tasks.map(|task| task.status.anonymous_volumes.len()).max().unwrap_or(0)
     }
 
-    fn removed_service(&mut self, old: &Service, created: &[&Service]) {
-        if self.anonymous_volumes(old) > 0 {
-            let name = &old.spec.name;
-            let description = format!("deletes the anonymous volumes of service {name}");
-            self.add(Kind::AnonymousVolume, name, &description);
-        }
+    /// Returns whether the service's stack has not been opened yet. Its data is then only a copy.
+    pub(super) fn is_migrating(&self, service: &Service) -> bool {
+        let stack = service.stack.and_then(|id| self.after.stack(id));
+        stack.is_some_and(|stack| stack.cutover.is_some())
+    }
 
-        // A service that is renamed together with its volume appears as a new service.
-        for new in created {
-            for mount in
-                mounts::of_service(old).filter(|mount| mount_at(new, &mount.target).is_some())
+    /// Checks a removed service. If it is renamed together with its volume, its successor is among
+    /// the `created` services.
+    fn check_replaced_service(&mut self, old: &Service, created: &[&Service]) {
+        let repository = image_name::repository(old.image());
+        for mount in mounts::of_service(old) {
+            let is_successor = |new: &&Service| {
+                image_name::repository(new.image()) == repository
+                    && mount_at(new, &mount.target).is_some()
+            };
+            let successors: Vec<&Service> = created.iter().copied().filter(is_successor).collect();
+            if let Some(new) = successors.first()
+                && successors.iter().all(|new| self.loses_data(old, mount, new))
             {
-                self.named_mount(mount, new);
+                self.add_other_data(mount, new);
             }
         }
     }
 
-    fn updated_service(&mut self, old: &Service, new: &Service) {
+    fn check_updated_service(&mut self, old: &Service, new: &Service) {
         for mount in mounts::of_service(old) {
-            self.named_mount(mount, new);
+            if self.loses_data(old, mount, new) {
+                self.add_other_data(mount, new);
+            }
         }
 
+        if self.anonymous_volumes(old) > 0 {
+            self.check_anonymous_mounts(old, new);
+            self.check_constraints(old, new);
+        }
+    }
+
+    fn check_anonymous_mounts(&mut self, old: &Service, new: &Service) {
         let name = &old.spec.name;
-        let count = self.anonymous_volumes(old);
-        if count == 0 {
-            return;
-        }
-
-        let listed: Vec<_> = mounts::of_service(old).filter(|mount| is_anonymous(mount)).collect();
-        for Mount { target, .. } in &listed {
-            if !mount_at(new, target).is_some_and(is_anonymous) {
+        let writable = mounts::of_service(old).filter(|mount| !mount.read_only);
+        for mount in writable.filter(|mount| is_anonymous(mount)) {
+            let target = &mount.target;
+            let is_kept = mount_at(new, target).is_some_and(is_anonymous);
+            if !is_kept && !self.undoes_addition(old, mount, new) {
                 let description =
                     format!("deletes the anonymous volume at {target} of service {name}");
                 self.add(Kind::AnonymousVolume, name, &description);
             }
         }
+    }
 
-        let [was, now] =
-            [old, new].map(|service| service.spec.task().placement.clone().unwrap_or_default());
-        if now.constraints.iter().any(|constraint| !was.constraints.contains(constraint)) {
-            let description = format!("may move service {name} away from its anonymous volumes");
+    /// Checks that the new constraints leave each task on the node of its anonymous volumes.
+    fn check_constraints(&mut self, old: &Service, new: &Service) {
+        let store = self.before;
+        let [old_rules, new_rules] = [old, new].map(|service| {
+            PlacementRules::from_constraints(&service.spec.task().placement().constraints)
+        });
+        let must_move = store
+            .service_tasks(old.id)
+            .filter(|task| task.has_anonymous_volumes() && !task.storage_superseded)
+            .filter_map(|task| store.node(task.node?))
+            .any(|node| old_rules.violation(node).is_none() && new_rules.violation(node).is_some());
+
+        // If a failed deploy has moved the tasks, it has also created their volumes.
+        if must_move && self.request.origin != Origin::AutomaticRollback {
+            let name = &old.spec.name;
+            let description = format!("moves service {name} away from its anonymous volumes");
             self.add(Kind::AnonymousVolume, name, &description);
         }
     }
 
-    /// Checks that `service` still finds data where it had the mount `old`.
-    fn named_mount(&mut self, old: &Mount, service: &Service) {
-        let store = self.before;
-        let stack = service.stack.and_then(|id| store.stack(id));
-        let is_project_path = stack
-            .is_some_and(|stack| old.source.starts_with(&format!("{}_project-", stack.spec.name)));
-        let is_data = match old.r#type() {
-            // A large read-only path gets a new volume for each version of its files.
-            MountType::Volume if old.read_only && is_project_path => false,
-            MountType::Volume => !old.source.is_empty() && !old.disposable,
-            _ => !old.read_only && (old.is_node_local() || old.shared_storage),
-        };
-        if !is_data {
-            return;
+    /// Returns whether `new` lacks data that `old` has in `mount`.
+    fn loses_data(&self, old: &Service, mount: &Mount, new: &Service) -> bool {
+        is_persistent(mount)
+            && !self.finds_data(old, mount, new)
+            && !self.follows_project(old, mount, new)
+            && !self.undoes_addition(old, mount, new)
+            && may_be_written(self.before, old, mount)
+    }
+
+    /// Returns whether `new` has the same data at the target of `mount`, or needs none.
+    fn finds_data(&self, old: &Service, mount: &Mount, new: &Service) -> bool {
+        let target = &mount.target;
+        if let Some(outer) = mount_containing(new, target)
+            && location(outer, target) == location(mount, target)
+        {
+            let has_replicas = [old, new].iter().all(|service| replicas(&service.spec) > Some(1));
+            let is_split = has_replicas
+                && outer.replicas() == VolumeReplicas::Separate
+                && mounts::replicas(self.before, old, mount) == VolumeReplicas::Shared;
+            return !is_split;
         }
 
-        let has_data = match mount_at(service, &old.target) {
-            None => old.read_only,
-            Some(new) if new.source == old.source => {
-                let is_split = new.replicas() == VolumeReplicas::Separate
-                    && mounts::replicas(store, service, old) == VolumeReplicas::Shared;
-                (&new.subpath, device(new)) == (&old.subpath, device(old)) && !is_split
-            }
-            // Another volume may be left over from a failed commit, so it proves nothing.
-            Some(new) => new.external,
-        };
-
-        if !has_data {
-            let name = &service.spec.name;
-            let target = &old.target;
-            let data = describe(&old.source);
-            let description = format!(
-                "starts service {name} on empty or other data at {target}, instead of the data in \
-                 {data}"
-            );
-            self.add(Kind::OtherData, name, &description);
+        match mount_at(new, target) {
+            None => mount.read_only,
+            // Another volume may be left over from a failed deploy, so it proves nothing.
+            Some(other) => other.external && other.source != mount.source,
         }
     }
+
+    /// Returns whether `mount` delivers project files, and `new` gets them from the deployed project.
+    fn follows_project(&self, old: &Service, mount: &Mount, new: &Service) -> bool {
+        if mount.r#type() == MountType::Volume {
+            // A large read-only path gets a new volume for each version of its files.
+            let stack = old.stack.and_then(|id| self.before.stack(id));
+            let prefix = stack.map(|stack| format!("{}_project-", stack.spec.name));
+            return mount.read_only
+                && prefix.is_some_and(|prefix| mount.source.starts_with(&prefix));
+        }
+
+        let target = &mount.target;
+        let paths =
+            project_path(self.before, old, target).zip(project_path(self.after, new, target));
+        let Some((was, now)) = paths else { return false };
+        let is_delivered = match mount_at(new, target) {
+            Some(other) => other.source == now.host_path && other.node_id == mount.node_id,
+            None => new.spec.task().container().payloads.iter().any(|copy| copy.target == *target),
+        };
+        was.path == now.path && is_delivered
+    }
+
+    /// Returns whether a rollback drops a mount that only the change being rolled back has added.
+    fn undoes_addition(&self, old: &Service, mount: &Mount, new: &Service) -> bool {
+        let is_plain_undo = match self.request.origin {
+            Origin::AutomaticRollback => true,
+            // The volume that the mount has replaced lacks everything that was written since.
+            Origin::Rollback => mount_at(new, &mount.target).is_none(),
+            _ => false,
+        };
+        is_plain_undo && is_newly_added(self.before, old, mount)
+    }
+
+    fn add_other_data(&mut self, mount: &Mount, service: &Service) {
+        let name = &service.spec.name;
+        let target = &mount.target;
+        let data = describe(&mount.source);
+        let description = format!(
+            "starts service {name} on empty or other data at {target}, instead of the data in {data}"
+        );
+        self.add(Kind::OtherData, name, &description);
+    }
+}
+
+/// Returns whether the previous revision of `service`, or that of its stack, lacks `mount`.
+fn is_newly_added(store: &Store, service: &Service, mount: &Mount) -> bool {
+    let has_mount = |spec: &ServiceSpec| {
+        mounts::of_task(spec.task()).any(|other| {
+            other.target == mount.target
+                && location(other, &mount.target) == location(mount, &mount.target)
+        })
+    };
+
+    let mut newest_first = store.revisions(service.id).rev();
+    let previous = newest_first.find(|revision| revision.spec_version != service.spec_version);
+    let is_new_in_service = previous.is_some_and(|revision| !has_mount(&revision.spec));
+
+    let previous = service.stack.and_then(|id| {
+        let number = history::previous_revision(store, store.stack(id)?)?;
+        store.stack_revisions(id).find(|revision| revision.id.number == number)
+    });
+    let is_new_in_stack = previous.is_some_and(|revision| {
+        !revision.snapshot.services.iter().flat_map(|declared| &declared.spec).any(has_mount)
+    });
+    is_new_in_service || is_new_in_stack
 }

@@ -1,118 +1,176 @@
 //! Reviews the images of a deploy. A database whose `VOLUME` has moved starts healthy and empty.
 
-use std::collections::BTreeMap;
+#[cfg(test)]
+mod tests;
 
-use shoal_proto::v1::{Access, DeployStackRequest, MountType, TaskSpec};
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::data::{is_anonymous, mount_at};
+use shoal_proto::v1::{Access, Mount, ServiceSpec};
+use shoal_proto::volume::dropped_paths;
+
+use super::data::{is_anonymous, is_persistent, may_be_written, mount_at, mount_containing};
 use super::{Kind, Review};
 use crate::access::Policy;
 use crate::store::{Service, Store};
-use crate::volume::mounts;
-
-/// Maximum number of images to inspect for a request, which is not yet validated.
-const MAX_IMAGES: usize = 256;
+use crate::volume::{describe, mounts};
 
 /// The paths that images declare with `VOLUME`, by image. An image that cannot be read is missing.
 pub type ImageVolumes = BTreeMap<String, Vec<String>>;
 
-/// Returns the old and new tasks of the services with data whose image or mounts a sync may change.
+/// Returns the current and the `requested` specs whose images the review needs: those of the
+/// services with data whose image or mounts change. `stack` names the stack that is deployed, if any.
+/// The caller must check that the user may look up each image.
 #[must_use]
 pub fn images_to_inspect<'a>(
     store: &'a Store,
-    request: &'a DeployStackRequest,
-) -> Vec<(&'a Service, &'a TaskSpec)> {
-    let mut found = Vec::new();
-    let Some(spec) = &request.spec else { return found };
-    let Some((stack, source)) = store.stack_by_name(&spec.name).zip(store.git_source(&spec.name))
-    else {
-        return found;
-    };
+    stack: Option<&str>,
+    requested: &[&'a ServiceSpec],
+) -> Vec<&'a ServiceSpec> {
+    let omitted = omitted_services_with_data(store, stack, requested);
+    let mut found: Vec<&ServiceSpec> = Vec::new();
+    let mut has_new_service = false;
 
-    let access = source.access();
-    let declared = || spec.services.iter().flat_map(|service| &service.spec);
-    for old in store.stack_services(stack.id).filter(|old| has_data(store, old)) {
-        let is_kept = declared().any(|new| new.name == old.spec.name);
-        // Any new service may turn out to be the renamed one.
-        let successors = declared().filter(|new| {
-            let may_be_renamed = || !is_kept && store.service_by_name(&new.name).is_none();
-            new.name == old.spec.name || may_be_renamed()
-        });
-
-        for new in successors.take(MAX_IMAGES) {
-            let [was, now] = [old.spec.task(), new.task()].map(TaskSpec::container);
-            if (&was.image, &was.mounts) != (&now.image, &now.mounts)
-                && Policy::new(store, &access).may_look_up_image(new)
-            {
-                found.extend([(&**old, old.spec.task()), (&**old, new.task())]);
-            }
+    for new in requested.iter().copied() {
+        let old = store.service_by_name(&new.name);
+        let has_data_mount = mounts::of_task(new.task()).any(is_data_mount);
+        match old {
+            Some(old) if !changes_storage(&old.spec, new) => {}
+            Some(old) if has_data(store, old) => found.extend([&*old.spec, new]),
+            // Any new service may turn out to be an omitted service under a new name.
+            None if !omitted.is_empty() => found.push(new),
+            _ if has_data_mount => found.push(new),
+            _ => {}
         }
-        found.truncate(MAX_IMAGES);
+        has_new_service |= old.is_none();
+    }
+
+    if has_new_service {
+        found.extend(omitted);
     }
     found
 }
 
+/// Returns the specs of the services of `stack` that have data and are not `requested`.
+fn omitted_services_with_data<'a>(
+    store: &'a Store,
+    stack: Option<&str>,
+    requested: &[&ServiceSpec],
+) -> Vec<&'a ServiceSpec> {
+    let Some(stack) = stack.and_then(|name| store.stack_by_name(name)) else { return Vec::new() };
+    let names: BTreeSet<&String> = requested.iter().map(|spec| &spec.name).collect();
+    store
+        .stack_services(stack.id)
+        .filter(|service| !names.contains(&service.spec.name) && has_data(store, service))
+        .map(|service| &*service.spec)
+        .collect()
+}
+
 pub(super) fn detect(review: &mut Review<'_>) {
-    for (old, new) in review.services() {
-        let Some(new) = new else { continue };
-        if review.wants(Kind::DeployerImage) {
+    let updated: Vec<(&Service, &Service)> =
+        review.services().into_iter().filter_map(|(old, new)| Some((old, new?))).collect();
+    if review.wants(Kind::DeployerImage) {
+        for (old, new) in &updated {
             review.image_of_deployer(old, new);
         }
-        if let Some(images) = review.request.images {
-            review.image_volumes(old, new, images);
+    }
+
+    let Some(images) = review.request.images else { return };
+    for (old, new) in updated {
+        if changes_storage(&old.spec, &new.spec) {
+            review.check_image_volumes(old, new, images);
+            review.check_nested_volumes(new, images);
         }
     }
+    for new in review.created_services() {
+        review.check_nested_volumes(new, images);
+    }
+}
+
+/// Returns whether the image or the mounts differ, which together determine a task's volumes.
+fn changes_storage(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+    let [old, new] = [old, new].map(|spec| spec.task().container());
+    old.image != new.image || old.mounts != new.mounts
+}
+
+fn is_data_mount(mount: &Mount) -> bool {
+    !mount.read_only && is_persistent(mount)
 }
 
 fn has_data(store: &Store, service: &Service) -> bool {
     store.service_tasks(service.id).any(|task| task.has_anonymous_volumes())
-        || mounts::of_service(service).any(|mount| {
-            !mount.read_only && !mount.disposable && mount.r#type() != MountType::Tmpfs
-        })
+        || mounts::of_service(service).any(is_data_mount)
 }
 
 impl Review<'_> {
-    fn image_volumes(&mut self, old: &Service, new: &Service, images: &ImageVolumes) {
-        if !has_data(self.before, old) {
+    /// Checks that `new` keeps the data at the paths that the image of `old` declares.
+    fn check_image_volumes(&mut self, old: &Service, new: &Service, images: &ImageVolumes) {
+        if !has_data(self.before, old) || self.is_migrating(old) {
             return;
         }
-
-        let name = &old.spec.name;
-        let was = images.get(old.image());
-        let now = images.get(new.image());
-        let is_unmounted = |path: &String| mount_at(new, path).is_none();
-        let Some((was, now)) = was.zip(now) else {
-            let listed = mounts::of_service(old).filter(|mount| is_anonymous(mount)).count();
-            let has_volumes = self.anonymous_volumes(old) > listed
-                || was.is_some_and(|paths| !paths.is_empty())
-                || now.is_some_and(|paths| paths.iter().any(is_unmounted));
-            let has_new_mount =
-                mounts::of_service(new).any(|mount| mount_at(old, &mount.target).is_none());
-            let has_changed = old.image() != new.image() || has_new_mount;
-            if has_volumes && has_changed {
-                let description = format!(
-                    "may delete an anonymous volume of service {name} or start it on empty data, \
-                     because its old or new image cannot be read"
-                );
-                self.add(Kind::UnreadableImage, name, &description);
-            }
+        let Some((was, now)) = images.get(old.image()).zip(images.get(new.image())) else {
+            self.check_unreadable_image(old, new, images);
             return;
         };
 
-        let added = now.iter().find(|path| !was.contains(path) && is_unmounted(path));
-        for path in was {
+        let name = &old.spec.name;
+        let has_anonymous_volumes = self.anonymous_volumes(old) > 0;
+        for path in was.iter().filter(|path| mount_at(old, path).is_none()) {
             let is_kept = mount_at(new, path).map_or(now.contains(path), is_anonymous);
-            if mount_at(old, path).is_none() && !is_kept {
+            if has_anonymous_volumes && !is_kept {
                 let description =
                     format!("deletes the anonymous volume at {path} of service {name}");
                 self.add(Kind::AnonymousVolume, name, &description);
-            } else if let Some(added) = added.filter(|_| !now.contains(path)) {
+            }
+        }
+
+        let added = dropped_paths(now, was).find(|path| mount_at(new, path).is_none());
+        let Some(added) = added else { return };
+        for path in dropped_paths(was, now) {
+            if mount_at(old, path).is_some_and(|mount| may_be_written(self.before, old, mount)) {
                 let description = format!(
                     "starts service {name} on empty data, because its new image has a volume at \
                      {added} instead of {path}"
                 );
                 self.add(Kind::OtherData, name, &description);
             }
+        }
+    }
+
+    fn check_unreadable_image(&mut self, old: &Service, new: &Service, images: &ImageVolumes) {
+        let listed = mounts::of_service(old).filter(|mount| is_anonymous(mount)).count();
+        let is_unmounted = |path: &String| mount_at(new, path).is_none();
+        let has_volumes = self.anonymous_volumes(old) > listed
+            || images.get(old.image()).is_some_and(|paths| !paths.is_empty())
+            || images.get(new.image()).is_some_and(|paths| paths.iter().any(is_unmounted));
+
+        let has_new_mount =
+            mounts::of_service(new).any(|mount| mount_at(old, &mount.target).is_none());
+        let has_changed = old.image() != new.image() || has_new_mount;
+        if has_volumes && has_changed {
+            let name = &old.spec.name;
+            let description = format!(
+                "may delete an anonymous volume of service {name} or start it on empty data, \
+                 because its old or new image cannot be read"
+            );
+            self.add(Kind::UnreadableImage, name, &description);
+        }
+    }
+
+    /// Finds the paths of the image that get an anonymous volume inside a mount for data.
+    fn check_nested_volumes(&mut self, service: &Service, images: &ImageVolumes) {
+        let name = &service.spec.name;
+        let paths = images.get(service.image()).into_iter().flatten();
+        for path in paths.filter(|path| mount_at(service, path).is_none()) {
+            let outer = mount_containing(service, path).filter(|mount| is_data_mount(mount));
+            let Some(outer) = outer else { continue };
+
+            let data = describe(&outer.source);
+            let description = format!(
+                "keeps {path} of service {name} in an anonymous volume, which is not backed up, \
+                 and not in {data}, because the image declares that path with VOLUME; mount a \
+                 volume at {path}"
+            );
+            self.add(Kind::NestedVolume, name, &description);
         }
     }
 

@@ -1,20 +1,30 @@
 //! Finds what a stack loses because the deployed project does not have it: variables, services and
 //! manual changes.
 
-use std::collections::BTreeSet;
+mod references;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_proto::v1::{ServiceSpec, StackSource};
 
+use self::references::References;
 use super::{Kind, Origin, Review};
-use crate::deploy::is_from_same_source;
+use crate::deploy::{GIT_SOURCE_PREFIX, git_source_id, is_from_same_source};
 use crate::rules::revision::replicas;
 use crate::stack::history::drift;
-use crate::store::{Service, Stack};
+use crate::store::{Service, Stack, Store};
 
 pub(super) fn detect(review: &mut Review<'_>) {
-    for (old, _) in review.stacks() {
-        if review.wants(Kind::UnsetVariable) {
+    for (old, new) in review.stacks() {
+        // Until a migrated stack is opened, its project is only being tried.
+        let is_open = new.cutover.is_none();
+        if is_open && review.wants(Kind::UnsetVariable) {
             review.lost_variables(old);
+        }
+        if is_open && review.wants(Kind::OtherProject) {
+            review.replaced_project(old, new);
         }
         if review.wants(Kind::UndoneChange) {
             review.undone_edits(old);
@@ -33,35 +43,90 @@ pub(super) fn detect(review: &mut Review<'_>) {
 }
 
 /// Returns the variables that a deploy has used, with their values.
-fn variables(source: &StackSource) -> impl Iterator<Item = (&String, &String)> {
-    source.project.iter().flat_map(|project| &project.variables).chain(&source.file_variables)
+fn variables(source: &StackSource) -> BTreeMap<&str, &str> {
+    let overrides = source.project.iter().flat_map(|project| &project.variables);
+    let all = source.file_variables.iter().chain(overrides);
+    all.map(|(name, value)| (name.as_str(), value.as_str())).collect()
+}
+
+/// Returns the names of the environment variables that have a value in a service of `stack`.
+fn environment<'a>(store: &'a Store, stack: &Stack) -> BTreeSet<&'a str> {
+    store
+        .stack_services(stack.id)
+        .flat_map(|service| &service.spec.task().container().env)
+        .filter_map(|entry| Some(entry.split_once('=')?.0))
+        .collect()
+}
+
+/// Returns the host and path of each route of `service`.
+fn addresses(service: &Service) -> impl Iterator<Item = String> {
+    let routes = service.routes().iter();
+    routes.map(|route| format!("{}{}", route.host, route.path.trim_end_matches('/')))
+}
+
+fn declared_names(stack: &Stack) -> BTreeSet<&String> {
+    let specs = stack.spec.services.iter().flat_map(|declared| &declared.spec);
+    specs.map(|spec| &spec.name).chain(&stack.spec.inactive).collect()
+}
+
+/// Returns the ID of a stack's compose files, without the profiles that follow it.
+fn files_id(stack: &Stack) -> &str {
+    stack.spec.source.split('#').next().unwrap_or_default()
+}
+
+/// Describes where the compose files of `stack` come from.
+fn describe_files(store: &Store, stack: &Stack) -> String {
+    let name = &stack.spec.name;
+    let id = files_id(stack);
+    let source = store.latest_revision(name).and_then(|revision| revision.source.as_ref());
+    match store.git_source(name) {
+        _ if source.is_some_and(|source| source.uploaded) => "the dashboard".to_owned(),
+        Some(git) if git_source_id(&git.spec) == id => git.spec.url.clone(),
+        // The ID is a hash, and contains no path.
+        _ if id.starts_with(GIT_SOURCE_PREFIX) && !id.contains(':') => {
+            "an earlier Git source".to_owned()
+        }
+        _ => id.to_owned(),
+    }
 }
 
 fn is_idle(spec: &ServiceSpec) -> bool {
     replicas(spec) == Some(0) || spec.schedule.as_ref().is_some_and(|schedule| schedule.suspended)
 }
 
+/// Returns the variables that had a value in the first store, and are empty or unset in the second.
+fn unset_variables<'a>(stores: [&'a Store; 2], stack: &Stack) -> Vec<&'a str> {
+    let [old, new] = stores.map(|store| store.latest_revision(&stack.spec.name)?.source.as_ref());
+    let Some((old, new)) = old.zip(new) else { return Vec::new() };
+    let Some(project) = &new.project else { return Vec::new() };
+
+    let current = variables(new);
+    let mut lost = variables(old);
+    lost.retain(|name, value| {
+        !value.is_empty() && current.get(name).is_none_or(|value| value.is_empty())
+    });
+    if lost.is_empty() {
+        return Vec::new();
+    }
+
+    let references = References::of(project);
+    let [old_environment, new_environment] = stores.map(|store| environment(store, stack));
+    let is_read = |name: &&str| {
+        let leaves_environment = old_environment.contains(name) && !new_environment.contains(name);
+        let may_be_build_argument = !new.builds.is_empty() && !new_environment.contains(name);
+        let is_passed_through =
+            references.bare.contains(name) && (leaves_environment || may_be_build_argument);
+        references.interpolated.contains(name) || is_passed_through || current.contains_key(name)
+    };
+    lost.into_keys().filter(is_read).collect()
+}
+
 impl Review<'_> {
     /// Finds the variables that the stack's earlier project had, often from an untracked `.env`, and
-    /// that the new files mention without a value.
+    /// that the new files read without a value.
     fn lost_variables(&mut self, stack: &Stack) {
-        let stack = &stack.spec.name;
-        let [old, new] = [self.before, self.after]
-            .map(|store| store.latest_revision(stack).and_then(|last| last.source.as_ref()));
-        let Some((old, new)) = old.zip(new) else { return };
-
-        let files = new.project.iter().flat_map(|project| &project.files);
-        let is_separator = |byte: &u8| !byte.is_ascii_alphanumeric() && *byte != b'_';
-        let mut unset: BTreeSet<_> =
-            files.flat_map(|file| file.content.split(is_separator)).collect();
-        for (name, _) in variables(new).filter(|(_, value)| !value.is_empty()) {
-            unset.remove(name.as_bytes());
-        }
-
-        for (name, value) in variables(old) {
-            if value.is_empty() || !unset.contains(name.as_bytes()) {
-                continue;
-            }
+        for name in unset_variables([self.before, self.after], stack) {
+            let stack = &stack.spec.name;
             let description = match self.request.origin {
                 Origin::GitSync => format!(
                     "unsets variable {name}; to keep it, run \"ctl stack source update {stack} \
@@ -70,6 +135,43 @@ impl Review<'_> {
                 _ => format!("unsets variable {name}, which had a value"),
             };
             self.add(Kind::UnsetVariable, stack, &description);
+        }
+    }
+
+    /// Finds the services and routes that a deploy from other compose files abandons. A service that
+    /// is removed instead has the consent of `--prune`.
+    fn replaced_project(&mut self, old: &Stack, new: &Stack) {
+        let [old_id, new_id] = [old, new].map(files_id);
+        if old_id.is_empty() || new_id.is_empty() || old_id == new_id {
+            return;
+        }
+
+        let Review { before, after, .. } = *self;
+        let [was_declared, is_declared] = [old, new].map(declared_names);
+        let served: BTreeSet<String> =
+            after.stack_services(new.id).flat_map(|service| addresses(service)).collect();
+
+        let mut effects = Vec::new();
+        for service in after.stack_services(new.id).filter(|service| !service.removing) {
+            let Some(earlier) = before.service(service.id) else { continue };
+            let name = &service.spec.name;
+            if was_declared.contains(name) && !is_declared.contains(name) {
+                effects.push(format!("orphans service {name}"));
+            }
+            let dropped = addresses(earlier).filter(|address| !served.contains(address));
+            effects.extend(dropped.map(|address| format!("drops the route {address}")));
+        }
+
+        if !effects.is_empty() {
+            let name = &old.spec.name;
+            let description = format!(
+                "replaces the files of stack {name} from {} with those from {}, which {}; to run \
+                 both projects, use another stack name",
+                describe_files(before, old),
+                describe_files(after, new),
+                effects.join(" and ")
+            );
+            self.add(Kind::OtherProject, name, &description);
         }
     }
 
@@ -95,10 +197,13 @@ impl Review<'_> {
     fn pruned_service(&mut self, service: &Service) {
         let [old, new] =
             [self.before, self.after].map(|store| service.stack.and_then(|id| store.stack(id)));
-        if old.zip(new).is_some_and(|(old, new)| !is_from_same_source(old, &new.spec, service)) {
+        if let Some((old, new)) = old.zip(new)
+            && !is_from_same_source(old, &new.spec, service)
+        {
             let name = &service.spec.name;
+            let files = describe_files(self.after, new);
             let description =
-                format!("removes service {name}, which came from other compose files");
+                format!("removes service {name}, which came from other compose files than {files}");
             self.add(Kind::OtherProject, name, &description);
         }
     }

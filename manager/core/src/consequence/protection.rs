@@ -1,5 +1,8 @@
 //! Finds the volumes that lose their mirror or their backup policy.
 
+#[cfg(test)]
+mod tests;
+
 use shoal_proto::v1::VolumeOperationKind;
 
 use super::{Kind, Review};

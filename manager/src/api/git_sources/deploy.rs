@@ -1,7 +1,6 @@
 //! Connects deploys, plans and rollbacks to the stack's Git source.
 
 use shoal_core::clock_random::Context;
-use shoal_core::consequence::{ImageVolumes, images_to_inspect};
 use shoal_core::operation::git_source::{self, submit};
 use shoal_core::store::{Changes, Store};
 use shoal_proto::v1::DeployStackRequest;
@@ -9,7 +8,6 @@ use tonic::Status;
 
 use crate::api::Api;
 use crate::api::stacks::StackChange;
-use crate::platform_lookup;
 
 impl Api {
     /// Completes the request of a sync. If its commit needs approval, records that and fails.
@@ -27,8 +25,8 @@ impl Api {
         submit::prepare(&store, self.caller().name, request)
             .map_err(|error| self.source_status(error))?;
         let request = &*request;
-        let images = self.look_up_volumes(&store, request).await;
         let change = StackChange::Deploy(Box::new(request.clone()));
+        let images = self.look_up_stack_images(&change).await.volumes;
         let reviewed = self.change(|store, context, changes| {
             let mut deploy = Changes::default();
             let (summary, _) = self.decide_stack(store, &change, context, &mut deploy)?;
@@ -44,21 +42,6 @@ impl Api {
             true => Err(Status::failed_precondition("the commit waits for approval")),
             false => Ok(()),
         }
-    }
-
-    /// Reads the volumes of the images on which the review of a sync depends.
-    async fn look_up_volumes(&self, store: &Store, request: &DeployStackRequest) -> ImageVolumes {
-        let mut lookups = Vec::new();
-        for (service, task) in images_to_inspect(store, request) {
-            let mut lookup =
-                platform_lookup::request(task, platform_lookup::stored_login(store, service));
-            lookup.with_volumes = true;
-            if !lookups.contains(&lookup) {
-                lookups.push(lookup);
-            }
-        }
-        let all = platform_lookup::inspect(&self.shared.credentials, store, lookups).await;
-        all.into_iter().filter_map(|(image, found)| Some((image, found?.volumes))).collect()
     }
 
     /// Suspends the source of `stack` after the user's `action`, such as "rolled back". Returns a

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use prost::Message;
 use shoal_proto::api::time::proto_duration;
-use shoal_proto::stable_hash;
 use shoal_proto::v1::{
     ConsequenceKind, DeployStackRequest, GitSourceState, RolloutOptions, SecretChoice, StackPlan,
     StackSpec,
@@ -16,7 +15,7 @@ use super::obstacle::obstacle;
 use super::{SourceError, enter};
 use crate::clock_random::Context;
 use crate::consequence::{self, ImageVolumes, Origin, Request};
-use crate::deploy::{DeployError, DeploySummary, keep_rotated_secrets};
+use crate::deploy::{DeployError, DeploySummary, git_source_id, keep_rotated_secrets};
 use crate::stack::history::{self, PlanOptions};
 use crate::store::{Changes, GitSource, Store};
 
@@ -60,9 +59,7 @@ pub fn prepare(
 
     let settings = &source.spec;
     let spec = request.spec.get_or_insert_default();
-    let files =
-        [&*settings.url, &settings.directory, &settings.compose_files.join("\n")].join("\n");
-    spec.source = format!("git-{:016x}", stable_hash(files));
+    spec.source = git_source_id(settings);
 
     let secrets = match source.choices.secrets() {
         SecretChoice::Unspecified => replace_only_conflicts(store, spec),

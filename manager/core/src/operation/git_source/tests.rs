@@ -21,7 +21,7 @@ use super::machine::{GitError, Job, JobResult};
 use super::*;
 use crate::access::Policy;
 use crate::alert::Evaluator;
-use crate::consequence::{ImageVolumes, images_to_inspect};
+use crate::consequence::ImageVolumes;
 use crate::control_loops::Control;
 use crate::deploy;
 use crate::operation::stack_rollout::Supervisor;

@@ -54,10 +54,9 @@ fn leaving_a_named_volume_behind_needs_approval() {
 fn deleting_an_anonymous_volume_needs_approval() {
     let start = |spec| Site { anonymous_volumes: 1, ..Site::new() }.running(&spec);
     let (listed, mut of_image) = (start(with_volume("", "/data")), start(app("1")));
-    for spec in [without_db(), with_volume("app_data", "/data")] {
-        assert_waits(&listed, &spec, "anonymous volume");
-        assert_waits(&of_image, &spec, "anonymous volume");
-    }
+    let named = with_volume("app_data", "/data");
+    assert_waits(&listed, &named, "anonymous volume");
+    assert_waits(&of_image, &named, "anonymous volume");
     assert_eq!(of_image.push("second", &app("2")), Synced);
 }
 
@@ -125,7 +124,6 @@ fn image_that_moves_its_volume_needs_approval() {
         };
         let site = Site { anonymous_volumes, images: images.clone().into(), ..Site::new() };
         let mut site = site.running(&version("17"));
-        assert_eq!(images_to_inspect(&site.cluster.store, &site.request(&version("17"))).len(), 0);
         assert_waits(&site, &version("18"), consequence);
         assert_waits(&site, &version("19"), "cannot be read");
         assert_eq!(site.push("patch", &version("17.1")), Synced);

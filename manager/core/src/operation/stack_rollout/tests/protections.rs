@@ -153,8 +153,7 @@ fn rollback_keeps_the_backup_policy_and_its_password() {
         assert_eq!(&*password.unwrap().data, b"new");
 
         (site.broken, site.options.rollback_on_failure) = ("web:3", true);
-        let warnings = site.submit(&app(3)).unwrap().warnings.concat();
-        assert!(warnings.contains("removes the backup policy of volume app_data"), "{warnings}");
+        site.submit(&app(3)).unwrap();
         assert_eq!(site.settle(), RolledBack);
         assert_eq!(site.stack().spec.volumes[0].backup, second.volumes[0].backup);
     }

@@ -140,8 +140,6 @@ fn overrides_apply_key_by_key_but_retention_stays_in_its_repository() {
     assert_eq!(policy_of(&cluster, "data"), Ok(expected));
 
     let opt_out = BackupPolicy { disabled: true, ..Default::default() };
-    let warnings = deploy_warnings(&cluster.store, &spec(1, "data", opt_out.clone()));
-    assert_eq!(warnings, ["this deploy stops the backups of volume data"]);
     declare(&mut cluster, 1, "data", opt_out);
     assert_eq!(gaps(&cluster), ["volume data"]);
     assert_eq!(for_restore(&cluster.store, "data", None, None), Ok(default));

@@ -1,0 +1,71 @@
+//! Finds the variables that a stored project reads. Its source lists only those that had a value.
+
+use std::collections::BTreeSet;
+
+use shoal_proto::v1::ComposeProject;
+
+/// The names that the files of a project mention, outside comments.
+#[derive(Debug, Default)]
+pub(super) struct References<'a> {
+    /// The names in `$NAME` and `${NAME}`, unless the same env file assigns them.
+    pub(super) interpolated: BTreeSet<&'a str>,
+    /// The list items and keys without a value, which is how a variable is passed through.
+    pub(super) bare: BTreeSet<&'a str>,
+}
+
+impl<'a> References<'a> {
+    pub(super) fn of(project: &'a ComposeProject) -> Self {
+        let mut found = Self::default();
+        for file in &project.files {
+            let Ok(text) = std::str::from_utf8(&file.content) else { continue };
+            let lines = || text.lines().map(without_comment);
+            let assigned: BTreeSet<&str> = lines().filter_map(assigned_name).collect();
+
+            let names = lines().flat_map(interpolated_names);
+            found.interpolated.extend(names.filter(|name| !assigned.contains(name)));
+            found.bare.extend(lines().flat_map(bare_names));
+        }
+        found
+    }
+}
+
+fn is_name_char(letter: char) -> bool {
+    letter.is_ascii_alphanumeric() || letter == '_'
+}
+
+fn without_comment(line: &str) -> &str {
+    let starts_comment = |before: &&str| {
+        let is_quoted = ['"', '\''].iter().any(|quote| before.matches(*quote).count() % 2 == 1);
+        before.chars().next_back().is_none_or(char::is_whitespace) && !is_quoted
+    };
+    // Only the first `#` is examined, so that the time stays linear in the length of the line.
+    line.split_once('#').map(|(before, _)| before).filter(starts_comment).unwrap_or(line)
+}
+
+/// Returns the name to which a line of an env file assigns a value.
+fn assigned_name(line: &str) -> Option<&str> {
+    let (name, value) = line.trim_start_matches("export ").split_once('=')?;
+    (name.chars().all(is_name_char) && !value.trim().is_empty()).then_some(name)
+}
+
+fn interpolated_names(line: &str) -> impl Iterator<Item = &str> {
+    // `$$` is a literal dollar sign.
+    let after_dollars = line.split("$$").flat_map(|part| part.split('$').skip(1));
+    after_dollars.filter_map(|rest| {
+        rest.trim_start_matches('{').split(|letter| !is_name_char(letter)).next()
+    })
+}
+
+fn bare_names(line: &str) -> impl Iterator<Item = &str> {
+    line.split([',', '[', ']', '}']).filter_map(|item| {
+        let (before, item) = item.rsplit_once('{').unwrap_or(("", item));
+        if before.ends_with('$') {
+            return None;
+        }
+
+        let item = item.trim().trim_start_matches("- ");
+        let (key, value) = item.split_once(':').unwrap_or((item, ""));
+        let name = key.trim().trim_matches(['"', '\'']);
+        matches!(value.trim(), "" | "~" | "null").then_some(name)
+    })
+}

@@ -1,0 +1,101 @@
+//! Turns a deploy request into changes. Deploys and their plans share this path.
+
+use shoal_proto::stable_hash;
+use shoal_proto::v1::{DeployStackRequest, GitSourceSpec, StackSpec};
+
+use super::{
+    DeployError, DeploySummary, WriterOptions, apply_mirrors, check_writers, deploy_stack,
+    isolate_clone, keep_followed_images, keep_rotated_secrets, keep_stopped,
+};
+use crate::clock_random::Context;
+use crate::image::registry_auth;
+use crate::rules::cutover::{self, CutoverError};
+use crate::store::{Changes, Store};
+
+/// Prefix of [`StackSpec::source`] in the deploys of a Git source.
+pub(crate) const GIT_SOURCE_PREFIX: &str = "git-";
+
+/// The reason why a deploy request is refused.
+#[derive(Debug, thiserror::Error)]
+pub enum RequestError {
+    /// The request has no spec.
+    #[error("spec is required")]
+    MissingSpec,
+    /// The spec is invalid, or conflicts with existing objects.
+    #[error(transparent)]
+    Deploy(#[from] DeployError),
+    /// The request would open or close an existing stack.
+    #[error(transparent)]
+    Cutover(#[from] CutoverError),
+}
+
+/// Adds everything that `request` deploys to `changes`. The caller checks the request's expected
+/// revision, and records the new revision with [`crate::stack::commit`].
+///
+/// # Errors
+/// Fails if the request is invalid or conflicts with existing objects.
+pub fn decide_deploy(
+    store: &Store,
+    request: &DeployStackRequest,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> Result<DeploySummary, RequestError> {
+    let spec = request.spec.as_ref().ok_or(RequestError::MissingSpec)?;
+    let merged = merge_with_deployed(store, request, spec)?;
+    let mut summary = deploy_stack(store, merged.spec, request.prune, context, changes)?;
+
+    if request.git_sync != 0 {
+        keep_stopped(store, &mut summary, changes);
+    }
+    cutover::apply(store, request.cutover.as_ref(), changes)?;
+
+    let warnings = check_writers(store, writer_options(request), context, changes)?;
+    summary.warnings.splice(..0, warnings);
+    summary.warnings.extend(merged.warnings);
+    apply_mirrors(store, &mut summary, context, changes)?;
+    summary.notes.extend(merged.notes);
+
+    for service in spec.services.iter().flat_map(|declared| &declared.spec) {
+        let login = request.registry_auths.get(&service.name);
+        registry_auth::set_for_service(store, &service.name, login, context, changes);
+    }
+    Ok(summary)
+}
+
+/// The spec to deploy, with messages about its differences from the requested spec.
+struct MergedSpec {
+    spec: StackSpec,
+    warnings: Vec<String>,
+    notes: Vec<String>,
+}
+
+/// Carries over what a deploy must not undo: clone overrides, image updates and rotated secrets.
+fn merge_with_deployed(
+    store: &Store,
+    request: &DeployStackRequest,
+    requested: &StackSpec,
+) -> Result<MergedSpec, DeployError> {
+    let mut spec = requested.clone();
+    spec.clone_origin = None;
+
+    // Rotated secrets are found by name, and a clone has its own names.
+    let mut notes = isolate_clone(store, &mut spec);
+    let warnings = keep_followed_images(store, request, &mut spec);
+    notes.extend(keep_rotated_secrets(store, &mut spec, request.secrets())?);
+    Ok(MergedSpec { spec, warnings, notes })
+}
+
+fn writer_options(request: &DeployStackRequest) -> WriterOptions {
+    WriterOptions {
+        replicas: request.volume_replicas(),
+        relocate_paths: request.relocate_paths,
+        is_rollback: false,
+    }
+}
+
+/// Returns the [`StackSpec::source`] that identifies the compose files of a Git source.
+pub(crate) fn git_source_id(settings: &GitSourceSpec) -> String {
+    let files =
+        [&*settings.url, &settings.directory, &settings.compose_files.join("\n")].join("\n");
+    format!("{GIT_SOURCE_PREFIX}{:016x}", stable_hash(files))
+}
