@@ -152,6 +152,11 @@ pub(crate) struct ResolvedMounts {
 }
 
 impl ResolvedMounts {
+    /// Returns whether volumes or their records must be changed before the deploy.
+    pub(crate) fn changes_volumes(&self) -> bool {
+        !self.seeds.is_empty() || !self.deleted.is_empty() || self.merges.has_updates()
+    }
+
     /// Removes the records of the project paths that were deleted.
     pub(crate) async fn forget_deleted(&self, client: &mut Client, events: EventSink<'_>) {
         for record in &self.deleted {

@@ -214,8 +214,7 @@ async fn simulate(
     stack: &Stack,
     request: PlanStackRequest,
 ) -> Result<PlanStackResponse, DeployError> {
-    let planned =
-        client.stacks.plan_stack(request).await;
+    let planned = client.stacks.plan_stack(request).await;
     Ok(planned.map_err(|status| deploy_error(stack, status))?.into_inner())
 }
 

@@ -50,6 +50,11 @@ pub(crate) struct Merges {
 }
 
 impl Merges {
+    /// Returns whether [`Self::record_choices`] has anything to record.
+    pub(super) fn has_updates(&self) -> bool {
+        self.volumes.iter().any(Merge::has_updates)
+    }
+
     /// Sets the digest of a mount in a volume, and returns the data of its payload. A path that
     /// cannot be read keeps the payload of the previous deploy.
     pub(super) fn add(
