@@ -20,6 +20,8 @@ pub enum Feature {
     /// The copies of a mirror are compared before their admission and on a schedule, and alerts
     /// report differences and damaged filesystems.
     MirrorChecks,
+    /// One-shot services run again when a volume gets data from before their completion.
+    DataTimes,
     /// A node keeps the anonymous volumes of a removed service, labeled with its stack.
     KeptAnonymousVolumes,
 }
@@ -29,7 +31,7 @@ impl Feature {
     #[must_use]
     pub fn is_in(self, protocol: u32) -> bool {
         let since = match self {
-            Self::MirrorChecks => 11,
+            Self::DataTimes | Self::MirrorChecks => 11,
             Self::KeptAnonymousVolumes => 11,
         };
         protocol >= since

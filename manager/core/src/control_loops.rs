@@ -254,6 +254,12 @@ impl Control {
         while !view.is_full()
             && let Some(id) = self.volumes.pop_first()
         {
+            let mut reruns = Changes::default();
+            orchestrator::rerun::reconcile(&view.store, id, context, &mut reruns);
+            if !reruns.is_empty() && !view.stage(reruns) {
+                self.volumes.insert(id);
+            }
+
             let mut changes = Changes::default();
             volume::reconcile::run(&view.store, id, context, &mut changes);
             let expiry = volume::reconcile::due_at(&view.store, id, context.now);

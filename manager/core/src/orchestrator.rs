@@ -25,6 +25,7 @@ mod reaper;
 mod rebalance;
 mod removal;
 mod replicated;
+pub(crate) mod rerun;
 mod restart;
 pub mod rollout;
 pub(crate) mod run_state;

@@ -10,6 +10,7 @@ mod admin;
 pub(crate) mod advice;
 mod backup_only;
 pub(crate) mod claim;
+pub(crate) mod data_time;
 pub(crate) mod device;
 pub(crate) mod difference;
 pub(crate) mod diverged_copy;

@@ -155,9 +155,9 @@ impl Control for Api {
         &self,
         request: Request<RestoreVolumeRequest>,
     ) -> Result<Response<VolumeOperationStatus>, Status> {
-        let request = self.locate_snapshot(request.into_inner()).await?;
+        let (request, taken_at) = self.locate_snapshot(request.into_inner()).await?;
         self.change_operation(|store, context, changes| {
-            start_restore(store, &request, context, changes)
+            start_restore(store, &request, taken_at, context, changes)
         })
         .await
     }

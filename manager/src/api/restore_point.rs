@@ -38,7 +38,8 @@ impl Api {
         Ok(point)
     }
 
-    async fn find_point(
+    /// Works like [`Self::restore_point`], but chooses no snapshots.
+    pub(super) async fn find_point(
         &self,
         store: &Store,
         stack: &str,

@@ -27,8 +27,7 @@ impl Api {
             ));
         }
 
-        let mut point = self.restore_point(&request.stack, request.at, &request.backup).await?;
-        check_complete(&point, &request)?;
+        let mut point = self.requested_point(&request).await?;
 
         // Download no image for a restore that would be refused.
         let store = self.store().await?;
@@ -53,6 +52,23 @@ impl Api {
         Ok(restore)
     }
 
+    /// Returns the selected backup. Its snapshots need not be usable if the present data is kept.
+    async fn requested_point(&self, request: &RestoreStackRequest) -> Result<RestorePoint, Status> {
+        let RestoreStackRequest { stack, at, backup, .. } = request;
+        if !request.keep_data {
+            let point = self.restore_point(stack, *at, backup).await?;
+            check_complete(&point, request)?;
+            return Ok(point);
+        }
+
+        if !request.node.is_empty() {
+            return Err(Status::invalid_argument(
+                "--node cannot be used with --keep-data, because no volume is moved",
+            ));
+        }
+        self.find_point(&self.store().await?, stack, *at, backup).await
+    }
+
     /// Adds the start of the restore to `changes`, and suspends the stack's Git source.
     fn decide_restore(
         &self,
@@ -68,6 +84,7 @@ impl Api {
             access: deployer.map(|user| &user.access),
             // A dry run lists all consequences as warnings.
             consent: if request.dry_run { Consent::all() } else { self.intent.consent },
+            keep_data: request.keep_data,
         };
         let started =
             stack_restore::start(store, (point, &request.node), requester, context, changes);

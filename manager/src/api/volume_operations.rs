@@ -15,12 +15,15 @@ impl Api {
         &self,
         decide: impl Fn(&Store, &mut Context<'_>, &mut Changes) -> Result<String, OperationError>,
     ) -> Result<Response<VolumeOperationStatus>, Status> {
-        let (id, store) = self
-            .change(|store, context, changes| {
+        let ((id, warnings), store) = self
+            .change_with_warnings(None, |store, context, changes| {
                 decide(store, context, changes).map_err(operation_status)
             })
             .await?;
-        describe(&store, &id)
+
+        let mut response = describe(&store, &id)?;
+        response.get_mut().warnings = warnings;
+        Ok(response)
     }
 }
 

@@ -7,6 +7,8 @@ use futures_util::future::join_all;
 use shoal_core::rules::lookup;
 use shoal_core::store::{Node, Store};
 use shoal_core::volume_operation::backup::{check, policy};
+use shoal_core::volume_operation::restore::needs_snapshot_time;
+use shoal_proto::Timestamp;
 use shoal_proto::v1::volumes_client::VolumesClient;
 use shoal_proto::v1::{
     BackupSource, DeleteSnapshotsRequest, DeleteSnapshotsResponse, ForgetSnapshotsRequest,
@@ -129,17 +131,20 @@ impl Api {
     }
 
     /// Adds the repository to a request for a snapshot that a manual backup has put elsewhere.
-    /// Also pins a deployer's request to a snapshot that the deployer may read.
+    /// Also pins a deployer's request to a snapshot that the deployer may read, and any request that
+    /// needs the snapshot's time. Returns that time if the snapshots were listed.
     pub(super) async fn locate_snapshot(
         &self,
         mut request: RestoreVolumeRequest,
-    ) -> Result<RestoreVolumeRequest, Status> {
+    ) -> Result<(RestoreVolumeRequest, Option<Timestamp>), Status> {
         let store = self.store().await?;
+        let is_restricted = self.is_deployer() && policy::config(&store).is_some();
+        let must_list = is_restricted || needs_snapshot_time(&store, &request);
+
+        let mut taken_at = None;
         let source = request.source.get_or_insert_default();
         match &check::sources(&store, source)[..] {
-            [only] if !self.is_deployer() || policy::config(&store).is_none() => {
-                source.clone_from(only)
-            }
+            [only] if !must_list => source.clone_from(only),
             _ => {
                 let all = self.volume_snapshots(source).await?;
                 let fail = |text: String| {
@@ -158,9 +163,10 @@ impl Api {
                 }
                 source.repository = found.repository.clone().or(source.repository.take());
                 request.snapshot.clone_from(&found.id);
+                taken_at = found.created_at;
             }
         }
-        Ok(request)
+        Ok((request, taken_at))
     }
 
     pub(super) async fn handle_forget_snapshots(

@@ -10,11 +10,11 @@ use shoal_proto::v1::{
 };
 
 use super::planned;
-use crate::orchestrator::manual_stop;
+use crate::orchestrator::{manual_stop, rerun};
 use crate::rules::placement::{PlacementRules, Violation};
 use crate::store::{Node, Service, Store, Task, Volume};
 use crate::volume::unavailable::Unavailable;
-use crate::volume::{advice, placement};
+use crate::volume::{advice, data_time, placement};
 
 /// Returns the next step for a task that has terminated.
 pub(super) fn exited(task: &Task) -> String {
@@ -246,7 +246,15 @@ fn unavailable_data(store: &Store, error: &Unavailable) -> Option<String> {
 
 /// Lists the ways to replace a volume's data, starting with its backup.
 fn lost_data(store: &Store, volume: &Volume) -> String {
-    format!("If the data is lost, {}.", advice::choices(store, volume, '`'))
+    let is_outdated = |time| !rerun::outdated(store, volume, time).is_empty();
+    let choices = advice::choices_with_consent(store, volume, '`', is_outdated);
+    let step = format!("If the data is lost, {choices}.");
+
+    let oldest = data_time::storable(store, Some(data_time::UNKNOWN));
+    match oldest.is_some_and(is_outdated) {
+        true => format!("{step} One-shot services whose results the data lacks then run again."),
+        false => step,
+    }
 }
 
 /// Names what a volume operation depends on.

@@ -12,6 +12,7 @@ const CALLS: &[(&str, Origin, &str)] = &[
     ("PromoteStack", Origin::Edit, "stack promote"),
     ("RemoveGitSource", Origin::Edit, "stack source rm"),
     ("StartBackupRun", Origin::Edit, "backup run"),
+    ("BackUpVolume", Origin::Edit, "volume backup"),
     ("CreateService", Origin::Edit, "service create"),
     ("UpdateService", Origin::Edit, "service update"),
     ("ScaleService", Origin::Edit, "service scale"),
@@ -70,7 +71,7 @@ mod tests {
     const WITHOUT_CONSEQUENCES: &str = "\
     CreateNotifier RemoveNotifier TestNotifier CreateSilence RemoveSilence ListBackups \
     SetBackupPolicy RemoveBackupPolicy GetBackupKey CreateConfig UpdateConfig RemoveConfig \
-    UpdateNode RemoveNode ReclaimNode BackUpVolume ForgetSnapshots CheckBackups VerifyVolume \
+    UpdateNode RemoveNode ReclaimNode ForgetSnapshots CheckBackups VerifyVolume \
     RemoveClusterVolume GetJoinToken CreatePayload UpdatePayload RemovePayload PruneRegistry \
     CreateNetwork RemoveNetwork PruneNetworks UpdateCluster GetUnlockKey RotateCa \
     RotateNetworkKeys MoveVolume CancelVolumeOperation UpdateIngress SetMaintenance \

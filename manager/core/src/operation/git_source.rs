@@ -19,6 +19,7 @@ use shoal_proto::v1::{Access, GitSourceState, GitSync};
 
 pub use edit::{DeployKey, needs_deploy_key, set};
 pub use error::SourceError;
+pub(crate) use requests::bring_back;
 pub use requests::{
     remove, request_sync, review, suspend, suspend_after_rollback, suspend_for_revoked_tokens,
 };

@@ -3,12 +3,15 @@
 //! The nodes download the volumes and load the dumps while the stack runs. The leader then stops the
 //! stack, and one change set makes all new copies and the backup's revision current. Any failure
 //! before that commit leaves the stack as it was. The start that follows is an ordinary rollout.
+//!
+//! A restore that keeps the present data takes the same steps without any volume.
 
 mod commit;
 mod constraints;
+mod present_data;
 mod start;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -51,6 +54,16 @@ pub enum RestoreError {
         "{0}; name the node that replaces a lost node with --node, or change the service's constraints"
     )]
     Unplaced(OperationError),
+    #[error(
+        "there is no revision to restore, because the cluster has no backup policy; deploy the \
+         stack from its files instead"
+    )]
+    NoRevision,
+    #[error(
+        "there is no present data to keep in {0}; restore the stack without --keep-data, or first \
+         restore that data with \"ctl volume restore\""
+    )]
+    DataGone(String),
     #[error(transparent)]
     Lookup(#[from] LookupError),
     #[error(transparent)]
@@ -103,7 +116,7 @@ fn advance(
     let name = &restore.status.stack;
     if restore.status.state() == StackRestoreState::Downloading {
         // A dry run, so that nothing is stopped for a revision that can no longer be deployed.
-        commit::deploy(store, &restore.status, plan, context)?;
+        commit::deploy_unattended(store, &restore.status, plan, context)?;
         let mut next = restore.clone();
         next.status.set_state(StackRestoreState::Stopping);
         for service in

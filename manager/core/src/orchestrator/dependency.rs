@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use shoal_proto::v1::{Dependency, DependencyCondition, Health, StackSpec, TaskState};
+use shoal_proto::v1::{Dependency, DependencyCondition, Health, StackSpec, TaskState, VolumeClaim};
 
 use super::global;
 use crate::store::{Service, ServiceMode, Slot, Store, Task};
@@ -110,7 +110,7 @@ pub(super) fn is_met(store: &Store, dependency: &Dependency) -> bool {
     }
 
     current_tasks(store, other).any(|task| match (dependency.condition(), task.state()) {
-        _ if task.status.is_stopped_manually() => false,
+        _ if task.status.is_stopped_manually() || has_replaced_data(store, task) => false,
         (DependencyCondition::Healthy, TaskState::Complete) => {
             task.status.health() == Health::Healthy || !dependency.required
         }
@@ -121,6 +121,18 @@ pub(super) fn is_met(store: &Store, dependency: &Dependency) -> bool {
         (DependencyCondition::Started, TaskState::Failed) => task.had_container(),
         _ => false,
     })
+}
+
+/// Returns whether a task runs on a copy that is no longer current. It is about to stop, or its node
+/// is lost, so a migration must not take it for the database.
+fn has_replaced_data(store: &Store, task: &Task) -> bool {
+    let is_replaced = |claim: &VolumeClaim| {
+        let volume = claim.volume_id.parse().ok().and_then(|id| store.volume(id));
+        volume.is_some_and(|volume| volume.copy_id != claim.copy_id)
+    };
+    // Work that has finished still counts after its volume is moved.
+    let has_finished = task.state().is_terminal() && task.desired <= TaskState::Running;
+    !has_finished && task.volume_claims.iter().any(is_replaced)
 }
 
 /// Returns whether the service has completed in every slot, or its latest job run has succeeded.

@@ -1,6 +1,8 @@
 //! Keeps jobs and one-shot services from running again on restored or cloned data, which already has
-//! their results. A seed would duplicate or reset its rows.
+//! their results. A seed would duplicate or reset its rows. See [`super::rerun`] for data that lacks them.
 
+use shoal_proto::Timestamp;
+use shoal_proto::api::time::system_time;
 use shoal_proto::v1::{TaskState, UpdateStatus};
 
 use super::counts;
@@ -21,6 +23,27 @@ pub(crate) fn is_complete(store: &Store, service: &Service) -> bool {
             && tasks.any(|task| {
                 task.desired <= TaskState::Running && is_finished_work(store, service, task)
             })
+}
+
+/// Returns when a job or one-shot service wrote its results, or `None` unless it [`is_complete`].
+pub(crate) fn completed_at(store: &Store, service: &Service) -> Option<Timestamp> {
+    if !is_complete(store, service) {
+        return None;
+    }
+
+    let completions = store
+        .service_tasks(service.id)
+        .filter(|task| service.is_current(task) && task.state() == TaskState::Complete)
+        .map(|task| task.status.since.unwrap_or(task.meta.updated_at));
+    let last_completion = completions.max_by_key(system_time).filter(|_| !service.job.skipped);
+
+    // A service that was skipped may have no record of a run.
+    let first_deploy = || {
+        let mut revisions = store.revisions(service.id);
+        let first = revisions.find(|revision| revision.spec_version == service.spec_version);
+        first.map_or(service.meta.created_at, |revision| revision.meta.created_at)
+    };
+    Some(last_completion.or(service.job.ended_at).unwrap_or_else(first_deploy))
 }
 
 /// Returns whether a copy of the data has the service's results. It does not if the service writes

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use shoal_proto::v1::{NodeState, VolumeOperation, VolumeOperationKind, VolumePhase, VolumeState};
 
-use super::{VerifyRefusal, copy_id, describe, mirror_copy, ready_node};
+use super::{VerifyRefusal, copy_id, data_time, describe, mirror_copy, ready_node};
 use crate::clock_random::Context;
 use crate::rules::lookup::{self, LookupError};
 use crate::store::{Changes, Node, Object, Store, Volume};
@@ -187,6 +187,7 @@ pub fn adopt(
 
     if !is_current_copy(&volume, node) {
         let mirror = mirror_copy::mirror_for_adoption(store, &volume, node, context)?;
+        volume.backup.rewound_to = data_time::of_copy(store, &volume, node);
         volume.relocate(node, volume.next_copy_id(node, context), VolumeState::Adopting);
         volume.mirror = mirror;
     }
@@ -245,6 +246,7 @@ pub fn reset(
         Some(node) => volume.relocate(node, volume.next_copy_id(node, context), VolumeState::Reset),
         None => volume.detach(VolumeState::Reset, context),
     }
+    volume.backup.rewound_to = data_time::storable(store, Some(data_time::UNKNOWN));
 
     mark_other_copies_stale(store, &mut volume);
     changes.put(context, volume.clone());

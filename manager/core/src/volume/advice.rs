@@ -1,9 +1,9 @@
 //! Lists the ways to replace lost data.
 
 use shoal_proto::Timestamp;
-use shoal_proto::v1::{MirrorDisk, NodeState};
+use shoal_proto::v1::{ConsequenceKind, MirrorDisk, NodeState};
 
-use super::ready_node;
+use super::{data_time, ready_node};
 use crate::store::{Node, Store, Volume};
 
 /// Maximum number of stale copies that are offered.
@@ -12,18 +12,38 @@ const MAX_COPIES: usize = 3;
 /// Describes the backup, the reachable stale copies and an empty start, in that order. Commands are
 /// enclosed in `quote`.
 pub(crate) fn choices(store: &Store, volume: &Volume, quote: char) -> String {
+    choices_with_consent(store, volume, quote, |_| false)
+}
+
+/// Works like [`choices`], and adds the consent that a command needs if `is_outdated` holds for the
+/// time of its data.
+pub(crate) fn choices_with_consent(
+    store: &Store,
+    volume: &Volume,
+    quote: char,
+    is_outdated: impl Fn(Timestamp) -> bool,
+) -> String {
     let name = match store.volumes_named(&volume.name).nth(1) {
         Some(_) => volume.unique_name(),
         None => volume.name.clone(),
     };
-    let command =
-        |verb: &str, flags: &str| format!("{quote}ctl volume {verb} {name}{flags}{quote}");
+    let command = |verb: &str, flags: &str, time: Option<Timestamp>| {
+        let consent = match data_time::storable(store, time).is_some_and(&is_outdated) {
+            true => format!(" --accept {}", ConsequenceKind::OutdatedData),
+            false => String::new(),
+        };
+        format!("{quote}ctl volume {verb} {name}{flags}{consent}{quote}")
+    };
+    let adopt = |node: &Node| {
+        let flags = format!(" --node {}", node.shell_safe_name());
+        command("adopt", &flags, data_time::of_copy(store, volume, node))
+    };
     let host = volume.node.and_then(|id| store.node(id)).map(|node| &node.status);
     let lost_at = host.filter(|own| own.state() == NodeState::Down).and_then(|own| own.changed_at);
 
     let mut choices = Vec::new();
     if let Some(at) = volume.backup.succeeded_at {
-        let restore = command("restore", " --force");
+        let restore = command("restore", " --force", Some(at));
         choices.push(format!("restore the backup of {} with {restore}", age(at, lost_at)));
     }
     if volume.storage.backup_only {
@@ -32,27 +52,28 @@ pub(crate) fn choices(store: &Store, volume: &Volume, quote: char) -> String {
     }
 
     let copies = volume.stale_copies.iter().rev().filter_map(|copy| {
-        let node = ready_node(store, &copy.node_id)?.shell_safe_name();
+        let node = ready_node(store, &copy.node_id)?;
         let copy = match copy.superseded_at {
             Some(at) => format!("the copy of {}", age(at, lost_at)),
             None => "an older copy".to_owned(),
         };
-        Some(format!("use {copy} with {}", command("adopt", &format!(" --node {node}"))))
+        Some(format!("use {copy} with {}", adopt(node)))
     });
     let copies: Vec<String> = copies.take(MAX_COPIES).collect();
 
     let mut members = Vec::new();
     for node in usable_members(store, volume) {
-        let adopt = command("adopt", &format!(" --node {}", node.shell_safe_name()));
+        let adopt = adopt(node);
         let name = &node.spec.name;
         members.push(format!("accept the loss of any writes that {name} lacks with {adopt}"));
     }
 
     if copies.is_empty() && members.is_empty() {
-        choices.push(format!("use another copy with {}", command("adopt", " --node NODE")));
+        let adopt = command("adopt", " --node NODE", Some(data_time::UNKNOWN));
+        choices.push(format!("use another copy with {adopt}"));
     }
     choices.extend(copies);
-    choices.push(format!("start empty with {}", command("reset", "")));
+    choices.push(format!("start empty with {}", command("reset", "", Some(data_time::UNKNOWN))));
 
     // Offer the copies of a mirror first, because they are usually newer than any backup.
     [members, choices].concat().join(", or ")

@@ -15,6 +15,7 @@ use crate::clock_random::Context;
 use crate::mirror;
 use crate::orchestrator::stop;
 use crate::store::{Changes, Node, Store, Volume};
+use crate::volume::data_time;
 use crate::volume::placement::newer_copy;
 
 /// Returns the phase that follows `phase` in an operation of this kind.
@@ -157,6 +158,9 @@ pub(super) fn advance(
         if phase == Committed {
             super::backup::history::commit_copy(&mut volume, target, operation.kind(), context);
             mirrored::commit_device(&mut volume, operation);
+            if !reads_volume(operation.kind()) {
+                volume.backup.rewound_to = data_time::of_operation(store, &volume, operation);
+            }
         } else if (phase, operation.kind()) == (Offline, Kind::Switch) {
             mirror::begin_switch(&mut volume);
         }

@@ -10,7 +10,7 @@ use shoal_proto::v1::{
     BackupJob, BackupPolicy, RestoreVolumeRequest, VolumeOperation, VolumeOperationKind,
     VolumePhase,
 };
-use shoal_proto::{NodeId, VolumeId};
+use shoal_proto::{NodeId, Timestamp, VolumeId};
 
 pub(crate) use placement::reachable_node;
 
@@ -18,7 +18,10 @@ use super::backup::{locate, policy, reading_node};
 use super::request::volume_to_fill;
 use super::{OperationError, new, start_group};
 use crate::clock_random::Context;
+use crate::orchestrator::rerun;
+use crate::rules::lookup;
 use crate::store::{Changes, Store, Volume};
+use crate::volume::data_time;
 
 /// A volume and the snapshot that it is to receive.
 #[derive(Debug, Clone)]
@@ -82,7 +85,24 @@ pub fn outcome(store: &Store, batch: &str) -> Option<Result<(), OperationError>>
     }
 }
 
-/// Starts restoring a snapshot into a new copy of a volume. Returns the operation ID.
+/// Returns whether [`start_restore`] needs the time of the snapshot, because the volume has the
+/// results of one-shot services.
+#[must_use]
+pub fn needs_snapshot_time(store: &Store, request: &RestoreVolumeRequest) -> bool {
+    lookup::volume(store, target_name(request))
+        .is_ok_and(|volume| !rerun::outdated(store, volume, data_time::UNKNOWN).is_empty())
+}
+
+/// Returns the name of the volume that receives the data.
+fn target_name(request: &RestoreVolumeRequest) -> &str {
+    match &request.source {
+        Some(source) if request.name.is_empty() => &source.volume,
+        _ => &request.name,
+    }
+}
+
+/// Starts restoring a snapshot into a new copy of a volume. Returns the operation ID. Without
+/// `taken_at`, the snapshot counts as older than the results of all one-shot services.
 ///
 /// # Errors
 ///
@@ -91,12 +111,13 @@ pub fn outcome(store: &Store, batch: &str) -> Option<Result<(), OperationError>>
 pub fn start_restore(
     store: &Store,
     request: &RestoreVolumeRequest,
+    taken_at: Option<Timestamp>,
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<String, OperationError> {
     let source = request.source.clone().unwrap_or_default();
     let (original, repository) = locate(store, &source)?;
-    let name = if request.name.is_empty() { &source.volume } else { &request.name };
+    let name = target_name(request);
     let volume = volume_to_fill(store, name, request.replace, context)?;
     let node = reading_node(store, &source, [Some(&volume), original].into_iter().flatten())?.id;
 
@@ -115,8 +136,9 @@ pub fn start_restore(
             ..BackupPolicy::default()
         }),
         snapshot: request.snapshot.clone(),
-        accept_dump: *name != source.volume && volume.users.is_empty() && loading.is_none(),
+        accept_dump: name != source.volume && volume.users.is_empty() && loading.is_none(),
         load_as: loading.map(|(name, _)| name.clone()).unwrap_or_default(),
+        data_time: taken_at.or(Some(data_time::UNKNOWN)),
         ..BackupJob::default()
     };
 
@@ -140,6 +162,7 @@ fn begin(
             return Err(OperationError::SharedWithOriginal(volume.to_string()));
         }
         job.accept_dump |= job.policy.iter().any(|policy| policy.load.is_some());
+        job.data_time = data_time::storable(store, job.data_time);
         store.instance().clone_into(&mut job.instance);
         operation.jobs.insert(volume.name.clone(), job);
         volumes.push(Arc::new(volume));

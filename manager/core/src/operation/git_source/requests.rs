@@ -10,7 +10,7 @@ use super::{Caller, SourceError, cancel, enter, find, queue, validate};
 use crate::access::source_access::changed_access;
 use crate::access::{Denied, Policy};
 use crate::clock_random::Context;
-use crate::store::{Change, Changes, GitSource, Object, Store};
+use crate::store::{Change, Changes, GitSource, Meta, Object, Store};
 
 /// Maximum number of editors that a source names.
 pub(super) const MAX_EDITORS: usize = 10;
@@ -159,6 +159,43 @@ pub fn suspend_after_rollback(
     Some(format!(
         "syncing from Git is suspended; after you push a fix, run \"ctl stack source resume {stack}\""
     ))
+}
+
+/// Creates a stack's source again from `saved`, its record in a backup, with its stored values. It is
+/// suspended, because a sync would undo the restore. Returns a warning for the user.
+///
+/// A deployer who lacks one of the source's grants gets only the warning.
+pub(crate) fn bring_back(
+    store: &Store,
+    saved: &GitSource,
+    caller: Caller<'_>,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) -> String {
+    if require_grants(store, saved, caller, "restoring").is_err() {
+        return "the backup's Git source is not restored, because it has more permissions than you"
+            .to_owned();
+    }
+
+    let mut source = GitSource { meta: Meta::default(), ..saved.clone() };
+    source.status.suspension = format!("restored from a backup by {}", caller.name);
+    source.status.deployed = None;
+    source.choices = GitSyncChoices::default();
+    cancel(&mut source, context);
+    if source.sync_state() == GitSourceState::Deploying {
+        enter(&mut source, GitSourceState::Canceled, context);
+    }
+    changes.create(context, source);
+
+    let grants = match &saved.status.grants[..] {
+        [] => String::new(),
+        grants => format!(" and its grants ({})", grants.join(", ")),
+    };
+    format!(
+        "the Git source returns with its stored values{grants}, and is suspended; to sync again, \
+         run \"ctl stack source resume {}\"",
+        saved.status.stack
+    )
 }
 
 /// Suspends the sources whose URL was set by a deployer from whom `changes` takes the stack. That

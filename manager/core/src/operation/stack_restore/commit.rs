@@ -4,22 +4,25 @@ use std::sync::Arc;
 
 use prost::Message;
 use shoal_proto::v1::{
-    RegistryAuth, RunState, StackRestore, StackRestorePlan, StackRestoreState, StackSpec,
+    ConsequenceKind, RegistryAuth, RunState, StackRestore, StackRestorePlan, StackRestoreState,
+    StackSpec,
 };
 
 use super::{RestoreError, services};
 use crate::access::Policy;
 use crate::clock_random::Context;
-use crate::deploy::{DeploySummary, deploy_stack};
+use crate::consequence::{self, ConsentRequired, Origin, Request};
+use crate::deploy::{DeployError, DeploySummary, WriterOptions, check_writers, deploy_stack};
 use crate::image::registry_auth;
 use crate::orchestrator::finished_work;
 use crate::orchestrator::run_state::with_state;
 use crate::rules::lookup;
-use crate::stack::{self, Action, Commit, rollout};
-use crate::store::{Changes, Restore, Stack, Store};
+use crate::stack::{self, Action, Commit, history, rollout};
+use crate::store::{Changes, Object, Restore, Stack, Store};
 use crate::volume_operation::Batch;
 
-/// Marks the services in a plan that had completed when the backup was taken. It is never deployed.
+/// Marks the services in a plan that had completed when the backup was taken. Its value is the time
+/// of the completion. It is never deployed.
 pub(super) const COMPLETE_LABEL: &str = "shoal.restore.complete";
 
 /// Returns the changes that end a restore, except those to its volumes.
@@ -31,7 +34,8 @@ pub(super) fn finish(
     context: &mut Context<'_>,
 ) -> Result<Changes, RestoreError> {
     let mut status = restore.status.clone();
-    let mut changes = deploy(store, &status, plan, context)?;
+    let (mut changes, warnings) = deploy_unattended(store, &status, plan, context)?;
+    add_warnings(&mut status, warnings);
     status.set_state(StackRestoreState::Committed);
     let rollout = changes.stack_mut().and_then(|stack| stack.rollout.as_ref());
     status.rollout = rollout.map_or(0, |rollout| rollout.number);
@@ -42,18 +46,56 @@ pub(super) fn finish(
     Ok(changes)
 }
 
+/// Adds the warnings that `status` does not have yet.
+pub(super) fn add_warnings(status: &mut StackRestore, warnings: Vec<String>) {
+    for warning in warnings {
+        if !status.warnings.contains(&warning) {
+            status.warnings.push(warning);
+        }
+    }
+}
+
+/// Works like [`deploy`] for the leader, which cannot ask. Fails if a route would lose an access rule
+/// that was added during the download.
+pub(super) fn deploy_unattended(
+    store: &Store,
+    status: &StackRestore,
+    plan: &StackRestorePlan,
+    context: &mut Context<'_>,
+) -> Result<(Changes, Vec<String>), RestoreError> {
+    let (changes, warnings) = deploy(store, status, plan, context)?;
+
+    // The consequences that the user has accepted are among the restore's warnings.
+    let mut exposed =
+        consequence::review(store, &changes, Request::new(Origin::Restore))?.unaccepted;
+    exposed.retain(|found| {
+        found.kind() == ConsequenceKind::PublicRoute
+            && !status.warnings.iter().any(|warning| warning.ends_with(&found.description))
+    });
+    match exposed.is_empty() {
+        true => Ok((changes, warnings)),
+        false => Err(ConsentRequired(exposed).into()),
+    }
+}
+
 /// Returns the changes that start the stack in the restored revision, with the permissions of the
-/// user who requested the restore. They write no volume record.
+/// user who requested the restore, and warnings. The changes write no volume record.
 pub(super) fn deploy(
     store: &Store,
     status: &StackRestore,
     plan: &StackRestorePlan,
     context: &mut Context<'_>,
-) -> Result<Changes, RestoreError> {
+) -> Result<(Changes, Vec<String>), RestoreError> {
     let mut changes = Changes::default();
+    let mut warnings = Vec::new();
     let author = plan.author.as_ref();
     if let Some(spec) = &plan.spec {
-        let summary = deploy_revision(store, spec, plan, context, &mut changes)?;
+        // A rule may have been added since the restore started.
+        let mut spec = spec.clone();
+        warnings.extend(history::keep_access_rules(store, &mut spec));
+        let summary = deploy_revision(store, &spec, plan, context, &mut changes)?;
+        warnings.extend(check_restored_writers(store, context, &mut changes)?);
+
         let action = Action::Restore { backup: &status.backup };
         let commit = Commit { stack: &spec.name, action, source: plan.source.as_ref(), author };
         stack::commit(store, commit, &summary, context, &mut changes)?;
@@ -70,7 +112,26 @@ pub(super) fn deploy(
         let user = plan.author.as_ref().map_or("", |author| &author.user);
         Policy::new(store, access).for_user(user).authorize_changes(&mut changes)?;
     }
-    Ok(changes)
+    Ok((changes, warnings))
+}
+
+/// Checks the services in `changes` as a rollback does, and returns the warnings. The volume records
+/// are left to the restore's own operations, which also bring project paths to their new nodes.
+fn check_restored_writers(
+    store: &Store,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> Result<Vec<String>, DeployError> {
+    let options =
+        WriterOptions { is_rollback: true, relocate_paths: true, ..WriterOptions::default() };
+    let checked = check_writers(store, options, context, changes);
+    changes.withdraw(|object| matches!(object, Object::Volume(_)));
+
+    match checked {
+        // The choice was deleted with the volume's record, and returns with it from the backup.
+        Err(DeployError::ReplicasUndecided { .. }) => Ok(Vec::new()),
+        checked => checked,
+    }
 }
 
 fn deploy_revision(
@@ -82,15 +143,16 @@ fn deploy_revision(
 ) -> Result<DeploySummary, RestoreError> {
     let mut unmarked = spec.clone();
     let specs = unmarked.services.iter_mut().flat_map(|service| &mut service.spec);
-    let complete: Vec<String> = specs
-        .filter_map(|service| service.labels.remove(COMPLETE_LABEL).map(|_| service.name.clone()))
+    let complete: Vec<(String, String)> = specs
+        .filter_map(|service| Some((service.name.clone(), service.labels.remove(COMPLETE_LABEL)?)))
         .collect();
 
     let summary = deploy_stack(store, unmarked, true, context, changes)?;
-    for name in complete {
+    for (name, completed_at) in complete {
         let Some(new) = changes.service_mut(&name) else { continue };
         let unchanged = store.service(new.id).filter(|old| old.spec_version == new.spec_version);
         if !unchanged.is_some_and(|old| finished_work::is_complete(store, old)) {
+            new.job.ended_at = completed_at.parse().ok();
             finished_work::skip(new, context);
         }
     }

@@ -7,18 +7,20 @@ use shoal_proto::v1::{
 };
 use shoal_proto::{NodeId, StackId};
 
-use super::{RestoreError, commit, constraints, services, version};
+use super::{RestoreError, commit, constraints, present_data, services, version};
 use crate::access::Policy;
 use crate::clock_random::Context;
 use crate::consequence::{self, Origin, Request};
 use crate::deploy::DeployError;
+use crate::operation::git_source::{self, Caller};
 use crate::operation::restore_point::{RestorePoint, VolumePoint};
 use crate::orchestrator::finished_work;
 use crate::rules::lookup;
 use crate::rules::placement::image_platforms;
 use crate::stack::history::{self, RollbackOptions, applied};
 use crate::store::{Change, Changes, Meta, Object, Restore, Service, StackRevision, Store, Volume};
-use crate::volume::mounts;
+use crate::volume::{data_time, mounts};
+use crate::volume_operation::backup::{policy, run};
 use crate::volume_operation::restore::{self, Fill, loader, reachable_node};
 use crate::volume_operation::{OperationError, epoch, node_name};
 
@@ -31,6 +33,8 @@ pub struct Requester<'a> {
     pub access: Option<&'a Access>,
     /// The consequences that the user accepts.
     pub consent: Consent,
+    /// Whether the user restores only the revision and the Git source, onto the present data.
+    pub keep_data: bool,
 }
 
 /// Starts returning a stack to `point`. Volumes whose node is gone go to `node`, unless it is empty.
@@ -38,6 +42,7 @@ pub struct Requester<'a> {
 /// # Errors
 ///
 /// Fails if the revision cannot be deployed or lacks consent, or a volume is busy or cannot be restored.
+/// Keeping the data also fails if the backup has no revision, or if one of its volumes is gone.
 pub fn start(
     store: &Store,
     (point, node): (&RestorePoint, &str),
@@ -52,6 +57,7 @@ pub fn start(
 
     let id = StackId::from_random(context.bits());
     let mut status = new_status(id, point);
+    status.warnings.extend(data_warnings(store, point, requester.keep_data)?);
     let mut plan = plan(store, point, requester, &mut status);
     if let Some(spec) = &mut plan.spec {
         let fallback = node.and_then(|id| store.node(id)).map(|node| &**node);
@@ -59,20 +65,22 @@ pub fn start(
     }
 
     // The volumes must suit the services of the restored revision, which do not exist yet.
-    let mut deploy = commit::deploy(store, &status, &plan, context)?;
+    let (mut deploy, warnings) = commit::deploy(store, &status, &plan, context)?;
     image_platforms::record(store, &point.image_platforms, &mut deploy);
     let next = applied(store, &deploy)?;
     status.changes = history::describe_changes(store, &next, name);
-
-    // The leader commits the revision later, when it can no longer ask.
-    let request = Request { consent: requester.consent, ..Request::new(Origin::Restore) };
-    status.warnings.extend(consequence::review(store, &deploy, request)?.accept()?);
+    commit::add_warnings(&mut status, warnings);
 
     let mut fills = Vec::new();
-    for saved in &point.volumes {
-        let fill = fill_for(store, saved, node, context);
+    for saved in point.volumes.iter().filter(|_| !requester.keep_data) {
+        let mut fill = fill_for(store, saved, node, context);
         if !may_replace(store, &point.revision.snapshot, &fill, &mut status.warnings)? {
             continue;
+        }
+
+        // Without a revision, the present services must work with the data.
+        if plan.spec.is_none() {
+            fill.job.data_time = saved.created_at.or(Some(data_time::UNKNOWN));
         }
         let loader = checked_loader(&next, &fill, requester.access)?;
         plan.loaders.extend(loader.map(|loader| (fill.volume.name.clone(), loader)));
@@ -85,13 +93,74 @@ pub fn start(
             _ => error.into(),
         },
     )?;
-
     status.volumes =
         changes.as_slice().iter().filter_map(|change| describe(store, change)).collect();
     status.warnings.extend(host_path_warning(&status.volumes));
-    let plan = Some(plan);
-    changes.create(context, Restore { id, meta: Meta::default(), status: status.clone(), plan });
+    status.warnings.extend(restore_source(store, point, requester, context, changes));
+
+    let restore = Restore { id, meta: Meta::default(), status, plan: Some(plan) };
+    record_reviewed(store, restore, &deploy, requester.consent, context, changes)
+}
+
+/// Adds `restore` to `changes`, with the consequences of both its start and `deploy`. The leader
+/// commits `deploy` later, when it can no longer ask.
+fn record_reviewed(
+    store: &Store,
+    mut restore: Restore,
+    deploy: &Changes,
+    consent: Consent,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) -> Result<StackRestore, RestoreError> {
+    let request = Request { consent, ..Request::new(Origin::Restore) };
+    let mut verdict = consequence::review(store, deploy, request)?;
+
+    changes.create(context, restore.clone());
+    let of_start = consequence::review(store, changes, request)?;
+    changes.withdraw(|object| matches!(object, Object::Restore(_)));
+    verdict.warnings.extend(of_start.warnings);
+    verdict.unaccepted.extend(of_start.unaccepted);
+
+    commit::add_warnings(&mut restore.status, verdict.accept()?);
+    let status = restore.status.clone();
+    changes.create(context, restore);
     Ok(status)
+}
+
+/// Returns the warnings about the data on which the stack starts. Fails if it cannot be kept.
+fn data_warnings(
+    store: &Store,
+    point: &RestorePoint,
+    keep_data: bool,
+) -> Result<Vec<String>, RestoreError> {
+    if keep_data {
+        return present_data::check(store, point);
+    }
+
+    // The review names what the present services keep outside the backup.
+    let name = &point.revision.snapshot.name;
+    let present = policy::unrecorded_data(store, name);
+    let mut omitted = policy::unrecorded_data(&point.store, name);
+    omitted.retain(|subject, _| point.volumes.is_empty() || !present.contains_key(subject));
+
+    let mut warnings = Vec::from_iter(present_data::alternative(store, point));
+    warnings.extend(omitted.iter().map(|(subject, reason)| run::omission(subject, reason)));
+    Ok(warnings)
+}
+
+/// Gives a stack that has no Git source the source in the backup, if any. Returns a warning.
+fn restore_source(
+    store: &Store,
+    point: &RestorePoint,
+    requester: Requester<'_>,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) -> Option<String> {
+    let stack = &point.revision.snapshot.name;
+    let saved = point.store.git_source(stack).filter(|_| store.git_source(stack).is_none())?;
+    let name = requester.author.map_or("an admin", |author| author.user.as_str());
+    let caller = Caller { name, access: requester.access };
+    Some(git_source::bring_back(store, saved, caller, context, changes))
 }
 
 /// Fails if the stack is being removed or restored.
@@ -157,9 +226,15 @@ fn plan(
     status.backup.clone_from(&backup.id);
     status.backed_up_at = backup.created_at;
     status.revision = revision.id.number;
-    status.warnings.extend(revision_warnings(store, point, &revision));
+    status.warnings.extend(revision_warnings(store, point, &revision, requester.keep_data));
 
-    let spec = spec_to_deploy(store, point, &revision);
+    let (mut spec, notes) = spec_to_deploy(store, &revision);
+    status.warnings.extend(notes);
+    mark_completed_work(&mut spec, point, |source| match requester.keep_data {
+        true => present_data::has(store, point, source),
+        false => point.has(source),
+    });
+
     let logins = services(&point.store, &status.stack).filter_map(|service| {
         Some((
             service.spec.name.clone(),
@@ -176,37 +251,52 @@ fn plan(
 }
 
 /// Names the project paths that are not restored, and the secrets that change.
-fn revision_warnings(store: &Store, point: &RestorePoint, revision: &StackRevision) -> Vec<String> {
+fn revision_warnings(
+    store: &Store,
+    point: &RestorePoint,
+    revision: &StackRevision,
+    keep_data: bool,
+) -> Vec<String> {
     // The backup has the files of most project paths, unlike a revision.
     let mut rest = revision.clone();
-    let is_saved =
-        |path: &str| point.volumes.iter().any(|saved| mounts::overlap(&saved.volume.name, path));
+    let is_saved = |path: &str| {
+        !keep_data && point.volumes.iter().any(|saved| mounts::overlap(&saved.volume.name, path))
+    };
     rest.source.get_or_insert_default().mounts.retain(|mount| !is_saved(&mount.host_path));
     let mut warnings = Vec::from_iter(history::unrestored_paths(store, &rest));
 
-    let secrets = history::changed_secrets(store, revision).into_iter();
+    // The review names the variables, which are listed as `${NAME}`.
+    let changed = history::changed_secrets(store, revision).into_iter();
+    let secrets = changed.filter(|name| !name.starts_with("${"));
     warnings.extend(secrets.map(|name| format!("secret {name} returns to its earlier value")));
     warnings
 }
 
-/// Returns the revision's spec, with a mark on the services whose work the backup contains.
-fn spec_to_deploy(store: &Store, point: &RestorePoint, revision: &StackRevision) -> StackSpec {
-    let (mut spec, _) = history::restored_spec(store, revision, RollbackOptions::default());
+/// Returns the revision's spec, and notes on what it keeps of the present stack.
+fn spec_to_deploy(store: &Store, revision: &StackRevision) -> (StackSpec, Vec<String>) {
+    let (mut spec, notes) = history::restored_spec(store, revision, RollbackOptions::default());
     // A version that is created again gets a new ID, and must not count as rotated by hand.
     spec.project_secrets.retain(|_, id| {
         id.parse().is_ok_and(|id| store.payload(id).is_some())
             || spec.payloads.iter().all(|payload| payload.key != *id || payload.keep_data)
     });
+    (spec, notes)
+}
 
+/// Marks the services whose results the data has. `has_data` tests a mount source.
+fn mark_completed_work(
+    spec: &mut StackSpec,
+    point: &RestorePoint,
+    has_data: impl Fn(&str) -> bool,
+) {
     for service in spec.services.iter_mut().flat_map(|service| &mut service.spec) {
-        let old = point.store.service_by_name(&service.name);
-        if old.is_some_and(|old| {
-            finished_work::is_in_copy(&point.store, old, |source| point.has(source))
-        }) {
-            service.labels.insert(commit::COMPLETE_LABEL.to_owned(), String::new());
+        let Some(old) = point.store.service_by_name(&service.name) else { continue };
+        if finished_work::is_in_copy(&point.store, old, &has_data)
+            && let Some(at) = finished_work::completed_at(&point.store, old)
+        {
+            service.labels.insert(commit::COMPLETE_LABEL.to_owned(), at.to_string());
         }
     }
-    spec
 }
 
 /// Returns the current or a new record for a volume of the backup, with the users of that time.

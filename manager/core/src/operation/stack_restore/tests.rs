@@ -7,11 +7,11 @@ use std::time::Duration;
 use prost::Message;
 use shoal_proto::v1::{
     Access, BackupDump, BackupJob, BackupPolicy, BackupSummary, CloneStackRequest, ClusterState,
-    Dependency, DumpLoader, Mount, NodeState, PayloadKind, PayloadReference, PayloadSpec,
-    ReportVolumeStepRequest, RestartCondition, StackPayload, StackRestore, StackSpec, StackVolume,
-    TaskState, UserRole, VolumeCopy,
+    Dependency, DumpLoader, GitSecrets, Mount, NodeState, PayloadKind, PayloadReference,
+    PayloadSpec, ReportVolumeStepRequest, RestartCondition, StackPayload, StackRestore, StackSpec,
+    StackVolume, TaskState, UserRole, VolumeCopy,
 };
-use shoal_proto::{NodeId, PROTOCOL_VERSION};
+use shoal_proto::{GitSourceId, NodeId, PROTOCOL_VERSION};
 
 use super::*;
 use crate::access::{Policy, Redaction};
@@ -19,16 +19,16 @@ use crate::control_loops::Control;
 use crate::deploy::{deploy_stack, remove_stack};
 use crate::operation::restore_point::{RestorePoint, VolumePoint};
 use crate::stack::history::{self, Cause};
-use crate::store::{self, Meta, Node, Volume};
+use crate::store::{self, GitSource, Meta, Node, Volume};
 use crate::testing::{Cluster, declared, node, stack_spec};
 use crate::volume_operation::restore::{Fill, fill, reachable_node};
 use crate::volume_operation::{cancel, report, steps};
 
 /// More steps than any scenario needs to converge.
-const MAX_STEPS: usize = 60;
+pub(crate) const MAX_STEPS: usize = 60;
 
 /// Returns a stack whose images and password have the given version.
-fn app(version: u8) -> StackSpec {
+pub(crate) fn app(version: u8) -> StackSpec {
     let mut spec = stack_spec("app", &["db", "web"]);
     let kind = PayloadKind::Secret.into();
     for (service, volume) in [("db", "app_data"), ("web", "app_files")] {
@@ -64,11 +64,11 @@ fn app(version: u8) -> StackSpec {
     spec
 }
 
-struct Site(Cluster);
+pub(crate) struct Site(pub(crate) Cluster);
 
 impl Site {
     /// Returns a site that runs version 2, and a backup of version 1 with a dump of the database.
-    fn new() -> (Self, RestorePoint) {
+    pub(crate) fn new() -> (Self, RestorePoint) {
         let mut site = Self(Cluster::default());
         let state = ClusterState { protocol: PROTOCOL_VERSION, ..ClusterState::default() };
         site.0.put(store::Cluster { meta: Meta::default(), state });
@@ -97,7 +97,7 @@ impl Site {
         (site, point)
     }
 
-    fn deploy(&mut self, spec: &StackSpec) {
+    pub(crate) fn deploy(&mut self, spec: &StackSpec) {
         self.0.commit(|store, context, changes| {
             deploy_stack(store, spec.clone(), true, context, changes).unwrap();
             let cause =
@@ -120,7 +120,7 @@ impl Site {
         })
     }
 
-    fn volume(&self, name: &str) -> Volume {
+    pub(crate) fn volume(&self, name: &str) -> Volume {
         Volume::clone(self.0.store.volume_by_name(name).unwrap())
     }
 
@@ -132,7 +132,7 @@ impl Site {
         self.0.store.latest_restore("app").unwrap().status.state()
     }
 
-    fn running(&self) -> Vec<String> {
+    pub(crate) fn running(&self) -> Vec<String> {
         let tasks = self
             .0
             .store
@@ -142,7 +142,7 @@ impl Site {
         images.into_iter().collect()
     }
 
-    fn run(&mut self, steps: usize) {
+    pub(crate) fn run(&mut self, steps: usize) {
         let mut settled = None;
         for step in 0..steps {
             let version = self.0.store.version();
@@ -192,7 +192,7 @@ impl Site {
         true
     }
 
-    fn edit_node(&mut self, id: NodeId, edit: impl FnOnce(&mut Node)) {
+    pub(crate) fn edit_node(&mut self, id: NodeId, edit: impl FnOnce(&mut Node)) {
         let mut node = Node::clone(self.0.store.node(id).unwrap());
         let old = node.clone();
         edit(&mut node);
@@ -201,7 +201,7 @@ impl Site {
         }
     }
 
-    fn set_state(&mut self, node: NodeId, state: NodeState) {
+    pub(crate) fn set_state(&mut self, node: NodeId, state: NodeState) {
         self.edit_node(node, |node| node.status.set_state(state));
         self.run(MAX_STEPS);
     }
@@ -447,4 +447,70 @@ fn only_the_owner_reads_the_output_of_a_load() {
         let text = String::from_utf8_lossy(&shown);
         assert!(text.contains("exit code 1") && text.contains("ROW") == is_shown, "{text}");
     }
+}
+
+#[test]
+fn removed_stack_returns_to_its_present_data_unless_that_is_gone() {
+    let (mut site, point) = Site::new();
+    site.remove();
+    let present = site.copies();
+    let keep = Requester { keep_data: true, ..Requester::default() };
+    let plan = |site: &mut Site, requester| {
+        site.0
+            .propose(|store, context, changes| {
+                start(store, (&point, ""), requester, context, changes)
+            })
+            .0
+    };
+    let warnings = plan(&mut site, Requester::default()).unwrap().warnings;
+    assert!(warnings.iter().any(|warning| warning.contains("--keep-data")), "{warnings:?}");
+
+    let mut emptied = Site(site.0.clone());
+    let mut volume = emptied.volume("app_data");
+    volume.state = shoal_proto::v1::VolumeState::Removed;
+    emptied.0.put(volume);
+    assert!(matches!(plan(&mut emptied, keep), Err(RestoreError::DataGone(_))));
+
+    site.0.commit(|store, context, changes| {
+        start(store, (&point, ""), keep, context, changes).unwrap()
+    });
+    site.run(MAX_STEPS);
+    assert_eq!(site.running(), ["db:1", "web:1"]);
+    assert_eq!(site.copies(), present);
+}
+
+#[test]
+fn git_source_returns_suspended_within_the_permissions_of_the_user() {
+    let (mut site, mut point) = Site::new();
+    let secrets = GitSecrets { token: "token".into(), ..GitSecrets::default() };
+    let mut archived = site.0.clone();
+    archived.put(GitSource {
+        id: GitSourceId::from_bits(1),
+        meta: Meta::default(),
+        spec: Default::default(),
+        status: shoal_proto::v1::GitSource {
+            stack: "app".into(),
+            grants: vec!["bind=/srv".into()],
+            ..Default::default()
+        },
+        secrets: secrets.clone(),
+        owner: None,
+        choices: Default::default(),
+        plan: None,
+        log: String::new(),
+    });
+    point.store = archived.store;
+
+    let access = deployer("app");
+    let mut restricted = site.0.clone();
+    let requester = Requester { access: Some(&access), ..Requester::default() };
+    restricted.commit(|store, context, changes| {
+        start(store, (&point, ""), requester, context, changes).unwrap()
+    });
+    assert!(restricted.store.git_source("app").is_none());
+
+    site.start(&point).unwrap();
+    let source = site.0.store.git_source("app").unwrap();
+    assert!(source.is_suspended());
+    assert_eq!(source.secrets, secrets);
 }

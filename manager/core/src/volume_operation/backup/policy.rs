@@ -15,6 +15,7 @@ use shoal_proto::volume::{describe, file_name};
 
 pub use cluster::{PolicyUpdate, cluster_policy, config, use_repository};
 pub use coverage::coverage;
+pub(crate) use coverage::{anonymous_volumes, unrecorded_data};
 pub use repository::{cluster_repository, keyed_repository, repository_name, secrets};
 pub use storage::{Exclusion, needs_admin};
 pub(crate) use validate::check_stack;

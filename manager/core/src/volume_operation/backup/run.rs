@@ -26,6 +26,8 @@ use crate::store::{BackupRun, Changes, Meta, Object, PausedError, Store};
 
 /// Number of earlier runs to keep per stack, so that their clients can read the results.
 const MAX_ENDED_RUNS: usize = 2;
+/// Maximum number of warnings about data without a volume record that a run stores.
+const MAX_NAMED_GAPS: usize = 20;
 /// Interval between checks of whether a postponed volume can be backed up.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The stack name of a run that covers the whole cluster.
@@ -218,6 +220,8 @@ fn advance(
     match run.phase() {
         Phase::Queued => {
             run.warnings.extend(uncovered(store, &run.stack));
+            let gaps = policy::unrecorded_data(store, &run.stack).into_iter().take(MAX_NAMED_GAPS);
+            run.warnings.extend(gaps.map(|(subject, reason)| omission(&subject, &reason)));
             run.set_phase(Phase::Volumes);
         }
         Phase::Volumes if run.volumes.iter().any(v1::BackupRunVolume::is_pending) => {
@@ -237,6 +241,11 @@ fn advance(
         Phase::Unspecified | Phase::State | Phase::Succeeded | Phase::Failed => {}
     }
     run
+}
+
+/// Returns the warning about data that a backup does not have.
+pub(crate) fn omission(subject: &str, reason: &str) -> String {
+    format!("the backup leaves out {subject}: {reason}")
 }
 
 /// Handles that the leader cannot open the policy's location. In each run in which a node has failed

@@ -1,0 +1,86 @@
+//! Finds data that becomes older than the last completed migration or other one-shot service.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+
+use shoal_proto::api::time::system_time;
+use shoal_proto::v1::ConsequenceKind as Kind;
+use shoal_proto::{StackId, Timestamp};
+
+use super::Review;
+use crate::orchestrator::rerun;
+use crate::store::{Key, Service, Stack, Store, Volume};
+use crate::volume::data_time;
+
+pub(super) fn detect(review: &mut Review<'_>) {
+    if !review.wants(Kind::OutdatedData) {
+        return;
+    }
+
+    let Review { after, written, .. } = *review;
+    for key in written {
+        let Key::Volume(id) = key else { continue };
+        let Some(volume) = after.volume(*id) else { continue };
+        let Some(time) = time_of_new_data(review, volume) else { continue };
+
+        let one_shots = rerun::outdated(after, volume, time);
+        if !one_shots.is_empty() {
+            let description = describe(after, volume, time, &one_shots);
+            review.add(Kind::OutdatedData, &volume.name, &description);
+        }
+    }
+}
+
+/// Returns the time of the data that the change set gives to the volume, now or by an operation.
+fn time_of_new_data(review: &Review<'_>, volume: &Volume) -> Option<Timestamp> {
+    if let Some(operation) = review.started_operation(volume) {
+        return data_time::of_operation(review.after, volume, operation);
+    }
+    let old = review.before.volume(volume.id)?;
+    volume.backup.rewound_to.filter(|_| old.copy_id != volume.copy_id)
+}
+
+fn describe(store: &Store, volume: &Volume, time: Timestamp, one_shots: &[&Service]) -> String {
+    let names: Vec<&str> = one_shots.iter().map(|service| service.spec.name.as_str()).collect();
+    let names = names.join(", ");
+    let lacks = if time == data_time::UNKNOWN { "may lack" } else { "lacks" };
+    let mut description = format!("gives {volume} data that {lacks} the results of {names}");
+
+    let ids: BTreeSet<StackId> = one_shots.iter().filter_map(|service| service.stack).collect();
+    let stacks: Vec<_> = ids.into_iter().filter_map(|id| store.stack(id)).collect();
+    let deploys: Vec<String> =
+        stacks.iter().filter_map(|stack| deploys_since(store, stack, time)).collect();
+    if !deploys.is_empty() {
+        description += &format!(" (deployed since: {})", deploys.join(" and "));
+    }
+
+    description += &format!("; accepting runs {names} again before any dependent service starts");
+    // Without a revision in the backup, a stack's restore is no alternative to itself.
+    let is_stack_restore = volume
+        .running_operation()
+        .is_some_and(|running| store.restore_plan(&running.batch).is_some());
+    for stack in stacks.iter().filter(|_| !is_stack_restore) {
+        let name = &stack.spec.name;
+        description +=
+            &format!(", or \"ctl stack restore {name}\" returns code and data to one backup");
+    }
+    description
+}
+
+/// Names the revisions of `stack` that are newer than the data, if its time is known.
+fn deploys_since(store: &Store, stack: &Stack, time: Timestamp) -> Option<String> {
+    let later = store
+        .stack_revisions(stack.id)
+        .filter(|revision| system_time(&revision.meta.created_at) > system_time(&time));
+    let numbers: Vec<u64> = later.map(|revision| revision.id.number).collect();
+
+    let name = &stack.spec.name;
+    match numbers[..] {
+        _ if time == data_time::UNKNOWN => None,
+        [] => None,
+        [only] => Some(format!("revision {only} of stack {name}")),
+        [first, .., last] => Some(format!("revisions {first} to {last} of stack {name}")),
+    }
+}

@@ -1,0 +1,45 @@
+//! Determines the time of the data that replaces a volume's data. The orchestrator runs the one-shot
+//! services again that have completed since.
+
+use shoal_proto::v1::{VolumeOperation, VolumeOperationKind};
+use shoal_proto::{Feature, Timestamp};
+
+use crate::store::{Node, Store, Volume, cluster_protocol};
+
+/// The time of data that is empty or of unknown age. It precedes every completion.
+pub(crate) const UNKNOWN: Timestamp = Timestamp { seconds: 0, nanos: 0 };
+
+/// Returns `time` if all managers can store it.
+pub(crate) fn storable(store: &Store, time: Option<Timestamp>) -> Option<Timestamp> {
+    time.filter(|_| Feature::DataTimes.is_in(cluster_protocol(store)))
+}
+
+/// Returns the time of the data that `operation` gives to `volume`, or `None` if the data stays the
+/// same or comes with its own revision.
+pub(crate) fn of_operation(
+    store: &Store,
+    volume: &Volume,
+    operation: &VolumeOperation,
+) -> Option<Timestamp> {
+    let time = match operation.kind() {
+        VolumeOperationKind::Import => Some(UNKNOWN),
+        VolumeOperationKind::Restore => operation.job(&volume.name)?.data_time,
+        _ => None,
+    };
+    storable(store, time)
+}
+
+/// Returns the time of the copy on `node`, or `None` if it continues the volume's current data.
+pub(crate) fn of_copy(store: &Store, volume: &Volume, node: &Node) -> Option<Timestamp> {
+    let time = if volume.node == Some(node.id) {
+        let copy = node.copy(&volume.name).filter(|_| !volume.is_path())?;
+        (copy.copy_id != volume.copy_id).then_some(UNKNOWN)
+    } else if volume.standby() == Some(node.id) {
+        volume.mirror.as_ref()?.degraded_at
+    } else {
+        let node_id = node.id.to_string();
+        let stale = volume.stale_copies.iter().find(|stale| stale.node_id == node_id);
+        Some(stale.and_then(|stale| stale.superseded_at).unwrap_or(UNKNOWN))
+    };
+    storable(store, time)
+}

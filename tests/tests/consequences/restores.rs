@@ -1,0 +1,124 @@
+//! Restores that would outdate a migration, leave out data or replace the data of a removed stack.
+
+use std::path::Path;
+
+use shoal_tests::{Agent, TestCluster, images_missing, serial_guard, skip, until};
+
+use crate::backup::volume_backups::{assert_fails, ctl, in_volume};
+
+/// The migration appends its version to a file in the database's volume.
+const FILES: &str = r#"
+services:
+  db:
+    image: busybox
+    command: sleep 1000
+    stop_grace_period: 0s
+    volumes: ["data:/data", "/scratch"]
+  migrate:
+    image: busybox
+    command: [sh, -c, "echo VERSION >>/data/schema"]
+    volumes: ["data:/data"]
+  web:
+    image: busybox
+    command: sleep 1000
+    stop_grace_period: 0s
+    depends_on: {migrate: {condition: service_completed_successfully}}
+volumes: {data: }
+"#;
+
+/// The migration adds the column that the client writes to.
+const POSTGRES: &str = r#"
+x-client: &client
+  image: postgres
+  environment: {PGHOST: db, PGUSER: postgres, PGPASSWORD: db, PGCONNECT_TIMEOUT: 2}
+  stop_grace_period: 0s
+  deploy: {placement: {constraints: [node.role==manager]}}
+services:
+  db:
+    image: postgres
+    user: postgres
+    environment: {POSTGRES_PASSWORD: db, PGHOST: /tmp}
+    volumes: ["data:/var/lib/postgresql"]
+    healthcheck: {test: pg_isready -h 127.0.0.1, interval: 1s, start_period: 1m}
+    deploy: {placement: {constraints: [node.role==worker]}}
+  migrate:
+    <<: *client
+    entrypoint: [psql, -c, "create table if not exists orders (); alter table orders add VERSION int"]
+    depends_on: {db: {condition: service_healthy}}
+  web:
+    <<: *client
+    entrypoint: [sleep, "1000"]
+    depends_on: {migrate: {condition: service_completed_successfully}}
+volumes: {data: }
+"#;
+
+fn deploy(agent: &Agent, compose: &str, version: &str) {
+    let file = agent.file("app.yml", &compose.replace("VERSION", version));
+    agent.must(&["stack", "deploy", "-f", &file, "app"]);
+}
+
+fn set_policy(agent: &Agent, repository: &Path) {
+    ctl(agent, 0, &format!("backup policy set {}", repository.display()));
+}
+
+#[test]
+fn older_data_is_migrated_again_and_a_removed_stack_keeps_its_data() {
+    let _turn = serial_guard();
+    if skip() {
+        return;
+    }
+    let agent = Agent::start();
+    agent.import_busybox();
+    let repository = tempfile::tempdir().unwrap();
+    deploy(&agent, FILES, "v1");
+    set_policy(&agent, repository.path());
+
+    let omission = "leaves out anonymous volumes of service app_db";
+    for line in ["stack backup app", "volume backup app_data", "stack restore app --dry-run"] {
+        let done = ctl(&agent, 0, line);
+        assert!(done.stderr.contains(omission), "{line}: {done:?}");
+    }
+
+    deploy(&agent, FILES, "v2");
+    in_volume(&agent, "echo newer >>schema");
+    assert_fails(&agent, "volume restore app_data --force", "--accept outdated-data");
+    assert_eq!(in_volume(&agent, "cat schema"), "v1\nv2\nnewer\n");
+    ctl(&agent, 0, "volume restore app_data --force --accept outdated-data");
+    let schema = || in_volume(&agent, "cat schema");
+    until("the migration has run again", schema, |schema| schema == "v1\nv2\n");
+
+    ctl(&agent, 0, "stack rm --force app");
+    let plan = ctl(&agent, 0, "stack restore app --dry-run");
+    assert!(plan.stderr.contains("--keep-data"), "{plan:?}");
+    ctl(&agent, 0, "stack restore app --keep-data --force");
+    assert_eq!(in_volume(&agent, "cat schema"), "v1\nv2\n");
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn advice_for_a_lost_database_ends_with_a_site_that_accepts_writes() {
+    let _turn = serial_guard();
+    if skip() || images_missing(["postgres"]) {
+        return;
+    }
+    let mut cluster = TestCluster::start(1, 2);
+    cluster.agents().into_iter().for_each(|agent| agent.import_packed("postgres"));
+    let repository = tempfile::tempdir().unwrap();
+    let manager = &cluster.managers[0];
+    ctl(manager, 0, "node update --availability pause w1");
+    deploy(manager, POSTGRES, "v1");
+    ctl(manager, 0, "node update --availability active w1");
+    set_policy(manager, repository.path());
+    ctl(manager, 0, "backup run");
+    deploy(manager, POSTGRES, "v2");
+
+    drop(cluster.workers.pop());
+    let advice = "volume restore app_data --force --accept outdated-data";
+    let alerts = || manager.ctl(&["alerts", "--format", "api"]).stdout;
+    until("an alert advises the restore", alerts, |alerts| alerts.contains(advice));
+    ctl(manager, 0, advice);
+
+    let insert = "insert into orders (v1, v2) values (1, 2)";
+    let write = || manager.ctl(&["exec", "app_web", "psql", "-c", insert]);
+    until("the site accepts writes", write, |done| done.code == 0);
+}
