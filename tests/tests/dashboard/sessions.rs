@@ -68,7 +68,8 @@ impl<'a> Browser<'a> {
         curl
     }
 
-    fn grpc(&self, agent: &Agent, method: &str, message: &[u8]) -> Command {
+    /// Returns the command that calls `method` with an encoded message of less than 256 bytes.
+    pub(crate) fn grpc(&self, agent: &Agent, method: &str, message: &[u8]) -> Command {
         let file = agent.file(&method.replace('/', "-"), "");
         fs::write(&file, [&[0, 0, 0, 0, message.len() as u8], message].concat()).unwrap();
         let mut curl = self.curl(agent, &format!("shoal.v1.{method}"));
