@@ -2,8 +2,8 @@
 
 mod clients;
 mod deploys;
-mod prompts;
 mod going_back;
+mod prompts;
 mod reference;
 mod removal;
 mod restores;

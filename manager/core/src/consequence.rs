@@ -12,11 +12,15 @@
 mod auth;
 mod coverage;
 mod data;
+#[cfg(test)]
+mod history_fixture;
 mod images;
 mod migration;
 mod project;
 mod protection;
 mod removal;
+mod rollback;
+mod routes;
 mod rpc;
 mod table;
 #[cfg(test)]
@@ -133,6 +137,8 @@ pub fn review(store: &Store, changes: &Changes, request: Request<'_>) -> Result<
     project::detect(&mut review);
     protection::detect(&mut review);
     removal::detect(&mut review);
+    rollback::detect(&mut review);
+    routes::detect(&mut review);
     Ok(review.judge())
 }
 

@@ -28,6 +28,7 @@ mod source_location;
 mod stack;
 mod traefik;
 mod validate;
+pub(crate) mod variables;
 mod volume;
 mod writers;
 
@@ -57,6 +58,7 @@ pub use service::{
 pub(crate) use stack::is_from_same_source;
 pub use stack::{DeploySummary, deploy_stack, remove_stack};
 pub use validate::SpecError;
+pub use variables::keep_source_variables;
 pub use volume::missing_volume;
 pub use writers::{WriterOptions, check_writers};
 

@@ -7,9 +7,9 @@ use shoal_core::image::registry_auth;
 use shoal_core::rules::lookup;
 use shoal_core::store::{Changes, Store};
 use shoal_proto::v1::{
-    CreateServiceRequest, CreateServiceResponse, RemoveServiceRequest, RemoveServiceResponse,
-    RollbackServiceRequest, RollbackServiceResponse, ScaleServiceRequest, ScaleServiceResponse,
-    UpdateServiceRequest, UpdateServiceResponse,
+    ConsequenceKind, CreateServiceRequest, CreateServiceResponse, RemoveServiceRequest,
+    RemoveServiceResponse, RollbackServiceRequest, RollbackServiceResponse, ScaleServiceRequest,
+    ScaleServiceResponse, SecretChoice, UpdateServiceRequest, UpdateServiceResponse,
 };
 use shoal_rpc::newer_client::PROTOCOL_KEY;
 use tonic::{Request, Status};
@@ -114,9 +114,16 @@ impl Api {
     ) -> Result<RollbackServiceResponse, Status> {
         let secrets = request.secrets();
         let RollbackServiceRequest { service: name, revision, .. } = request;
-        let (((id, revision, unchanged, warning), mut warnings), store) = self
+        let mut intent = self.intent;
+        if secrets == SecretChoice::Replace {
+            intent.consent = intent.consent.with(ConsequenceKind::RevertedVariable);
+        }
+
+        let (((id, revision, unchanged, notes), mut warnings), store) = self
+            .with_intent(intent)
             .change_with_warnings(None, |store, context, changes| {
                 let service = lookup::service(store, &name).map_err(not_found)?;
+                let mut notes = deploy::kept_access_rules(store, service, revision);
                 let revision =
                     deploy::roll_back_service(store, service, revision, secrets, context, changes)
                         .map_err(deploy_status)?;
@@ -127,11 +134,12 @@ impl Api {
                 let warning = stack.and_then(|stack| {
                     self.suspend_source(store, &stack.spec.name, &action, context, changes)
                 });
-                Ok((service.id, revision, unchanged, warning))
+                notes.extend(warning);
+                Ok((service.id, revision, unchanged, notes))
             })
             .await?;
         let service = store.service(id).map(|service| (&**service).into());
-        warnings.extend(warning);
+        warnings.extend(notes);
         Ok(RollbackServiceResponse { service, revision, unchanged, warnings })
     }
 

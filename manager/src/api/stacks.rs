@@ -276,7 +276,12 @@ impl Api {
         let expected = request.expected_revision.unwrap_or(stack.revision);
         let is_dry_run = request.dry_run;
         let reveal = request.reveal;
-        let source = history::restored_source(&store, &target).map(Box::new);
+        let mut source = history::restored_source(&store, &target).map(Box::new);
+        if request.secrets() == SecretChoice::Keep
+            && let Some(source) = &mut source
+        {
+            deploy::keep_source_variables(&store, &target, source);
+        }
         let change = StackChange::Rollback { target, source, expected, request };
 
         let (plan, deployed) = match is_dry_run {

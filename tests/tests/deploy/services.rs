@@ -304,7 +304,8 @@ fn secrets_stay_off_disk_and_updates_reach_tasks() {
         assert!(
             agent.expect_exit(1, &["service", "rollback", "web"]).stderr.contains("secret key")
         );
-        agent.must(&["service", "rollback", "--restore-secrets", "web"]);
+        let accept = "--accept=rolled-back-revision";
+        agent.must(&["service", "rollback", "--restore-secrets", accept, "web"]);
         let token = || agent.ctl(&["exec", "web.1", "cat", "/run/secrets/token"]).stdout;
         until(&format!("{wanted} is restored"), token, |token| token == wanted);
     }

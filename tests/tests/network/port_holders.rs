@@ -246,7 +246,8 @@ fn holder_keeps_its_port_through_create_update_and_rollback() {
         };
         assert_refused(agent, client, &cases, &["stack", "deploy", "-f", &held(), "shop"]);
         move_to_free_ports();
-        assert_refused(agent, client, &cases, &["stack", "rollback", "shop", "--to", "1"]);
+        let rollback = ["stack", "rollback", "shop", "--to", "1", "--accept=rolled-back-revision"];
+        assert_refused(agent, client, &cases, &rollback);
         move_to_free_ports();
         assert_refused(agent, client, &cases, &["stack", "deploy", "-f", &held(), "shop"]);
     });

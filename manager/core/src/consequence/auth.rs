@@ -1,5 +1,8 @@
 //! Finds the routes of other stacks that lose their auth service, and then admit nobody.
 
+#[cfg(test)]
+mod tests;
+
 use shoal_proto::v1::RunState;
 
 use super::{Kind, Review, remaining};

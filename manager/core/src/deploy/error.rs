@@ -5,7 +5,6 @@ use shoal_proto::v1::PayloadKind;
 use super::{MirrorProblem, RouteProblem, SpecError};
 use crate::allocator::PortInUse;
 use crate::network::NetworkError;
-use crate::rules::ingress::forward_auth::ExposedRoute;
 use crate::rules::lookup::LookupError;
 use crate::secrets_configs::PayloadError;
 use crate::store::Reserved;
@@ -38,14 +37,14 @@ pub enum DeployError {
         /// Full names of the secrets.
         names: Vec<String>,
     },
-    /// A rollback would give secrets their earlier values.
+    /// A rollback would give secrets or the variables of a Git source their earlier values.
     #[error(
-        "rolling back to revision {revision} would change secret {}; run the rollback in ctl with \
+        "rolling back to revision {revision} would change {}; run the rollback in ctl with \
          --keep-secrets to keep the current value, or --restore-secrets to restore the earlier value",
-        names.join(", ")
+        secrets_and_variables(names)
     )]
     RevertedSecrets {
-        /// Full names of the secrets.
+        /// Full names of the secrets, and `${NAME}` for each variable.
         names: Vec<String>,
         /// The revision to restore.
         revision: u64,
@@ -405,12 +404,14 @@ pub enum DeployError {
     },
 }
 
-fn list(numbers: &[u64]) -> String {
-    numbers.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")
+fn secrets_and_variables(names: &[String]) -> String {
+    let described = names.iter().map(|name| {
+        let noun = if name.starts_with('$') { "variable" } else { "secret" };
+        format!("{noun} {name}")
+    });
+    described.collect::<Vec<_>>().join(", ")
 }
 
-impl From<ExposedRoute> for DeployError {
-    fn from(error: ExposedRoute) -> Self {
-        super::validate::invalid("cannot roll back", error.to_string()).into()
-    }
+fn list(numbers: &[u64]) -> String {
+    numbers.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")
 }

@@ -241,23 +241,6 @@ fn check_route(
     Ok(())
 }
 
-/// Keeps a deploy from removing or renaming the auth service of another stack's route.
-pub(super) fn check_removal(store: &Store, auth: &Service) -> Result<(), SpecError> {
-    let users = store.possible_auth_users(auth).into_iter().filter_map(|id| store.service(id));
-    for user in users.filter(|user| user.stack != auth.stack) {
-        let mut used = user.routes().iter().filter_map(|route| store.auth_service(user, route));
-        if used.any(|used| used.id == auth.id) {
-            let (name, user) = (&auth.spec.name, &user.spec.name);
-            let rule = format!(
-                "it is the auth service of {user}; change that forward_auth, or first run \"ctl \
-                 service rm --force {name}\""
-            );
-            return Err(invalid(&format!("cannot remove service {name}"), rule));
-        }
-    }
-    Ok(())
-}
-
 /// Checks the auth service of a route. One that has gone missing does not block other changes.
 fn check_auth(
     before: &Store,

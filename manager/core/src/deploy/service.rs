@@ -10,8 +10,10 @@ use shoal_proto::{NetworkId, ServiceId};
 
 use super::conflicts::check_claims;
 use super::network_mode::{self, mode_of};
+use super::variables::{self, ChangedVariable};
 use super::{DeployError, network_attachments, protections, restart_dependents, routes, validate};
 use crate::clock_random::Context;
+use crate::rules::ingress::access;
 use crate::rules::{lookup, revision};
 use crate::store::{Changes, Network, Revision, Service, Store};
 use crate::{allocator, secrets_configs};
@@ -139,7 +141,8 @@ pub fn update_service(
 /// # Errors
 ///
 /// Returns an error if the revision does not exist, its ports or container name are in use, the
-/// service is being removed, or a secret would change and `secrets` makes no choice.
+/// service is being removed, or a secret or a variable of the stack's Git source would change and
+/// `secrets` makes no choice.
 pub fn roll_back_service(
     store: &Store,
     service: &Service,
@@ -153,18 +156,17 @@ pub fn roll_back_service(
     }
     check_not_awaited(store, service)?;
 
-    let revision = rollback_target(store, service, number)?;
-    crate::rules::ingress::forward_auth::check_rollback(service.routes(), &revision.spec.routes)?;
-
-    let mut revision = revision.clone();
+    let mut revision = rollback_target(store, service, number)?.clone();
     if secrets != SecretChoice::Replace {
         let current = (*service.spec).clone();
         let restored = Arc::make_mut(&mut revision.spec);
-        let names = protections::keep_service_secrets(store, current, restored);
+        let mut names = protections::keep_service_secrets(store, current, restored);
+        let kept = variables::keep_in_service(store, service, restored);
+        names.extend(kept.iter().map(ChangedVariable::reference));
         protections::check_secret_rollback(names, revision.id.number, secrets)?;
     }
 
-    let new = revision::roll_back_to(store, service, &revision, "requested by user", context);
+    let new = access::roll_back(store, service, &revision, "requested by user", context);
     check_claims(store, &new.service.spec)?;
     if new.service.spec_version != service.spec_version {
         restart_dependents::restart_dependents(store, service, context, changes);
@@ -174,6 +176,13 @@ pub fn roll_back_service(
     crate::rules::image_policy::reject_rolled_back(store, context, changes);
     routes::check(store, changes)?;
     Ok(revision.id.number)
+}
+
+/// Returns a note for each route whose access rules a rollback to revision `number` keeps.
+#[must_use]
+pub fn kept_access_rules(store: &Store, service: &Service, number: u64) -> Vec<String> {
+    let Ok(target) = rollback_target(store, service, number) else { return Vec::new() };
+    access::keep_in_service(store, service, &mut (*target.spec).clone())
 }
 
 /// Checks that no update in the stack waits for `service` to complete.

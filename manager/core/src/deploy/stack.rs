@@ -69,8 +69,6 @@ pub fn deploy_stack(
     warnings.extend(spec_warnings(store, &spec));
 
     let obsolete = obsolete_services(store, current, &spec, prune);
-    check_removals(store, &obsolete)?;
-
     let stack = current.map_or_else(|| StackId::from_random(context.bits()), |current| current.id);
     let mut pass = StackPass { store, spec: &spec, stack, obsolete, context, changes };
     let networks = pass.apply_networks(&mut warnings)?;
@@ -150,14 +148,6 @@ fn obsolete_services(
         .filter(|service| prune || is_from_same_source(current, spec, service))
         .map(|service| service.id)
         .collect()
-}
-
-/// Checks that no route of another stack needs an obsolete service.
-fn check_removals(store: &Store, obsolete: &BTreeSet<ServiceId>) -> Result<(), DeployError> {
-    for service in obsolete.iter().filter_map(|id| store.service(*id)) {
-        routes::check_removal(store, service)?;
-    }
-    Ok(())
 }
 
 /// Drops the data of secrets and configs, which is stored in separate objects, and records which

@@ -12,6 +12,7 @@ use shoal_proto::v1::{
 use super::leader_state::LeaderState;
 use super::updater;
 use crate::clock_random::Context;
+use crate::rules::ingress::access;
 use crate::rules::revision;
 use crate::store::{Changes, Node, Revision, Service, ServiceMode, Store};
 
@@ -127,7 +128,7 @@ pub(super) fn reconcile(
     }
 
     let message = conflict.describe(&service.spec.name, &node.spec.name);
-    let mut back = revision::roll_back_to(store, service, target, &message, context);
+    let mut back = access::roll_back(store, service, target, &message, context);
     if back.service.spec_version == service.spec_version {
         let state = UpdateState::RolledBack.into();
         let now = Some(context.stamp());

@@ -32,8 +32,11 @@ const PROGRESS_DEADLINE: Duration = Duration::from_secs(600);
 /// The reason why a failed update cannot be rolled back automatically.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RollbackBlocked {
-    #[error(transparent)]
-    Exposed(#[from] ingress::forward_auth::ExposedRoute),
+    #[error(
+        "that {lost}; to roll back anyway, run \"ctl service rollback {service} --accept \
+         public-route\""
+    )]
+    PublicRoute { service: String, lost: String },
     #[error("there is no earlier revision")]
     NoEarlierRevision,
     #[error("its earlier version would run again, and release the services that wait for it")]
@@ -602,7 +605,8 @@ impl Updater<'_> {
     ) -> Result<(), RollbackBlocked> {
         let earlier = self.rollback_target()?;
         let text = summary.failure_message();
-        let mut revised = revision::roll_back_to(self.store, self.service, earlier, &text, context);
+        let mut revised =
+            ingress::access::roll_back(self.store, self.service, earlier, &text, context);
         revised.service.update.after_failure = true;
         revised.put(self.store, context, changes);
         Ok(())
@@ -687,8 +691,13 @@ pub(super) fn check_rollback(
         });
     }
 
-    ingress::forward_auth::check_rollback(service.routes(), &earlier.spec.routes)?;
-    for route in &earlier.spec.routes {
+    let mut spec = (*earlier.spec).clone();
+    ingress::access::keep_in_service(store, service, &mut spec);
+    if let Some(lost) = ingress::access::lost_in_service(store, service, &spec).first() {
+        let service = service.spec.name.clone();
+        return Err(RollbackBlocked::PublicRoute { service, lost: lost.to_string() });
+    }
+    for route in &spec.routes {
         let own = Key::Service(service.id);
         if let Some(owner) = store.route_conflict(own, &route.host, &route.path) {
             let (host, owner) = (route.host.clone(), owner.spec.name.clone());

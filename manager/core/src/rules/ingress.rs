@@ -3,6 +3,7 @@
 //!
 //! Routes are part of service specs, and the store enforces their ownership.
 
+pub(crate) mod access;
 pub(crate) mod backends;
 pub mod certificates;
 pub mod check;

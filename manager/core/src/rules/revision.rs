@@ -358,7 +358,7 @@ pub fn rollback_target<'a>(store: &'a Store, service: &Service) -> Option<&'a Ar
 }
 
 /// Rolls a service back to `revision`, keeping its current replica count. `reason` becomes the
-/// update status message.
+/// update status message. Callers use `ingress::access::roll_back`, which also keeps access rules.
 #[must_use]
 pub fn roll_back_to(
     store: &Store,
@@ -384,6 +384,11 @@ pub fn roll_back_to(
         reason.clone_into(&mut new.update.message);
     }
     revised
+}
+
+/// Returns the number of the revision that `revision` has restored, if it is a rollback.
+pub(crate) fn restored_number(revision: &Revision) -> Option<u64> {
+    revision.origin.strip_prefix(ROLLBACK_ORIGIN)?.trim().parse().ok()
 }
 
 /// Applies the service's current name to an old spec, including its network aliases.

@@ -15,7 +15,6 @@ mod rollback;
 mod snapshot;
 #[cfg(test)]
 mod tests;
-pub(crate) mod variables;
 
 use std::sync::Arc;
 
@@ -29,7 +28,6 @@ pub use expired_volumes::expired_volumes;
 pub use plan::{PlanOptions, plan};
 pub use rollback::{RollbackOptions, changed_secrets, restored_source, roll_back};
 pub(crate) use rollback::{restored_spec, rules_kept_after_failure, unrestored_paths};
-pub use variables::keep_source_variables;
 
 use crate::clock_random::Context;
 use crate::rules::revision::ROLLBACK_ORIGIN;

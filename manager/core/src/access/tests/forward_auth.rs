@@ -70,10 +70,9 @@ fn auth_service_of_another_stack_needs_a_grant_for_its_port() {
 #[test]
 fn service_with_the_same_full_name_cannot_replace_the_auth_service() {
     let cluster = &mut cluster_at(PROTOCOL_VERSION);
-    let remove = |cluster: &mut Cluster, stack: &str| {
+    let remove = |cluster: &mut Cluster| {
         let service = cluster.store.service_by_name("x_y_z").unwrap().clone();
-        let (id, pruned) = (service.id, propose(cluster, stack_spec(stack, &["other"])));
-        assert_eq!(pruned.is_err(), stack == "x_y", "a deploy removes only an unused auth service");
+        let id = service.id;
         cluster.commit(|_, context, changes| {
             crate::deploy::remove_service(&service, context, changes)
         });
@@ -85,12 +84,12 @@ fn service_with_the_same_full_name_cannot_replace_the_auth_service() {
     publish(cluster, stack_spec("x_y", &["z"]));
     publish(cluster, protected("http://z.x_y:9"));
     assert_eq!(frontend(cluster, "x_y_z").routes[0].port, 9);
-    remove(cluster, "x_y");
+    remove(cluster);
     publish(cluster, stack_spec("x", &["y_z"]));
     assert_eq!(resolved_url(cluster), "");
     assert!(frontend(cluster, "x_y_z").routes.is_empty());
     assert_eq!(list_routes(&cluster.store, None)[0].error, "the auth service z.x_y does not exist");
-    remove(cluster, "x");
+    remove(cluster);
     publish(cluster, stack_spec("x_y", &["z"]));
     assert_eq!(resolved_url(cluster), "http://x_y_z:9/");
 }
@@ -126,12 +125,13 @@ fn rollback_cannot_make_a_protected_route_public() {
     for spec in [open, protected("http://auth:1"), protected("http://auth:2")] {
         publish(cluster, spec);
     }
-    for (revision, is_refused) in [(1, true), (2, false)] {
-        let (result, _) = cluster.propose(|store, context, changes| {
+    for (revision, url) in [(1, "http://a_auth:2/"), (2, "http://a_auth:1/")] {
+        let result = cluster.commit(|store, context, changes| {
             let (web, keep) = (store.service_by_name("a_web").unwrap(), v1::SecretChoice::Keep);
             crate::deploy::roll_back_service(store, web, revision, keep, context, changes)
         });
-        assert_eq!(result.is_err(), is_refused, "{result:?}");
+        assert_eq!(result, Ok(revision));
+        assert_eq!(resolved_url(cluster), url);
     }
 }
 

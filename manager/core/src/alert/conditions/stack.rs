@@ -26,9 +26,15 @@ impl Scan<'_> {
 
         let name = &stack.spec.name;
         let subject = AlertSubject { stack: name.clone(), ..subject("stack", stack.id, name) };
-        let reasons = rollout.reasons.iter().take(1).chain(rollout.rollback_reasons.first());
+        let reasons = rollout.rollback_reasons.iter().take(1).chain(rollout.reasons.first());
         let reasons = reasons.cloned().collect::<Vec<_>>().join("; ");
-        let step = format!("Find the cause with `ctl stack logs {name}`, then deploy a fix.");
+        let remedy = match rollout.state() {
+            StackRolloutState::RollbackFailed => {
+                format!("deploy a fix or run `ctl stack rollback {name}`")
+            }
+            _ => "deploy a fix".to_owned(),
+        };
+        let step = format!("Find the cause with `ctl stack logs {name}`, then {remedy}.");
         self.report_failure(
             AlertCondition::DeployFailed,
             subject,

@@ -47,8 +47,12 @@ enum UndoError {
     Deploy(#[from] DeployError),
     #[error(transparent)]
     Denied(#[from] Denied),
-    #[error("{0}; to roll back anyway, run \"ctl stack rollback\" with --accept {kinds}", kinds = .0.kinds())]
-    Consent(#[from] ConsentRequired),
+    // The command comes first, because alerts shorten the text.
+    #[error(
+        "to roll back, run \"ctl stack rollback {stack} --accept {}\": {required}",
+        required.kinds()
+    )]
+    Consent { stack: String, required: ConsentRequired },
     #[error(transparent)]
     Conflict(#[from] Conflict),
 }
@@ -269,7 +273,9 @@ fn undo(
         let user = rollout.author.as_ref().map_or("", |author| &author.user);
         Policy::new(store, access).for_user(user).authorize_changes(&mut changes)?;
     }
-    consequence::review(store, &changes, Request::new(Origin::AutomaticRollback))?.accept()?;
+    consequence::review(store, &changes, Request::new(Origin::AutomaticRollback))?
+        .accept()
+        .map_err(|required| UndoError::Consent { stack: stack.spec.name.clone(), required })?;
     Ok(changes)
 }
 
@@ -307,7 +313,8 @@ fn commit_rollback(
     context: &Context<'_>,
     changes: &mut Changes,
 ) -> Result<(), Conflict> {
-    let unrestored = history::unrestored_paths(store, target);
+    let mut unrestored = history::rules_kept_after_failure(store, target);
+    unrestored.extend(history::unrestored_paths(store, target));
     let unrestored = unrestored.iter().take(MAX_REASONS).map(|text| truncate(text, MAX_TEXT_LEN));
     let mut failed = rollout.clone();
     failed.reasons.extend(unrestored);

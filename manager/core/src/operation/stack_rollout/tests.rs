@@ -1,6 +1,7 @@
 //! Deploys and rolls back a database, a migration and two web replicas. A new leader takes every
 //! step, and every step checks that both web replicas serve.
 
+mod access_rules;
 mod image_updates;
 mod interruptions;
 mod protections;

@@ -53,44 +53,18 @@ pub(crate) fn port_sharer<'a>(
 }
 
 /// Returns the route that gets the requests for a host and path.
-fn serving<'a>(routes: &[&'a HttpRoute], host: &str, path: &str) -> Option<&'a HttpRoute> {
-    let matching = routes.iter().copied().filter(|route| {
+pub(super) fn serving<'a>(
+    routes: impl Iterator<Item = &'a HttpRoute>,
+    host: &str,
+    path: &str,
+) -> Option<&'a HttpRoute> {
+    let matching = routes.filter(|route| {
         let rest = path.strip_prefix(route.path.trim_end_matches('/'));
-        hosts_overlap(&route.host, host)
+        let is_wildcard = route.host.starts_with('*') && hosts_overlap(&route.host, host);
+        (route.host == host || is_wildcard)
             && rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['/', '?']))
     });
     matching.max_by_key(|route| (route.host == host, route.path.len()))
-}
-
-/// A rollback would admit anyone to this host and path.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "{0} would become public, because that revision has no forward_auth for it; to remove the \
-     check, deploy a compose file without it"
-)]
-pub struct ExposedRoute(String);
-
-/// Checks that the `restored` routes open nothing that the `current` ones have an auth service for.
-pub(crate) fn check_rollback<'a>(
-    current: impl IntoIterator<Item = &'a HttpRoute>,
-    restored: impl IntoIterator<Item = &'a HttpRoute>,
-) -> Result<(), ExposedRoute> {
-    let restored: Vec<&HttpRoute> = restored.into_iter().collect();
-    for route in current.into_iter().filter(|route| route.forward_auth.is_some()) {
-        if let Some(old) = serving(&restored, &route.host, &route.path)
-            && old.target_port().is_some()
-            && old.forward_auth.is_none()
-            && old.basic_auth.is_none()
-            && old.allow.is_empty()
-        {
-            return Err(ExposedRoute(format!(
-                "{}{}",
-                route.host,
-                route.path.trim_end_matches('/')
-            )));
-        }
-    }
-    Ok(())
 }
 
 /// Returns the routes of all services of a stack.
@@ -112,7 +86,8 @@ pub(crate) fn sign_in_warning(store: &Store, stack: &StackSpec) -> Option<String
 pub(super) fn unrouted_sign_in(route: &HttpRoute, all: &[&HttpRoute]) -> Option<String> {
     let (host, page) = (&route.host, &route.forward_auth.as_ref()?.sign_in);
     if !page.starts_with('/')
-        || serving(all, host, page).is_some_and(|served| served.forward_auth.is_none())
+        || serving(all.iter().copied(), host, page)
+            .is_some_and(|served| served.forward_auth.is_none())
     {
         return None;
     }

@@ -1,4 +1,5 @@
-//! Deploys an earlier revision of a stack, without undoing its backup policies or mirrors.
+//! Deploys an earlier revision of a stack, without undoing its backup policies, its mirrors or the
+//! access rules of its routes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -8,13 +9,13 @@ use shoal_proto::v1::{
     PayloadKind, ProjectFile, StackPayload, StackSource, StackSpec, UpdateState, UpdateStatus,
 };
 
-use super::{diff, revert, snapshot};
+use super::{diff, keep_access_rules, revert, snapshot};
 use crate::clock_random::Context;
+use crate::deploy::variables::{self, ChangedVariable};
 use crate::deploy::{
     DeployError, DeploySummary, WriterOptions, check_writers, deploy_stack, keep_mirrors,
 };
 use crate::orchestrator;
-use crate::rules::ingress::forward_auth;
 use crate::store::{Changes, Service, StackRevision, Store};
 
 /// Options for [`roll_back`].
@@ -25,7 +26,7 @@ pub struct RollbackOptions {
     pub after_failure: bool,
     /// Whether jobs and one-shot dependencies get their earlier spec without running.
     pub skip_jobs: bool,
-    /// Whether secrets keep their current values.
+    /// Whether secrets and the variables of a Git source keep their current values.
     pub keep_secrets: bool,
 }
 
@@ -41,8 +42,6 @@ pub fn roll_back(
     changes: &mut Changes,
 ) -> Result<DeploySummary, DeployError> {
     let (spec, mut notes) = restored_spec(store, revision, options);
-    let routes = store.stack_services(revision.id.stack).flat_map(|service| service.routes());
-    forward_auth::check_rollback(routes, forward_auth::declared_routes(&spec))?;
     notes.extend(secrets_changed_by(store, &spec).map(|name| format!("restoring secret {name}")));
 
     let mut summary = deploy_stack(store, spec.clone(), true, context, changes)?;
@@ -163,11 +162,14 @@ pub(crate) fn unrestored_paths(store: &Store, revision: &StackRevision) -> BTree
     warnings.collect()
 }
 
-/// Returns the names of the secrets that a manual rollback to `revision` would give another value.
+/// Returns the names of the secrets that a manual rollback to `revision` would give another value,
+/// followed by `${NAME}` for each such variable of the stack's Git source.
 #[must_use]
 pub fn changed_secrets(store: &Store, revision: &StackRevision) -> Vec<String> {
     let (spec, _) = restored_spec(store, revision, RollbackOptions::default());
-    secrets_changed_by(store, &spec).map(str::to_owned).collect()
+    let secrets = secrets_changed_by(store, &spec).map(str::to_owned);
+    let variables = variables::changed(store, &revision.snapshot.name, revision);
+    secrets.chain(variables.iter().map(ChangedVariable::reference)).collect()
 }
 
 fn secrets_changed_by<'a>(store: &Store, spec: &'a StackSpec) -> impl Iterator<Item = &'a str> {
@@ -221,7 +223,18 @@ pub(crate) fn restored_spec(
     }
     supplied.append(&mut spec.project_secrets);
     spec.project_secrets = supplied;
+
+    if options.keep_secrets {
+        notes.extend(variables::keep_in_stack(store, revision, &current, &mut spec));
+    }
+    notes.extend(keep_access_rules(store, &mut spec));
     (spec, notes)
+}
+
+/// Returns notes on the access rules that an automatic rollback to `revision` keeps.
+pub(crate) fn rules_kept_after_failure(store: &Store, revision: &StackRevision) -> Vec<String> {
+    let current = snapshot::take(store, &revision.snapshot.name);
+    keep_access_rules(store, &mut without_later_deploys(store, revision, current))
 }
 
 /// Reverts each deploy since `target` in `current`, newest first, and keeps the changes by hand.

@@ -107,7 +107,8 @@ impl Soak {
         if choice.is_multiple_of(2) {
             (secrets, release.secret) = ("--keep-secrets", self.model.release.secret);
         }
-        self.command(&format!("stack rollback app --to {revision} {secrets}"));
+        let accept = "--accept rolled-back-revision";
+        self.command(&format!("stack rollback app --to {revision} {secrets} {accept}"));
         self.model.deployed(self.lab.stack().revision, release);
         self.model.follows_git = false;
     }

@@ -1,0 +1,135 @@
+//! Tests of reverted variables, and of returns to revisions that were rolled back.
+
+use shoal_proto::GitSourceId;
+use shoal_proto::v1::{self, ComposeProject, GitSecrets, SecretChoice, StackSource, StackSpec};
+
+use super::*;
+use crate::consequence::history_fixture::Fixture;
+use crate::deploy;
+use crate::store::{GitSource, Meta};
+use crate::testing::{declared, stack_spec};
+
+fn app(version: u32, password: &str) -> StackSpec {
+    let mut spec = stack_spec("app", &["web"]);
+    let task = declared(&mut spec, "web").task.get_or_insert_default();
+    task.container.get_or_insert_default().env =
+        vec![format!("URL=pg://pg:{password}@db"), format!("VERSION={version}")];
+    spec
+}
+
+/// Deploys one version per password from a Git source, which stores the last password.
+fn synced(passwords: [&str; 2]) -> Fixture {
+    let variables = |password: &str| [("PASSWORD".to_owned(), password.to_owned())];
+    let mut fixture = Fixture::new(&[]);
+    for (version, password) in (1..).zip(passwords) {
+        let project =
+            ComposeProject { variables: variables(password).into(), ..Default::default() };
+        let source = StackSource { project: Some(project), ..StackSource::default() };
+        fixture.deploy(Origin::GitSync, &app(version, password), Some(&source));
+    }
+
+    fixture.cluster.put(GitSource {
+        id: GitSourceId::from_bits(1),
+        meta: Meta::default(),
+        spec: Default::default(),
+        status: v1::GitSource { stack: "app".to_owned(), ..Default::default() },
+        secrets: GitSecrets { variables: variables(passwords[1]).into(), ..Default::default() },
+        owner: None,
+        choices: Default::default(),
+        plan: None,
+        log: String::new(),
+    });
+    fixture
+}
+
+fn environment(fixture: &Fixture) -> &[String] {
+    &fixture.spec("app_web").task().container().env
+}
+
+/// Returns the names for which a rollback to the revision `number` needs a choice.
+fn changed_secrets(fixture: &Fixture, number: usize) -> Vec<String> {
+    let store = &fixture.cluster.store;
+    let mut revisions = store.stack_revisions(store.stack_by_name("app").unwrap().id);
+    history::changed_secrets(store, revisions.nth(number - 1).unwrap())
+}
+
+#[test]
+fn stack_rollback_keeps_a_variable_or_reports_its_reversal() {
+    let rotated = synced(["pg", "new"]);
+    assert_eq!(changed_secrets(&rotated, 1), ["${PASSWORD}"]);
+
+    let mut kept = rotated.clone();
+    assert!(kept.roll_back(Origin::Rollback, 1, true).asked.is_empty());
+    assert_eq!(environment(&kept), ["URL=pg://pg:new@db", "VERSION=1"]);
+    assert_eq!(changed_secrets(&kept, 1), ["${PASSWORD}"]);
+    assert!(changed_secrets(&kept, 2).is_empty());
+
+    for (origin, asks, warns) in [
+        (Origin::Rollback, true, false),
+        (Origin::Restore, false, true),
+        (Origin::AutomaticRollback, false, false),
+    ] {
+        let mut fixture = rotated.clone();
+        let outcome = fixture.roll_back(origin, 1, false);
+        assert_eq!(outcome.asked == [Kind::RevertedVariable], asks, "{outcome:?}");
+        assert_eq!(outcome.messages.contains("variable PASSWORD"), warns, "{outcome:?}");
+        assert_eq!(environment(&fixture), ["URL=pg://pg:pg@db", "VERSION=1"]);
+    }
+}
+
+#[test]
+fn service_rollback_needs_a_choice_for_a_variable() {
+    let mut rotated = synced(["pg", "new"]);
+    let (refused, _) = rotated.cluster.propose(|store, context, changes| {
+        let web = store.service_by_name("app_web").unwrap();
+        deploy::roll_back_service(store, web, 0, SecretChoice::Unspecified, context, changes)
+    });
+    assert!(refused.unwrap_err().to_string().contains("variable ${PASSWORD}"));
+
+    assert_eq!(
+        rotated.clone().roll_back_web(SecretChoice::Replace).asked,
+        [Kind::RevertedVariable]
+    );
+    assert!(rotated.roll_back_web(SecretChoice::Keep).asked.is_empty());
+    assert_eq!(environment(&rotated), ["URL=pg://pg:new@db", "VERSION=1"]);
+}
+
+#[test]
+fn unchanged_variable_causes_no_question() {
+    let mut fixture = synced(["same", "same"]);
+    assert!(changed_secrets(&fixture, 1).is_empty());
+    assert!(fixture.clone().roll_back_web(SecretChoice::Unspecified).asked.is_empty());
+    assert!(fixture.roll_back(Origin::Rollback, 1, false).asked.is_empty());
+}
+
+#[test]
+fn return_to_a_revision_that_was_rolled_back_needs_consent() {
+    use StackRolloutState::{Failed, Succeeded};
+    for (first, state, target, asks) in [
+        (Origin::Rollback, Succeeded, 3, true),
+        (Origin::Rollback, Succeeded, 1, false),
+        (Origin::Rollback, Failed, 2, false),
+        (Origin::Rollback, Failed, 3, false),
+        (Origin::AutomaticRollback, Succeeded, 3, true),
+    ] {
+        let mut fixture = Fixture::new(&[app(1, ""), app(2, ""), app(3, "")]);
+        assert!(fixture.roll_back(first, 2, false).asked.is_empty());
+        fixture.end_rollout(state);
+
+        let outcome = fixture.roll_back(Origin::Rollback, target, false);
+        let has_asked = outcome.asked == [Kind::RolledBackRevision];
+        assert_eq!(has_asked, asks, "{first:?}, {state:?}, to {target}: {outcome:?}");
+    }
+}
+
+#[test]
+fn service_rollback_after_any_rollback_needs_consent() {
+    let mut by_service = Fixture::new(&[app(1, ""), app(2, "")]);
+    let mut by_stack = by_service.clone();
+    assert!(by_service.roll_back_web(SecretChoice::Keep).asked.is_empty());
+    assert!(by_stack.roll_back(Origin::Rollback, 1, false).asked.is_empty());
+
+    for mut fixture in [by_service, by_stack] {
+        assert_eq!(fixture.roll_back_web(SecretChoice::Keep).asked, [Kind::RolledBackRevision]);
+    }
+}

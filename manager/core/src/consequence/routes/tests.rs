@@ -1,0 +1,126 @@
+//! Tests of kept, lost and bypassed access rules.
+
+use shoal_proto::v1::{
+    PayloadReference, PayloadSpec, PortProtocol, PortSpec, SecretChoice, StackPayload, StackSpec,
+};
+
+use super::*;
+use crate::consequence::history_fixture::{Fixture, route, route_with_auth};
+use crate::deploy;
+use crate::testing::{declared, port, stack_spec};
+
+const GOING_BACK: [Origin; 3] = [Origin::Rollback, Origin::AutomaticRollback, Origin::Restore];
+
+fn app(routes: &[HttpRoute]) -> StackSpec {
+    let mut spec = stack_spec("app", &["web"]);
+    declared(&mut spec, "web").routes = routes.to_vec();
+    spec
+}
+
+fn restricted() -> HttpRoute {
+    HttpRoute { allow: vec!["10.0.0.0/8".to_owned()], ..route("a.lan") }
+}
+
+fn with_password() -> StackSpec {
+    let [payload_id, name] = ["users", "app_users"].map(str::to_owned);
+    let secret = StackPayload {
+        key: payload_id.clone(),
+        spec: Some(PayloadSpec { name: name.clone(), ..PayloadSpec::default() }),
+        data: format!("ann:$2{}", "x".repeat(58)).into_bytes(),
+        ..StackPayload::default()
+    };
+    let basic_auth = Some(PayloadReference { payload_id, name, ..PayloadReference::default() });
+    StackSpec { payloads: vec![secret], ..app(&[HttpRoute { basic_auth, ..route("a.lan") }]) }
+}
+
+fn with_auth_service() -> StackSpec {
+    let mut spec = stack_spec("app", &["web", "auth"]);
+    declared(&mut spec, "web").routes = vec![route_with_auth("a.lan", "http://auth:1")];
+    declared(&mut spec, "auth").routes =
+        vec![HttpRoute { path: "/login".into(), ..route("a.lan") }];
+    spec
+}
+
+#[test]
+fn going_back_keeps_each_rule_and_what_it_needs() {
+    for protected in [app(&[restricted()]), with_password(), with_auth_service()] {
+        let deployed = Fixture::new(&[app(&[route("a.lan")]), protected]);
+        let routed = |fixture: &Fixture| -> Vec<HttpRoute> {
+            let services = fixture.cluster.store.routed_services();
+            services.flat_map(|service| service.routes().to_vec()).collect()
+        };
+
+        for origin in GOING_BACK.map(Some).into_iter().chain([None]) {
+            let mut fixture = deployed.clone();
+            let outcome = match origin {
+                Some(origin) => fixture.roll_back(origin, 1, false),
+                None => fixture.roll_back_web(SecretChoice::Unspecified),
+            };
+            assert!(outcome.asked.is_empty(), "{origin:?}: {outcome:?}");
+            assert!(outcome.messages.contains("keeping the current"), "{origin:?}: {outcome:?}");
+            assert_eq!(routed(&fixture), routed(&deployed), "{origin:?}");
+        }
+    }
+}
+
+#[test]
+fn rule_that_cannot_be_kept_needs_consent() {
+    let stripped = HttpRoute { path: "/app".to_owned(), strip_prefix: true, ..route("a.lan") };
+    let admin = HttpRoute { path: "/app/admin".to_owned(), ..restricted() };
+    let deployed = Fixture::new(&[app(&[stripped]), app(&[admin])]);
+
+    for origin in GOING_BACK {
+        assert_eq!(deployed.clone().roll_back(origin, 1, false).asked, [Kind::PublicRoute]);
+    }
+    let outcome = deployed.clone().roll_back_web(SecretChoice::Unspecified);
+    assert_eq!(outcome.asked, [Kind::PublicRoute]);
+}
+
+#[test]
+fn deploy_removes_a_rule_without_a_question() {
+    let outcome =
+        Fixture::new(&[app(&[restricted()])]).deploy(Origin::Deploy, &app(&[route("a.lan")]), None);
+    assert!(outcome.asked.is_empty() && outcome.messages.is_empty(), "{outcome:?}");
+}
+
+#[test]
+fn published_port_of_a_restricted_route_causes_a_warning() {
+    for (served, published, warns) in [
+        (restricted(), port(8080), true),
+        (route("a.lan"), port(8080), false),
+        (restricted(), PortSpec { target_port: 22, ..port(8080) }, false),
+        (restricted(), PortSpec { host_ip: "127.0.0.1".to_owned(), ..port(8080) }, false),
+        (restricted(), PortSpec { protocol: PortProtocol::Udp.into(), ..port(8080) }, false),
+    ] {
+        let closed = app(&[served]);
+        let mut open = closed.clone();
+        declared(&mut open, "web").ports = vec![published.clone()];
+
+        let mut outcomes = Vec::new();
+        for origin in [Origin::Deploy, Origin::GitSync] {
+            outcomes.push(Fixture::new(&[]).deploy(origin, &open, None));
+        }
+        let mut fixture = Fixture::new(&[open, closed]);
+        for origin in [Origin::Rollback, Origin::Restore] {
+            outcomes.push(fixture.clone().roll_back(origin, 1, false));
+        }
+        outcomes.push(fixture.change(Origin::Edit, |store, context, changes| {
+            let web = store.service_by_name("app_web").unwrap();
+            let mut spec = (*web.spec).clone();
+            spec.ports = vec![published];
+            deploy::update_service(store, web, 0, spec, context, changes).unwrap();
+            Vec::new()
+        }));
+        for outcome in outcomes {
+            let has_warning = outcome.messages.contains("bypasses the access rules of a.lan");
+            assert_eq!(has_warning, warns, "{outcome:?}");
+        }
+
+        let scaled = fixture.change(Origin::Edit, |store, context, changes| {
+            let web = store.service_by_name("app_web").unwrap();
+            deploy::scale_service(web, 2, context, changes).unwrap();
+            Vec::new()
+        });
+        assert_eq!(scaled.messages, "");
+    }
+}
